@@ -70,6 +70,8 @@ pub struct Config {
     /// The node's private key. It protects the keys of the routes on disk.
     pub node_key: SecretString,
     pub data_dir: PathBuf,
+    /// Directory for the markers of volumes on paths and devices. It outlives memberships, as their data does.
+    pub host_volumes_dir: PathBuf,
     /// Addresses as `host:port`. These managers name others.
     pub managers: Vec<String>,
     /// Connects to managers and other nodes.
@@ -269,7 +271,13 @@ impl Agent {
             clock,
             census_seen,
             isolation.clone(),
-            (networks.clone(), files, config.api_sockets, stored.images),
+            (
+                networks.clone(),
+                files,
+                config.api_sockets,
+                stored.images,
+                config.host_volumes_dir,
+            ),
         );
         let handle = Handle::new(
             config.data_dir.clone(),

@@ -2,9 +2,12 @@
 
 mod directory;
 mod freeze;
+mod host_files;
+mod host_volumes;
 mod jobs;
 mod process;
 mod sizes;
+mod survey;
 #[cfg(test)]
 mod tests;
 mod transfer;
@@ -13,26 +16,25 @@ use std::{io, path::PathBuf, sync::Arc};
 
 use muster_proto::v1::{
     self,
-    volume_request::{Expire, Remove, Request, Supersession, Survey},
+    volume_request::{Expire, Remove, Request},
 };
 use muster_types::{
     assignment::Assignment,
+    host_storage::{HostStorage, is_path},
     mount::{MountSource, VolumeOptions},
-    volume::{Claim, ExpectedContent, Marker, VolumeCopy},
+    volume::{Claim, ExpectedContent, Marker},
 };
 use tokio::sync::Mutex;
 
 use self::{
     directory::{VolumeDirectory, VolumeRejection},
+    host_volumes::HostVolumes,
     sizes::Sizes,
 };
 pub(crate) use self::{freeze::Freezes, jobs::VolumeJobs, sizes::measure};
 pub use self::{process::run_job as run_volume_job, transfer::VolumeData};
 use crate::{
-    executor::{
-        Executor, ExecutorError, Result,
-        volumes::{NamedVolume, VolumeStore},
-    },
+    executor::{Executor, ExecutorError, Result, volumes::VolumeStore},
     task::context::ContainerDirectory,
 };
 
@@ -43,17 +45,23 @@ pub(crate) struct Volumes {
     /// Held during a claim.
     claiming: Arc<Mutex<()>>,
     sizes: Sizes,
+    on_host: HostVolumes,
     pub(crate) freezes: Freezes,
     expected: jobs::ExpectedPeers,
 }
 
 impl Volumes {
-    pub(crate) fn new(executor: Arc<dyn Executor>, containers: Arc<ContainerDirectory>) -> Self {
+    pub(crate) fn new(
+        executor: Arc<dyn Executor>,
+        containers: Arc<ContainerDirectory>,
+        host_volumes_dir: PathBuf,
+    ) -> Self {
         Self {
             executor,
             containers,
             claiming: Arc::default(),
             sizes: Sizes::default(),
+            on_host: HostVolumes::new(host_volumes_dir),
             freezes: Freezes::default(),
             expected: jobs::ExpectedPeers::default(),
         }
@@ -72,6 +80,9 @@ impl Volumes {
         let Some(store) = self.executor.volumes() else {
             return Ok(());
         };
+        if let Some(storage) = &claim.storage {
+            return self.claim_on_host(store, claim, storage, options).await;
+        }
         let claiming = Arc::clone(&self.claiming).lock_owned().await;
         let (volume, is_new) = match store.find(&claim.name).await? {
             Some(volume) => (volume, false),
@@ -102,6 +113,135 @@ impl Volumes {
             .map_err(|rejection| rejected(claim, rejection))
     }
 
+    async fn claim_on_host(
+        &self,
+        store: &dyn VolumeStore,
+        claim: &Claim,
+        storage: &HostStorage,
+        options: &VolumeOptions,
+    ) -> Result<()> {
+        // A task that mounts the volume by its name alone must find it with its options.
+        if let HostStorage::Volume(driver_options) = storage {
+            let options = VolumeOptions {
+                driver_options: driver_options.clone(),
+                ..options.clone()
+            };
+            if store.create(&claim.name, &options).await?.data.is_some() {
+                return Err(ExecutorError::Rejected(format!(
+                    "this node has a plain volume {} in place of the one on {}; remove it there",
+                    claim.name,
+                    storage.path()
+                )));
+            }
+        }
+        let replaces = matches!(
+            claim.content,
+            ExpectedContent::Reset | ExpectedContent::Imported(_)
+        );
+        let directory = match self.open_on_host(store, &claim.name, storage).await {
+            Ok(directory) => directory,
+            Err(error) if replaces => return Err(error),
+            // The task needs no access of the daemon.
+            Err(_) => match self.find_on_host(&claim.name, storage).await? {
+                Some(directory) => directory,
+                None => return Ok(()),
+            },
+        };
+        let (claiming, wanted) = (Arc::clone(&self.claiming).lock_owned().await, claim.clone());
+        let claimed = blocking(move || {
+            let _claiming = claiming;
+            directory.claim(&wanted, false)
+        });
+        claimed
+            .await?
+            .map_err(|rejection| rejected(claim, rejection))
+    }
+
+    async fn find_on_host(
+        &self,
+        name: &str,
+        storage: &HostStorage,
+    ) -> Result<Option<VolumeDirectory>> {
+        let (on_host, name, storage) = (self.on_host.clone(), name.to_owned(), storage.clone());
+        blocking(move || on_host.find(&name, &storage).ok()).await
+    }
+
+    async fn open_on_host(
+        &self,
+        store: &dyn VolumeStore,
+        name: &str,
+        storage: &HostStorage,
+    ) -> Result<VolumeDirectory> {
+        let mount_point = match storage.file_system() {
+            Some(_) => store
+                .find(name)
+                .await?
+                .and_then(|volume| volume.mount_point),
+            None => None,
+        };
+        let (on_host, name, storage) = (self.on_host.clone(), name.to_owned(), storage.clone());
+        let opened = blocking(move || on_host.open(&name, &storage, mount_point.as_deref()));
+        opened.await?.map_err(ExecutorError::Rejected)
+    }
+
+    /// Returns the files of a volume. `None` if the node has no such volume, or one with a driver.
+    async fn open(&self, store: &dyn VolumeStore, name: &str) -> Result<Option<VolumeDirectory>> {
+        match self.on_host.storage(name) {
+            Some(storage) => self.open_on_host(store, name, &storage).await.map(Some),
+            None if is_path(name) => Ok(None),
+            None => Ok(store
+                .find(name)
+                .await?
+                .and_then(|volume| volume.data)
+                .map(VolumeDirectory::new)),
+        }
+    }
+
+    /// The same, to write other data beside them. It creates a plain volume.
+    async fn open_to_replace(
+        &self,
+        store: &dyn VolumeStore,
+        name: &str,
+        options: &VolumeOptions,
+    ) -> Result<Option<VolumeDirectory>> {
+        match self.on_host.storage(name) {
+            None if !is_path(name) => _ = store.create(name, options).await?,
+            // Its disk may not be mounted.
+            Some(storage @ HostStorage::Volume(_))
+                if storage.file_system().is_none()
+                    && !std::path::Path::new(storage.path()).exists() =>
+            {
+                return Err(ExecutorError::Rejected(format!(
+                    "this host has no {} for volume {name}; create it, or choose another node",
+                    storage.path()
+                )));
+            }
+            _ => {}
+        }
+        let Some(directory) = self.open(store, name).await? else {
+            return Ok(None);
+        };
+        self.check_swap(name, &directory, None).await?;
+        Ok(Some(directory))
+    }
+
+    /// Fails unless other data can take the place of the volume's. `copy` is that data, once it is complete.
+    async fn check_swap(
+        &self,
+        name: &str,
+        directory: &VolumeDirectory,
+        copy: Option<PathBuf>,
+    ) -> Result<()> {
+        let storage = self.on_host.storage(name);
+        let shown = storage.map_or_else(
+            || directory.data().display().to_string(),
+            |storage| storage.path().to_owned(),
+        );
+        let directory = directory.clone();
+        let checked = blocking(move || directory.check_swap(&shown, copy.as_deref()));
+        checked.await?.map_err(ExecutorError::Rejected)
+    }
+
     /// Carries out a request of the managers.
     pub(crate) async fn respond(
         &self,
@@ -130,85 +270,17 @@ impl Volumes {
         }
     }
 
-    async fn survey(
-        &self,
-        Survey {
-            claims,
-            names,
-            with_sizes,
-            supersessions,
-        }: Survey,
-    ) -> Result<Vec<v1::NodeVolume>> {
-        let Some(store) = self.executor.volumes() else {
-            return Ok(Vec::new());
-        };
-        for claim in claims
-            .into_iter()
-            .filter_map(|claim| Claim::try_from(claim).ok())
-        {
-            // The task that needs the volume shows the same error to users.
-            if let Err(error) = self.claim(&claim, &VolumeOptions::default()).await {
-                tracing::debug!(volume = claim.name, %error, "a volume got no marker");
-            }
-        }
-        for supersession in supersessions {
-            let name = supersession.name.clone();
-            if let Err(error) = self.supersede(store, supersession).await {
-                tracing::warn!(volume = name, %error, "cannot record that a copy is outdated");
-            }
-        }
-        let is_complete = names.is_empty();
-        let mut volumes = if is_complete {
-            store.list().await?
-        } else {
-            Vec::new()
-        };
-        for name in names {
-            volumes.extend(store.find(&name).await?);
-        }
-        if with_sizes {
-            let paths = volumes.iter().filter_map(|volume| volume.data.clone());
-            self.sizes.refresh(paths.collect(), is_complete).await;
-        }
-        let sizes = with_sizes.then(|| self.sizes.clone());
-        blocking(move || {
-            volumes
-                .into_iter()
-                .filter_map(|volume| describe(volume, sizes.as_ref()))
-                .collect()
-        })
-        .await
-    }
-
-    async fn supersede(
-        &self,
-        store: &dyn VolumeStore,
-        Supersession {
-            name,
-            marker,
-            successor,
-        }: Supersession,
-    ) -> Result<()> {
-        let claiming = Arc::clone(&self.claiming).lock_owned().await;
-        let data = store.find(&name).await?.and_then(|volume| volume.data);
-        let (Some(data), Some(Ok(marker))) = (data, marker.map(Marker::try_from)) else {
-            return Ok(());
-        };
-        let written = blocking(move || {
-            let _claiming = claiming;
-            VolumeDirectory::new(data).supersede(marker, successor)
-        });
-        written.await?.map_err(|error| of_disk(&error))
-    }
-
     /// Fails while a container that is no task writes to one of the volumes.
-    pub(crate) async fn check_writers(&self, names: &[String]) -> std::result::Result<(), String> {
+    pub(crate) async fn check_writers(
+        &self,
+        volumes: &[(String, Option<HostStorage>)],
+    ) -> std::result::Result<(), String> {
         let Some(store) = self.executor.volumes() else {
             return Ok(());
         };
-        for name in names {
+        for (name, storage) in volumes {
             if let Some(container) = store
-                .foreign_writer(name)
+                .foreign_writer(name, storage.as_ref().map(HostStorage::path))
                 .await
                 .map_err(|error| error.to_string())?
             {
@@ -264,12 +336,22 @@ impl Volumes {
             return Ok(());
         };
         if only_former {
-            let Some(data) = store.find(&name).await?.and_then(|volume| volume.data) else {
+            let Some(directory) = self.open(store, &name).await? else {
                 return Ok(());
             };
-            return blocking(move || VolumeDirectory::new(data).remove_former())
+            return blocking(move || directory.remove_former())
                 .await?
                 .map_err(|error| of_disk(&error));
+        }
+        if let Some(storage) = self.on_host.storage(&name)
+            && let Some(directory) = self.find_on_host(&name, &storage).await?
+        {
+            blocking(move || directory.forget())
+                .await?
+                .map_err(|error| of_disk(&error))?;
+        }
+        if is_path(&name) {
+            return Ok(());
         }
         let tasks = task_ids.iter().filter_map(|task| task.parse().ok());
         for container in tasks
@@ -290,41 +372,16 @@ fn options_of(assignment: &Assignment, volume: &str) -> Option<VolumeOptions> {
     })
 }
 
-/// Returns `None` for a volume without a data directory.
-fn describe(
-    NamedVolume { name, data }: NamedVolume,
-    sizes: Option<&Sizes>,
-) -> Option<v1::NodeVolume> {
-    let mut described = v1::NodeVolume {
-        name,
-        ..v1::NodeVolume::default()
-    };
-    let directory = data.clone().map(VolumeDirectory::new);
-    match directory
-        .as_ref()
-        .map_or(Some(VolumeCopy::Remote), VolumeDirectory::copy)?
-    {
-        VolumeCopy::Unmarked => {}
-        VolumeCopy::Marked(marker) | VolumeCopy::Superseded(marker) => {
-            described.marker = Some(marker.into());
-            described.successor = directory.as_ref().and_then(VolumeDirectory::successor);
-        }
-        VolumeCopy::Unreadable => described.is_unreadable = true,
-        VolumeCopy::Remote => described.is_remote = true,
-    }
-    if let (Some(sizes), Some(data), Some(directory)) = (sizes, data, directory) {
-        let text = |path: PathBuf| path.to_string_lossy().into_owned();
-        let size = sizes.latest(&data);
-        described.size_bytes = size.map(|size| size.bytes);
-        described.modified_at = size.map(|size| size.modified_ms);
-        described.former_paths = directory.former().into_iter().map(text).collect();
-        described.path = text(data);
-    }
-    Some(described)
-}
-
-fn rejected(Claim { name, .. }: &Claim, rejection: VolumeRejection) -> ExecutorError {
+fn rejected(Claim { name, storage, .. }: &Claim, rejection: VolumeRejection) -> ExecutorError {
+    let path = storage.as_ref().map_or(name.as_str(), HostStorage::path);
     ExecutorError::Rejected(match rejection {
+        VolumeRejection::Missing if storage.is_some() => format!(
+            "the data in {path} is gone from this node; mount its disk, run `muster volume restore {name}`, or start empty with \
+             `muster volume reset {name}`"
+        ),
+        VolumeRejection::Occupied => format!(
+            "this node has other files in {path}; move them away, or use them with `muster volume adopt {name}`"
+        ),
         VolumeRejection::Missing => format!(
             "volume {name} was removed or replaced on this node; load a copy with `muster volume import {name}`, choose one \
              with `muster volume adopt {name}`, or start empty with `muster volume reset {name}`"

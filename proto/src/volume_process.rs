@@ -8,6 +8,9 @@ use std::time::Duration;
 /// First argument of the process.
 pub const PROCESS: &str = "volume-process";
 
+/// The copy of a volume that is a single file is a directory with that file, and with this mode.
+pub const SINGLE_FILE_MODE: u32 = 0o1700;
+
 /// Maximum time for which containers are frozen. Their clients wait meanwhile.
 pub const FREEZE_MAX: Duration = Duration::from_secs(10);
 

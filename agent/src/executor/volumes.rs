@@ -4,7 +4,7 @@
 use std::path::{Path, PathBuf};
 
 use async_trait::async_trait;
-use muster_types::mount::VolumeOptions;
+use muster_types::{host_storage::HostStorage, mount::VolumeOptions};
 
 use super::Result;
 
@@ -13,6 +13,10 @@ pub struct NamedVolume {
     pub name: String,
     /// The directory that containers mount. `None` for a volume with a driver or with options.
     pub data: Option<PathBuf>,
+    /// Set if its options name a path or a device of this host.
+    pub storage: Option<HostStorage>,
+    /// Where the engine mounts such a volume on the host while a container has it.
+    pub mount_point: Option<PathBuf>,
 }
 
 #[async_trait]
@@ -25,8 +29,8 @@ pub trait VolumeStore: Send + Sync {
     /// Changes nothing if the volume exists.
     async fn create(&self, name: &str, options: &VolumeOptions) -> Result<NamedVolume>;
 
-    /// Returns the name of a running container that is no task, and may write to the volume.
-    async fn foreign_writer(&self, _name: &str) -> Result<Option<String>> {
+    /// Returns the name of a running container that is no task, and may write to the volume, or to its path on the host.
+    async fn foreign_writer(&self, _name: &str, _path: Option<&str>) -> Result<Option<String>> {
         Ok(None)
     }
 

@@ -21,7 +21,12 @@ impl ShutdownStage {
             .iter()
             .any(|service| service.service_id == assignment.service_id);
         Self {
-            keeps_data: template.spec.container.mounts.iter().any(Mount::keeps_data),
+            keeps_data: template
+                .spec
+                .container
+                .mounts
+                .iter()
+                .any(Mount::is_exclusive),
             publishes_no_port: !has_ingress && template.host_ports.is_empty(),
         }
     }

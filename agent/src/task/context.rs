@@ -156,16 +156,21 @@ impl Context {
         clock: Arc<dyn Clock>,
         census: Census,
         isolation: Isolation,
-        (networks, files, api_sockets, images): (
+        (networks, files, api_sockets, images, host_volumes_dir): (
             Networks,
             Files,
             ApiSockets,
             PersistedValue<ImageLedger>,
+            std::path::PathBuf,
         ),
     ) -> Self {
         let directory = Arc::<ContainerDirectory>::default();
         Self {
-            volumes: Volumes::new(Arc::clone(&executor), Arc::clone(&directory)),
+            volumes: Volumes::new(
+                Arc::clone(&executor),
+                Arc::clone(&directory),
+                host_volumes_dir,
+            ),
             cleanup: ImageCleanup::new(executor.clone(), directory.clone(), files.clone(), images),
             api_sockets,
             executor,

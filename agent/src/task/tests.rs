@@ -170,6 +170,7 @@ impl TaskHarness {
                 Files::new(dir.path().join("files")),
                 crate::ApiSockets::default(),
                 store::kept::open(dir.path(), "images.json").unwrap().0,
+                dir.path().join("host-volumes"),
             ),
         ));
         let (order, orders) = watch::channel(order);

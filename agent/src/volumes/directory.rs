@@ -9,15 +9,24 @@
 //! | `next-ID-GENERATION` | data that takes the place of the present data once the marker names it |
 //! | `former-TIME[-ID-GENERATION]` | data that was set aside, and its marker if that is known |
 //!
+//! The data of a [path of the host](super::host_volumes) has its marker elsewhere, and the other names begin with
+//! `.NAME.muster-`. A mount point cannot be renamed, so it has them inside, where they begin with `.muster-`.
+//!
 //! The write of the marker commits a replacement. Every claim completes the renames that follow it, so a crash
 //! at any step loses nothing. Everything here blocks.
+
+mod swap;
 
 use std::{
     fs::{self, File, Permissions},
     io::{self, ErrorKind, Write},
-    os::unix::fs::{MetadataExt, PermissionsExt},
-    path::PathBuf,
-    time::{Duration, SystemTime, UNIX_EPOCH},
+    os::{
+        fd::AsRawFd,
+        unix::fs::{MetadataExt, PermissionsExt},
+    },
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::{Duration, UNIX_EPOCH},
 };
 
 use muster_types::{
@@ -25,6 +34,8 @@ use muster_types::{
     volume::{Claim, ExpectedContent, Marker, VolumeCopy},
 };
 use serde::{Deserialize, Serialize};
+
+use super::host_files::{self, INSIDE, Identity};
 
 const MARKER: &str = "muster.json";
 const UPLOAD: &str = "upload-";
@@ -39,6 +50,8 @@ pub(super) enum VolumeRejection {
     Missing,
     Newer,
     Superseded,
+    /// A path has files that are not the volume's.
+    Occupied,
     Disk(io::Error),
 }
 
@@ -55,29 +68,122 @@ struct MarkerFile {
     /// Name of the node with a later generation. Empty if that had none yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     successor: Option<String>,
+    /// Of the data at a path of the host.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    identity: Option<Identity>,
+}
+
+impl MarkerFile {
+    fn marker(&self) -> Marker {
+        Marker {
+            id: self.id,
+            generation: self.generation,
+        }
+    }
+}
+
+#[derive(Clone, Debug)]
+enum Kind {
+    Engine,
+    Path,
+    Device {
+        /// Keeps its file system mounted.
+        _root: Option<Arc<File>>,
+    },
 }
 
 #[derive(Clone, Debug)]
 pub(super) struct VolumeDirectory {
-    parent: PathBuf,
+    kind: Kind,
+    /// Has the marker, and the staging directories of backups.
+    records: PathBuf,
+    /// Has the other entries, whose names begin with `prefix`.
+    work: PathBuf,
+    prefix: String,
     data: PathBuf,
 }
 
 impl VolumeDirectory {
     pub(super) fn new(data: PathBuf) -> Self {
+        let parent = data.parent().unwrap_or(&data).to_owned();
+        Self::beside(Kind::Engine, parent, String::new(), data)
+    }
+
+    pub(super) fn of_path(records: PathBuf, data: PathBuf) -> Self {
+        let name = data.file_name().unwrap_or_default().to_string_lossy();
+        Self::beside(Kind::Path, records, format!(".{name}{INSIDE}"), data)
+    }
+
+    fn beside(kind: Kind, records: PathBuf, prefix: String, data: PathBuf) -> Self {
+        let (work, prefix) = if data.is_dir() && host_files::is_mount_point(&data) {
+            (data.clone(), INSIDE.to_owned())
+        } else {
+            (data.parent().unwrap_or(&data).to_owned(), prefix)
+        };
         Self {
-            parent: data.parent().unwrap_or(&data).to_owned(),
+            kind,
+            records,
+            work,
+            prefix,
             data,
         }
+    }
+
+    pub(super) fn of_device(records: PathBuf, device: PathBuf, root: Option<File>) -> Self {
+        // The volume process opens this path, too.
+        let opened =
+            |root: &File| format!("/proc/{}/fd/{}/.", std::process::id(), root.as_raw_fd());
+        let data = root.as_ref().map_or(device, |root| opened(root).into());
+        Self {
+            kind: Kind::Device {
+                _root: root.map(Arc::new),
+            },
+            records,
+            work: data.clone(),
+            prefix: INSIDE.to_owned(),
+            data,
+        }
+    }
+
+    pub(super) fn data(&self) -> &Path {
+        &self.data
+    }
+
+    fn exists(&self) -> bool {
+        match self.kind {
+            Kind::Engine => self.data.is_dir(),
+            // A dataset of ZFS has no path.
+            Kind::Path | Kind::Device { .. } => self.data.is_relative() || self.data.exists(),
+        }
+    }
+
+    /// Returns false if the data is gone. A user may replace the files at a path, but an empty directory in their place is
+    /// a mistake, like a disk that is not mounted.
+    fn is_intact(&self) -> bool {
+        let recorded = self
+            .marker_file()
+            .ok()
+            .flatten()
+            .and_then(|file| file.identity);
+        self.exists()
+            && recorded
+                .zip(Identity::of(&self.data))
+                .is_none_or(|(before, now)| {
+                    before == now
+                        || (now.has_own_disk || !before.has_own_disk)
+                            && !host_files::is_empty(&self.data).unwrap_or(true)
+                })
     }
 
     /// Returns `None` if there is no data.
     pub(super) fn copy(&self) -> Option<VolumeCopy> {
         match self.marker() {
             Err(_) => Some(VolumeCopy::Unreadable),
-            Ok(Some(marker)) => (self.data.is_dir() || self.next(marker).is_dir())
+            Ok(Some(marker)) => (self.is_intact() || self.next(marker).is_dir())
                 .then_some(VolumeCopy::Marked(marker)),
-            Ok(None) => self.data.is_dir().then_some(VolumeCopy::Unmarked),
+            Ok(None) => {
+                (matches!(self.kind, Kind::Engine) && self.exists()).then_some(VolumeCopy::Unmarked)
+            }
         }
     }
 
@@ -88,8 +194,8 @@ impl VolumeDirectory {
 
     /// Records that a later generation exists, if the data has this marker. No claim of it succeeds afterwards.
     pub(super) fn supersede(&self, marker: Marker, successor: String) -> io::Result<()> {
-        if self.marker()? == Some(marker) {
-            self.write_marker(marker, Some(successor))?;
+        if let Some(file) = self.marker_file()?.filter(|file| file.marker() == marker) {
+            self.write_marker(marker, Some(successor), file.identity)?;
         }
         Ok(())
     }
@@ -122,13 +228,20 @@ impl VolumeDirectory {
             return Err(VolumeRejection::Superseded);
         }
         if found != Some(claim.marker) {
+            let is_of_host = !matches!(self.kind, Kind::Engine);
             match claim.content {
                 ExpectedContent::Marked => return Err(VolumeRejection::Missing),
-                ExpectedContent::Existing if !self.data.is_dir() => {
+                ExpectedContent::Existing if !self.exists() => {
                     return Err(VolumeRejection::Missing);
                 }
+                // The engine creates the path, or rejects the task.
+                ExpectedContent::New if is_of_host && !self.exists() => return Ok(()),
+                ExpectedContent::New if is_of_host => {}
                 ExpectedContent::Existing => {}
-                ExpectedContent::Reset if !is_new => create_directory(&next)?,
+                ExpectedContent::Reset if self.has_other_files()? => {
+                    return Err(VolumeRejection::Occupied);
+                }
+                ExpectedContent::Reset if !is_new => self.create_empty(&next)?,
                 ExpectedContent::New | ExpectedContent::Reset => create_directory(&self.data)?,
                 ExpectedContent::Imported(_) if next.is_dir() => {}
                 ExpectedContent::Imported(upload) if self.upload(upload).is_dir() => {
@@ -136,49 +249,76 @@ impl VolumeDirectory {
                 }
                 ExpectedContent::Imported(_) => return Err(VolumeRejection::Missing),
             }
-            self.write_marker(claim.marker, None)?;
+            self.write_marker(claim.marker, None, None)?;
         }
-        if next.is_dir() {
-            self.set_aside(found.filter(|found| *found != claim.marker))?;
-            fs::rename(next, &self.data)?;
-            File::open(&self.parent)?.sync_all()?;
+        self.swap(&next, found.filter(|found| *found != claim.marker))?;
+        if !self.is_intact() {
+            return Err(VolumeRejection::Missing);
         }
-        if self.data.is_dir() {
-            Ok(())
-        } else {
-            Err(VolumeRejection::Missing)
+        let identity = Identity::of(&self.data).filter(|_| matches!(self.kind, Kind::Path));
+        if identity.is_some()
+            && self
+                .marker_file()?
+                .is_some_and(|file| file.identity != identity)
+        {
+            self.write_marker(claim.marker, None, identity)?;
         }
+        Ok(())
+    }
+
+    fn entry(&self, name: &str) -> PathBuf {
+        self.work.join(format!("{}{name}", self.prefix))
     }
 
     pub(super) fn upload(&self, id: UploadId) -> PathBuf {
-        self.parent.join(format!("{UPLOAD}{id}"))
+        self.entry(&format!("{UPLOAD}{id}"))
     }
 
     pub(super) fn staging(&self, id: UploadId, attempt: u32) -> PathBuf {
-        self.upload(id).with_extension(attempt.to_string())
+        self.entry(&format!("{UPLOAD}{id}.{attempt}"))
+    }
+
+    /// Returns the staging directory of a backup, which no task can reach.
+    pub(super) fn scratch(&self, id: UploadId, attempt: u32) -> PathBuf {
+        self.records.join(format!("{UPLOAD}{id}.{attempt}"))
     }
 
     /// Makes a staging directory one that a claim can put in place.
     pub(super) fn complete(&self, id: UploadId, attempt: u32) -> io::Result<()> {
         fs::rename(self.staging(id, attempt), self.upload(id))?;
-        File::open(&self.parent)?.sync_all()
+        File::open(&self.work)?.sync_all()
     }
 
-    fn beside(&self, is_wanted: impl Fn(&str) -> bool) -> Vec<PathBuf> {
-        let entries = fs::read_dir(&self.parent).into_iter().flatten().flatten();
-        entries
-            .filter(|entry| is_wanted(&entry.file_name().to_string_lossy()))
-            .map(|entry| entry.path())
-            .collect()
+    /// Returns the entries of both directories, by their names without the prefix.
+    fn entries(&self, is_wanted: impl Fn(&str) -> bool) -> Vec<PathBuf> {
+        let mut places = vec![(&self.records, "")];
+        places.extend((self.work != self.records).then_some((&self.work, self.prefix.as_str())));
+        let mut paths = Vec::new();
+        for (place, prefix) in places {
+            let entries = fs::read_dir(place).into_iter().flatten().flatten();
+            let wanted = entries.filter(|entry| {
+                entry
+                    .file_name()
+                    .to_string_lossy()
+                    .strip_prefix(prefix)
+                    .is_some_and(&is_wanted)
+            });
+            paths.extend(wanted.map(|entry| entry.path()));
+        }
+        paths
     }
 
     /// Returns the staging directories of a job, and its complete copy.
     pub(super) fn written_by(&self, id: UploadId) -> Vec<PathBuf> {
-        self.beside(|name| name.starts_with(&format!("{UPLOAD}{id}")))
+        self.entries(|name| name.starts_with(&format!("{UPLOAD}{id}")))
     }
 
     pub(super) fn remove_other_attempts(&self, id: UploadId, attempt: u32) -> io::Result<()> {
-        let kept = [self.staging(id, attempt), self.upload(id)];
+        let kept = [
+            self.staging(id, attempt),
+            self.scratch(id, attempt),
+            self.upload(id),
+        ];
         self.written_by(id)
             .iter()
             .filter(|path| !kept.contains(path))
@@ -188,32 +328,28 @@ impl VolumeDirectory {
     /// Sets the data aside if it has this marker. Returns all directories with that generation.
     pub(super) fn expire(&self, marker: Marker) -> io::Result<Vec<PathBuf>> {
         if self.marker()? == Some(marker) {
-            fs::remove_file(self.parent.join(MARKER))?;
+            fs::remove_file(self.records.join(MARKER))?;
             self.set_aside(Some(marker))?;
             create_directory(&self.data)?;
         }
-        Ok(self.beside(|name| name.starts_with(FORMER) && name.ends_with(&suffix(marker))))
+        Ok(self.entries(|name| name.starts_with(FORMER) && name.ends_with(&suffix(marker))))
     }
 
     /// Returns the directories with data of earlier generations, and those of abandoned uploads.
     pub(super) fn former(&self) -> Vec<PathBuf> {
-        let is_former = |entry: &fs::DirEntry| {
-            let name = entry.file_name().to_string_lossy().into_owned();
+        let is_abandoned = |path: &PathBuf| {
             // An archive sets the time of modification.
-            let changed = || u64::try_from(entry.metadata().ok()?.ctime()).ok();
+            let changed = || u64::try_from(fs::symlink_metadata(path).ok()?.ctime()).ok();
             let age = || {
                 (UNIX_EPOCH + Duration::from_secs(changed()?))
                     .elapsed()
                     .ok()
             };
-            name.starts_with(FORMER)
-                || name.starts_with(UPLOAD) && age().is_some_and(|age| age > UPLOAD_MAX)
+            age().is_some_and(|age| age > UPLOAD_MAX)
         };
-        let entries = fs::read_dir(&self.parent).into_iter().flatten().flatten();
-        let mut former: Vec<PathBuf> = entries
-            .filter(is_former)
-            .map(|entry| entry.path())
-            .collect();
+        let mut former = self.entries(|name| name.starts_with(UPLOAD));
+        former.retain(is_abandoned);
+        former.extend(self.entries(|name| name.starts_with(FORMER)));
         former.sort();
         former
     }
@@ -225,30 +361,39 @@ impl VolumeDirectory {
                 .iter()
                 .any(|start| name.starts_with(start))
         };
-        fs::read_dir(&self.data)
-            .into_iter()
-            .flatten()
-            .next()
-            .is_none()
-            && self.beside(is_ours).is_empty()
+        matches!(self.kind, Kind::Engine)
+            && fs::read_dir(&self.data)
+                .into_iter()
+                .flatten()
+                .next()
+                .is_none()
+            && self.entries(is_ours).is_empty()
     }
 
     pub(super) fn remove_former(&self) -> io::Result<()> {
-        self.former().iter().try_for_each(fs::remove_dir_all)
+        self.former().iter().try_for_each(host_files::remove)
+    }
+
+    /// Removes what Muster has added to storage of the host.
+    pub(super) fn forget(&self) -> io::Result<()> {
+        if !self.records.exists() {
+            return Ok(());
+        }
+        self.remove_former()?;
+        fs::remove_dir_all(&self.records)
     }
 
     fn next(&self, marker: Marker) -> PathBuf {
-        self.parent.join(format!("next{}", suffix(marker)))
+        self.entry(&format!("next{}", suffix(marker)))
     }
 
     fn marker(&self) -> io::Result<Option<Marker>> {
-        let file = self.marker_file()?;
-        Ok(file.map(|MarkerFile { id, generation, .. }| Marker { id, generation }))
+        Ok(self.marker_file()?.as_ref().map(MarkerFile::marker))
     }
 
     /// A damaged marker counts as none. Fails if this process does not see the engine's directory.
     fn marker_file(&self) -> io::Result<Option<MarkerFile>> {
-        match fs::read(self.parent.join(MARKER)) {
+        match fs::read(self.records.join(MARKER)) {
             Ok(text) => Ok(serde_json::from_slice(&text).ok()),
             Err(error) if error.kind() == ErrorKind::NotFound && self.is_visible() => Ok(None),
             Err(error) => Err(error),
@@ -258,45 +403,31 @@ impl VolumeDirectory {
     /// Docker Engine still lists a volume whose directory was deleted by hand. The directory of all volumes is there
     /// in that case.
     fn is_visible(&self) -> bool {
-        self.parent.parent().is_some_and(std::path::Path::is_dir)
+        !matches!(self.kind, Kind::Engine) || self.records.parent().is_some_and(Path::is_dir)
     }
 
     fn write_marker(
         &self,
         Marker { id, generation }: Marker,
         successor: Option<String>,
+        identity: Option<Identity>,
     ) -> io::Result<()> {
         let marker = MarkerFile {
             id,
             generation,
             successor,
+            identity,
         };
-        let new = self.parent.join("muster.new");
+        if !matches!(self.kind, Kind::Engine) && !self.records.exists() {
+            fs::create_dir_all(&self.records)?;
+            rustix::fs::syncfs(File::open(&self.records)?)?;
+        }
+        let new = self.records.join("muster.new");
         let mut file = File::create(&new)?;
         file.write_all(&serde_json::to_vec(&marker)?)?;
         file.sync_all()?;
-        fs::rename(new, self.parent.join(MARKER))?;
-        File::open(&self.parent)?.sync_all()
-    }
-
-    fn set_aside(&self, marker: Option<Marker>) -> io::Result<()> {
-        match fs::remove_dir(&self.data) {
-            Err(error) if error.kind() == ErrorKind::DirectoryNotEmpty => {
-                let now = SystemTime::now()
-                    .duration_since(UNIX_EPOCH)
-                    .unwrap_or_default();
-                fs::rename(
-                    &self.data,
-                    self.parent.join(format!(
-                        "{FORMER}{}{}",
-                        now.as_millis(),
-                        marker.map(suffix).unwrap_or_default()
-                    )),
-                )
-            }
-            Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
-            removed => removed,
-        }
+        fs::rename(new, self.records.join(MARKER))?;
+        File::open(&self.records)?.sync_all()
     }
 }
 
@@ -305,7 +436,7 @@ fn suffix(Marker { id, generation }: Marker) -> String {
 }
 
 /// Creates a directory with the mode that the engines give to a new volume.
-fn create_directory(path: &std::path::Path) -> io::Result<()> {
+fn create_directory(path: &Path) -> io::Result<()> {
     if path.is_dir() {
         return Ok(());
     }

@@ -47,11 +47,14 @@ struct RunningJob {
     task: JoinHandle<()>,
 }
 
-fn checked(job: v1::VolumeJob) -> Option<(UploadId, v1::VolumeJob)> {
+fn checked(mut job: v1::VolumeJob) -> Option<(UploadId, v1::VolumeJob)> {
+    if let Some(newer) = job.newer.take() {
+        job = *newer;
+    }
     let has_names = job
         .volumes
         .iter()
-        .all(|name| validate::named_volume(name, &BTreeMap::new()).is_ok());
+        .all(|name| validate::volume_or_path(name).is_ok());
     Some((job.id.parse().ok().filter(|_| has_names)?, job))
 }
 
@@ -75,9 +78,19 @@ impl VolumeJobs {
     }
 
     pub(crate) fn follow(&self, Jobs { jobs, abandoned }: Jobs) -> Vec<v1::VolumeJobStatus> {
+        let [jobs, abandoned] =
+            [jobs, abandoned].map(|jobs| Vec::from_iter(jobs.into_iter().filter_map(checked)));
+        for (_, job) in jobs.iter().filter(|(_, job)| !job.volumes.is_empty()) {
+            let storages = job
+                .storages
+                .clone()
+                .into_iter()
+                .map(|(name, storage)| (name, storage.into()));
+            self.host.volumes.on_host.note(&job.volumes, storages);
+        }
         let mut running = self.running.locked();
         let mut others = std::mem::take(&mut *running);
-        for (id, job) in jobs.into_iter().filter_map(checked) {
+        for (id, job) in jobs {
             let known = others.remove(&id).unwrap_or_else(|| {
                 let ((orders, ordered), (reported, status)) = (
                     watch::channel(job.clone()),
@@ -92,7 +105,7 @@ impl VolumeJobs {
             known.orders.send_replace(job);
             running.insert(id, known);
         }
-        for (id, job) in abandoned.into_iter().filter_map(checked) {
+        for (id, job) in abandoned {
             let (host, task) = (
                 self.host.clone(),
                 others.remove(&id).map(|known| known.task),
@@ -122,14 +135,7 @@ impl JobHost {
             return;
         };
         for name in names {
-            let Some(directory) = store
-                .find(name)
-                .await
-                .ok()
-                .flatten()
-                .and_then(|volume| volume.data)
-                .map(VolumeDirectory::new)
-            else {
+            let Ok(Some(directory)) = self.volumes.open(store, name).await else {
                 continue;
             };
             let (own, paths) = (directory.clone(), paths.clone());

@@ -110,8 +110,11 @@ impl Sizes {
 /// Adds up the files below a directory, without following links. Returns `None` if it cannot be read or has more
 /// entries.
 pub(crate) fn measure(root: &Path, entries_max: usize) -> Option<Size> {
-    fs::read_dir(root).ok()?;
-    let (mut bytes, mut modified) = (0, fs::metadata(root).ok()?.mtime());
+    let stat = fs::metadata(root).ok()?;
+    if !stat.is_file() {
+        fs::read_dir(root).ok()?;
+    }
+    let (mut bytes, mut modified) = (if stat.is_file() { stat.len() } else { 0 }, stat.mtime());
     let (mut directories, mut linked, mut entries) = (vec![root.to_owned()], HashSet::new(), 0);
     while let Some(directory) = directories.pop() {
         for entry in fs::read_dir(directory).into_iter().flatten().flatten() {

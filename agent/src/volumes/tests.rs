@@ -23,6 +23,7 @@ fn claim(generation: u64, content: ExpectedContent) -> Claim {
             generation,
         },
         content,
+        storage: None,
     }
 }
 
@@ -213,4 +214,109 @@ fn a_superseded_copy_is_mounted_only_as_a_new_generation() {
     ));
     directory.claim(&second, false).expect("adopted");
     assert!(directory.successor().is_none() && data.join("rows").exists());
+}
+
+/// Returns a path of the host with the file `rows`, which generation 1 has claimed.
+fn used_path(is_file: bool) -> (TempDir, PathBuf, VolumeDirectory) {
+    let scratch = tempfile::tempdir().expect("a directory");
+    let data = scratch.path().join("project/data");
+    let rows = if is_file {
+        data.clone()
+    } else {
+        data.join("rows")
+    };
+    fs::create_dir_all(rows.parent().expect("a parent")).expect("created");
+    fs::write(&rows, "first").expect("written");
+    let directory = VolumeDirectory::of_path(scratch.path().join("records"), data);
+    directory
+        .claim(&claim(1, ExpectedContent::Existing), false)
+        .expect("claimed");
+    (scratch, rows, directory)
+}
+
+#[test]
+fn a_path_is_missing_only_if_nothing_or_an_empty_directory_has_its_place() {
+    let (scratch, rows, directory) = used_path(false);
+    let is_there = || {
+        directory
+            .claim(&claim(1, ExpectedContent::Marked), false)
+            .is_ok()
+            && directory.copy().is_some()
+    };
+    fs::remove_file(&rows).expect("removed");
+    assert!(is_there(), "an application may empty its directory");
+    fs::rename(directory.data(), scratch.path().join("aside")).expect("renamed");
+    assert!(!is_there());
+    fs::create_dir(directory.data()).expect("created");
+    assert!(!is_there());
+    fs::write(&rows, "by hand").expect("written");
+    assert!(is_there());
+    directory.forget().expect("forgotten");
+    assert_eq!((directory.copy(), rows.exists()), (None, true));
+}
+
+#[test]
+fn a_directory_or_a_file_of_the_host_is_set_aside_for_other_data() {
+    use std::os::unix::fs::PermissionsExt;
+    for is_file in [false, true] {
+        let (_scratch, rows, directory) = used_path(is_file);
+        let upload = directory.upload(UPLOAD);
+        fs::create_dir(&upload).expect("created");
+        fs::write(upload.join("rows"), "second").expect("written");
+        let mode = if is_file {
+            muster_proto::volume_process::SINGLE_FILE_MODE
+        } else {
+            0o700
+        };
+        fs::set_permissions(&upload, fs::Permissions::from_mode(mode)).expect("changed");
+        directory
+            .check_swap("data", Some(&upload))
+            .expect("its own files");
+        for _ in 0..2 {
+            directory
+                .claim(&claim(2, ExpectedContent::Imported(UPLOAD)), false)
+                .expect("claimed");
+        }
+        assert_eq!(
+            (
+                fs::read_to_string(&rows).expect("there").as_str(),
+                directory.former().len()
+            ),
+            ("second", 1)
+        );
+        directory
+            .claim(&claim(3, ExpectedContent::Reset), false)
+            .expect("claimed");
+        assert_eq!(
+            (
+                fs::read(&rows).unwrap_or_default(),
+                directory.data().is_file()
+            ),
+            (Vec::new(), is_file)
+        );
+        directory.remove_former().expect("removed");
+        assert_eq!(
+            fs::read_dir(directory.data().with_file_name(""))
+                .expect("there")
+                .count(),
+            1
+        );
+    }
+}
+
+#[test]
+fn files_that_are_not_the_volumes_give_way_only_to_a_copy_that_has_them() {
+    let (_scratch, _, directory) = used_path(false);
+    directory.forget().expect("forgotten");
+    let reset = directory.claim(&claim(2, ExpectedContent::Reset), false);
+    assert!(matches!(reset, Err(VolumeRejection::Occupied)));
+    let upload = directory.upload(UPLOAD);
+    fs::create_dir(&upload).expect("created");
+    for (content, is_allowed) in [("other", false), ("first", true)] {
+        fs::write(upload.join("rows"), content).expect("written");
+        assert_eq!(
+            directory.check_swap("data", Some(&upload)).is_ok(),
+            is_allowed
+        );
+    }
 }

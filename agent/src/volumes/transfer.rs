@@ -18,7 +18,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::{Volumes, blocking, directory::VolumeDirectory, of_disk};
+use super::{Volumes, blocking, of_disk};
 use crate::{
     containers::{Containers, rejected},
     executor::volumes::VolumeStore,
@@ -46,19 +46,21 @@ impl NodeVolumeData for VolumeData {
     ) -> Result<Response<Self::ExportStream>, Status> {
         self.containers.manager(&request)?;
         let name = request.into_inner().name;
-        let found = self
-            .store(&name)?
-            .find(&name)
-            .await
-            .map_err(|error| rejected(&error))?;
-        let found = found.ok_or_else(|| {
-            Status::not_found(format!("the node has no volume {name}; `muster volume inspect --pretty {name}` shows where it is"))
+        let found = self.volumes.open(self.store(&name)?, &name).await;
+        let found = found.map_err(|error| rejected(&error))?.ok_or_else(|| {
+            Status::not_found(format!(
+                "the node has no volume {name}, or one with a driver or options; `muster volume inspect --pretty {name}` shows where it is"
+            ))
         })?;
-        let data = found.data.ok_or_else(|| is_remote(&name))?;
+        if found.data().is_file() {
+            return Err(Status::failed_precondition(format!(
+                "{name} is a single file; copy it from its host"
+            )));
+        }
         let (chunks, stream) = mpsc::channel(CHUNKS_MAX);
         std::thread::spawn(move || {
             let output = BufWriter::with_capacity(CHUNK_BYTES, Sender(chunks.clone()));
-            if let Err(error) = directory::export(&data, output) {
+            if let Err(error) = directory::export(found.data(), output) {
                 let text = format!("volume {name} cannot be read: {}", of_disk(&error));
                 let _ = chunks.blocking_send(Err(Status::failed_precondition(text)));
             }
@@ -89,7 +91,7 @@ impl VolumeData {
     }
 
     fn store(&self, name: &str) -> Result<&dyn VolumeStore, Status> {
-        validate::named_volume(name, &Default::default())
+        validate::volume_or_path(name)
             .map_err(|error| Status::invalid_argument(error.to_string()))?;
         self.volumes.executor.volumes().ok_or_else(|| {
             Status::failed_precondition(
@@ -105,16 +107,19 @@ impl VolumeData {
         let v1::UploadVolumeRequest { name, bytes, .. } =
             messages.message().await?.unwrap_or_default();
         let store = self.store(&name)?;
-        let existed = store
-            .find(&name)
+        let existed = self
+            .volumes
+            .open(store, &name)
             .await
             .map_err(|error| rejected(&error))?
             .is_some();
-        let volume = store
-            .create(&name, &VolumeOptions::default())
-            .await
-            .map_err(|error| rejected(&error))?;
-        let directory = VolumeDirectory::new(volume.data.ok_or_else(|| is_remote(&name))?);
+        let directory = self
+            .volumes
+            .open_to_replace(store, &name, &VolumeOptions::default())
+            .await;
+        let directory = directory
+            .map_err(|error| rejected(&error))?
+            .ok_or_else(|| is_remote(&name))?;
         let id = UploadId::from_bits(rand::random());
 
         let (chunks, waiting) = mpsc::channel(CHUNKS_MAX);
@@ -135,6 +140,14 @@ impl VolumeData {
             () = forwarded => unpacked.await,
         };
         let Err(error) = unpacked.map_err(|error| rejected(&error))? else {
+            if let Err(error) = self
+                .volumes
+                .check_swap(&name, &directory, Some(directory.upload(id)))
+                .await
+            {
+                let _ = blocking(move || fs::remove_dir_all(directory.upload(id))).await;
+                return Err(rejected(&error));
+            }
             return Ok(v1::UploadVolumeResponse {
                 upload_id: id.to_string(),
             });

@@ -40,11 +40,14 @@ fn invalid(why: &str) -> io::Error {
 
 impl Destination {
     pub(crate) fn new(path: &Path) -> io::Result<Self> {
-        let (flushed, (flushes, requests)) = (File::open(path)?, mpsc::sync_channel(0));
+        // A task may reach the directory above, and put a link here.
+        let flags = sys::OFlags::DIRECTORY | sys::OFlags::NOFOLLOW | sys::OFlags::CLOEXEC;
+        let open = || sys::open(path, flags, Mode::empty()).map(File::from);
+        let (flushed, (flushes, requests)) = (open()?, mpsc::sync_channel(0));
         // Each open file learns of errors by itself, so `sync` still reports them.
         thread::spawn(move || requests.iter().for_each(|()| _ = sys::syncfs(&flushed)));
         Ok(Self {
-            root: File::open(path)?,
+            root: open()?,
             parent: None,
             file: None,
             written: 0,

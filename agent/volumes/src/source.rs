@@ -7,7 +7,7 @@
 
 use std::{
     collections::HashMap,
-    ffi::OsString,
+    ffi::{OsStr, OsString},
     fs::{self, File, Metadata},
     io::{self, ErrorKind},
     os::unix::fs::{FileExt, MetadataExt},
@@ -15,6 +15,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
+use muster_proto::volume_process::SINGLE_FILE_MODE;
 use rustix::{
     fs::{FileType, SeekFrom, seek},
     io::Errno,
@@ -85,6 +86,8 @@ struct PendingBytes {
 pub(crate) struct Source {
     pub(crate) root: File,
     pub(crate) tree: Entry,
+    /// Set if the volume is this one file of `root`.
+    only: Option<OsString>,
     last_id: u64,
     /// Keeps a task's clients from choosing blocks with equal hashes.
     seed: u64,
@@ -93,6 +96,7 @@ pub(crate) struct Source {
 struct Pass<'a, M> {
     mirror: &'a mut M,
     control: &'a Control,
+    only: Option<&'a OsStr>,
     last_id: &'a mut u64,
     seed: u64,
     began: FileTime,
@@ -128,7 +132,7 @@ pub(crate) fn present<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     }
 }
 
-fn listing(directory: &File, path: &Path) -> io::Result<Vec<fs::DirEntry>> {
+fn listing(directory: &File, path: &Path, only: Option<&OsStr>) -> io::Result<Vec<fs::DirEntry>> {
     if path.components().count() >= files::DEPTH_MAX {
         return Err(io::Error::other(format!(
             "the volume has more than {} levels of directories; remove some",
@@ -136,7 +140,11 @@ fn listing(directory: &File, path: &Path) -> io::Result<Vec<fs::DirEntry>> {
         )));
     }
     let entries = fs::read_dir(files::path_of(directory)).and_then(Iterator::collect);
-    Ok(present(entries).map_err(at(path))?.unwrap_or_default())
+    let mut entries: Vec<fs::DirEntry> = present(entries).map_err(at(path))?.unwrap_or_default();
+    if let Some(only) = only.filter(|_| path.as_os_str().is_empty()) {
+        entries.retain(|entry| entry.file_name() == only);
+    }
+    Ok(entries)
 }
 
 impl Entry {
@@ -151,32 +159,40 @@ impl Entry {
 impl Source {
     /// `tree` has the files that the mirror needs only if they have changed.
     pub(crate) fn open(path: &Path, tree: Entry) -> io::Result<Self> {
+        let file = path
+            .parent()
+            .zip(path.file_name())
+            .filter(|_| path.is_file());
         Ok(Self {
-            root: File::open(path)?,
+            root: File::open(file.map_or(path, |(parent, _)| parent))?,
             tree,
+            only: file.map(|(_, name)| name.to_owned()),
             last_id: 0,
             seed: rand::random(),
         })
     }
 
-    /// Returns the room that the next pass takes in the mirror.
-    pub(crate) fn growth<M: Mirror>(&self) -> io::Result<u64> {
+    fn pending(&self, known: Option<&Entry>, keeps_links: bool) -> io::Result<PendingBytes> {
         let mut pending = PendingBytes::default();
         measure(
             &self.root,
             Path::new(""),
-            Some(&self.tree),
-            M::KEEPS_LINKS,
+            self.only.as_deref(),
+            known,
+            keeps_links,
             &mut pending,
         )?;
-        Ok(pending.growth)
+        Ok(pending)
+    }
+
+    /// Returns the room that the next pass takes in the mirror.
+    pub(crate) fn growth<M: Mirror>(&self) -> io::Result<u64> {
+        Ok(self.pending(Some(&self.tree), M::KEEPS_LINKS)?.growth)
     }
 
     /// Returns the room that the content of all files takes.
     pub(crate) fn stored_bytes(&self) -> io::Result<u64> {
-        let mut pending = PendingBytes::default();
-        measure(&self.root, Path::new(""), None, true, &mut pending)?;
-        Ok(pending.read)
+        Ok(self.pending(None, true)?.read)
     }
 
     /// Copies while tasks write, until another pass would not shorten the last one.
@@ -188,14 +204,7 @@ impl Source {
     ) -> io::Result<()> {
         let mut before = u64::MAX;
         for number in 0..PASSES_MAX {
-            let mut pending = PendingBytes::default();
-            measure(
-                &self.root,
-                Path::new(""),
-                Some(&self.tree),
-                M::KEEPS_LINKS,
-                &mut pending,
-            )?;
+            let pending = self.pending(Some(&self.tree), M::KEEPS_LINKS)?;
             mirror.reserve(pending.growth)?;
             if number > 0 && pending.read <= FEW_BYTES || number > 1 && pending.read >= before {
                 break;
@@ -232,6 +241,7 @@ impl Source {
         let mut pass = Pass {
             mirror,
             control,
+            only: self.only.as_deref(),
             last_id: &mut self.last_id,
             seed: self.seed,
             began: now_minus(Duration::ZERO),
@@ -239,19 +249,35 @@ impl Source {
             first_names: HashMap::new(),
             buffer: vec![0; BLOCK_BYTES],
         };
-        let stat = self.root.metadata()?;
-        pass.update(&self.root, &stat, Path::new(""), &mut self.tree, false)
+        let root = Path::new("");
+        if self.only.is_none() {
+            return pass.update(
+                &self.root,
+                &self.root.metadata()?,
+                root,
+                &mut self.tree,
+                false,
+            );
+        }
+        pass.children(&self.root, root, &mut self.tree.children)?;
+        self.tree.metadata = FileMetadata {
+            mode: FileType::Directory.as_raw_mode() | SINGLE_FILE_MODE,
+            ..FileMetadata::default()
+        };
+        pass.mirror
+            .change(root, EntryChange::SetMetadata(&self.tree.metadata))
     }
 }
 
 fn measure(
     directory: &File,
     path: &Path,
+    only: Option<&OsStr>,
     known: Option<&Entry>,
     keeps_links: bool,
     pending: &mut PendingBytes,
 ) -> io::Result<()> {
-    for found in listing(directory, path)? {
+    for found in listing(directory, path, only)? {
         let name = found.file_name();
         let path = path.join(&name);
         let Some(stat) = present(found.metadata()).map_err(at(&path))? else {
@@ -269,7 +295,7 @@ fn measure(
             if let Some(below) = present(files::handle(directory, &name)).map_err(at(&path))?
                 && below.metadata()?.is_dir()
             {
-                measure(&below, &path, known, keeps_links, pending)?;
+                measure(&below, &path, None, known, keeps_links, pending)?;
             }
         } else if stat.is_file()
             && known.is_none_or(|known| !known.is_link && !known.is_unchanged(&stat))
@@ -291,7 +317,7 @@ impl<M: Mirror> Pass<'_, M> {
         path: &Path,
         entries: &mut Vec<Entry>,
     ) -> io::Result<bool> {
-        let mut listed = listing(directory, path)?;
+        let mut listed = listing(directory, path, self.only)?;
         listed.sort_by_cached_key(fs::DirEntry::file_name);
         let mut known = std::mem::replace(entries, Vec::with_capacity(listed.len()))
             .into_iter()

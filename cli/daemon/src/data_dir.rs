@@ -80,6 +80,10 @@ impl DataDir {
         agent(&self.path)
     }
 
+    pub(super) fn host_volumes(&self) -> PathBuf {
+        self.path.join("host-volumes")
+    }
+
     pub(super) fn member(&self) -> PathBuf {
         member(&self.path)
     }

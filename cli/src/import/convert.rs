@@ -268,13 +268,40 @@ impl SwarmService {
     }
 
     fn locate(&mut self, survey: &SwarmSurvey, mount: &Mount, tasks: &[Value]) {
-        let source = match (&mount.source, Pinning::of(mount, self.spec.mode)) {
-(MountSource::Volume { name, .. }, Some(Pinning::Always)) => name.replace(' ', "").replace("{{.Service.Name}}", &self.spec.name),
-(MountSource::Volume { name, .. }, _) if name.is_empty() => return self.differences.push(format!("Swarm deletes the volume without a name at {}, as at each update", mount.target)),
-(MountSource::Volume { name, .. }, Some(_)) => return self.differences.push(format!("each host keeps its own volume {name}, and tasks may start on other hosts than now")),
-(source @ MountSource::Bind { path, .. }, _) if source.api_socket().is_some() => return self.differences.push(format!("{path} leads to Muster's API, and no longer to Docker Engine")),
-(MountSource::Bind { path, .. }, _) if self.spec.task.placement.constraints.is_empty() && !self.spec.mode.is_global() => return self.differences.push(format!("it mounts {path} and has no constraint, so it may start on a host with other files")),
-(_, _) => return, };
+        let unconstrained =
+            self.spec.task.placement.constraints.is_empty() && !self.spec.mode.is_global();
+        let source = match (&mount.source, self.spec.pinning(mount)) {
+            (MountSource::Volume { name, .. }, Some(Pinning::Always)) => name
+                .replace(' ', "")
+                .replace("{{.Service.Name}}", &self.spec.name),
+            (MountSource::Volume { name, .. }, _) if name.is_empty() => {
+                let target = &mount.target;
+                let text = format!(
+                    "Swarm deletes the volume without a name at {target}, as at each update"
+                );
+                return self.differences.push(text);
+            }
+            (MountSource::Volume { name, .. }, Some(_)) => {
+                return self.differences.push(format!(
+                    "each host keeps its own volume {name}, and tasks may start on other hosts than now"
+                ));
+            }
+            (source @ MountSource::Bind { path, .. }, _) if source.api_socket().is_some() => {
+                let text = format!("{path} leads to Muster's API, and no longer to Docker Engine");
+                return self.differences.push(text);
+            }
+            (MountSource::Bind { path, .. }, Some(Pinning::Always)) if unconstrained => {
+                return self.differences.push(format!(
+                    "it will stay on the host that has the files of {path}, and waits for `muster volume adopt` if several have some"
+                ));
+            }
+            (MountSource::Bind { path, .. }, _) if unconstrained => {
+                return self.differences.push(format!(
+                    "it mounts {path} and has no constraint, so it may start on a host with other files"
+                ));
+            }
+            (_, _) => return,
+        };
         let mut started: Vec<_> = tasks
             .iter()
             .filter(|task| !string(&task["Status"]["ContainerStatus"]["ContainerID"]).is_empty())

@@ -64,6 +64,9 @@ pub fn run(args: &Args, context: &mut Context<'_>) -> Result<(), Error> {
                 for (name, is_pinned) in volumes::pinned(&stack) {
                     context.out.note(volumes::describe(name, is_pinned));
                 }
+                for name in volumes::on_hosts(&stack) {
+                    context.out.note(volumes::describe_on_host(&name));
+                }
                 context.out.note(files::summary(&list));
             }
         }

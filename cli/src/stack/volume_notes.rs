@@ -7,12 +7,19 @@ use tonic::Code;
 use crate::{connect::Daemon, error::Error};
 
 pub(super) async fn notes(stack: &Stack, daemon: &Daemon) -> Result<Vec<String>, Error> {
-    let pinned = volumes::pinned(stack);
-    if pinned.is_empty() {
+    let (pinned, on_hosts) = (volumes::pinned(stack), volumes::on_hosts(stack));
+    if pinned.is_empty() && on_hosts.is_empty() {
         return Ok(Vec::new());
     }
     let known = match daemon
-        .list_volumes(pinned.keys().map(ToString::to_string).collect(), false)
+        .list_volumes(
+            pinned
+                .keys()
+                .map(ToString::to_string)
+                .chain(on_hosts.clone())
+                .collect(),
+            false,
+        )
         .await
     {
         Ok(known) => known,
@@ -54,7 +61,26 @@ pub(super) async fn notes(stack: &Stack, daemon: &Daemon) -> Result<Vec<String>,
             (node, _) => format!("volume {name} is pinned to node {node}"),
         }
     };
-    Ok(pinned.into_iter().map(note).collect())
+    let on_host = |name: &String| {
+        // Another stack may have other data at this path.
+        let is_own =
+            |service: &String| stack.services.values().any(|own| own.spec.name == *service);
+        let volume = known.iter().find(|volume| volume.name == *name);
+        match volume
+            .filter(|volume| volume.services.is_empty() || volume.services.iter().any(is_own))
+        {
+            Some(volume) if !volume.problem.is_empty() => volume.problem.clone(),
+            Some(volume) if !volume.node_name.is_empty() => {
+                format!("volume {name} is pinned to node {}", volume.node_name)
+            }
+            _ => volumes::describe_on_host(name),
+        }
+    };
+    Ok(pinned
+        .into_iter()
+        .map(note)
+        .chain(on_hosts.iter().map(on_host))
+        .collect())
 }
 
 fn without_data(name: &str, is_pinned: bool) -> String {

@@ -92,6 +92,7 @@ fn object(volume: &v1::Volume) -> Value {
         "Labels": volume.labels,
         "Stack": volume.labels.get(STACK_LABEL),
         "Scope": scope(volume),
+        "HostPath": set(&volume.host_path),
         "Node": set(&volume.node_name),
         "NodeID": set(&volume.node_id),
         "Generation": is_pinned(volume).then_some(volume.generation),
@@ -116,6 +117,7 @@ fn pretty(volume: &v1::Volume, now: Timestamp) -> String {
             .top("Created", ago(volume.created_at));
         lines
             .top("Node", &volume.node_name)
+            .top("Host path", &volume.host_path)
             .top("Generation", volume.generation);
     }
     lines

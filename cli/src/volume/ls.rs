@@ -14,7 +14,7 @@ use crate::{
     },
 };
 
-/// List the named volumes of all nodes
+/// List the named volumes of all nodes, and the pinned bind mounts
 ///
 /// A volume with the scope cluster is pinned: its tasks run on its node. One with the scope node
 /// has separate data on each node. The size is - while its node is down, and until a large volume

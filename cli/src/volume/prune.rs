@@ -98,10 +98,13 @@ fn removals(volume: &v1::Volume) -> Vec<Removal> {
     };
     match volume.state() {
         State::New | State::Unused if volume.services.is_empty() => {
-            vec![(
-                request("", false),
-                format!("{name} ({})", size(size_bytes(volume))),
-            )]
+            let what = match volume.host_path.as_str() {
+                "" => format!("{name} ({})", size(size_bytes(volume))),
+                path => {
+                    format!("the pin and the former data of {name}, but not the files in {path}")
+                }
+            };
+            vec![(request("", false), what)]
         }
         State::InUse | State::New => {
             let outdated = |copy: &v1::volume::Copy| match (

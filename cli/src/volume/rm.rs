@@ -14,7 +14,7 @@ use crate::{
 /// Remove volumes with their data, on all nodes
 ///
 /// A volume that a service mounts is not removed. If its last tasks are still stopping, the command
-/// waits for them, up to 20s.
+/// waits for them, up to 20s. The files of a bind mount, or of a volume on a path or a device, stay.
 #[derive(clap::Args, Clone, Debug)]
 #[command(after_help = "Examples:
   muster volume rm shop_db

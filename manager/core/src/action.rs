@@ -7,6 +7,7 @@ use muster_types::{id::VolumeId, waiting::VolumeObstacle};
 use std::{collections::BTreeMap, net::Ipv4Addr};
 
 use muster_types::{
+    host_storage::HostStorage,
     id::{NetworkId, NodeId, ServiceId, TaskId},
     network::NetworkAddress,
     restart::RestartRecord,
@@ -59,6 +60,11 @@ pub struct VolumeBinding {
     /// Other nodes may have some too.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_provisional: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub storage: Option<HostStorage>,
+    /// The service that uses this data of a bind mount from now on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub service: Option<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -144,6 +150,13 @@ impl Action {
     /// formats would derive a different state from it.
     pub(crate) fn format(&self) -> u16 {
         match self {
+            Action::BindVolumes { volumes, .. }
+            | Action::CreateTask { volumes, .. }
+            | Action::AssignTask { volumes, .. }
+                if volumes.iter().any(|binding| binding.storage.is_some()) =>
+            {
+                crate::command::PROVENANCE
+            }
             Action::BindVolumes { .. } => VOLUMES,
             Action::CreateTask { volumes, .. } | Action::AssignTask { volumes, .. }
                 if !volumes.is_empty() =>

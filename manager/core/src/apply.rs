@@ -254,7 +254,13 @@ fn dispatch(
             address,
         } => node::describe(state, stamp, *id, description, address, touched)?,
         Command::NoteLastSeen { nodes } => node::note_last_seen(state, stamp, nodes),
-        Command::AdoptFormat(_) => stamp.version(),
+        Command::AdoptFormat(format) => {
+            // Running tasks now pin their host storage.
+            if *format == crate::command::PROVENANCE {
+                touched.every_service(state.services.keys().copied());
+            }
+            stamp.version()
+        }
         Command::Stack(command) => stack::apply(state, stamp, command, touched)?,
         Command::Access(command) => access::apply(state, stamp, command, touched)?,
         Command::Images(command) => image::apply(state, stamp, command)?,

@@ -86,6 +86,9 @@ pub fn plan(input: PlanInput<'_>, ids: &mut dyn IdSource) -> Plan {
     if (!pass.outage.is_none() || pass.is_guessing) && !pass.draft.is_empty() {
         pass.again.extend(services.keys());
     }
+    if pass.draft.pins().has_bound_path {
+        pass.again.extend(services.keys());
+    }
     pass.into_plan()
 }
 

@@ -1,6 +1,7 @@
 //! The volumes that services and tasks mount. The state keeps no list of a volume's users: it is derived here.
 
 pub mod effects;
+pub mod host_storage;
 pub mod removal;
 
 use std::{
@@ -10,31 +11,38 @@ use std::{
 };
 
 use muster_types::{
+    host_storage::HostStorage,
     id::{NodeId, ServiceId, TaskId},
-    mount::{Mount, MountSource},
+    mount::{Mount, MountSource, plain_path},
     placeholder::PlaceholderValues,
     service::{Mode, REPLICAS_MAX, Service, ServiceSpec},
     task::{Slot, Task, Template},
     task_state::{DesiredState, TaskState},
     time::Timestamp,
     version::{TemplateVersion, Version},
-    volume::{Pinning, Volume, VolumeCopy},
+    volume::{ExpectedContent, Pinning, Volume, VolumeCopy},
     waiting::{FilterFailure, VolumeObstacle, WaitingOn},
 };
 
-use crate::{assign, state::State};
+use crate::{
+    assign,
+    command::{PROVENANCE, VOLUMES},
+    state::State,
+};
 
-/// A named volume on the node's own disk, as one task mounts it.
+/// Data on the node's own disks, as one task mounts it.
 #[derive(Clone, Debug)]
 pub struct MountedVolume<'a> {
     /// With the values of its placeholders.
     pub name: Cow<'a, str>,
     pub pinning: Pinning,
     pub mount: &'a Mount,
+    pub storage: Option<HostStorage>,
 }
 
 /// Returns the volumes of a slot's next task. Names that depend on its node or id are not final, and never pinned.
 pub fn of_slot<'a>(
+    state: &'a State,
     service: &'a Service,
     template: &'a Template,
     slot: Slot,
@@ -50,12 +58,43 @@ pub fn of_slot<'a>(
         task_id: TaskId::from_bits(0),
         slot,
     };
-    mounted(template, service.spec.mode, move |name| values.fill(name))
+    mounted(
+        template,
+        move |mount| service.spec.pinning(mount),
+        move |text| values.fill(text),
+        move |path| host_storage::name_for_service(state, service, path),
+    )
 }
 
 /// Returns the volumes of all slots.
-pub fn of_service(service: &Service) -> impl Iterator<Item = MountedVolume<'_>> {
-    distinct_slots(service).flat_map(|slot| of_slot(service, &service.template, slot))
+pub fn of_service<'a>(
+    state: &'a State,
+    service: &'a Service,
+) -> impl Iterator<Item = MountedVolume<'a>> {
+    distinct_slots(service).flat_map(|slot| of_slot(state, service, &service.template, slot))
+}
+
+/// Returns the services with mounts, as they will be after the deployments in progress.
+pub(crate) fn upcoming(state: &State) -> Vec<Cow<'_, Service>> {
+    let targets = state
+        .stacks()
+        .filter(|stack| stack.is_active())
+        .filter_map(|stack| stack.target());
+    let specs = Vec::from_iter(
+        targets
+            .flat_map(|release| release.services.values())
+            .map(|one| &one.spec),
+    );
+    let replaced: BTreeSet<&str> = specs.iter().map(|spec| spec.name.as_str()).collect();
+    let has_mounts = |spec: &ServiceSpec| !spec.task.container.mounts.is_empty();
+    let drafted = specs
+        .iter()
+        .filter(|spec| has_mounts(spec))
+        .map(|spec| Cow::Owned(drafted(state, spec)));
+    let present = state.services().filter(|service| {
+        has_mounts(&service.spec) && !replaced.contains(service.spec.name.as_str())
+    });
+    drafted.chain(present.map(Cow::Borrowed)).collect()
 }
 
 /// Returns the service that a spec would become, as far as its volumes depend on it.
@@ -81,58 +120,67 @@ pub fn drafted(state: &State, spec: &ServiceSpec) -> Service {
 
 /// Returns the volumes of a task, also after its service was removed.
 pub fn of_task<'a>(state: &'a State, task: &'a Task) -> impl Iterator<Item = MountedVolume<'a>> {
-    let has_volumes = task
-        .template
-        .spec
-        .container
-        .mounts
-        .iter()
-        .any(|mount| matches!(mount.source, MountSource::Volume { .. }));
-    let service = has_volumes
-        .then(|| state.service(task.service_id))
-        .flatten();
-    let mode = match (service, task.slot) {
-        (Some(service), _) => service.spec.mode,
-        (None, Slot::Number(_)) => Mode::Replicated { replicas: 1 },
-        (None, Slot::Node(_)) => Mode::Global,
-    };
-    mounted(&task.template, mode, move |name| {
-        if name.contains("{{") {
-            assign::with_values(state, task, |values| values.fill(name))
-        } else {
-            Cow::Borrowed(name)
+    let pinning = move |mount: &Mount| {
+        mount.data_source()?;
+        match (state.service(task.service_id), task.slot) {
+            (Some(service), _) => service.spec.pinning(mount),
+            (None, Slot::Number(_)) => {
+                Pinning::of(mount, Mode::Replicated { replicas: 1 }, &BTreeMap::new())
+            }
+            (None, Slot::Node(_)) => Pinning::of(mount, Mode::Global, &BTreeMap::new()),
         }
+    };
+    let fill = move |text: &'a str| {
+        if text.contains("{{") {
+            assign::with_values(state, task, |values| values.fill(text))
+        } else {
+            Cow::Borrowed(text)
+        }
+    };
+    mounted(&task.template, pinning, fill, move |path| {
+        host_storage::name_for_task(state, task, path)
     })
 }
 
 fn mounted<'a>(
     template: &'a Template,
-    mode: Mode,
+    pinning: impl Fn(&Mount) -> Option<Pinning>,
     fill: impl Fn(&'a str) -> Cow<'a, str>,
+    name_of_path: impl Fn(&str) -> String,
 ) -> impl Iterator<Item = MountedVolume<'a>> {
-    template
-        .spec
-        .container
-        .mounts
-        .iter()
-        .filter_map(move |mount| {
-            let MountSource::Volume { name, .. } = &mount.source else {
-                return None;
-            };
-            Some(MountedVolume {
-                pinning: Pinning::of(mount, mode)?,
-                name: fill(name),
-                mount,
-            })
+    let mounts = template.spec.container.mounts.iter();
+    mounts.filter_map(move |mount| {
+        let (pinning, source) = (pinning(mount)?, fill(mount.data_source()?));
+        let (name, storage) = match &mount.source {
+            MountSource::Volume { options, .. } if options.is_local() => (source, None),
+            MountSource::Volume { options, .. } => {
+                let options = options.driver_options.iter();
+                let filled = options.map(|(key, value)| (key.clone(), fill(value).into_owned()));
+                (source, Some(HostStorage::Volume(filled.collect())))
+            }
+            MountSource::Bind { .. } | MountSource::Tmpfs { .. } => {
+                let path = plain_path(&source);
+                let name = match pinning {
+                    Pinning::Always | Pinning::IfPinned => name_of_path(&path),
+                    Pinning::Never => path.clone(),
+                };
+                (name.into(), Some(HostStorage::Bind(path)))
+            }
+        };
+        Some(MountedVolume {
+            name,
+            pinning,
+            mount,
+            storage,
         })
+    })
 }
 
 /// Returns the slots of the service that can differ in their volumes. A service without replicas has its first.
 pub fn distinct_slots(service: &Service) -> impl Iterator<Item = Slot> + use<> {
     let mut mounts = service.spec.task.container.mounts.iter();
-    let has_placeholders = mounts.any(
-        |mount| matches!(&mount.source, MountSource::Volume { name, .. } if name.contains("{{")),
-    );
+    let has_placeholders =
+        mounts.any(|mount| mount.data_source().is_some_and(|name| name.contains("{{")));
     let count = match service.spec.mode {
         Mode::Replicated { replicas: count }
         | Mode::ReplicatedJob {
@@ -204,29 +252,42 @@ pub(crate) fn leaves_with_volume(state: &State, task: &Task) -> bool {
         && is_pinned(state, task)
 }
 
-/// Returns whether the template has a volume that its first task would pin.
+/// Returns the log format from which on the template's first task pins all its volumes. `None` if it pins none.
 #[must_use]
-pub fn pins(template: &Template, mode: Mode) -> bool {
-    template
-        .spec
-        .container
-        .mounts
-        .iter()
-        .any(|mount| Pinning::of(mount, mode) == Some(Pinning::Always))
+pub fn format_to_pin(template: &Template, spec: &ServiceSpec) -> Option<u16> {
+    formats_to_pin(template, spec).max()
 }
 
-/// Returns whether any service has a volume to pin.
+fn formats_to_pin(template: &Template, spec: &ServiceSpec) -> impl Iterator<Item = u16> {
+    let mounts = template.spec.container.mounts.iter();
+    let pinned = mounts.filter(|mount| spec.pinning(mount) == Some(Pinning::Always));
+    pinned.map(|mount| HostStorage::of(&mount.source).map_or(VOLUMES, |_| PROVENANCE))
+}
+
+/// Returns whether any service has a volume that the managers can pin.
 #[must_use]
 pub fn are_needed(state: &State) -> bool {
-    state
+    let mut formats = state
         .services()
-        .any(|service| pins(&service.template, service.spec.mode))
+        .flat_map(|service| formats_to_pin(&service.template, &service.spec));
+    let known = state.log_format().max(VOLUMES);
+    formats.any(|format| format <= known)
 }
 
-/// Returns whether the cluster has data that the rules of [`crate::command::PROVENANCE`] protect.
+/// Returns whether the cluster has data that the rules of [`PROVENANCE`] protect.
 #[must_use]
 pub fn need_provenance(state: &State) -> bool {
-    state.volumes().pinned().next().is_some() || !state.operations().stores.is_empty()
+    state.volumes().pinned().next().is_some()
+        || !state.operations().stores.is_empty()
+        || state
+            .services()
+            .flat_map(|service| of_service(state, service))
+            .any(|one| {
+                // Only from then on do the nodes report which volumes with options are on their own disks.
+                let has_options = |(_, copy)| copy == VolumeCopy::Remote;
+                one.pinning == Pinning::Always
+                    && (one.storage.is_some() || state.volumes().copies(&one.name).any(has_options))
+            })
 }
 
 /// The users of one name.
@@ -244,7 +305,7 @@ pub struct VolumeUsers<'a> {
 pub fn users(state: &State) -> BTreeMap<Cow<'_, str>, VolumeUsers<'_>> {
     let mut users: BTreeMap<_, VolumeUsers<'_>> = BTreeMap::new();
     for service in state.services() {
-        for mounted in of_service(service) {
+        for mounted in of_service(state, service) {
             users
                 .entry(mounted.name)
                 .or_default()
@@ -264,12 +325,29 @@ pub fn users(state: &State) -> BTreeMap<Cow<'_, str>, VolumeUsers<'_>> {
     users
 }
 
-/// Returns the node of a volume. A volume without data is free again once its node has left the cluster.
+/// Returns the node of a volume. A volume without data is free again once its node has left the cluster, or if its path has
+/// appeared only on other nodes.
 #[must_use]
 pub fn node_of(state: &State, volume: &Volume) -> Option<NodeId> {
-    volume
-        .node
-        .filter(|node| volume.content.has_data() || state.node(*node).is_some())
+    let is_elsewhere = |node: NodeId| {
+        let has_path = |copy: VolumeCopy| copy != VolumeCopy::Remote;
+        let copies = || {
+            state
+                .volumes()
+                .copies(&volume.name)
+                .filter(|(_, copy)| has_path(*copy))
+        };
+        volume.storage.is_some()
+            && volume.content == ExpectedContent::New
+            && copies().next().is_some()
+            && copies().all(|(other, _)| other != node)
+            && !state.tasks_of_node(node).any(|task| {
+                task.holds_resources() && of_task(state, task).any(|one| one.name == volume.name)
+            })
+    };
+    volume.node.filter(|node| {
+        volume.content.has_data() || state.node(*node).is_some() && !is_elsewhere(*node)
+    })
 }
 
 /// Returns the evidence on the disks that the volume has a generation which a restored state does not know.
@@ -340,6 +418,7 @@ pub fn obstacle(
     (waits_for_choice || pinned.is_some_and(|volume| known.is_contested(volume))).then(|| {
         let holders = known
             .copies(name)
+            .filter(|(_, copy)| copy.is_data())
             .filter_map(|(node, _)| node_names.get(&node));
         let mut nodes: Vec<String> = holders.cloned().collect();
         nodes.sort();
@@ -363,13 +442,15 @@ pub fn with_data_on(state: &State, node: NodeId) -> Vec<Cow<'_, str>> {
         .filter(is_there)
         .map(|volume| Cow::from(&volume.name));
     // No task has run with these since the upgrade.
-    let mounted = state.services().flat_map(of_service);
+    let mounted = state
+        .services()
+        .flat_map(|service| of_service(state, service));
     let unbound = mounted.filter(|MountedVolume { name, pinning, .. }| {
         *pinning == Pinning::Always
             && known.get(name).is_none()
             && known
                 .copy(name, node)
-                .is_some_and(|copy| copy != VolumeCopy::Remote)
+                .is_some_and(|copy| copy.is_data() && !copy.is_finding())
     });
     pinned
         .chain(unbound.map(|mounted| mounted.name))
@@ -389,9 +470,9 @@ pub fn silent_nodes(state: &State) -> impl Iterator<Item = NodeId> {
 
 /// Returns whether each slot of the service has a pinned volume of its own.
 #[must_use]
-pub fn has_slot_volumes(service: &Service) -> bool {
+pub fn has_slot_volumes(state: &State, service: &Service) -> bool {
     let names = |slot| {
-        of_slot(service, &service.template, Slot::Number(slot))
+        of_slot(state, service, &service.template, Slot::Number(slot))
             .filter(|one| one.pinning == Pinning::Always)
             .map(|one| one.name)
     };
@@ -400,13 +481,14 @@ pub fn has_slot_volumes(service: &Service) -> bool {
 
 /// Returns whether some slot of the service would mount the volume, whatever its present scale.
 #[must_use]
-pub fn is_of_a_slot(service: &Service, name: &str) -> bool {
+pub fn is_of_a_slot(state: &State, service: &Service, name: &str) -> bool {
     let digits = name.split(|letter: char| !letter.is_ascii_digit());
     // The slot may follow other digits.
     let mut slots =
         digits.flat_map(|digits| (0..digits.len()).filter_map(|from| digits[from..].parse().ok()));
     slots.any(|slot| {
-        of_slot(service, &service.template, Slot::Number(slot)).any(|mounted| mounted.name == name)
+        of_slot(state, service, &service.template, Slot::Number(slot))
+            .any(|mounted| mounted.name == name)
     })
 }
 

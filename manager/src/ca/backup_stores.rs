@@ -52,10 +52,27 @@ pub(crate) fn repository(
     }
     Ok(v1::BackupRepository {
         url: store.url.clone(),
-        path: volume.map_or_else(
-            || STATE_REPOSITORY.to_owned(),
-            |name| format!("volumes/{name}"),
-        ),
+        path: volume.map_or_else(|| STATE_REPOSITORY.to_owned(), directory),
         secrets: Some(secrets),
     })
+}
+
+/// Returns the directory of a volume's repository in its store. No named volume begins with the `_` of a path.
+pub(crate) fn directory(volume: &str) -> String {
+    /// Keeps the name below the limit of file systems.
+    const CHARS_MAX: usize = 100;
+    if !muster_types::host_storage::is_path(volume) {
+        return format!("volumes/{volume}");
+    }
+    let plain = volume
+        .chars()
+        .take(CHARS_MAX)
+        .map(|c| if c.is_ascii_alphanumeric() { c } else { '_' });
+    let digest = ring::digest::digest(&ring::digest::SHA256, volume.as_bytes());
+    let short = digest
+        .as_ref()
+        .first_chunk()
+        .copied()
+        .map_or(0, u64::from_be_bytes);
+    format!("volumes/{}-{short:016x}", String::from_iter(plain))
 }

@@ -10,13 +10,14 @@ use std::{
 use muster_core::{
     command::{Command, PROVENANCE, VolumeCommand},
     state::State,
-    volumes::node_name,
+    volumes::{host_storage, node_name},
 };
 use muster_proto::v1::{
     self,
-    volume_request::{Request, Supersession, Survey},
+    volume_request::{HostVolume, Request, Supersession, Survey},
 };
 use muster_types::{
+    host_storage::HostStorage,
     id::NodeId,
     lock::MutexExt,
     validate,
@@ -42,8 +43,12 @@ const CONFIRM_MAX: Duration = Duration::from_secs(10);
 /// Maximum number of names that a node looks up one by one. It lists all its volumes for more.
 const NAMES_MAX: usize = 32;
 
-/// Maximum number of changes in one command. With the longest names they take 350 KiB.
-const CHANGES_MAX: usize = 1_000;
+/// Maximum size of the changes in one command, and the size of one without its name.
+const CHANGES_BYTES_MAX: usize = 350 << 10;
+const CHANGE_BYTES: usize = 100;
+
+/// Time for which surveys include the storage of a spec that is being admitted.
+const ADMISSION_MAX: Duration = Duration::from_mins(10);
 
 type Pending = (Request, oneshot::Sender<v1::VolumeResponse>);
 
@@ -75,6 +80,8 @@ pub(crate) struct LatestSurvey {
     pub(crate) superseded: BTreeMap<String, Marker>,
     /// Log index at which the leader last checked for further markers.
     pub(crate) examined: u64,
+    /// Storage that a spec will pin, and the time of its admission.
+    pub(crate) admitted: BTreeMap<String, (HostStorage, Instant)>,
     pub(crate) details: BTreeMap<String, v1::NodeVolume>,
     /// The latest finished operation of the node that it knows to be finished.
     pub(crate) settled: Option<muster_types::id::OperationId>,
@@ -182,8 +189,13 @@ impl NodeVolumes {
                 successor: successor.clone(),
             });
         let survey = Survey {
+            host_volumes: replica.read(|state| self.host_volumes(state, &names, &claims)),
             supersessions: supersessions.collect(),
-            claims: claims.iter().map(Into::into).collect(),
+            claims: claims
+                .iter()
+                .filter(|claim| claim.storage.is_none())
+                .map(Into::into)
+                .collect(),
             names: names.clone(),
             with_sizes,
         };
@@ -205,7 +217,7 @@ impl NodeVolumes {
         let found = timeout(SURVEY_MAX, self.call(Request::Survey(survey))).await;
         let mut found =
             found.map_err(|_elapsed| "its engine does not respond; check it, then try again")??;
-        found.retain(|volume| validate::named_volume(&volume.name, &BTreeMap::new()).is_ok());
+        found.retain(|volume| validate::volume_or_path(&volume.name).is_ok());
 
         let (changes, is_first) = replica.read(|state| {
             (
@@ -222,7 +234,9 @@ impl NodeVolumes {
                     .map(|volume| (volume.name.clone(), volume)),
             );
         }
-        let mut parts: Vec<&[_]> = changes.chunks(CHANGES_MAX).collect();
+        let longest = changes.iter().map(|(name, _)| name.len()).max();
+        let count = CHANGES_BYTES_MAX / (longest.unwrap_or_default() + CHANGE_BYTES);
+        let mut parts: Vec<&[_]> = changes.chunks(count).collect();
         if parts.is_empty() && is_first {
             parts.push(&[]);
         }
@@ -240,6 +254,37 @@ impl NodeVolumes {
             self.latest().surveyed_at = Some(Instant::now());
         }
         Ok(())
+    }
+
+    fn host_volumes(
+        &self,
+        state: &State,
+        names: &[String],
+        claims: &[Claim],
+    ) -> BTreeMap<String, HostVolume> {
+        if !state.uses_provenance() {
+            return BTreeMap::new();
+        }
+        let (known, mut all) = (state.volumes(), host_storage::all(state));
+        let admitted = &mut self.latest().admitted;
+        admitted.retain(|name, (_, at)| at.elapsed() < ADMISSION_MAX && known.get(name).is_none());
+        for (name, (storage, _)) in admitted {
+            all.entry(name.clone()).or_insert_with(|| storage.clone());
+        }
+        all.retain(|name, _| names.is_empty() || names.contains(name));
+        let described = all.into_iter().map(|(name, storage)| {
+            let is_settled = |row: &Volume| row.content.has_data() && row.provisional_for.is_none();
+            let volume = HostVolume {
+                storage: Some((&storage).into()),
+                claim: claims
+                    .iter()
+                    .find(|claim| claim.name == name)
+                    .map(Into::into),
+                is_searched: !names.is_empty() || !known.get(&name).is_some_and(is_settled),
+            };
+            (name, volume)
+        });
+        described.collect()
     }
 }
 
@@ -296,6 +341,7 @@ fn changes(
             Some(VolumeCopy::Superseded(marker)) if state.log_format() < PROVENANCE => {
                 Some(VolumeCopy::Marked(marker))
             }
+            Some(VolumeCopy::OnDevice) if !state.uses_provenance() => Some(VolumeCopy::Remote),
             copy => copy,
         };
         (volume.name.as_str(), copy)

@@ -278,6 +278,7 @@ impl OperationRunner {
                 .iter()
                 .filter(is_there)
                 .filter_map(|row| self.job(state, row, Some(node), round))
+                .map(jobs::for_any_agent)
                 .collect();
             let known = session.latest().settled;
             let news: Vec<_> = operations
@@ -294,7 +295,7 @@ impl OperationRunner {
             let abandoned = news
                 .into_iter()
                 .filter(|row| row.failure.is_some())
-                .map(jobs::bare)
+                .map(|row| jobs::for_any_agent(jobs::bare(state, row)))
                 .collect();
             let ids: Vec<String> = jobs.iter().map(|job| job.id.clone()).collect();
             round.awaited.insert(node);
@@ -328,12 +329,15 @@ impl OperationRunner {
 
     fn expire(&self, state: &State, copy: &LeftCopy, round: &mut Round) {
         let session = self.sessions.volumes().remove(&copy.node).flatten();
+        // The files at a path of the host stay, with the record that they are superseded.
+        let is_kept = muster_core::volumes::host_storage::of(state, &copy.name).is_some();
+        let session = session.filter(|_| !is_kept);
         let (request, is_member) = (jobs::expiry(state, copy), state.node(copy.node).is_some());
         let (replica, sessions, copy) = (self.replica.clone(), self.sessions.clone(), copy.clone());
         round.requests.spawn(platform::inherit(async move {
             let is_gone = match session {
                 Some(session) => confirm_current(&replica, &sessions, &copy.name).await.is_ok() && session.call(request).await.is_ok(),
-                None => !is_member,
+                None => is_kept || !is_member,
             };
             if is_gone && let Err(error) = replica.propose(OperationCommand::ForgetCopy(copy).into()).await {
                 tracing::debug!(%error, "the removal of a former copy could not be saved; trying again");

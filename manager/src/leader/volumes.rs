@@ -1,7 +1,7 @@
 //! Keeps the replicated state informed of the nodes' volumes, and begins to pin volumes after an upgrade.
 //!
 //! A node is surveyed when its session begins, when it has to write a marker, and from time to time while the cluster
-//! has pinned volumes.
+//! has volumes to pin.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -65,7 +65,7 @@ struct Surveyor {
     sessions: Sessions,
     surveys: JoinSet<NodeId>,
     running: BTreeSet<NodeId>,
-    /// Log index at which no service was found that needs pinned volumes.
+    /// Log index at which no service was found that needs a newer format.
     examined: Option<u64>,
     unconfirmed_since: Option<Instant>,
 }
@@ -75,8 +75,7 @@ impl Surveyor {
         let command = if self.replica.read(State::uses_volumes) {
             let confirmation = self.survey().map(Command::Volumes);
             confirmation.or_else(|| {
-                self.replica
-                    .read(lacks_provenance)
+                self.lacks_provenance()
                     .then_some(Command::AdoptFormat(PROVENANCE))
             })
         } else {
@@ -97,6 +96,19 @@ impl Surveyor {
             let is_needed = self.examined != index
                 && state.log_format() >= VOLUMES
                 && volumes::are_needed(state);
+            self.examined = index.filter(|_| !is_needed);
+            is_needed
+        })
+    }
+
+    /// An upgraded cluster with data does not wait for a user to begin the format, because that data is at risk.
+    fn lacks_provenance(&mut self) -> bool {
+        self.replica.read(|state| {
+            let index = Some(state.applied().index);
+            let is_needed = self.examined != index
+                && !state.uses_provenance()
+                && state.log_format() >= PROVENANCE
+                && volumes::need_provenance(state);
             self.examined = index.filter(|_| !is_needed);
             is_needed
         })
@@ -144,9 +156,10 @@ impl Surveyor {
     fn due(&self, volumes: &NodeVolumes) -> Option<Vec<String>> {
         self.replica.read(|state| {
             let (known, mut latest) = (state.volumes(), volumes.latest());
+            let has_data = state.uses_provenance() || known.pinned().next().is_some();
             if latest
                 .surveyed_at
-                .is_none_or(|at| at.elapsed() >= INTERVAL && known.pinned().next().is_some())
+                .is_none_or(|at| at.elapsed() >= INTERVAL && has_data)
             {
                 return Some(Vec::new());
             }
@@ -169,9 +182,4 @@ impl Surveyor {
             .filter(|names| !names.is_empty())
         })
     }
-}
-
-/// An upgraded cluster with data does not wait for a user to begin the format, because that data is at risk.
-fn lacks_provenance(state: &State) -> bool {
-    !state.uses_provenance() && state.log_format() >= PROVENANCE && volumes::need_provenance(state)
 }

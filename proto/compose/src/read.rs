@@ -91,9 +91,10 @@ impl Project {
             let files = files::all(&root, kind, &mut known, findings);
             stack.files.extend(files);
         }
+        let mut backups = std::mem::take(&mut known.backups);
         for (key, node) in services {
             service_name(key, node, findings);
-            if let Some(service) = service::read(key, node, &known, findings) {
+            if let Some(service) = service::read(key, node, &known, &mut backups, findings) {
                 stack.services.insert(key.to_owned(), service);
             }
         }
@@ -121,7 +122,7 @@ impl Project {
         }
         self.dependencies(&mut stack, findings);
         self.links(&mut stack, findings);
-        backups::attach(&known.backups, &mut stack, findings);
+        backups::attach(&backups, &mut stack, findings);
         ports::conflicts(&stack, findings);
         routes::conflicts(&stack, findings);
         networks::conflicts(&stack, findings);

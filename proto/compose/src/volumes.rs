@@ -1,13 +1,17 @@
 //! Reports where the data of a stack lives: which volumes are pinned, and which data no volume keeps.
 
 use muster_types::rollout::UpdateOrder;
-use std::{collections::BTreeMap, path::Path};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::Path,
+};
 
 use muster_types::{
-    mount::{Mount, MountSource},
+    host_storage::HostStorage,
+    mount::{Mount, MountSource, plain_path},
     parse,
     service::ServiceSpec,
-    volume::{Pinning, SCOPE_LABEL},
+    volume::{Pinning, SCOPE_LABEL, scope_label},
 };
 
 use crate::{finding::Findings, stack::Stack};
@@ -28,20 +32,44 @@ const STORES: &[(&[&str], &str)] = &[
     (&["neo4j"], "/data"),
 ];
 
-/// Returns the named volumes on the nodes' own disks, and whether each is pinned.
+/// Returns the plain named volumes, and whether each is pinned.
 #[must_use]
 pub fn pinned(stack: &Stack) -> BTreeMap<&str, bool> {
     let mut volumes: BTreeMap<&str, bool> = BTreeMap::new();
     for spec in stack.services.values().map(|service| &service.spec) {
         for mount in &spec.task.container.mounts {
-            if let (MountSource::Volume { name, .. }, Some(pinning)) =
-                (&mount.source, Pinning::of(mount, spec.mode))
+            if let (MountSource::Volume { name, options }, Some(pinning)) =
+                (&mount.source, spec.pinning(mount))
+                && options.is_local()
             {
                 *volumes.entry(name).or_default() |= pinning == Pinning::Always;
             }
         }
     }
     volumes
+}
+
+/// Returns the bind mounts and the volumes on paths or devices that pin their tasks.
+#[must_use]
+pub fn on_hosts(stack: &Stack) -> BTreeSet<String> {
+    let specs = stack.services.values().map(|service| &service.spec);
+    let mounts = specs.flat_map(|spec| {
+        spec.task.container.mounts.iter().filter(|mount| {
+            spec.pinning(mount) == Some(Pinning::Always) && HostStorage::of(&mount.source).is_some()
+        })
+    });
+    mounts
+        .filter_map(Mount::data_source)
+        .map(plain_path)
+        .collect()
+}
+
+/// Describes a volume of [`on_hosts`] whose node is not known.
+#[must_use]
+pub fn describe_on_host(name: &str) -> String {
+    format!(
+        "volume {name} is pinned to the node that has its files, or else to that of its first task, unless it is on a shared file system"
+    )
 }
 
 /// Describes a volume of [`pinned`] whose node is not known.
@@ -56,7 +84,7 @@ pub fn describe(name: &str, is_pinned: bool) -> String {
 
 /// Warns of data that a task leaves behind when it is replaced.
 pub fn warn(stack: &Stack, findings: &mut Findings) {
-    let pinned = pinned(stack);
+    let (pinned, on_hosts) = (pinned(stack), on_hosts(stack));
     for (key, service) in &stack.services {
         let path = format!("services.{key}.volumes");
         let spec = &service.spec;
@@ -75,9 +103,8 @@ pub fn warn(stack: &Stack, findings: &mut Findings) {
             );
             findings.warning(service.at, &path, text);
         }
-        let is_written = |mount: &&Mount| {
-            mount.is_exclusive() && Pinning::of(mount, spec.mode) == Some(Pinning::Always)
-        };
+        let is_written =
+            |mount: &&Mount| mount.is_exclusive() && spec.pinning(mount) == Some(Pinning::Always);
         if let Some(mount) = spec
             .task
             .container
@@ -97,7 +124,7 @@ pub fn warn(stack: &Stack, findings: &mut Findings) {
             );
         }
         if let Some(text) =
-            data_directory(spec).and_then(|directory| exposed(spec, directory, &pinned))
+            data_directory(spec).and_then(|directory| exposed(spec, directory, &pinned, &on_hosts))
         {
             findings.warning(service.at, &path, text);
         }
@@ -131,7 +158,12 @@ fn data_directory(spec: &ServiceSpec) -> Option<&str> {
     )
 }
 
-fn exposed(spec: &ServiceSpec, directory: &str, pinned: &BTreeMap<&str, bool>) -> Option<String> {
+fn exposed(
+    spec: &ServiceSpec,
+    directory: &str,
+    pinned: &BTreeMap<&str, bool>,
+    on_hosts: &BTreeSet<String>,
+) -> Option<String> {
     let covers = |mount: &&Mount| {
         Path::new(directory).starts_with(&mount.target)
             || Path::new(&mount.target).starts_with(directory)
@@ -144,16 +176,20 @@ fn exposed(spec: &ServiceSpec, directory: &str, pinned: &BTreeMap<&str, bool>) -
     if spec.mode.is_global() || !spec.task.placement.constraints.is_empty() {
         return None;
     }
-    let what = match &mount.source {
-        MountSource::Bind { path, .. } => path,
-        MountSource::Volume { name, options }
-            if pinned.get(name.as_str()) == Some(&false)
-                && !options.labels.contains_key(SCOPE_LABEL) =>
-        {
-            name
+    let what = mount.data_source()?;
+    let has_scope = match &mount.source {
+        MountSource::Volume { options, .. } => options.labels.contains_key(SCOPE_LABEL),
+        MountSource::Bind { .. } | MountSource::Tmpfs { .. } => {
+            spec.labels.contains_key(&scope_label(what))
         }
-        MountSource::Volume { .. } | MountSource::Tmpfs { .. } => return None,
     };
+    if has_scope
+        || spec.pinning(mount).is_none()
+        || pinned.get(what) == Some(&true)
+        || on_hosts.contains(&plain_path(what))
+    {
+        return None;
+    }
     Some(format!(
         "the data in {what} stays behind when a task moves to another node; use a named volume for each replica, or add a placement constraint"
     ))

@@ -28,7 +28,18 @@ impl From<&Assignment> for v1::Assignment {
             limits: Some((&domain.limits).into()),
             networks: domain.networks.iter().map(Into::into).collect(),
             allows_new_privileges: !domain.no_new_privileges,
-            volumes: domain.volumes.iter().map(Into::into).collect(),
+            volumes: domain
+                .volumes
+                .iter()
+                .filter(|claim| claim.storage.is_none())
+                .map(Into::into)
+                .collect(),
+            host_volumes: domain
+                .volumes
+                .iter()
+                .filter(|claim| claim.storage.is_some())
+                .map(Into::into)
+                .collect(),
             awaits_volumes: domain.awaits_volumes,
         }
     }
@@ -52,7 +63,7 @@ impl TryFrom<v1::Assignment> for Assignment {
             limits: field::required("limits", wire.limits)?,
             networks: field::list("networks", wire.networks)?,
             no_new_privileges: !wire.allows_new_privileges,
-            volumes: field::list("volumes", wire.volumes)?,
+            volumes: field::list("volumes", [wire.volumes, wire.host_volumes].concat())?,
             awaits_volumes: wire.awaits_volumes,
         })
     }

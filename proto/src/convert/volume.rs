@@ -1,6 +1,9 @@
 //! Pinned volumes between managers and agents.
 
-use muster_types::volume::{Claim, ExpectedContent, Marker, VolumeCopy};
+use muster_types::{
+    host_storage::HostStorage,
+    volume::{Claim, ExpectedContent, Marker, VolumeCopy},
+};
 
 use super::{ConvertError, Result, field};
 use crate::v1::{self, volume_claim};
@@ -25,6 +28,31 @@ impl TryFrom<v1::VolumeMarker> for Marker {
     }
 }
 
+impl From<&HostStorage> for v1::HostStorage {
+    fn from(domain: &HostStorage) -> Self {
+        match domain.clone() {
+            HostStorage::Bind(path) => Self {
+                path,
+                ..Self::default()
+            },
+            HostStorage::Volume(options) => Self {
+                options,
+                ..Self::default()
+            },
+        }
+    }
+}
+
+impl From<v1::HostStorage> for HostStorage {
+    fn from(wire: v1::HostStorage) -> Self {
+        if wire.options.is_empty() {
+            Self::Bind(wire.path)
+        } else {
+            Self::Volume(wire.options)
+        }
+    }
+}
+
 impl From<&Claim> for v1::VolumeClaim {
     fn from(domain: &Claim) -> Self {
         let (content, upload) = match domain.content {
@@ -39,6 +67,7 @@ impl From<&Claim> for v1::VolumeClaim {
             marker: Some(domain.marker.into()),
             content: content.into(),
             upload_id: upload.map(|id| id.to_string()).unwrap_or_default(),
+            storage: domain.storage.as_ref().map(Into::into),
         }
     }
 }
@@ -63,6 +92,7 @@ impl TryFrom<v1::VolumeClaim> for Claim {
             marker: field::required("marker", wire.marker)?,
             name: wire.name,
             content,
+            storage: wire.storage.map(Into::into),
         })
     }
 }
@@ -74,9 +104,15 @@ impl TryFrom<&v1::NodeVolume> for VolumeCopy {
         Ok(match field::optional("marker", wire.marker.clone())? {
             Some(marker) if wire.successor.is_some() => Self::Superseded(marker),
             Some(marker) => Self::Marked(marker),
+            None if wire.is_on_device => Self::OnDevice,
             None if wire.is_remote => Self::Remote,
             None if wire.is_unreadable => Self::Unreadable,
-            None => Self::Unmarked,
+            None => match wire.finding {
+                Some(found) if found.is_shared => Self::Shared,
+                Some(found) if found.is_empty => Self::Empty,
+                Some(found) => Self::Found(found.digest),
+                None => Self::Unmarked,
+            },
         })
     }
 }

@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::location::{S3Credentials, StoreLocation};
 use crate::{
+    mount::plain_path,
     parse::{self, ParseError, QuotedInput},
     schedule::{self, Schedule},
 };
@@ -60,7 +61,10 @@ pub struct Retention(pub BTreeMap<String, u32>);
 /// Returns the name of a label. `volume` is the source of the mount, with its placeholders.
 #[must_use]
 pub fn label(volume: &str, key: &str) -> String {
-    format!("{LABEL_PREFIX}{}.{key}", volume.replace(' ', ""))
+    format!(
+        "{LABEL_PREFIX}{}.{key}",
+        plain_path(volume).replace(' ', "")
+    )
 }
 
 impl BackupPolicy {

@@ -20,6 +20,7 @@ pub mod engine_options;
 pub mod event;
 pub mod file;
 pub mod health;
+pub mod host_storage;
 pub mod id;
 pub mod isolation;
 pub mod lock;

@@ -4,6 +4,8 @@ use std::{collections::BTreeMap, fmt, path::Path};
 
 use serde::{Deserialize, Serialize};
 
+use crate::host_storage;
+
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum MountSource {
     /// A volume of the engine, created on first use. An empty name stands for a new volume of each
@@ -174,24 +176,23 @@ impl Mount {
         plain_path(&self.target) == plain_path(target)
     }
 
-    /// Returns whether two tasks of one slot must not use the mount at the same time.
+    /// Returns the name of the volume or the path of the host, if it can have data that outlives a task.
     #[must_use]
-    pub fn is_exclusive(&self) -> bool {
+    pub fn data_source(&self) -> Option<&str> {
         match &self.source {
-            MountSource::Volume { name, .. } => !self.read_only && !name.is_empty(),
-            MountSource::Bind { .. } | MountSource::Tmpfs { .. } => false,
+            MountSource::Volume { name, .. } if !name.is_empty() => Some(name),
+            MountSource::Bind { path, .. } if host_storage::can_have_data(path) => Some(path),
+            MountSource::Volume { .. } | MountSource::Bind { .. } | MountSource::Tmpfs { .. } => {
+                None
+            }
         }
     }
 
-    /// Returns whether the task may write data to the mount that outlives it. A socket holds none.
+    /// Returns whether the task may write data to the mount that outlives it. Two tasks of one slot must not do that at
+    /// the same time.
     #[must_use]
-    pub fn keeps_data(&self) -> bool {
-        match &self.source {
-            MountSource::Bind { path, .. } => {
-                !self.read_only && path.rsplit('.').next() != Some("sock")
-            }
-            MountSource::Volume { .. } | MountSource::Tmpfs { .. } => self.is_exclusive(),
-        }
+    pub fn is_exclusive(&self) -> bool {
+        !self.read_only && self.data_source().is_some()
     }
 
     pub(crate) fn has_tmpfs_options(&self) -> bool {

@@ -120,6 +120,7 @@ fn rules(spec: &ServiceSpec) -> Result {
     } = task;
     service_name(name)?;
     labels::check("labels", "service", labels)?;
+    mounts::scope_labels(labels)?;
     self::mode(*mode)?;
     container::check(container, &PlaceholderValues::example(spec))?;
     resources::check(resources)?;
@@ -156,7 +157,7 @@ fn size(bytes: usize) -> Result {
 pub use cluster::cluster_spec;
 pub use credentials::credentials;
 pub use files::{file_content, file_spec};
-pub use mounts::named_volume;
+pub use mounts::{named_volume, volume_or_path};
 pub use networks::{foreign_container, network_spec};
 
 /// Returns the first rule that an operator's change to a node breaks.

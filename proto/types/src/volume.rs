@@ -1,13 +1,17 @@
 //! Volumes of the cluster. A pinned volume has its data on one node, and its tasks run there.
 
-use std::{collections::BTreeMap, ops::Range};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Range,
+};
 
 use serde::{Deserialize, Serialize};
 
 use crate::{
+    host_storage::HostStorage,
     id::{NodeId, UploadId, VolumeId},
-    mount::{Mount, MountSource, VolumeOptions},
-    service::Mode,
+    mount::{Mount, MountSource, VolumeOptions, plain_path},
+    service::{Mode, ServiceSpec},
     time::Timestamp,
     version::Version,
 };
@@ -16,49 +20,67 @@ use crate::{
 /// clients of any version.
 pub const SCOPE_LABEL: &str = "muster.scope";
 
-/// Values of [`SCOPE_LABEL`]: one volume in the cluster, or one on each node.
+/// Values of [`SCOPE_LABEL`]: one volume in the cluster, one on each node, or storage that all nodes share.
 pub const SCOPE_CLUSTER: &str = "cluster";
 pub const SCOPE_NODE: &str = "node";
+pub const SCOPE_SHARED: &str = "shared";
+pub const SCOPES: [&str; 3] = [SCOPE_CLUSTER, SCOPE_NODE, SCOPE_SHARED];
+
+/// Returns the label of a service that chooses the scope of a bind mount, which has no labels of its own.
+#[must_use]
+pub fn scope_label(path: &str) -> String {
+    format!("{SCOPE_LABEL}.{}", plain_path(path).replace(' ', ""))
+}
 
 /// Whether a mount keeps its task on the node of its volume.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Pinning {
     /// The first task pins the volume.
     Always,
-    /// Several replicas use one name. They follow a volume that something else has pinned.
+    /// Several replicas use one name, or the mount only reads a path. They follow a volume that something else has pinned.
     IfPinned,
     /// Each node has a volume of its own.
     Never,
 }
 
 impl Pinning {
-    /// Returns `None` unless the mount is a named volume on the node's own disk.
+    /// Returns `None` unless the mount has data on the node's own disks. `labels` are those of the service.
     #[must_use]
-    pub fn of(mount: &Mount, mode: Mode) -> Option<Self> {
-        let MountSource::Volume { name, options } = &mount.source else {
-            return None;
+    pub fn of(mount: &Mount, mode: Mode, labels: &BTreeMap<String, String>) -> Option<Self> {
+        let name = mount.data_source()?;
+        let (scope, device, only_follows) = match &mount.source {
+            MountSource::Volume { options, .. } => {
+                if !options.is_local() {
+                    HostStorage::of(&mount.source)?;
+                }
+                let device = options.driver_options.get("device");
+                (options.labels.get(SCOPE_LABEL), device, false)
+            }
+            MountSource::Bind { .. } | MountSource::Tmpfs { .. } => {
+                (labels.get(&scope_label(name)), None, mount.read_only)
+            }
         };
-        if name.is_empty() || !options.is_local() {
-            return None;
-        }
-        let uses = |field: &str| name.contains("{{") && name.contains(field);
+        let has = |text: &str, field: &str| text.contains("{{") && text.contains(field);
+        let uses = |field: &str| has(name, field) || device.is_some_and(|path| has(path, field));
         let replicas = match mode {
             Mode::Replicated { replicas } => replicas,
             Mode::ReplicatedJob { completions, .. } => completions,
             Mode::Global | Mode::GlobalJob => return Some(Self::Never),
         };
-        let scope = options.labels.get(SCOPE_LABEL).map(String::as_str);
-        Some(
-            if scope == Some(SCOPE_NODE)
-                || [".Node.", ".Task.ID", ".Task.Name"].into_iter().any(uses)
-            {
-                Self::Never
-            } else if scope == Some(SCOPE_CLUSTER) || replicas <= 1 || uses(".Task.Slot") {
-                Self::Always
-            } else {
-                Self::IfPinned
-            },
-        )
+        Some(match scope.map(String::as_str) {
+            Some(SCOPE_NODE | SCOPE_SHARED) => Self::Never,
+            _ if [".Node.", ".Task.ID", ".Task.Name"].into_iter().any(uses) => Self::Never,
+            Some(SCOPE_CLUSTER) => Self::Always,
+            _ if !only_follows && (replicas <= 1 || has(name, ".Task.Slot")) => Self::Always,
+            _ => Self::IfPinned,
+        })
+    }
+}
+
+impl ServiceSpec {
+    #[must_use]
+    pub fn pinning(&self, mount: &Mount) -> Option<Pinning> {
+        Pinning::of(mount, self.mode, &self.labels)
     }
 }
 
@@ -98,6 +120,13 @@ pub struct Volume {
     /// `volume adopt` clears it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub provisional_for: Option<String>,
+    /// `None` for a plain volume of the engine.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub storage: Option<HostStorage>,
+    /// The services that have run with this data of a bind mount. Others may have data of their own at the same path of
+    /// another node.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub services: BTreeSet<String>,
 }
 
 impl Volume {
@@ -137,6 +166,7 @@ impl Volume {
             name: self.name.clone(),
             marker: self.marker(),
             content: self.content,
+            storage: self.storage.clone(),
         }
     }
 }
@@ -185,6 +215,13 @@ pub enum VolumeCopy {
     Remote,
     /// The disk records that a later generation has taken the place of this one.
     Superseded(Marker),
+    /// A volume on a path or a device, for which no service names the options.
+    OnDevice,
+    /// The remaining ones are about [`HostStorage`] without a marker. This is a network file system, a socket or a device.
+    Shared,
+    Empty,
+    /// Equal digests stand for equal files. Many files have none.
+    Found(Option<u64>),
 }
 
 impl VolumeCopy {
@@ -195,8 +232,20 @@ impl VolumeCopy {
             Self::Marked(marker) | Self::Superseded(marker) => {
                 (marker.id == volume.id).then_some(marker.generation)
             }
-            Self::Unmarked | Self::Unreadable | Self::Remote => None,
+            _ => None,
         }
+    }
+
+    /// Returns whether the node has, or may have, files that no other node sees.
+    #[must_use]
+    pub fn is_data(self) -> bool {
+        !matches!(self, Self::Remote | Self::Shared | Self::Empty)
+    }
+
+    /// Returns whether a node reports this only while somebody looks for the data of [`HostStorage`].
+    #[must_use]
+    pub fn is_finding(self) -> bool {
+        matches!(self, Self::Shared | Self::Empty | Self::Found(_))
     }
 }
 
@@ -206,6 +255,8 @@ pub struct Claim {
     pub name: String,
     pub marker: Marker,
     pub content: ExpectedContent,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub storage: Option<HostStorage>,
 }
 
 #[cfg(test)]
@@ -216,7 +267,11 @@ mod tests {
     fn the_name_the_mode_and_the_scope_decide_what_is_pinned() {
         let pinning = |mount: &str, mode| {
             let mount = crate::parse::mount(&format!("{mount},target=/data")).expect("valid");
-            Pinning::of(&mount, mode)
+            Pinning::of(
+                &mount,
+                mode,
+                &BTreeMap::from([(scope_label("/nfs/"), SCOPE_SHARED.to_owned())]),
+            )
         };
         let [one, three] = [1, 3].map(|replicas| Mode::Replicated { replicas });
         for (mount, mode, expected) in [
@@ -229,6 +284,26 @@ mod tests {
                 Some(Pinning::Always),
             ),
             ("source=db", three, Some(Pinning::IfPinned)),
+            ("type=bind,source=/db", one, Some(Pinning::Always)),
+            ("type=bind,source=/db", three, Some(Pinning::IfPinned)),
+            ("type=bind,source=/db,ro", one, Some(Pinning::IfPinned)),
+            (
+                "type=bind,source=/db/{{.Task.Slot}}",
+                three,
+                Some(Pinning::Always),
+            ),
+            ("type=bind,source=/nfs", one, Some(Pinning::Never)),
+            ("type=bind,source=/run/docker.sock", one, None),
+            (
+                "source=db,volume-opt=o=bind,volume-opt=device=/db",
+                one,
+                Some(Pinning::Always),
+            ),
+            (
+                "source=db,volume-opt=o=bind,volume-opt=device=/db,volume-scope=shared",
+                one,
+                Some(Pinning::Never),
+            ),
             ("source=db", Mode::Global, Some(Pinning::Never)),
             ("source=db,volume-scope=node", one, Some(Pinning::Never)),
             ("source=db-{{.Node.Hostname}}", one, Some(Pinning::Never)),

@@ -36,6 +36,7 @@ mod engine_restart;
 mod exec;
 mod failover;
 mod foreign_containers;
+mod host_paths;
 mod hosts;
 mod images;
 mod import;

@@ -8,7 +8,7 @@ use super::Docker;
 use crate::executor::volumes::{NamedVolume, VolumeStore};
 use async_trait::async_trait;
 use bollard::{
-    models::VolumeCreateRequest,
+    models::{MountPoint, VolumeCreateRequest},
     query_parameters::{ListContainersOptions, ListVolumesOptions, RemoveVolumeOptions},
 };
 use std::{collections::HashMap, path::Path};
@@ -19,6 +19,7 @@ use bollard::{
 };
 use muster_types::{
     container::ContainerSpec,
+    host_storage::HostStorage,
     mount::{MountSource, VolumeOptions},
 };
 
@@ -59,6 +60,7 @@ impl VolumeStore for Docker {
         let request = VolumeCreateRequest {
             name: Some(name.to_owned()),
             labels: Some(options.labels.clone().into_iter().collect()),
+            driver_opts: Some(options.driver_options.clone().into_iter().collect()),
             ..VolumeCreateRequest::default()
         };
         self.client()
@@ -69,14 +71,17 @@ impl VolumeStore for Docker {
             .map_err(failure::of_engine)
     }
 
-    async fn foreign_writer(&self, name: &str) -> Result<Option<String>> {
-        // Without `all`, the list has the containers that run, are paused or restart.
+    async fn foreign_writer(&self, name: &str, path: Option<&str>) -> Result<Option<String>> {
+        // Without `all`, the list has the containers that run, are paused or restart. No filter matches a bind mount's source.
+        let filters = HashMap::from([("volume".to_owned(), vec![name.to_owned()])]);
         let options = ListContainersOptions {
-            filters: Some(HashMap::from([(
-                "volume".to_owned(),
-                vec![name.to_owned()],
-            )])),
+            filters: path.is_none().then_some(filters),
             ..ListContainersOptions::default()
+        };
+        let is_volume = |mount: &MountPoint| {
+            let source = mount.source.as_deref().map(Path::new);
+            mount.name.as_deref() == Some(name)
+                || path.is_some_and(|path| source == Some(Path::new(path)))
         };
         let listed = self.client().await?.list_containers(Some(options)).await;
         let writer = listed
@@ -84,7 +89,7 @@ impl VolumeStore for Docker {
             .into_iter()
             .find(|container| {
                 let mut mounts = container.mounts.iter().flatten();
-                mounts.any(|mount| mount.name.as_deref() == Some(name) && mount.rw == Some(true))
+                mounts.any(|mount| is_volume(mount) && mount.rw == Some(true))
                     && !ownership::is_listed_as_task(container)
                     && !container
                         .id
@@ -127,9 +132,12 @@ impl VolumeStore for Docker {
 
 fn named(volume: Volume) -> NamedVolume {
     let is_local = volume.driver == VolumeOptions::LOCAL && volume.options.is_empty();
+    let mount_point = std::path::PathBuf::from(volume.mountpoint);
     NamedVolume {
         name: volume.name,
-        data: is_local.then(|| volume.mountpoint.into()),
+        data: is_local.then(|| mount_point.clone()),
+        storage: HostStorage::of_options(&volume.driver, &volume.options.into_iter().collect()),
+        mount_point: Some(mount_point),
     }
 }
 

@@ -17,7 +17,7 @@ use std::{
 };
 
 use muster_engine::MountSource;
-use muster_types::mount::VolumeOptions;
+use muster_types::{host_storage::HostStorage, mount::VolumeOptions};
 
 use super::of_disk;
 use crate::executor::{ExecutorError, Result, inventory::VolumeDetails};
@@ -149,6 +149,8 @@ impl Volumes {
         NamedVolume {
             name: name.to_owned(),
             data: options.is_local().then(|| self.files(name)),
+            storage: HostStorage::of_options(&options.driver, &options.driver_options),
+            mount_point: None,
         }
     }
 
@@ -184,15 +186,15 @@ impl Volumes {
 #[async_trait]
 impl VolumeStore for EmbeddedExecutor {
     async fn list(&self) -> Result<Vec<NamedVolume>> {
-        let listed = self
-            .blocking(|inner| inner.volumes.list())
-            .await?
-            .map_err(of_disk)?;
-        let named = |volume: VolumeDetails| NamedVolume {
-            name: volume.name,
-            data: volume.options.is_empty().then_some(volume.dir),
+        let list = |volumes: &Volumes| {
+            let listed = volumes.list()?.into_iter();
+            listed
+                .filter_map(|volume| volumes.find(&volume.name).transpose())
+                .collect::<io::Result<_>>()
         };
-        Ok(listed.into_iter().map(named).collect())
+        self.blocking(move |inner| list(&inner.volumes))
+            .await?
+            .map_err(of_disk)
     }
 
     async fn find(&self, name: &str) -> Result<Option<NamedVolume>> {

@@ -2,7 +2,10 @@
 
 use std::time::Duration;
 
-use muster_types::mount::MountSource;
+use muster_types::{
+    mount::{MountSource, plain_path},
+    volume::Claim,
+};
 
 use crate::task::actor::Actor;
 
@@ -33,18 +36,27 @@ impl Actor {
 
     async fn is_only_writer(&mut self) -> bool {
         let (assignment, volumes) = (self.assignment(), self.context.volumes.clone());
-        let is_written = |claimed: &String| {
-            assignment.template.spec.container.mounts.iter().any(|mount| {
-                mount.is_exclusive() && matches!(&mount.source, MountSource::Volume { name, .. } if name == claimed)
-            })
-        };
-        let names = Vec::from_iter(
+        let is_written = |claim: &&Claim| {
             assignment
-                .volumes
+                .template
+                .spec
+                .container
+                .mounts
                 .iter()
-                .map(|claim| claim.name.clone())
-                .filter(is_written),
-        );
+                .any(|mount| {
+                    mount.is_exclusive()
+                        && match (&mount.source, &claim.storage) {
+                            (MountSource::Volume { name, .. }, _) => *name == claim.name,
+                            (MountSource::Bind { path, .. }, Some(storage)) => {
+                                plain_path(path) == storage.path()
+                            }
+                            (_, _) => false,
+                        }
+                })
+        };
+        let written = assignment.volumes.iter().filter(is_written);
+        let names =
+            Vec::from_iter(written.map(|claim| (claim.name.clone(), claim.storage.clone())));
         if names.is_empty() {
             return true;
         }

@@ -68,7 +68,10 @@ pub(super) async fn run(
     }
     job.host
         .discard(&spec.volumes, move |directory| {
-            vec![directory.staging(id, attempt)]
+            vec![
+                directory.staging(id, attempt),
+                directory.scratch(id, attempt),
+            ]
         })
         .await;
     cancelled().await;
@@ -106,9 +109,16 @@ impl Job {
             });
         };
         let writes = matches!(action, Action::Receive | Action::Restore);
+        let storage = |name: &String| {
+            (
+                name.clone(),
+                spec.storages.get(name).cloned().map(Into::into),
+            )
+        };
+        let written = Vec::from_iter(spec.volumes.iter().map(storage));
         // Stopping the tasks does not stop other containers.
         if writes || first_step.is_some() {
-            self.host.volumes.check_writers(&spec.volumes).await?;
+            self.host.volumes.check_writers(&written).await?;
         }
         let directories = self.prepare(store, &mut spec, writes).await?;
         if writes
@@ -127,10 +137,18 @@ impl Job {
         }
         let last = self.supervise(&spec).await?;
         if matches!(action, Action::Send | Action::Restore) && last.state() == State::Done {
-            self.host.volumes.check_writers(&spec.volumes).await?;
+            self.host.volumes.check_writers(&written).await?;
         }
         if writes && last.state() == State::Done {
             let (id, attempt) = (self.id, self.attempt);
+            for (name, directory) in spec.volumes.iter().zip(&directories) {
+                let checked = self.host.volumes.check_swap(
+                    name,
+                    directory,
+                    Some(directory.staging(id, attempt)),
+                );
+                checked.await.map_err(|error| error.to_string())?;
+            }
             on_disk(move || {
                 directories
                     .iter()
@@ -153,7 +171,7 @@ impl Job {
             spec.moving_tasks.drain(..).map(TryInto::try_into).collect();
         let tasks = tasks.map_err(|error| error.to_string())?;
         for task in &tasks {
-            check_bind_sources(store, task)?;
+            check_bind_sources(store, task, spec)?;
             self.host
                 .images
                 .fetch(task, &|_| {})
@@ -180,19 +198,22 @@ impl Job {
                 .iter()
                 .find_map(|task| options_of(task, name))
                 .unwrap_or_default();
-            let volume = if writes {
-                store.create(name, &options).await.map(Some)
+            let directory = if writes {
+                volumes.open_to_replace(store, name, &options).await
             } else {
-                store.find(name).await
+                volumes.open(store, name).await
             };
-            let data = volume
-                .map_err(|error| error.to_string())?
-                .and_then(|volume| volume.data);
-            let data = data.ok_or_else(|| format!("volume {name} is missing or has a driver; check it with `muster volume inspect --pretty {name}`"))?;
-            let directory = VolumeDirectory::new(data.clone());
-            spec.data_paths.push(string(data));
+            let directory = directory.map_err(|error| error.to_string())?.ok_or_else(|| {
+                format!("volume {name} is missing or has a driver; check it with `muster volume inspect --pretty {name}`")
+            })?;
+            spec.data_paths.push(string(directory.data().to_owned()));
             if stages {
-                let (own, staging) = (directory.clone(), directory.staging(id, attempt));
+                let staging = if writes {
+                    directory.staging(id, attempt)
+                } else {
+                    directory.scratch(id, attempt)
+                };
+                let own = directory.clone();
                 spec.staging_paths.push(string(staging.clone()));
                 on_disk(move || std::fs::create_dir(staging)).await?;
                 drop(claiming);
@@ -269,10 +290,20 @@ impl Job {
 }
 
 /// Fails if this host lacks a path that the task mounts.
-fn check_bind_sources(store: &dyn VolumeStore, task: &Assignment) -> Result<(), String> {
+fn check_bind_sources(
+    store: &dyn VolumeStore,
+    task: &Assignment,
+    job: &v1::VolumeJob,
+) -> Result<(), String> {
+    let is_moved = |path: &str| {
+        job.storages
+            .values()
+            .any(|storage| Path::new(path).starts_with(&storage.path) && !storage.path.is_empty())
+    };
     for mount in &task.template.spec.container.mounts {
         if let MountSource::Bind { path, options } = &mount.source
             && !options.create_source
+            && !is_moved(path)
             && mount.source.api_socket().is_none()
             && !path.contains("{{")
             && store.shares_path(Path::new(path))

@@ -24,6 +24,7 @@ pub(crate) fn config(dir: &Path, sim: &Arc<Sim>, managers: Vec<String>) -> Confi
         node_key: muster_types::route::table::SecretString(String::new()),
         identity: IDENTITY,
         data_dir: dir.to_owned(),
+        host_volumes_dir: dir.join("host-volumes"),
         managers,
         dial: FakeNetwork::default().seen_from(IDENTITY.node_id),
         executor,

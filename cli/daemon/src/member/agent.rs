@@ -68,6 +68,7 @@ fn config(
         node_key: muster_types::route::table::SecretString(keeper.credentials().key_pem),
         identity,
         data_dir: data_dir.agent(),
+        host_volumes_dir: data_dir.host_volumes(),
         managers: own.iter().cloned().chain(others).collect(),
         dial: Arc::new(TlsDialer::new(keeper.clone())),
         executor,

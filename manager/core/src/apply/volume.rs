@@ -1,6 +1,6 @@
 //! Commands about pinned volumes, and their bindings to nodes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use muster_types::{
     id::{NodeId, TaskId, VolumeId},
@@ -116,6 +116,8 @@ fn new(stamp: EntryStamp, id: VolumeId, name: &str) -> Volume {
         node_hostname: None,
         content: ExpectedContent::New,
         provisional_for: None,
+        storage: None,
+        services: BTreeSet::new(),
     }
 }
 
@@ -140,6 +142,7 @@ pub(super) fn successor(
                 .any(|(holder, _)| Some(holder) != node);
             Volume {
                 generation: 1 + u64::from(has_others),
+                storage: volumes::host_storage::of(state, name),
                 ..new(stamp, id, name)
             }
         }
@@ -236,6 +239,24 @@ fn report(
         .extend(names.filter_map(|name| known.get(name)?.node));
     state.volumes_mut().note(node, changes);
     for (name, copy) in changes {
+        // A running task has pinned the path before its node had looked at it.
+        let is_unmarked = |volume: &Volume| {
+            volume.node == Some(node)
+                && volume.storage.is_some()
+                && matches!(
+                    volume.content,
+                    ExpectedContent::New | ExpectedContent::Existing
+                )
+        };
+        if *copy == Some(VolumeCopy::Shared) && state.volumes().get(name).is_some_and(is_unmarked) {
+            state.operations_mut().forget_volume(name);
+            let removed = state.volumes_mut().remove(name);
+            events::of_volume(state, removed.as_ref(), None, &mut touched.events);
+            touched.nodes.extend(removed.and_then(|volume| volume.node));
+        }
+        if *copy == Some(VolumeCopy::OnDevice) {
+            touched.every_service(state.services.keys().copied());
+        }
         if let Some(copy) = copy {
             follow(state, stamp, name, node, *copy, touched);
         }
@@ -348,13 +369,29 @@ pub(super) fn bind(
 ) {
     for binding in bindings {
         let mut volume = match state.volumes().get(&binding.name) {
-            Some(volume) if volume.node == Some(node) => continue,
             Some(volume) => volume.clone(),
             None => Volume {
                 labels: binding.labels.clone(),
+                storage: binding.storage.clone(),
                 ..new(stamp, binding.id, &binding.name)
             },
         };
+        if let Some(service) = binding
+            .service
+            .as_ref()
+            .filter(|one| !volume.services.contains(*one))
+        {
+            volume.services.insert(service.clone());
+            // Other services with the path now know whether they share this volume.
+            touched.every_service(state.services.keys().copied());
+            if volume.node == Some(node) {
+                state.volumes_mut().put(volume.clone());
+                touched.nodes.insert(node);
+            }
+        }
+        if volume.node == Some(node) {
+            continue;
+        }
         if binding.is_existing && volume.content == ExpectedContent::New {
             volume.content = ExpectedContent::Existing;
         }

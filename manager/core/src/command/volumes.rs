@@ -44,10 +44,15 @@ pub enum VolumeCommand {
 
 impl VolumeCommand {
     pub(super) fn format(&self) -> u16 {
-        let is_superseded = |(_, copy): &(_, _)| matches!(copy, Some(VolumeCopy::Superseded(_)));
+        let is_newer = |(_, copy): &(_, Option<VolumeCopy>)| {
+            copy.is_some_and(|copy| {
+                copy.is_finding()
+                    || matches!(copy, VolumeCopy::Superseded(_) | VolumeCopy::OnDevice)
+            })
+        };
         match self {
             Self::Operation(command) => command.format(),
-            Self::Report { changes, .. } if changes.iter().any(is_superseded) => PROVENANCE,
+            Self::Report { changes, .. } if changes.iter().any(is_newer) => PROVENANCE,
             Self::Begin
             | Self::Confirm
             | Self::Report { .. }

@@ -8,7 +8,6 @@ use std::{
 use muster_types::{
     backup::{BackupMethod, BackupPolicy, LABEL_PREFIX, Retention},
     id::{NodeId, OperationId},
-    mount::MountSource,
     node::NodeState,
     schedule::{DueRun, ScheduleCursor},
     service::Service,
@@ -73,15 +72,14 @@ pub struct BackupSetting<'a> {
 
 /// Returns the valid settings in the service's labels.
 #[must_use]
-pub fn settings(service: &Service) -> Vec<BackupSetting<'_>> {
+pub fn settings<'a>(state: &'a State, service: &'a Service) -> Vec<BackupSetting<'a>> {
     if labels(service).next().is_none() {
         return Vec::new();
     }
-    let mounted = volumes::of_service(service).filter(|mounted| mounted.pinning != Pinning::Never);
+    let mounted =
+        volumes::of_service(state, service).filter(|mounted| mounted.pinning != Pinning::Never);
     let found = mounted.filter_map(|mounted| {
-        let MountSource::Volume { name, .. } = &mounted.mount.source else {
-            return None;
-        };
+        let name = mounted.mount.data_source()?;
         Some(BackupSetting {
             policy: BackupPolicy::from_labels(&service.spec.labels, name).ok()??,
             writes: !mounted.mount.read_only,
@@ -96,16 +94,19 @@ pub fn settings(service: &Service) -> Vec<BackupSetting<'_>> {
 /// volume's stack come first, and among them one that writes to it and is no job.
 #[must_use]
 pub fn policies(state: &State) -> Policies<'_> {
-    let ranked = state.services().flat_map(settings).filter_map(|setting| {
-        let (volume, service) = (state.volumes().get(&setting.volume)?, setting.service);
-        let rank = (
-            owner(&volume.labels) != owner(&service.spec.labels),
-            service.run.is_some(),
-            !setting.writes,
-            &service.spec.name,
-        );
-        volume.content.has_data().then_some((rank, setting))
-    });
+    let ranked = state
+        .services()
+        .flat_map(|service| settings(state, service))
+        .filter_map(|setting| {
+            let (volume, service) = (state.volumes().get(&setting.volume)?, setting.service);
+            let rank = (
+                owner(&volume.labels) != owner(&service.spec.labels),
+                service.run.is_some(),
+                !setting.writes,
+                &service.spec.name,
+            );
+            volume.content.has_data().then_some((rank, setting))
+        });
     let mut found = Vec::from_iter(ranked);
     found.sort_by_key(|(rank, _)| *rank);
     let mut policies = Policies::new();

@@ -10,7 +10,7 @@ use muster_types::{
     show,
     task::{Slot, Task},
     task_state::{DesiredState, TaskState},
-    volume::Pinning,
+    volume::{Pinning, Volume},
     waiting::{FilterFailure, VolumeObstacle},
 };
 
@@ -193,7 +193,7 @@ impl<'a> VolumeGroup<'a> {
 /// Returns the volumes of each slot that may be pinned by some.
 fn slots(state: &State) -> Vec<(&Service, Vec<String>)> {
     let of_service = |service| {
-        volumes::distinct_slots(service).map(move |slot| (service, names_of(service, slot)))
+        volumes::distinct_slots(service).map(move |slot| (service, names_of(state, service, slot)))
     };
     state
         .services()
@@ -202,8 +202,8 @@ fn slots(state: &State) -> Vec<(&Service, Vec<String>)> {
         .collect()
 }
 
-fn names_of(service: &Service, slot: Slot) -> Vec<String> {
-    let mounted = volumes::of_slot(service, &service.template, slot);
+fn names_of(state: &State, service: &Service, slot: Slot) -> Vec<String> {
+    let mounted = volumes::of_slot(state, service, &service.template, slot);
     mounted
         .filter(|one| one.pinning != Pinning::Never)
         .map(|one| one.name.into_owned())
@@ -256,8 +256,59 @@ pub fn check_beginning(state: &State, spec: &OperationSpec) -> Result<(), Operat
         if !spec.is_restore() {
             check_source(state, spec, name)?;
         }
+        if let Some(to) = spec.target() {
+            check_storage(state, name, to, !spec.is_restore())?;
+        }
     }
     Ok(())
+}
+
+/// Rejects other data for host storage if that would take files from another volume.
+pub fn check_storage(
+    state: &State,
+    name: &str,
+    to: NodeId,
+    is_move: bool,
+) -> Result<(), OperationError> {
+    let Some(storage) = volumes::host_storage::of(state, name) else {
+        return Ok(());
+    };
+    let from = state.volumes().get(name).and_then(|volume| volume.node);
+    let shares = |node, other: &str, next: &str| {
+        Err(OperationError::Obstructed(format!(
+            "volume {name} would share its files with volume {other} on node {}; {next}",
+            node_name(state, node)
+        )))
+    };
+    let others = |node| volumes::host_storage::overlapping(state, name, &storage, node);
+    if let Some(from) = from.filter(|_| is_move)
+        && let Some(other) = others(from).next()
+    {
+        return Err(OperationError::Obstructed(format!(
+            "volume {name} shares its files with volume {}, and cannot move; mount paths that do not contain each other, or \
+             keep both on node {}",
+            other.name,
+            node_name(state, from)
+        )));
+    }
+    let mut inner = others(to).filter(|other| {
+        other
+            .storage
+            .as_ref()
+            .is_some_and(|own| storage.contains(own))
+    });
+    let is_used = |other: &Volume| {
+        tasks_with(state, to, std::slice::from_ref(&other.name))
+            .next()
+            .is_some()
+    };
+    match inner.find(|other| from != Some(to) || is_used(other)) {
+        Some(other) if from == Some(to) => {
+            shares(to, &other.name, "stop the services of that one first")
+        }
+        Some(other) => shares(to, &other.name, "choose another node"),
+        None => Ok(()),
+    }
 }
 
 fn check_source(state: &State, spec: &OperationSpec, name: &str) -> Result<(), OperationError> {
@@ -357,6 +408,14 @@ pub fn draining(state: &State, node: NodeId) -> impl Iterator<Item = &str> {
         .into_iter()
         .flatten()
         .filter(move |volume| volume.node == Some(node))
+        // Nothing else depends on the pin of a path that no service mounts.
+        .filter(|volume| {
+            let mut mounted = state
+                .services()
+                .flat_map(|service| volumes::of_service(state, service));
+            volume.storage.is_none()
+                || mounted.any(|one| one.name == volume.name && one.pinning != Pinning::Never)
+        })
         .map(|volume| volume.name.as_str())
 }
 

@@ -170,7 +170,7 @@ fn replicated<'a>(
     let wanted = count(replicas);
     let excess = existing.saturating_sub(wanted.max(count(kept)));
     // A new deployment begins with the lowest slots, which must have the volumes that are in use now.
-    let too_many = if excess > 0 && crate::volumes::has_slot_volumes(service) {
+    let too_many = if excess > 0 && crate::volumes::has_slot_volumes(pass.draft.state(), service) {
         slots
             .values()
             .rev()

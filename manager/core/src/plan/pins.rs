@@ -6,10 +6,12 @@
 //! others of its [group](groups) are, if that node takes its task.
 
 mod groups;
+mod host_storage;
 
 use std::{borrow::Cow, cell::OnceCell, collections::BTreeMap};
 
 use muster_types::{
+    host_storage::{HostStorage, is_path},
     id::{NodeId, TaskId, VolumeId},
     mount::MountSource,
     service::{STACK_LABEL, Service},
@@ -23,6 +25,7 @@ use self::groups::{Group, Groups};
 use super::schedule;
 use crate::{
     action::VolumeBinding,
+    command::VOLUMES,
     state::State,
     volumes::{self, MountedVolume, node_name},
 };
@@ -39,6 +42,8 @@ pub struct Pins<'a> {
     leaving: OnceCell<BTreeMap<(String, NodeId), &'a Task>>,
     has_silent_node: OnceCell<bool>,
     groups: OnceCell<Groups>,
+    /// A binding may change which volume a path stands for in other services.
+    pub(super) has_bound_path: bool,
 }
 
 /// What one volume means for the node of a task.
@@ -65,6 +70,7 @@ impl<'a> Pins<'a> {
             leaving: OnceCell::new(),
             has_silent_node: OnceCell::new(),
             groups: OnceCell::new(),
+            has_bound_path: false,
         }
     }
 
@@ -74,12 +80,24 @@ impl<'a> Pins<'a> {
         service: &'s Service,
         template: &'s Template,
         slot: Slot,
-    ) -> Result<Option<(Cow<'s, str>, NodeId)>, WaitingOn> {
+    ) -> Result<Option<(Cow<'s, str>, NodeId)>, WaitingOn>
+    where
+        'a: 's,
+    {
         let mut found: Option<(Cow<'s, str>, NodeId)> = None;
+        let mut undecided = Vec::new();
         for mounted in self.mounted(service, template, slot) {
-            let site = self
-                .site(service, slot, &mounted)
-                .map_err(|obstacle| waiting(&mounted.name, obstacle))?;
+            let site = match self.site(service, slot, &mounted) {
+                Ok(site) => site,
+                Err(obstacle @ VolumeObstacle::Copies { .. })
+                    if mounted.storage.is_some()
+                        && self.state.volumes().get(&mounted.name).is_none() =>
+                {
+                    undecided.push((mounted.name, obstacle));
+                    continue;
+                }
+                Err(obstacle) => return Err(waiting(&mounted.name, obstacle)),
+            };
             let node = match site {
                 VolumeLocation::Free | VolumeLocation::Unbound { data: None, .. } => continue,
                 VolumeLocation::OwnCopy(node)
@@ -106,7 +124,17 @@ impl<'a> Pins<'a> {
                 }
             }
         }
-        Ok(found)
+        // The slot's other data decides between nodes that have files at a path.
+        let is_decided = |name: &str| {
+            let copy = found
+                .as_ref()
+                .and_then(|(_, node)| self.state.volumes().copy(name, *node));
+            copy.is_some_and(VolumeCopy::is_data)
+        };
+        match undecided.into_iter().find(|(name, _)| !is_decided(name)) {
+            Some((name, obstacle)) => Err(waiting(&name, obstacle)),
+            None => Ok(found),
+        }
     }
 
     /// Returns a volume that some service will need together with those that the slot's task binds, and its node.
@@ -154,20 +182,17 @@ impl<'a> Pins<'a> {
                 Ok(VolumeLocation::Unbound { .. })
             )
         });
-        let groups = unbound.filter_map(|mounted| {
-            self.groups
-                .get_or_init(|| Groups::of(self.state))
-                .get(&mounted.name)
-        });
-        Vec::from_iter(groups).into_iter()
+        Vec::from_iter(unbound.filter_map(|mounted| self.group(&mounted.name))).into_iter()
+    }
+
+    fn group(&self, name: &str) -> Option<&Group> {
+        self.groups.get_or_init(|| Groups::of(self.state)).get(name)
     }
 
     /// Returns the member that has a volume's data, or that the volume is bound to.
     fn home_of(&self, name: &str) -> Option<NodeId> {
         let known = self.state.volumes();
-        let mut holders = known
-            .copies(name)
-            .filter(|(_, copy)| *copy != VolumeCopy::Remote);
+        let mut holders = known.copies(name).filter(|(_, copy)| copy.is_data());
         let node = match (self.bound.get(name), known.get(name)) {
             (Some(node), _) => Some(*node),
             (None, Some(volume)) => volume.node,
@@ -218,17 +243,21 @@ impl<'a> Pins<'a> {
         for (index, mounted) in self.mounted(service, &task.template, task.slot).enumerate() {
             match self.site(service, task.slot, &mounted) {
                 Ok(VolumeLocation::Free | VolumeLocation::OwnCopy(_)) | Err(_) => {}
-                Ok(VolumeLocation::Bound(_)) => {
-                    bindings.push(binding(task.id, index, &mounted, BTreeMap::new()))
-                }
+                Ok(VolumeLocation::Bound(_)) => bindings.push(VolumeBinding {
+                    labels: BTreeMap::new(),
+                    ..self.binding(service, task.id, index, &mounted)
+                }),
                 Ok(VolumeLocation::Unbound {
                     data,
                     is_provisional,
                 }) => {
                     self.bound.insert(mounted.name.to_string(), node);
-                    let first = binding(task.id, index, &mounted, labels(service, &mounted));
+                    let first = self.binding(service, task.id, index, &mounted);
+                    self.has_bound_path |= first.service.is_some();
+                    let found = self.state.volumes().copy(&mounted.name, node);
                     bindings.push(VolumeBinding {
-                        is_existing: data == Some(node),
+                        is_existing: data == Some(node)
+                            || matches!(found, Some(VolumeCopy::Found(_))),
                         is_provisional,
                         ..first
                     });
@@ -248,18 +277,25 @@ impl<'a> Pins<'a> {
             return Vec::new();
         };
         let mounted = self.mounted(service, &task.template, task.slot).enumerate();
-        let unpinned = mounted.filter(|(_, MountedVolume { name, pinning, .. })| {
-            *pinning == Pinning::Always
-                && known.get(name).is_none()
-                && !self.bound.contains_key(&**name)
-                && !self.is_remote(name)
+        let unpinned = mounted.filter(|(_, one)| {
+            one.pinning == Pinning::Always
+                && match known.get(&one.name) {
+                    Some(volume) => {
+                        volume.node == Some(node)
+                            && self
+                                .user(service, one)
+                                .is_some_and(|user| !volume.services.contains(user))
+                    }
+                    None => !self.bound.contains_key(&*one.name) && !is_remote(self.state, one),
+                }
         });
         let late = |(index, mounted): (usize, MountedVolume<'_>)| VolumeBinding {
             is_existing: true,
-            is_provisional: self.may_be_elsewhere(&mounted.name, node),
-            ..binding(task.id, index, &mounted, labels(service, &mounted))
+            is_provisional: self.may_be_elsewhere(&mounted, node),
+            ..self.binding(service, task.id, index, &mounted)
         };
         let bindings: Vec<VolumeBinding> = unpinned.map(late).collect();
+        self.has_bound_path |= bindings.iter().any(|binding| binding.service.is_some());
         self.bound
             .extend(bindings.iter().map(|binding| (binding.name.clone(), node)));
         bindings
@@ -288,10 +324,44 @@ impl<'a> Pins<'a> {
         service: &'s Service,
         template: &'s Template,
         slot: Slot,
-    ) -> impl Iterator<Item = MountedVolume<'s>> + use<'s> {
-        let is_used = self.state.uses_volumes();
-        volumes::of_slot(service, template, slot)
-            .filter(move |mounted| is_used && mounted.pinning != Pinning::Never)
+    ) -> impl Iterator<Item = MountedVolume<'s>> + use<'s>
+    where
+        'a: 's,
+    {
+        let state: &'s State = self.state;
+        volumes::of_slot(state, service, template, slot).filter(move |mounted| {
+            state.uses_volumes()
+                && mounted.pinning != Pinning::Never
+                && (mounted.storage.is_none() || state.uses_provenance())
+        })
+    }
+
+    /// Returns the name under which the volume of a bind mount records the service.
+    fn user<'s>(&'s self, service: &'s Service, mounted: &MountedVolume<'_>) -> Option<&'s String> {
+        matches!(mounted.storage, Some(HostStorage::Bind(_))).then(|| {
+            &volumes::host_storage::principal(self.state, service)
+                .spec
+                .name
+        })
+    }
+
+    /// `index` distinguishes the volumes of one task.
+    fn binding(
+        &self,
+        service: &Service,
+        task: TaskId,
+        index: usize,
+        mounted: &MountedVolume<'_>,
+    ) -> VolumeBinding {
+        VolumeBinding {
+            name: mounted.name.to_string(),
+            id: VolumeId::from_bits(task.bits().reverse_bits() ^ index as u128),
+            labels: labels(service, mounted),
+            is_existing: false,
+            is_provisional: false,
+            storage: mounted.storage.clone(),
+            service: self.user(service, mounted).cloned(),
+        }
     }
 
     fn site(
@@ -316,6 +386,14 @@ impl<'a> Pins<'a> {
             return self.bound_site(service, slot, mounted, volume, node);
         }
         if let Some(node) = self.bound.get(name) {
+            // The next plan gives this service a volume of its own.
+            if is_path(name)
+                && self
+                    .last_node(service, slot, name)
+                    .is_some_and(|own| own != *node)
+            {
+                return Err(VolumeObstacle::Unconfirmed);
+            }
             return Ok(VolumeLocation::Bound(*node));
         }
         match row {
@@ -325,10 +403,16 @@ impl<'a> Pins<'a> {
                     is_provisional: false,
                 })
             }
-            None if mounted.pinning == Pinning::IfPinned || self.is_remote(name) => {
+            None if is_remote(self.state, mounted) => Ok(VolumeLocation::Free),
+            None if mounted.pinning == Pinning::IfPinned
+                && !self.precedes_writer(service, mounted) =>
+            {
                 Ok(VolumeLocation::Free)
             }
-            Some(_) | None => self.first_site(service, slot, name),
+            Some(_) | None if mounted.storage.is_some() => {
+                self.first_site_of_storage(service, slot, mounted)
+            }
+            Some(_) | None => self.first_site(service, slot, mounted),
         }
     }
 
@@ -377,11 +461,12 @@ impl<'a> Pins<'a> {
         &self,
         service: &Service,
         slot: Slot,
-        name: &str,
+        mounted: &MountedVolume<'_>,
     ) -> Result<VolumeLocation, VolumeObstacle> {
+        let name = &*mounted.name;
         let at = |node| VolumeLocation::Unbound {
             data: Some(node),
-            is_provisional: self.may_be_elsewhere(name, node),
+            is_provisional: self.may_be_elsewhere(mounted, node),
         };
         if let Some(node) = self.last_used(service, slot, name) {
             return Ok(at(node));
@@ -398,52 +483,69 @@ impl<'a> Pins<'a> {
             .state
             .volumes()
             .copies(name)
+            .filter(|(_, copy)| !copy.is_finding())
             .map(|(node, _)| node)
             .collect();
-        let suits = |node| {
-            self.state.node(node).is_some_and(|node| {
-                schedule::meets_constraints(self.state, &service.template, node).is_ok()
-            })
-        };
         match holders.as_slice() {
             [] => Ok(VolumeLocation::Unbound {
                 data: None,
                 is_provisional: self.has_silent_node(),
             }),
-            [only] if suits(*only) => Ok(at(*only)),
+            [only] if self.suits(service, *only) => Ok(at(*only)),
             // A global service, for example, makes copies everywhere.
             _ if self.is_used_per_node(name) => Ok(VolumeLocation::Unbound {
                 data: None,
                 is_provisional: true,
             }),
             [only] => Ok(at(*only)),
-            several => {
-                let mut nodes: Vec<String> = several
-                    .iter()
-                    .take(NAMED_MAX)
-                    .map(|node| node_name(self.state, *node))
-                    .collect();
-                nodes.sort();
-                Err(VolumeObstacle::Copies { nodes })
-            }
+            several => Err(self.choice_between(several)),
         }
+    }
+
+    fn suits(&self, service: &Service, node: NodeId) -> bool {
+        self.state.node(node).is_some_and(|node| {
+            schedule::meets_constraints(self.state, &service.template, node).is_ok()
+        })
+    }
+
+    fn choice_between(&self, nodes: &[NodeId]) -> VolumeObstacle {
+        let named = nodes.iter().take(NAMED_MAX);
+        let mut nodes = Vec::from_iter(named.map(|node| node_name(self.state, *node)));
+        nodes.sort();
+        VolumeObstacle::Copies { nodes }
     }
 
     /// Returns the node on which the slot last ran with this volume, if it may still have it.
     fn last_used(&self, service: &Service, slot: Slot, name: &str) -> Option<NodeId> {
-        let (state, known) = (self.state, self.state.volumes());
+        let known = self.state.volumes();
+        self.last_node(service, slot, name)
+            .filter(|node| !known.is_surveyed(*node) || known.copy(name, *node).is_some())
+    }
+
+    fn last_node(&self, service: &Service, slot: Slot, name: &str) -> Option<NodeId> {
+        let state = self.state;
         let ran = state.tasks_of_slot(service.id, slot).filter(|task| {
             has_started(task) && volumes::of_task(state, task).any(|mounted| mounted.name == name)
         });
         let node = ran.max_by_key(|task| (task.created_at, task.id))?.node_id?;
-        (state.node(node).is_some()
-            && (!known.is_surveyed(node) || known.copy(name, node).is_some()))
-        .then_some(node)
+        state.node(node).map(|_| node)
     }
 
-    fn may_be_elsewhere(&self, name: &str, node: NodeId) -> bool {
-        let known = self.state.volumes();
-        known.copies(name).any(|(other, _)| other != node) || self.has_silent_node()
+    fn may_be_elsewhere(&self, mounted: &MountedVolume<'_>, node: NodeId) -> bool {
+        let (state, name) = (self.state, &*mounted.name);
+        match mounted.storage {
+            None => {
+                state.volumes().copies(name).any(|(other, _)| other != node)
+                    || self.has_silent_node()
+            }
+            // Each node's data gets a volume of its own.
+            Some(HostStorage::Bind(_)) => false,
+            Some(HostStorage::Volume(_)) => state.tasks().any(|task| {
+                task.is_active()
+                    && task.node_id.is_some_and(|other| other != node)
+                    && volumes::of_task(state, task).any(|one| one.name == name)
+            }),
+        }
     }
 
     fn has_silent_node(&self) -> bool {
@@ -452,27 +554,33 @@ impl<'a> Pins<'a> {
             .get_or_init(|| volumes::silent_nodes(self.state).next().is_some())
     }
 
-    fn is_remote(&self, name: &str) -> bool {
-        self.state
-            .volumes()
-            .copies(name)
-            .any(|(_, copy)| copy == VolumeCopy::Remote)
-    }
-
     fn is_used_per_node(&self, name: &str) -> bool {
-        let mut mounted = self
-            .state
-            .services()
-            .flat_map(|service| volumes::of_slot(service, &service.template, Slot::Number(1)));
+        let mut mounted = self.state.services().flat_map(|service| {
+            volumes::of_slot(self.state, service, &service.template, Slot::Number(1))
+        });
         mounted.any(|mounted| mounted.pinning != Pinning::Always && mounted.name == name)
     }
 }
 
-/// Returns whether the task may have got its node before its volumes counted as pinned. It is cheap, and false for
-/// most tasks.
+/// Returns whether the task may have got its node before its volumes counted as pinned. It is false for most tasks.
 pub(super) fn may_lack_bindings(state: &State, service: &Service, task: &Task) -> bool {
-    (task.created_at <= service.updated_at || task.fence.0 < state.volumes().confirmed.0)
-        && volumes::pins(&task.template, service.spec.mode)
+    volumes::format_to_pin(&task.template, &service.spec).is_some_and(|format| {
+        format > VOLUMES
+            || task.created_at <= service.updated_at
+            || task.fence.0 < state.volumes().confirmed.0
+            || volumes::of_task(state, task).any(|one| state.volumes().get(&one.name).is_none())
+    })
+}
+
+/// Returns whether the nodes have reported that the mount's data is not on their own disks.
+fn is_remote(state: &State, mounted: &MountedVolume<'_>) -> bool {
+    let copies = || state.volumes().copies(&mounted.name).map(|(_, copy)| copy);
+    match mounted.storage {
+        None => copies().any(|copy| copy == VolumeCopy::Remote),
+        Some(_) => {
+            copies().any(|copy| copy == VolumeCopy::Shared) && !copies().any(VolumeCopy::is_data)
+        }
+    }
 }
 
 /// Returns whether the task's process may have run.
@@ -502,22 +610,6 @@ fn labels(service: &Service, mounted: &MountedVolume<'_>) -> BTreeMap<String, St
             .map(|(key, stack)| (key.clone(), stack.clone())),
     );
     labels
-}
-
-/// `index` distinguishes the volumes of one task.
-fn binding(
-    task: TaskId,
-    index: usize,
-    mounted: &MountedVolume<'_>,
-    labels: BTreeMap<String, String>,
-) -> VolumeBinding {
-    VolumeBinding {
-        name: mounted.name.to_string(),
-        id: VolumeId::from_bits(task.bits().reverse_bits() ^ index as u128),
-        labels,
-        is_existing: false,
-        is_provisional: false,
-    }
 }
 
 fn leaving_writers(state: &State) -> BTreeMap<(String, NodeId), &Task> {

@@ -9,7 +9,6 @@
 use muster_types::{
     id::NodeId,
     isolation::{ISOLATION_MARGIN, OnIsolation},
-    mount::Mount,
     rollout::UpdateOrder,
     service::Service,
     task::{Task, Template},
@@ -138,12 +137,7 @@ pub(super) fn goes_first(
     match other.disruption {
         Some(Disruption::Terminated) => false,
         Some(Disruption::NodeDown) => may_run(pass, other) != MayRun::No,
-        // Nobody has chosen to move the tasks of a host that shuts down, so a bind mount gets no second writer.
-        Some(Disruption::Migration) => {
-            let mounts = &other.template.spec.container.mounts;
-            exclusive
-                || pass.is_shutting_down(other.node_id) && mounts.iter().any(Mount::keeps_data)
-        }
+        Some(Disruption::Migration) => exclusive,
         None | Some(Disruption::Outage) => strictly_alone(service, next, &other.template),
     }
 }

@@ -207,7 +207,7 @@ impl<'a> Placer<'a> {
         let Some((volume, node)) = draft.pins().locate(service, template, slot)? else {
             return self.place_unpinned(draft.pins(), service, template, slot, start);
         };
-        let mut mounted = crate::volumes::of_slot(service, template, slot);
+        let mut mounted = crate::volumes::of_slot(self.state, service, template, slot);
         if let Some(held) = mounted
             .find(|one| one.pinning != Pinning::Never && self.state.operations().holds(&one.name))
         {

@@ -3,12 +3,12 @@
 use muster_types::{
     health::HealthPolicy,
     id::ServiceId,
-    mount::MountSource,
+    mount::{MountSource, plain_path},
     network::EndpointMode,
     restart::{RestartCondition, RestartPolicy},
     runs::{self, HOOK_TIMEOUT, IDLE_PATH, RUN_OF},
     service::{Mode, Service, ServiceSpec},
-    volume::{Pinning, SCOPE_LABEL, SCOPE_NODE},
+    volume::{Pinning, SCOPE_LABEL, SCOPE_NODE, scope_label},
 };
 
 use crate::state::State;
@@ -52,17 +52,34 @@ fn spec(state: &State, of: &Service, id: ServiceId) -> ServiceSpec {
         }
     };
     container.env.iter_mut().for_each(fill);
+    let mut scopes = Vec::new();
     for mount in &mut container.mounts {
         // A volume of which each node has its own must not become pinned.
-        let is_per_node =
-            Pinning::of(mount, of.spec.mode).is_some_and(|pinning| pinning != Pinning::Always);
-        if let MountSource::Volume { name, options } = &mut mount.source {
-            fill(name);
-            if is_per_node && state.volumes().get(name).is_none() {
-                options
-                    .labels
-                    .insert(SCOPE_LABEL.to_owned(), SCOPE_NODE.to_owned());
+        let is_per_node = of
+            .spec
+            .pinning(mount)
+            .is_some_and(|pinning| pinning != Pinning::Always);
+        match &mut mount.source {
+            MountSource::Volume { name, options } => {
+                fill(name);
+                if is_per_node && state.volumes().get(name).is_none() {
+                    options
+                        .labels
+                        .insert(SCOPE_LABEL.to_owned(), SCOPE_NODE.to_owned());
+                }
             }
+            MountSource::Bind { path, .. } => {
+                let scope = of.spec.labels.get(&scope_label(path)).cloned();
+                fill(path);
+                let plain = plain_path(path);
+                let is_followed = state
+                    .volumes()
+                    .at_path(&plain)
+                    .any(|row| row.services.contains(&of.spec.name));
+                let scope = scope.or((is_per_node && !is_followed).then(|| SCOPE_NODE.to_owned()));
+                scopes.extend(scope.map(|scope| (scope_label(path), scope)));
+            }
+            MountSource::Tmpfs { .. } => {}
         }
     }
     for labels in [&mut spec.labels, &mut container.labels] {
@@ -72,6 +89,7 @@ fn spec(state: &State, of: &Service, id: ServiceId) -> ServiceSpec {
                 .any(|prefix| key.starts_with(prefix))
         });
     }
+    spec.labels.extend(scopes);
     spec.labels.insert(RUN_OF.to_owned(), of.id.to_string());
     spec
 }

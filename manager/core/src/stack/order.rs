@@ -100,7 +100,7 @@ fn claims(state: &State, spec: &ServiceSpec, ports: &[PortConfig]) -> BTreeMap<C
     for mount in &spec.task.container.mounts {
         if let MountSource::Volume { name, .. } = &mount.source
             && mount.is_exclusive()
-            && Pinning::of(mount, spec.mode) != Some(Pinning::Never)
+            && spec.pinning(mount) != Some(Pinning::Never)
             && !name.is_empty()
         {
             claims.insert(Claim::Volume(name.clone()), Sharing::Shared);

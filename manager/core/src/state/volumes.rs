@@ -4,6 +4,7 @@ use muster_types::version::Version;
 use std::collections::{BTreeMap, BTreeSet};
 
 use muster_types::{
+    host_storage::HostStorage,
     id::NodeId,
     time::Timestamp,
     volume::{ExpectedContent, Marker, Volume, VolumeCopy},
@@ -26,7 +27,7 @@ pub struct Volumes {
     pub(crate) is_unconfirmed: bool,
     /// The latest confirmation. Tasks that got their node before it may have bound no volumes.
     pub(crate) confirmed: Version,
-    /// Index of the volumes whose node has data, but has not reported the marker yet.
+    /// Index of the volumes whose node has data or has to empty a path, but has not reported the marker yet.
     unmarked: BTreeSet<(NodeId, String)>,
 }
 
@@ -39,6 +40,16 @@ impl Volumes {
     /// Returns the pinned volumes in order of name.
     pub fn pinned(&self) -> impl Iterator<Item = &Volume> {
         self.rows.values()
+    }
+
+    /// Returns the volumes of bind mounts with this source.
+    pub fn at_path<'a>(&'a self, path: &'a str) -> impl Iterator<Item = &'a Volume> {
+        let further = self.rows.range(format!("{path}@")..format!("{path}A"));
+        let rows = self
+            .get(path)
+            .into_iter()
+            .chain(further.map(|(_, row)| row));
+        rows.filter(move |row| matches!(&row.storage, Some(HostStorage::Bind(own)) if own == path))
     }
 
     /// Returns the names under which any node has a volume, in order.
@@ -99,9 +110,7 @@ impl Volumes {
         match self.copy(&volume.name, node) {
             Some(VolumeCopy::Marked(marker)) => marker != volume.marker(),
             Some(VolumeCopy::Unreadable) => false,
-            Some(VolumeCopy::Unmarked | VolumeCopy::Remote | VolumeCopy::Superseded(_)) | None => {
-                true
-            }
+            Some(_) | None => true,
         }
     }
 
@@ -149,8 +158,11 @@ impl Volumes {
     /// Returns whether other nodes have data under the volume's name, and nobody has chosen yet.
     #[must_use]
     pub fn is_contested(&self, volume: &Volume) -> bool {
-        let is_other =
-            |(node, copy)| Some(node) != volume.node && copy != VolumeCopy::Marked(volume.marker());
+        let is_other = |(node, copy): (_, VolumeCopy)| {
+            Some(node) != volume.node
+                && copy != VolumeCopy::Marked(volume.marker())
+                && (volume.storage.is_none() || copy.is_data())
+        };
         volume.provisional_for.is_some() && self.copies(&volume.name).any(is_other)
             || self.has_rival(volume)
     }
@@ -164,7 +176,8 @@ impl Volumes {
         if matches!(
             volume.content,
             ExpectedContent::Existing | ExpectedContent::Imported(_)
-        ) {
+        ) || volume.content == ExpectedContent::Reset && volume.storage.is_some()
+        {
             self.unmarked
                 .extend(volume.node.map(|node| (node, volume.name.clone())));
         }

@@ -3,12 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use muster_types::{
+    host_storage::is_path,
     service::{Service, ServiceSpec},
     stack::owner,
-    volume::{ExpectedContent, Pinning},
+    volume::{ExpectedContent, Pinning, VolumeCopy},
 };
 
-use super::{drafted, is_of_a_slot, of_service};
+use super::{MountedVolume, drafted, is_of_a_slot, node_name, of_service};
 use crate::{operations::backups, state::State};
 
 /// Maximum number of effects of one change.
@@ -29,6 +30,17 @@ pub enum DataEffect {
         "volume {0} leaves its data behind: no service mounts it any more, and `muster volume prune` can remove it"
     )]
     LeavesData(String),
+    #[error(
+        "{path} starts empty, and the data in {former} on node {node} is not used; to keep using it, mount that path, or deploy \
+         from the former directory"
+    )]
+    PathStartsEmpty {
+        path: String,
+        former: String,
+        node: String,
+    },
+    #[error("{path} leaves its data behind on node {node}: no service mounts it any more")]
+    PathLeavesData { path: String, node: String },
     #[error("volume {0} loses its scheduled backups; the earlier ones stay in the store")]
     LosesBackups(String),
     #[error("volume {volume} is not backed up, because store {store} is read-only")]
@@ -36,28 +48,44 @@ pub enum DataEffect {
 }
 
 /// The volumes that some services mount, with their targets.
-fn mounts(services: &[Service]) -> BTreeMap<String, &str> {
+fn mounts<'a>(state: &'a State, services: &'a [Service]) -> BTreeMap<String, &'a str> {
     let mounted = services
         .iter()
-        .flat_map(of_service)
-        .filter(|one| one.pinning != Pinning::Never);
+        .flat_map(|service| of_service(state, service));
+    let is_pinned = |one: &MountedVolume<'_>| match one.pinning {
+        Pinning::Always => true,
+        Pinning::IfPinned => one.storage.is_none() || state.volumes().get(&one.name).is_some(),
+        Pinning::Never => false,
+    };
     mounted
+        .filter(is_pinned)
         .map(|one| (one.name.into_owned(), one.mount.target.as_str()))
         .collect()
 }
 
-fn scheduled<'a>(services: impl Iterator<Item = &'a Service>) -> BTreeMap<String, String> {
+fn scheduled<'a>(
+    state: &'a State,
+    services: impl Iterator<Item = &'a Service>,
+) -> BTreeMap<String, String> {
     let settings = services
-        .flat_map(backups::settings)
+        .flat_map(|service| backups::settings(state, service))
         .filter(|one| one.policy.schedule.is_some());
     settings.map(|one| (one.volume, one.policy.store)).collect()
+}
+
+/// Returns the node of a bind mount's volume.
+fn node_of_path(state: &State, name: &str) -> Option<String> {
+    let volume = state.volumes().get(name).filter(|_| is_path(name))?;
+    Some(node_name(state, volume.node?))
 }
 
 fn has_data(state: &State, name: &str) -> bool {
     let known = state.volumes();
     match known.get(name) {
         Some(volume) => volume.content.has_data(),
-        None => known.copies(name).next().is_some(),
+        None => known
+            .copies(name)
+            .any(|(_, copy)| copy != VolumeCopy::Empty),
     }
 }
 
@@ -84,16 +112,16 @@ pub fn of_change(
             .services()
             .filter(|service| !changed.contains(service.spec.name.as_str()))
     };
-    let (old_mounts, new_mounts) = (mounts(&old), mounts(&new));
+    let (old_mounts, new_mounts) = (mounts(state, &old), mounts(state, &new));
     let mounted: BTreeSet<_> = others()
         .chain(&new)
-        .flat_map(of_service)
+        .flat_map(|service| of_service(state, service))
         .map(|one| one.name)
         .collect();
     let is_unused = |name: &str| {
         has_data(state, name)
             && !mounted.contains(name)
-            && !new.iter().any(|service| is_of_a_slot(service, name))
+            && !new.iter().any(|service| is_of_a_slot(state, service, name))
     };
     let mut left = Vec::from_iter(old_mounts.iter().filter(|(name, _)| is_unused(name)));
     let stack = after.first().and_then(|spec| owner(&spec.labels));
@@ -123,11 +151,18 @@ pub fn of_change(
             .get(name)
             .is_some_and(|volume| volume.content == ExpectedContent::Reset);
         match former {
-            Some(former) => effects.push(DataEffect::StartsEmptyBeside {
-                volume: name.clone(),
-                former: former.to_owned(),
+            Some(former) => effects.push(match node_of_path(state, former) {
+                Some(node) => DataEffect::PathStartsEmpty {
+                    path: name.clone(),
+                    former: former.to_owned(),
+                    node,
+                },
+                None => DataEffect::StartsEmptyBeside {
+                    volume: name.clone(),
+                    former: former.to_owned(),
+                },
             }),
-            None if is_rollback && !is_reset => {
+            None if is_rollback && !is_reset && !is_path(name) => {
                 effects.push(DataEffect::StartsEmptyAgain(name.clone()))
             }
             None => {}
@@ -135,14 +170,20 @@ pub fn of_change(
     }
     effects.extend(
         left.into_iter()
-            .map(|(name, _)| DataEffect::LeavesData(name.clone())),
+            .map(|(name, _)| match node_of_path(state, name) {
+                Some(node) => DataEffect::PathLeavesData {
+                    path: name.clone(),
+                    node,
+                },
+                None => DataEffect::LeavesData(name.clone()),
+            }),
     );
-    let kept = scheduled(new.iter().chain(others()));
-    let lost = scheduled(old.iter())
+    let kept = scheduled(state, new.iter().chain(others()));
+    let lost = scheduled(state, old.iter())
         .into_keys()
         .filter(|name| !kept.contains_key(name) && has_data(state, name));
     effects.extend(lost.map(DataEffect::LosesBackups));
-    let unwritten = scheduled(new.iter())
+    let unwritten = scheduled(state, new.iter())
         .into_iter()
         .filter(|(_, store)| state.operations().is_read_only(store));
     effects.extend(unwritten.map(|(volume, store)| DataEffect::ReadOnlyStore { volume, store }));

@@ -16,7 +16,11 @@ use crate::state::State;
 #[must_use]
 pub fn is_outdated(state: &State, down: &BTreeSet<NodeId>, volume: &Volume, node: NodeId) -> bool {
     let known = state.volumes();
-    let Some(copy) = known.copy(&volume.name, node) else {
+    // The files at a path of the host belong to its user.
+    let Some(copy) = known
+        .copy(&volume.name, node)
+        .filter(|_| volume.storage.is_none())
+    else {
         return false;
     };
     let is_earlier = match (copy.generation_of(volume), copy) {
@@ -24,9 +28,7 @@ pub fn is_outdated(state: &State, down: &BTreeSet<NodeId>, volume: &Volume, node
         // The data of another volume with this name, which a restored state may not know.
         (None, VolumeCopy::Marked(_) | VolumeCopy::Superseded(_)) => false,
         // Nobody has chosen the first generation over another copy.
-        (None, VolumeCopy::Unmarked | VolumeCopy::Unreadable | VolumeCopy::Remote) => {
-            volume.generation > 1
-        }
+        (None, copy) => volume.generation > 1 && !copy.is_finding(),
     };
     let is_replaced = volume.content == ExpectedContent::Reset
         || volume
@@ -66,7 +68,7 @@ pub fn of_rollbacks(state: &State) -> BTreeSet<String> {
         .chain(of_stacks)
         .filter(|spec| !spec.task.container.mounts.is_empty())
     {
-        names.extend(of_service(&drafted(state, spec)).map(|one| one.name.into_owned()));
+        names.extend(of_service(state, &drafted(state, spec)).map(|one| one.name.into_owned()));
     }
     names
 }

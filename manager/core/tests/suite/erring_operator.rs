@@ -162,7 +162,8 @@ impl Operator {
     /// Returns the volume that the service mounts.
     fn volume(&self) -> String {
         let service = self.site.state.service_named("db");
-        let mounted = service.and_then(|service| volumes::of_service(service).next());
+        let mounted =
+            service.and_then(|service| volumes::of_service(&self.site.state, service).next());
         mounted.map_or(VOLUMES[0].to_owned(), |one| one.name.into_owned())
     }
 

@@ -360,7 +360,7 @@ fn only_what_must_goes_first(world: &World, service: ServiceId, slot: Slot) {
     let writes_on_stopping_host = |task: &Task| {
         let mut mounts = task.template.spec.container.mounts.iter();
         let is_shutting_down = |node| world.liveness().shutting_down().contains(&node);
-        task.node_id.is_some_and(is_shutting_down) && mounts.any(|mount| mount.keeps_data())
+        task.node_id.is_some_and(is_shutting_down) && mounts.any(|mount| mount.is_exclusive())
     };
     assert!(
         !is_wanted || must || rows().any(writes_on_stopping_host),

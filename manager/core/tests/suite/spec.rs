@@ -153,12 +153,18 @@ pub(crate) fn set(spec: &mut ServiceSpec, word: &str) {
         "label" => {
             spec.labels.insert(value.to_owned(), String::new());
         }
+        "unpinned" => {
+            spec.labels.insert(
+                muster_types::volume::scope_label(value),
+                SCOPE_NODE.to_owned(),
+            );
+        }
         "port" => spec.endpoint.ports.push(port(value, PublishMode::Ingress)),
         "host-port" => spec.endpoint.ports.push(port(value, PublishMode::Host)),
-        "bind" => spec.task.container.mounts.push(Mount {
+        "bind" | "reads" => spec.task.container.mounts.push(Mount {
             source: MountSource::bind(value),
             target: "/data".to_owned(),
-            read_only: false,
+            read_only: key == "reads",
         }),
         "pinned" => spec.task.container.mounts.push(Mount {
             source: MountSource::volume(value.replace('#', "{{.Task.Slot}}")),

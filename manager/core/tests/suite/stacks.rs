@@ -2,6 +2,7 @@
 
 mod data;
 mod harness;
+mod paths;
 mod rollbacks;
 mod routes;
 

@@ -237,6 +237,7 @@ fn only<'a, T>(
 
 /// Returns the name of the volume with this name or id.
 pub(crate) fn volume_name(state: &State, wanted: String) -> String {
+    let wanted = muster_types::mount::plain_path(&wanted);
     let id = wanted
         .parse()
         .ok()

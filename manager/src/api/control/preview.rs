@@ -160,8 +160,14 @@ fn prerequisites(state: &State, command: &Command) -> Vec<Command> {
     };
     let mut commands = Vec::new();
     let may_begin = !state.uses_volumes() && state.log_format() >= VOLUMES;
-    if may_begin && volumes::pins(&spec.template(), spec.mode) {
+    let format = volumes::format_to_pin(&spec.template(), spec);
+    if may_begin && format.is_some() {
         commands.push(Command::Volumes(VolumeCommand::Begin));
+    }
+    if let Some(format) = format.filter(|format| {
+        (VOLUMES + 1..=state.log_format()).contains(format) && !state.uses_provenance()
+    }) {
+        commands.push(Command::AdoptFormat(format));
     }
     if !state.uses_compatibility() && plan::needs_shared_names(state, *id, spec) {
         commands.push(Command::AdoptFormat(COMPATIBILITY));

@@ -21,7 +21,7 @@ use muster_core::{
     volumes,
 };
 use muster_proto::v1::{self, volumes_server::Volumes};
-use muster_types::{id::NodeId, validate, volume::VolumeCopy};
+use muster_types::{host_storage::is_path, id::NodeId, validate, volume::VolumeCopy};
 use tokio::time::timeout;
 use tonic::{Request, Response, Status};
 
@@ -249,7 +249,7 @@ impl Control {
 
     /// Surveys that take longer than `wait` go on, and the next request gets their results.
     async fn survey(&self, names: &[String], with_sizes: bool, wait: Duration) {
-        let is_name = |name: &&String| validate::named_volume(name, &Default::default()).is_ok();
+        let is_name = |name: &&String| validate::volume_or_path(name).is_ok();
         let valid: Vec<String> = names.iter().filter(is_name).cloned().collect();
         if valid.is_empty() && !names.is_empty() {
             return;
@@ -303,18 +303,33 @@ fn rejected(error: OperationError) -> Status {
     status::rejected(&error.into())
 }
 
+/// Rejects a volume whose files the nodes cannot read and replace.
 fn check_local(state: &State, name: &str) -> Result<(), Status> {
-    match state
-        .volumes()
-        .copies(name)
-        .find(|(_, copy)| *copy == VolumeCopy::Remote)
-    {
-        None => Ok(()),
-        Some((node, _)) => Err(Status::failed_precondition(format!(
-            "volume {name} has a driver or options on node {}, and cannot be pinned; use the tools of its storage instead",
-            volumes::node_name(state, node)
-        ))),
-    }
+    let (known, has_storage) = (
+        state.volumes(),
+        volumes::host_storage::of(state, name).is_some(),
+    );
+    let why = known.copies(name).find_map(|(node, copy)| {
+        let node = volumes::node_name(state, node);
+        match copy {
+            VolumeCopy::Remote if !has_storage => Some(format!(
+                "volume {name} has a driver or options on node {node}, and cannot be pinned; use the tools of its storage instead"
+            )),
+            VolumeCopy::OnDevice if !has_storage => Some(format!(
+                "volume {name} has options on node {node} that no service names; add them to its mount, or as driver_opts"
+            )),
+            VolumeCopy::Shared if known.get(name).is_none() => Some(format!(
+                "volume {name} is on a shared file system on node {node}, and is not pinned; use the tools of its storage instead"
+            )),
+            _ => None,
+        }
+    });
+    // Only a mount, with its grant, gives access to a path of a host.
+    let unknown = (is_path(name) && !has_storage).then(|| {
+        format!("no service pins {name}; `muster volume ls` lists the volumes, and a service with no replicas counts")
+    });
+    why.or(unknown)
+        .map_or(Ok(()), |why| Err(Status::failed_precondition(why)))
 }
 
 /// Names the pinned volumes whose data is on the node, such as `volumes a, b`. `None` if it has none.

@@ -48,12 +48,31 @@ pub(crate) fn wire_step(step: OperationStep) -> Step {
 }
 
 /// Returns what all jobs of the operation have in common.
-pub(super) fn bare(row: &VolumeOperation) -> v1::VolumeJob {
+pub(super) fn bare(state: &State, row: &VolumeOperation) -> v1::VolumeJob {
+    let storage = |name: &String| {
+        Some((
+            name.clone(),
+            (&volumes::host_storage::of(state, name)?).into(),
+        ))
+    };
     v1::VolumeJob {
+        storages: row.spec.volumes.iter().filter_map(storage).collect(),
         id: row.spec.id.to_string(),
         step: wire_step(row.step).into(),
         volumes: row.spec.volumes.clone(),
         bytes_per_second: row.spec.bytes_per_second,
+        ..v1::VolumeJob::default()
+    }
+}
+
+/// Hides a job from earlier agents if they would misread it.
+pub(super) fn for_any_agent(job: v1::VolumeJob) -> v1::VolumeJob {
+    if job.storages.is_empty() {
+        return job;
+    }
+    v1::VolumeJob {
+        id: job.id.clone(),
+        newer: Some(Box::new(job)),
         ..v1::VolumeJob::default()
     }
 }
@@ -65,7 +84,10 @@ pub(super) fn of(
     row: &VolumeOperation,
     host: JobHost,
 ) -> Result<Option<v1::VolumeJob>, String> {
-    let (mut job, name) = (bare(row), row.spec.volumes.first().map(String::as_str));
+    let (mut job, name) = (
+        bare(state, row),
+        row.spec.volumes.first().map(String::as_str),
+    );
     let is_reader = host.is_some() && host == row.reader();
     if is_reader {
         if row.step == OperationStep::Prepare {

@@ -1,10 +1,10 @@
-//! `x-muster.backup` of a volume. It becomes labels of the services that mount the volume.
+//! `x-muster.backup` of a volume or a bind mount. It becomes labels of the services that mount the volume.
 
 use std::collections::BTreeMap;
 
 use muster_types::{
     backup::{self, BackupMethod, BackupPolicy, Retention},
-    mount::MountSource,
+    mount::{Mount, plain_path},
     volume::Pinning,
 };
 
@@ -72,12 +72,12 @@ pub(super) fn attach(backups: &[VolumeBackup], stack: &mut Stack, findings: &mut
     for backup in backups {
         let pinning = |key: &String, service: &StackService| {
             let mut mounts = service.spec.task.container.mounts.iter();
-            let mount = mounts.find(|mount| matches!(&mount.source, MountSource::Volume { name, .. } if *name == backup.volume))?;
+            let mount = mounts.find(|mount| is_of(mount, &backup.volume))?;
             backup
                 .service
                 .as_ref()
                 .is_none_or(|chosen| chosen == key)
-                .then(|| Pinning::of(mount, service.spec.mode).unwrap_or(Pinning::Never))
+                .then(|| service.spec.pinning(mount).unwrap_or(Pinning::Never))
         };
         let is_used = |wanted: &Pinning| {
             stack
@@ -123,14 +123,20 @@ pub(super) fn attach(backups: &[VolumeBackup], stack: &mut Stack, findings: &mut
     }
 }
 
+fn is_of(mount: &Mount, volume: &str) -> bool {
+    mount
+        .data_source()
+        .is_some_and(|source| plain_path(source) == volume)
+}
+
 /// Returns the keys of the services that write to the volume, without jobs.
 fn writers<'a>(stack: &'a Stack, volume: &str) -> Vec<&'a str> {
     let writes = |service: &StackService| {
         !service.spec.mode.is_job()
             && service.spec.task.container.mounts.iter().any(|mount| {
                 mount.is_exclusive()
-                    && Pinning::of(mount, service.spec.mode) != Some(Pinning::Never)
-                    && matches!(&mount.source, MountSource::Volume { name, .. } if name == volume)
+                    && service.spec.pinning(mount) != Some(Pinning::Never)
+                    && is_of(mount, volume)
             })
     };
     let services = stack.services.iter().filter(|(_, service)| writes(service));

@@ -94,6 +94,7 @@ pub(super) const MOUNT: Keys = &[
     ("bind", Read),
     ("tmpfs", Read),
     ("image", Read),
+    ("x-muster", Read),
 ];
 
 pub(super) const MOUNT_VOLUME: Keys = &[

@@ -1,6 +1,5 @@
 //! Named volumes, and the mounts of a service.
 
-use muster_types::volume::{SCOPE_CLUSTER, SCOPE_LABEL, SCOPE_NODE};
 use std::collections::BTreeMap;
 
 use muster_types::{
@@ -8,9 +7,10 @@ use muster_types::{
         BindOptions, Mount, MountSource, TMPFS_OPTIONS, VolumeOptions, is_tmpfs_option, plain_path,
     },
     parse,
+    volume::{SCOPE_LABEL, SCOPES, scope_label},
 };
 
-use super::{DeclaredObjects, fields::FieldReader, files, keys};
+use super::{DeclaredObjects, backups::VolumeBackup, fields::FieldReader, files, keys};
 use crate::{
     finding::{Findings, Location},
     similar::nearest,
@@ -89,11 +89,11 @@ fn options(fields: &FieldReader<'_>, findings: &mut Findings) -> VolumeOptions {
 
 fn scope<'a>(own: &FieldReader<'a>, findings: &mut Findings) -> Option<&'a str> {
     let scope = own.text("scope", findings)?;
-    if [SCOPE_CLUSTER, SCOPE_NODE].contains(&scope) {
+    if SCOPES.contains(&scope) {
         return Some(scope);
     }
     let text = format!(
-        "{} is not a scope; write cluster for one pinned volume, or node for one on each node",
+        "{} is not a scope; write cluster for one pinned volume, node for one on each node, or shared for storage of all nodes",
         parse::QuotedInput(scope)
     );
     findings.error(own.get("scope")?.at, &own.path("scope"), text);
@@ -110,17 +110,26 @@ fn no_options(fields: &FieldReader<'_>, findings: &mut Findings) {
     }
 }
 
+/// What `x-muster` of a service's bind mounts says.
+#[derive(Debug, Default)]
+pub(super) struct BindSettings {
+    /// For the service.
+    pub(super) labels: BTreeMap<String, String>,
+    pub(super) backups: Vec<VolumeBackup>,
+}
+
 /// Returns the mounts of a service, with those of `tmpfs` and `shm_size`.
 pub(super) fn all(
     service: &FieldReader<'_>,
     known: &DeclaredObjects,
+    settings: &mut BindSettings,
     findings: &mut Findings,
 ) -> Vec<Mount> {
     let path = service.path("volumes");
     let nodes = service.list("volumes", findings).iter();
     let mut mounts: Vec<Mount> = Vec::new();
     for node in nodes.filter(|node| !node.is_null()) {
-        mounts.extend(one(node, &path, known, findings));
+        mounts.extend(one(node, &path, known, settings, findings));
     }
     for (text, at) in service.strings("tmpfs", findings) {
         mounts.push(tmpfs(text, at, &service.path("tmpfs"), findings));
@@ -139,7 +148,13 @@ pub(super) fn all(
     mounts
 }
 
-fn one(node: &Node, path: &str, known: &DeclaredObjects, findings: &mut Findings) -> Option<Mount> {
+fn one(
+    node: &Node,
+    path: &str,
+    known: &DeclaredObjects,
+    settings: &mut BindSettings,
+    findings: &mut Findings,
+) -> Option<Mount> {
     let fields = FieldReader::open(node, path.to_owned(), keys::MOUNT, findings)?;
     let source = fields.text("source", findings);
     let Some(target) = fields.text("target", findings) else {
@@ -184,6 +199,19 @@ fn one(node: &Node, path: &str, known: &DeclaredObjects, findings: &mut Findings
             let text = "this has no effect: it belongs to mounts of another type";
             findings.warning(node.key, &fields.path(key), text);
         }
+    }
+    match (fields.below("x-muster", keys::VOLUME_MUSTER, findings), &source) {
+        (None, _) => {}
+        (Some(own), MountSource::Bind { path, .. }) => {
+            let scope = scope(&own, findings);
+            settings.labels.extend(scope.map(|scope| (scope_label(path), scope.to_owned())));
+            settings.backups.extend(super::backups::read(&own, &plain_path(path), findings));
+        }
+        (Some(own), _) => findings.error(
+            own.at,
+            &own.path,
+            "only a bind mount has these settings; for a volume, write them below volumes: at the top level",
+        ),
     }
     Some(Mount {
         source,

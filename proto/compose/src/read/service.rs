@@ -35,6 +35,7 @@ pub(super) fn read(
     key: &str,
     node: &Node,
     known: &DeclaredObjects,
+    backups: &mut Vec<super::backups::VolumeBackup>,
     findings: &mut Findings,
 ) -> Option<StackService> {
     let path = format!("services.{key}");
@@ -91,13 +92,16 @@ pub(super) fn read(
         },
         endpoint: EndpointSpec::default(),
     };
-    spec.task.container.mounts = mounts::all(&fields, known, findings);
+    let mut of_binds = mounts::BindSettings::default();
+    spec.task.container.mounts = mounts::all(&fields, known, &mut of_binds, findings);
+    backups.append(&mut of_binds.backups);
     for kind in [FileKind::Secret, FileKind::Config] {
         let files = files::mounts(&fields, kind, known, findings);
         spec.task.container.files.extend(files);
     }
     spec.endpoint.ports = ports::all(&fields, findings);
     deploy::read(&fields, &mut spec, findings);
+    spec.labels.append(&mut of_binds.labels);
     routes::read(&fields, known, &mut spec, findings);
     networks::join(&fields, key, known, &mut spec, findings);
     for labels in [&mut spec.labels, &mut spec.task.container.labels] {

@@ -1,13 +1,14 @@
 //! Mounts of a container.
 
-use crate::volume::{SCOPE_CLUSTER, SCOPE_LABEL, SCOPE_NODE};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::{LIST_MAX, Result, ValidationError, count, labels, no_zero_byte, placeholders};
 use crate::{
+    host_storage::{self, HostStorage},
     mount::{Mount, MountSource, TMPFS_OPTIONS, VolumeOptions, is_tmpfs_option, plain_path},
     parse::QuotedInput,
     placeholder::PlaceholderValues,
+    volume::{SCOPE_CLUSTER, SCOPE_LABEL, SCOPES},
 };
 
 /// The kernel has to set up every mount before the container can start.
@@ -81,8 +82,37 @@ fn volume(name: &str, filled: &str) -> Result {
     ))
 }
 
-/// Checks a volume that a user creates or replaces by its name.
-pub fn named_volume(name: &str, labels: &std::collections::BTreeMap<String, String>) -> Result {
+/// Checks the labels that choose the scopes of bind mounts.
+pub(super) fn scope_labels(labels: &BTreeMap<String, String>) -> Result {
+    let is_scope = |key: &str| {
+        key.strip_prefix(SCOPE_LABEL)
+            .is_some_and(|rest| rest.starts_with("./"))
+    };
+    let mut scopes = labels.iter().filter(|(key, _)| is_scope(key));
+    scopes.try_for_each(|(_, value)| scope("labels", value))
+}
+
+fn scope(field: &str, scope: &str) -> Result {
+    if SCOPES.contains(&scope) {
+        return Ok(());
+    }
+    Err(ValidationError::new(
+        field,
+        format!("{} is not a scope of a volume", QuotedInput(scope)),
+        "use cluster, node or shared",
+    ))
+}
+
+/// Checks the name of a volume of the cluster, which may be the path of a bind mount.
+pub fn volume_or_path(name: &str) -> Result {
+    if host_storage::is_path(name) && name.len() <= 2 * PATH_BYTES_MAX && !name.contains('\0') {
+        return Ok(());
+    }
+    named_volume(name, &BTreeMap::new())
+}
+
+/// Checks a volume that a user creates.
+pub fn named_volume(name: &str, labels: &BTreeMap<String, String>) -> Result {
     if !is_volume_name(name) {
         let to_do = "use 2 to 255 letters, digits, _, . and -, starting with a letter or digit";
         return Err(ValidationError::new(
@@ -107,17 +137,12 @@ fn volume_options(options: &VolumeOptions) -> Result {
     }
     labels::check(FIELD, "volume", &options.labels)?;
     if let Some(scope) = options.labels.get(SCOPE_LABEL) {
-        if ![SCOPE_CLUSTER, SCOPE_NODE].contains(&scope.as_str()) {
+        self::scope(FIELD, scope)?;
+        let storage = HostStorage::of_options(&options.driver, &options.driver_options);
+        if scope == SCOPE_CLUSTER && !options.is_local() && storage.is_none() {
             return Err(ValidationError::new(
                 FIELD,
-                format!("{} is not a scope of a volume", QuotedInput(scope)),
-                "use cluster or node",
-            ));
-        }
-        if scope == SCOPE_CLUSTER && !options.is_local() {
-            return Err(ValidationError::new(
-                FIELD,
-                "a volume with a driver or with driver options cannot be pinned",
+                "a volume with a driver or on a shared file system cannot be pinned",
                 "remove its scope",
             ));
         }

@@ -3,13 +3,15 @@
 use muster_types::{
     access::{Grant, GrantKind, GuardedSetting},
     backup,
-    mount::{BindOptions, Mount, MountSource, VolumeOptions},
+    host_storage::is_path,
+    mount::{BindOptions, Mount, MountSource, VolumeOptions, plain_path},
     service::ServiceSpec,
     stack::owner,
     volume::VolumeCopy,
 };
 
 use super::{PolicyCheck, stack_of};
+use crate::volumes::host_storage;
 
 /// Placeholders whose values a deployer does not choose.
 const SAFE_PLACEHOLDERS: [&str; 4] = [
@@ -122,10 +124,21 @@ impl<'a> PolicyCheck<'a> {
     pub(super) fn backup_settings(&mut self, service: &ServiceSpec) {
         let stack = stack_of(service);
         for mount in &service.task.container.mounts {
-            if let MountSource::Volume { name, .. } = &mount.source
+            if let Some(name) = mount.data_source()
                 && service.labels.contains_key(&backup::label(name, "store"))
             {
-                let is_foreign = !self.is_own_volume(stack, &volume_name(service, name));
+                let is_foreign = if is_path(name) {
+                    let pinned = self.state.volumes().pinned();
+                    let name = plain_path(&volume_name(service, name));
+                    let mut rows = pinned.filter(|row| {
+                        row.storage
+                            .as_ref()
+                            .is_some_and(|own| can_become(&name, &own.path().replace(' ', "")))
+                    });
+                    rows.any(|row| !self.token.covers(owner(&row.labels)))
+                } else {
+                    !self.is_own_volume(stack, &volume_name(service, name))
+                };
                 self.need_if(is_foreign, stack, GuardedSetting::ForeignBackups);
             }
         }
@@ -151,9 +164,11 @@ impl<'a> PolicyCheck<'a> {
         for name in names {
             // An engine uses an existing volume with the options of its creation.
             self.need_if(
-                volumes
-                    .copies(name)
-                    .any(|(_, copy)| copy == VolumeCopy::Remote),
+                host_storage::of(self.state, name).is_some()
+                    || volumes.copies(name).any(|(_, copy)| {
+                        copy.is_finding()
+                            || matches!(copy, VolumeCopy::Remote | VolumeCopy::OnDevice)
+                    }),
                 stack,
                 GuardedSetting::VolumeDriver,
             );

@@ -1,17 +1,11 @@
-//! Volumes that have to begin on one node, because some slot mounts them together. The services that a deployment has yet
+//! Volumes that have to begin on one node, because some slot mounts them together, or one contains the other's path. The services that a deployment has yet
 //! to create or update count too.
 
-use std::{
-    borrow::Cow,
-    collections::{BTreeMap, BTreeSet},
-};
+use std::{borrow::Cow, collections::BTreeMap, path::Path};
 
-use muster_types::{
-    placement::Constraint,
-    service::Service,
-    volume::{Pinning, VolumeCopy},
-};
+use muster_types::{placement::Constraint, volume::Pinning};
 
+use super::is_remote;
 use crate::{state::State, volumes};
 
 #[derive(Debug, Default)]
@@ -29,44 +23,39 @@ pub(super) struct Groups {
 
 impl Groups {
     pub(super) fn of(state: &State) -> Self {
-        let targets = state
-            .stacks()
-            .filter(|stack| stack.is_active())
-            .filter_map(|stack| stack.target());
-        let specs = Vec::from_iter(
-            targets
-                .flat_map(|release| release.services.values())
-                .map(|one| &one.spec),
-        );
-        let replaced: BTreeSet<&str> = specs.iter().map(|spec| spec.name.as_str()).collect();
-        let mounting = specs
-            .iter()
-            .filter(|spec| !spec.task.container.mounts.is_empty());
-        let drafted = Vec::from_iter(mounting.map(|spec| volumes::drafted(state, spec)));
-        let present = state
-            .services()
-            .filter(|service| !replaced.contains(service.spec.name.as_str()));
-        let services = Vec::from_iter(drafted.iter().chain(present));
-        let known = state.volumes();
-        let is_remote = |name: &str| {
-            known
-                .copies(name)
-                .any(|(_, copy)| copy == VolumeCopy::Remote)
-        };
+        let (services, known) = (volumes::upcoming(state), state.volumes());
         let mounted = services
             .iter()
-            .flat_map(|service| volumes::of_service(service));
-        let pinned: BTreeSet<_> = mounted
+            .flat_map(|service| volumes::of_service(state, service));
+        let pinned: BTreeMap<_, _> = mounted
             .filter(|one| {
                 (one.pinning == Pinning::Always || known.get(&one.name).is_some())
-                    && !is_remote(&one.name)
+                    && !is_remote(state, one)
             })
-            .map(|one| one.name)
+            .map(|one| (one.name, one.storage))
             .collect();
         let mut groups = Self::default();
-        services
+        for service in &services {
+            for slot in volumes::distinct_slots(service) {
+                let mounted = volumes::of_slot(state, service, &service.template, slot)
+                    .filter(|one| one.pinning != Pinning::Never && pinned.contains_key(&one.name));
+                groups.join(
+                    mounted.map(|one| one.name),
+                    &service.template.spec.placement.constraints,
+                );
+            }
+        }
+        let by_path: BTreeMap<&Path, _> = pinned
             .iter()
-            .for_each(|service| groups.add(service, &pinned));
+            .filter_map(|(name, storage)| Some((Path::new(storage.as_ref()?.path()), name)))
+            .collect();
+        for (name, storage) in &pinned {
+            let above = storage
+                .iter()
+                .flat_map(|storage| Path::new(storage.path()).ancestors());
+            let outer = above.filter_map(|path| by_path.get(path).copied());
+            groups.join(outer.chain([name]).cloned(), &[]);
+        }
         groups
     }
 
@@ -74,30 +63,26 @@ impl Groups {
         self.groups.get(*self.positions.get(name)?)
     }
 
-    fn add(&mut self, service: &Service, pinned: &BTreeSet<Cow<'_, str>>) {
-        for slot in volumes::distinct_slots(service) {
-            let mounted = volumes::of_slot(service, &service.template, slot)
-                .filter(|one| one.pinning != Pinning::Never && pinned.contains(&one.name));
-            let positions = Vec::from_iter(mounted.map(|one| self.position(&one.name)));
-            let Some(&largest) = positions
-                .iter()
-                .max_by_key(|at| self.groups[**at].names.len())
-            else {
-                continue;
-            };
-            let mut constraints = service.template.spec.placement.constraints.clone();
-            for at in positions.into_iter().filter(|at| *at != largest) {
-                let merged = std::mem::take(&mut self.groups[at]);
-                self.positions
-                    .extend(merged.names.iter().map(|name| (name.clone(), largest)));
-                self.groups[largest].names.extend(merged.names);
-                constraints.extend(merged.constraints);
-            }
-            let own = &mut self.groups[largest].constraints;
-            for constraint in constraints {
-                if !own.contains(&constraint) {
-                    own.push(constraint);
-                }
+    fn join<'a>(&mut self, names: impl Iterator<Item = Cow<'a, str>>, constraints: &[Constraint]) {
+        let positions = Vec::from_iter(names.map(|name| self.position(&name)));
+        let Some(&largest) = positions
+            .iter()
+            .max_by_key(|at| self.groups[**at].names.len())
+        else {
+            return;
+        };
+        let mut constraints = constraints.to_vec();
+        for at in positions.into_iter().filter(|at| *at != largest) {
+            let merged = std::mem::take(&mut self.groups[at]);
+            self.positions
+                .extend(merged.names.iter().map(|name| (name.clone(), largest)));
+            self.groups[largest].names.extend(merged.names);
+            constraints.extend(merged.constraints);
+        }
+        let own = &mut self.groups[largest].constraints;
+        for constraint in constraints {
+            if !own.contains(&constraint) {
+                own.push(constraint);
             }
         }
     }

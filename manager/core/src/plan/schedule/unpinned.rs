@@ -21,7 +21,14 @@ impl Placer<'_> {
         slot: Slot,
         start: StartCondition,
     ) -> Result<NodeId, WaitingOn> {
-        if let Some((volume, node)) = pins.companion(service, template, slot) {
+        let candidates = pins.candidates(service, template, slot);
+        let has_paths = |node: &NodeId| {
+            candidates
+                .as_ref()
+                .is_none_or(|all| all.nodes.contains(node))
+        };
+        let companion = pins.companion(service, template, slot);
+        if let Some((volume, node)) = companion.filter(|(_, node)| has_paths(node)) {
             match self.decide_among(service, template, slot, Some((node, false)), start) {
                 Ok(node) => return Ok(node),
                 // A new leader will know soon.
@@ -40,9 +47,25 @@ impl Placer<'_> {
                 Err(_) => {}
             }
         }
-        let joint = pins.with_joint_constraints(service, template, slot);
-        let for_all =
-            joint.and_then(|joint| self.decide(service, &Arc::new(joint), slot, start).ok());
-        for_all.map_or_else(|| self.decide(service, template, slot, start), Ok)
+        let joint = pins
+            .with_joint_constraints(service, template, slot)
+            .map(Arc::new);
+        let mut rejected = None;
+        for template in joint.iter().chain([template]) {
+            let best = self.decide(service, template, slot, start);
+            if let Some(node) = best.as_ref().ok().filter(|node| has_paths(node)) {
+                return Ok(*node);
+            }
+            for node in candidates.iter().flat_map(|all| &all.nodes) {
+                match self.decide_among(service, template, slot, Some((*node, false)), start) {
+                    Ok(node) => return Ok(node),
+                    Err(why) => rejected = Some(why),
+                }
+            }
+            if candidates.as_ref().is_none_or(|all| !all.have_files) {
+                rejected = best.err();
+            }
+        }
+        rejected.map_or_else(|| self.decide(service, template, slot, start), Err)
     }
 }

@@ -20,6 +20,8 @@ fn name() -> impl Strategy<Value = String> {
 pub(super) fn bindings() -> impl Strategy<Value = Vec<VolumeBinding>> {
     let binding = (name(), id(), any::<bool>(), any::<bool>()).prop_map(
         |(name, id, is_existing, is_provisional)| VolumeBinding {
+            storage: None,
+            service: None,
             name,
             id: VolumeId::from_bits(id),
             labels: Default::default(),

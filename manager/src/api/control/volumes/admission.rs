@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 
 use muster_core::{
-    command::VOLUMES,
+    command::{Command, PROVENANCE, VOLUMES},
     plan::{pins::Pins, schedule},
     state::State,
-    volumes,
+    volumes::{self, host_storage},
 };
 use muster_types::{
     id::ServiceId,
@@ -39,10 +39,7 @@ impl Control {
                 .read(|state| super::labels::check(state, spec, current))?;
         }
         let mounts = &spec.task.container.mounts;
-        if mounts
-            .iter()
-            .all(|mount| Pinning::of(mount, spec.mode).is_none())
-        {
+        if mounts.iter().all(|mount| spec.pinning(mount).is_none()) {
             return Ok(Vec::new());
         }
         check_scopes(spec)?;
@@ -50,14 +47,21 @@ impl Control {
         let service = replica.read(|state| volumes::drafted(state, spec));
         let service = Service { id, ..service };
         let mut warnings = Vec::new();
-        if volumes::pins(&service.template, spec.mode) {
-            if replica.read(State::log_format) < VOLUMES {
-                return Ok(vec!["its volumes are not pinned until all managers are upgraded; keep it on one node with a constraint".to_owned()]);
+        if let Some(format) = volumes::format_to_pin(&service.template, spec) {
+            let known = replica.read(State::log_format);
+            if known < format {
+                warnings.push("its volumes are not pinned until all managers are upgraded; keep it on one node with a constraint".to_owned());
+            }
+            if known < VOLUMES {
+                return Ok(warnings);
             }
             if is_dry_run && !replica.read(State::uses_volumes) {
                 return Ok(warnings);
             }
             self.begin_volumes().await?;
+            if format == PROVENANCE && known >= format {
+                self.admit_storage(&service, is_dry_run).await?;
+            }
             let unbound = replica.read(|state| unbound(state, &service));
             if !unbound.is_empty() {
                 self.survey(&unbound, false, SURVEY_WAIT).await;
@@ -80,9 +84,29 @@ impl Control {
                 None => Ok(warnings
                     .into_iter()
                     .chain(warning(state, &service, current))
+                    .chain(separate_data(state, &service))
                     .collect()),
             }
         })
+    }
+
+    /// Has the next surveys look for the host storage that the service will pin.
+    async fn admit_storage(&self, service: &Service, is_dry_run: bool) -> Result<(), Status> {
+        let replica = &self.handle.replica;
+        if !is_dry_run && !replica.read(State::uses_provenance) {
+            let adopted = replica.propose(Command::AdoptFormat(PROVENANCE)).await;
+            adopted.map_err(|error| crate::status::unproposed(&error))?;
+        }
+        let now = tokio::time::Instant::now();
+        let storages = replica.read(|state| Vec::from_iter(host_storage::to_pin(state, service)));
+        for session in self.handle.sessions.volumes().into_values().flatten() {
+            let admitted = storages
+                .iter()
+                .cloned()
+                .map(|(name, storage)| (name, (storage, now)));
+            session.latest().admitted.extend(admitted);
+        }
+        Ok(())
     }
 }
 
@@ -93,7 +117,7 @@ fn check_scopes(spec: &ServiceSpec) -> Result<(), Status> {
                 .labels
                 .get(SCOPE_LABEL)
                 .is_some_and(|scope| scope == SCOPE_CLUSTER)
-            && Pinning::of(mount, spec.mode) == Some(Pinning::Never)
+            && spec.pinning(mount) == Some(Pinning::Never)
         {
             return Err(Status::invalid_argument(format!(
                 "volume {name} cannot have the scope cluster in a global service, or with a node or a task in its name; remove the scope"
@@ -104,7 +128,7 @@ fn check_scopes(spec: &ServiceSpec) -> Result<(), Status> {
 }
 
 fn unbound(state: &State, service: &Service) -> Vec<String> {
-    let unbound = volumes::of_service(service).filter(|mounted| {
+    let unbound = volumes::of_service(state, service).filter(|mounted| {
         mounted.pinning == Pinning::Always
             && state
                 .volumes()
@@ -143,6 +167,19 @@ fn obstacle(state: &State, service: &Service) -> Option<String> {
             }
             Err(_) => None,
         }
+    })
+}
+
+/// Warns if the service gets other data at a path than a service that has it already.
+fn separate_data(state: &State, service: &Service) -> Option<String> {
+    host_storage::to_pin(state, service).find_map(|(name, storage)| {
+        let other = state.volumes().at_path(storage.path()).next()?;
+        Some(format!(
+            "it does not share {} with service {} on node {}, because it runs elsewhere; its own data there is volume {name}",
+            storage.path(),
+            other.services.first()?,
+            volumes::node_name(state, other.node?)
+        ))
     })
 }
 

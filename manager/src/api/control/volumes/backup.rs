@@ -128,8 +128,9 @@ fn check_service(
     let users = state
         .services()
         .filter(|service| !service.spec.labels.contains_key(RUN_OF));
-    let mounts = users
-        .flat_map(|service| volumes::of_service(service).map(move |mounted| (service, mounted)));
+    let mounts = users.flat_map(|service| {
+        volumes::of_service(state, service).map(move |mounted| (service, mounted))
+    });
     let mut mounts = mounts.filter(|(_, mounted)| mounted.name == volume);
     if let Some(named) = named {
         return mounts.any(|(service, _)| service.spec.name == named).then_some(()).ok_or_else(|| {

@@ -10,7 +10,7 @@ use muster_core::{
 };
 use muster_types::{
     backup::{self, BackupMethod, BackupPolicy},
-    mount::MountSource,
+    mount::plain_path,
     parse::QuotedInput,
     service::{Service, ServiceSpec},
     stack::owner,
@@ -43,13 +43,13 @@ pub(super) fn check(
 fn label_error(state: &State, spec: &ServiceSpec) -> Option<String> {
     let mut known = Vec::new();
     for mount in &spec.task.container.mounts {
-        let MountSource::Volume { name, .. } = &mount.source else {
+        let Some(name) = mount.data_source() else {
             continue;
         };
         known.extend(backup::LABEL_KEYS.map(|key| backup::label(name, key)));
-        let is_pinned = match Pinning::of(mount, spec.mode) {
+        let is_pinned = match spec.pinning(mount) {
             Some(Pinning::Always) => true,
-            Some(Pinning::IfPinned) => state.volumes().get(name).is_some(),
+            Some(Pinning::IfPinned) => state.volumes().get(&plain_path(name)).is_some(),
             Some(Pinning::Never) | None => false,
         };
         let error = match BackupPolicy::from_labels(&spec.labels, name) {
@@ -66,7 +66,7 @@ fn label_error(state: &State, spec: &ServiceSpec) -> Option<String> {
         return Some(format!("volume {name} cannot be backed up: {error}"));
     }
     let service = volumes::drafted(state, spec);
-    let mut settings = backups::settings(&service).into_iter();
+    let mut settings = backups::settings(state, &service).into_iter();
     if let Some(error) = settings.find_map(|setting| conflict(state, &setting)) {
         return Some(error);
     }
@@ -107,7 +107,7 @@ fn conflict(state: &State, setting: &BackupSetting<'_>) -> Option<String> {
     });
     let has_command = matches!(setting.policy.method, BackupMethod::Command(_));
     let other = others
-        .flat_map(backups::settings)
+        .flat_map(|other| backups::settings(state, other))
         .find(|other| other.volume == *name && (other.policy != setting.policy || has_command))?;
     Some(format!(
         "service {} has backup settings for volume {name} already; keep them on one service only",

@@ -13,6 +13,7 @@ use muster_core::{
 };
 use muster_proto::v1::{self, volume::State as VolumeState};
 use muster_types::{
+    host_storage::is_path,
     id::NodeId,
     task_state::TaskState,
     volume::{Volume, VolumeCopy},
@@ -44,7 +45,7 @@ pub(super) fn volumes(state: &State, down: &BTreeSet<NodeId>, names: &[String]) 
         of_rollbacks: removal::of_rollbacks(state),
         with_slot_volumes: state
             .services()
-            .filter(|service| volumes::has_slot_volumes(service))
+            .filter(|service| volumes::has_slot_volumes(state, service))
             .collect(),
         nodes: state
             .nodes()
@@ -99,6 +100,12 @@ impl Listing<'_> {
             .state
             .volumes()
             .copies(name)
+            .filter(|(_, copy)| match copy {
+                VolumeCopy::Empty => false,
+                VolumeCopy::Shared => !is_path(name),
+                VolumeCopy::Found(_) => pinned.is_some() || !users.services.is_empty(),
+                _ => true,
+            })
             .map(|(node, copy)| self.copy(pinned, node, copy));
         let mut copies: Vec<_> = copies.collect();
         if pinned.is_none() && copies.is_empty() {
@@ -120,7 +127,7 @@ impl Listing<'_> {
                     || self
                         .with_slot_volumes
                         .iter()
-                        .any(|service| volumes::is_of_a_slot(service, name))),
+                        .any(|service| volumes::is_of_a_slot(self.state, service, name))),
             copies,
             backup: super::stores::status(
                 self.state,
@@ -142,6 +149,9 @@ impl Listing<'_> {
                 volume.created_at.millis(),
             );
             shown.labels.clone_from(&volume.labels);
+            shown
+                .host_path
+                .extend(volume.storage.iter().map(|storage| storage.path()));
             if let Some(node) = volumes::node_of(self.state, volume) {
                 (shown.node_id, shown.node_name) = (node.to_string(), self.node_name(volume, node));
             }

@@ -15,7 +15,7 @@ use muster_proto::{
         volume_request::{Remove, Request},
     },
 };
-use muster_types::{id::NodeId, validate, volume::VolumeCopy};
+use muster_types::{host_storage::is_path, id::NodeId, validate, volume::VolumeCopy};
 use tonic::Status;
 
 use super::{Control, check_exists, chosen_node, volume_name};
@@ -44,8 +44,7 @@ impl Control {
             .replica
             .read(|state| volume_name(state, request.name.clone()));
         let name = &request.name;
-        validate::named_volume(name, &Default::default())
-            .map_err(|error| status::malformed(&error))?;
+        validate::volume_or_path(name).map_err(|error| status::malformed(&error))?;
         self.refresh(name).await?;
         let confirmation = if request.node.is_empty() || request.force {
             Ok(())
@@ -70,8 +69,18 @@ impl Control {
             ))
         })?;
         let (mut reachable, mut warnings) = (Vec::new(), Vec::new());
+        let storage = self
+            .handle
+            .replica
+            .read(|state| volumes::host_storage::of(state, name));
         for target in targets {
             let node = &target.node_name;
+            if let Some(storage) = storage.as_ref().filter(|_| !request.only_former) {
+                warnings.push(format!(
+                    "the files in {} stay on node {node}; delete them there if they are not needed",
+                    storage.path()
+                ));
+            }
             let (why, next) = match sessions
                 .get(&target.node)
                 .filter(|_| !down.contains(&target.node))
@@ -115,6 +124,9 @@ impl Control {
             })?;
         }
         if request.node.is_empty() {
+            for session in sessions.values().flatten() {
+                session.latest().admitted.remove(name);
+            }
             self.propose(
                 context.first(),
                 Command::Volumes(VolumeCommand::Remove { name: name.clone() }),
@@ -181,6 +193,7 @@ fn targets(
                 .and_then(|volume| volume.node);
             known
                 .copies(name)
+                .filter(|(_, copy)| !is_path(name) || !copy.is_finding())
                 .map(|(node, _)| node)
                 .chain(own.filter(|node| state.node(*node).is_some()))
                 .collect()

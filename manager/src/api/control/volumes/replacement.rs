@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use muster_core::{
     command::{Command, VolumeCommand},
+    operations::moves,
     plan::schedule,
     state::State,
     volumes::{self, VolumeUsers, node_name},
@@ -18,7 +19,7 @@ use muster_types::{
     task::{Slot, Task},
     task_state::TaskState,
     validate,
-    volume::{ExpectedContent, Pinning},
+    volume::{ExpectedContent, Pinning, VolumeCopy},
 };
 use tonic::Status;
 
@@ -48,8 +49,7 @@ impl Control {
             .replica
             .read(|state| volume_name(state, request.name.clone()));
         let name = &request.name;
-        validate::named_volume(name, &Default::default())
-            .map_err(|error| status::malformed(&error))?;
+        validate::volume_or_path(name).map_err(|error| status::malformed(&error))?;
         let content = match request.source() {
             Source::Empty => Some(ExpectedContent::Reset),
             Source::Copy => Some(ExpectedContent::Existing),
@@ -131,11 +131,36 @@ impl Replacement<'_> {
                 if let Some(old) = candidates.find(|node| !state.volumes().is_surveyed(node.id)) {
                     return Err(unsurveyed(state, old.id));
                 }
-                named
+                self.node_for_reset(named)?
             }
         };
+        if let Some(node) = node {
+            moves::check_storage(state, name, node, false).map_err(super::rejected)?;
+        }
         node.map_or(Ok(()), |node| self.check_constraints(node))?;
         Ok(node)
+    }
+
+    /// No first task may choose the node of host storage, because any node may have other files there.
+    fn node_for_reset(&self, named: Option<NodeId>) -> Result<Option<NodeId>, Status> {
+        let (state, name) = (self.state, self.name);
+        let Some(storage) = volumes::host_storage::of(state, name) else {
+            return Ok(named);
+        };
+        let own = self.own_node().filter(|node| !self.down.contains(node));
+        let node = named.or(own).ok_or_else(|| {
+            Status::failed_precondition(format!(
+                "choose the node on which volume {name} starts empty with --node"
+            ))
+        })?;
+        if let Some(VolumeCopy::Found(_)) = state.volumes().copy(name, node) {
+            let node = node_name(state, node);
+            return Err(Status::failed_precondition(format!(
+                "node {node} has other files in {}; move them away, or use them with `muster volume adopt {name} --node {node}`",
+                storage.path()
+            )));
+        }
+        Ok(Some(node))
     }
 
     fn own_node(&self) -> Option<NodeId> {
@@ -150,6 +175,13 @@ impl Replacement<'_> {
         self.state
             .volumes()
             .copies(self.name)
+            .filter(|(_, copy)| match copy {
+                // The user may know that the data is rightly gone.
+                VolumeCopy::Empty => {
+                    self.request.source() == Source::Copy && !self.request.node.is_empty()
+                }
+                copy => copy.is_data(),
+            })
             .map(|(node, _)| node)
             .collect()
     }
@@ -299,7 +331,7 @@ impl Replacement<'_> {
             .filter_map(|service| state.service_named(service))
         {
             let mut mounted = volumes::distinct_slots(service)
-                .flat_map(|slot| volumes::of_slot(service, &service.template, slot));
+                .flat_map(|slot| volumes::of_slot(state, service, &service.template, slot));
             if mounted.any(|one| one.name == name && one.pinning != Pinning::Never)
                 && state.node(node).is_some_and(|node| {
                     schedule::meets_constraints(state, &service.template, node).is_err()

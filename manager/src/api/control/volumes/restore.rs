@@ -11,11 +11,12 @@ use muster_core::{
 };
 use muster_proto::v1::{self, stored_backup::Origin as WireOrigin};
 use muster_types::{
-    backup::BackupMethod, id::NodeId, node::NodeState, show, time::Timestamp, validate,
+    backup::BackupMethod, id::NodeId, mount::plain_path, node::NodeState, show, time::Timestamp,
+    validate,
 };
 use tonic::Status;
 
-use super::{Control, check_exists, check_local, chosen_node, operations::target, volume_name};
+use super::{Control, check_local, chosen_node, operations::target, volume_name};
 use crate::{
     api::control::request::{Repetition, RequestContext},
     ca::backup_stores,
@@ -40,10 +41,9 @@ impl Control {
         let name = if is_in_place {
             of.clone()
         } else {
-            request.new_name
+            plain_path(&request.new_name)
         };
-        validate::named_volume(&name, &Default::default())
-            .map_err(|error| status::malformed(&error))?;
+        validate::volume_or_path(&name).map_err(|error| status::malformed(&error))?;
         let (store, found) = self
             .read_repository(&of, &request.store, &request.backup_id)
             .await?;
@@ -69,7 +69,12 @@ impl Control {
             let state = view.state;
             check_local(state, &name)?;
             let has_data = state.volumes().get(&name).map_or_else(
-                || check_exists(state, &name).is_ok(),
+                || {
+                    state
+                        .volumes()
+                        .copies(&name)
+                        .any(|(_, copy)| copy.is_data())
+                },
                 |volume| volume.content.has_data(),
             );
             if !is_in_place && has_data {

@@ -223,7 +223,7 @@ impl Control {
 
         let repository = StoreLocation::parse(&store.url)
             .map_err(Status::internal)?
-            .for_restic(&format!("volumes/{name}"));
+            .for_restic(&backup_stores::directory(&name));
         Ok(v1::ListBackupsResponse {
             warnings: Vec::from_iter((!listed.error.is_empty()).then(|| {
                 format!(
@@ -243,8 +243,7 @@ impl Control {
         store: &str,
         backup_id: &str,
     ) -> Result<(BackupStore, v1::VolumeJobStatus), Status> {
-        validate::named_volume(volume, &Default::default())
-            .map_err(|error| status::malformed(&error))?;
+        validate::volume_or_path(volume).map_err(|error| status::malformed(&error))?;
         let subject = BackupSubject::Volume(volume.to_owned());
         let store = self
             .handle

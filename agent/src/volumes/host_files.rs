@@ -1,0 +1,304 @@
+//! What this host has at a path that a user has chosen. Everything here blocks.
+
+use std::{
+    fs::{self, File},
+    io::{self, ErrorKind, Read},
+    os::unix::{ffi::OsStrExt, fs::MetadataExt},
+    path::{Path, PathBuf},
+};
+
+use ring::digest::{Context, SHA256};
+use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statx};
+use serde::{Deserialize, Serialize};
+
+/// Start of the names that Muster creates inside of a mount point.
+pub(super) const INSIDE: &str = ".muster-";
+
+/// Types of file systems that several hosts mount at once.
+const SHARED: [&str; 19] = [
+    "afs",
+    "beegfs",
+    "ceph",
+    "cifs",
+    "gfs2",
+    "gpfs",
+    "lustre",
+    "nfs",
+    "nfs4",
+    "ocfs2",
+    "smb3",
+    "fuse.ceph-fuse",
+    "fuse.glusterfs",
+    "fuse.juicefs",
+    "fuse.mfs",
+    "fuse.rclone",
+    "fuse.s3fs",
+    "fuse.seaweedfs",
+    "fuse.sshfs",
+];
+
+/// Limits of the files that are compared.
+const COMPARED_ENTRIES_MAX: usize = 5_000;
+const COMPARED_BYTES_MAX: u64 = 32 << 20;
+
+/// The file systems that this process sees.
+#[derive(Debug)]
+pub(super) struct Mounts(Vec<MountLine>);
+
+#[derive(Debug)]
+struct MountLine {
+    point: PathBuf,
+    kind: String,
+    /// systemd shows the daemon another directory here than the engine has.
+    is_private: bool,
+}
+
+impl Mounts {
+    pub(super) fn read() -> Self {
+        let text = fs::read("/proc/self/mountinfo").unwrap_or_default();
+        Self::parse(&String::from_utf8_lossy(&text))
+    }
+
+    fn parse(text: &str) -> Self {
+        let line = |line: &str| {
+            let (own, general) = line.split_once(" - ")?;
+            let mut fields = own.split(' ').skip(3);
+            let (root, point) = (fields.next()?, fields.next()?);
+            let escapes = [
+                ("\\040", " "),
+                ("\\011", "\t"),
+                ("\\012", "\n"),
+                ("\\134", "\\"),
+            ];
+            let point = escapes
+                .iter()
+                .fold(point.to_owned(), |text, (from, to)| text.replace(from, to));
+            Some(MountLine {
+                point: point.into(),
+                kind: general.split(' ').next()?.to_owned(),
+                is_private: root.contains("/systemd-private-"),
+            })
+        };
+        Self(text.lines().filter_map(line).collect())
+    }
+
+    fn of(&self, path: &Path) -> Option<&MountLine> {
+        let above = self.0.iter().filter(|mount| path.starts_with(&mount.point));
+        above.max_by_key(|mount| mount.point.as_os_str().len())
+    }
+
+    /// It does not touch the path, whose server may hang.
+    pub(super) fn is_shared(&self, path: &Path) -> bool {
+        self.of(path)
+            .is_some_and(|mount| SHARED.contains(&mount.kind.as_str()))
+    }
+
+    pub(super) fn is_private(&self, path: &Path) -> bool {
+        self.of(path).is_some_and(|mount| mount.is_private)
+    }
+
+    pub(super) fn below(&self, path: &Path) -> Option<&Path> {
+        let mut points = self.0.iter().map(|mount| mount.point.as_path());
+        points.find(|point| point.starts_with(path) && *point != path)
+    }
+}
+
+/// Follows links, also to a place that does not exist at the moment.
+pub(super) fn resolve(path: &Path) -> PathBuf {
+    fs::canonicalize(path).unwrap_or_else(|_| match (path.parent(), fs::read_link(path)) {
+        (Some(parent), Ok(target)) => parent.join(target),
+        (_, _) => path.to_owned(),
+    })
+}
+
+/// Returns whether the kernel refuses to rename the path.
+pub(super) fn is_mount_point(path: &Path) -> bool {
+    let found = statx(CWD, path, AtFlags::empty(), StatxFlags::empty());
+    match found {
+        Ok(found)
+            if found
+                .stx_attributes_mask
+                .contains(StatxAttributes::MOUNT_ROOT) =>
+        {
+            found.stx_attributes.contains(StatxAttributes::MOUNT_ROOT)
+        }
+        _ => Identity::of(path).is_some_and(|own| own.has_own_disk),
+    }
+}
+
+/// Distinguishes a directory or a file from one that has taken its place.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
+pub(super) struct Identity {
+    inode: u64,
+    /// A file system uses the numbers of removed inodes again.
+    created: Option<(i64, u32)>,
+    pub(super) has_own_disk: bool,
+}
+
+impl Identity {
+    pub(super) fn of(path: &Path) -> Option<Self> {
+        let (own, above) = (fs::metadata(path).ok()?, fs::metadata(path.parent()?).ok()?);
+        let born = statx(CWD, path, AtFlags::empty(), StatxFlags::BTIME).ok();
+        let born = born.filter(|found| found.stx_mask & StatxFlags::BTIME.bits() != 0);
+        Some(Self {
+            inode: own.ino(),
+            created: born.map(|found| (found.stx_btime.tv_sec, found.stx_btime.tv_nsec)),
+            has_own_disk: own.is_dir() && own.dev() != above.dev(),
+        })
+    }
+}
+
+/// Returns the entries of a directory, without those of its file system and of Muster.
+pub(super) fn entries(
+    directory: &Path,
+) -> io::Result<impl Iterator<Item = io::Result<fs::DirEntry>> + use<>> {
+    let is_other = |entry: &fs::DirEntry| {
+        let name = entry.file_name();
+        name == "lost+found" || name.as_bytes().starts_with(INSIDE.as_bytes())
+    };
+    Ok(fs::read_dir(directory)?.filter(move |entry| !entry.as_ref().is_ok_and(is_other)))
+}
+
+/// A path that does not exist is empty, too.
+pub(super) fn is_empty(path: &Path) -> io::Result<bool> {
+    match fs::metadata(path) {
+        Ok(found) if found.is_dir() => Ok(entries(path)?.next().is_none()),
+        Ok(found) => Ok(found.len() == 0),
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(true),
+        Err(error) => Err(error),
+    }
+}
+
+/// Returns the digest of each entry at and below the path, in a fixed order. `None` if they are too many or cannot be read.
+fn digests(root: &Path) -> Option<Vec<(PathBuf, Vec<u8>)>> {
+    let (mut pending, mut found, mut bytes) = (vec![PathBuf::new()], Vec::new(), 0);
+    while let Some(below) = pending.pop() {
+        let path = joined(root, &below);
+        let stat = fs::symlink_metadata(&path).ok()?;
+        if stat.is_dir() {
+            for entry in entries(&path).ok()?.take(COMPARED_ENTRIES_MAX + 1) {
+                pending.push(below.join(entry.ok()?.file_name()));
+            }
+        } else {
+            bytes += stat.len();
+        }
+        if bytes > COMPARED_BYTES_MAX || found.len() + pending.len() > COMPARED_ENTRIES_MAX {
+            return None;
+        }
+        found.push((below, digest_of_entry(&path)?));
+    }
+    found.sort();
+    Some(found)
+}
+
+/// Unlike `join`, it adds no slash to the path of a file.
+fn joined(root: &Path, below: &Path) -> PathBuf {
+    root.components().chain(below.components()).collect()
+}
+
+fn digest_of_entry(path: &Path) -> Option<Vec<u8>> {
+    let (stat, mut digest) = (fs::symlink_metadata(path).ok()?, Context::new(&SHA256));
+    digest.update(&(stat.mode() & nix::libc::S_IFMT).to_be_bytes());
+    if stat.is_symlink() {
+        digest.update(fs::read_link(path).ok()?.as_os_str().as_bytes());
+    } else if stat.is_file() {
+        // A task may replace the file with a pipe at any time.
+        let flags = rustix::fs::OFlags::NOFOLLOW
+            | rustix::fs::OFlags::NONBLOCK
+            | rustix::fs::OFlags::CLOEXEC;
+        let file = File::from(rustix::fs::open(path, flags, rustix::fs::Mode::empty()).ok()?);
+        let mut content = Vec::new();
+        file.take(COMPARED_BYTES_MAX + 1)
+            .read_to_end(&mut content)
+            .ok()?;
+        digest.update(&content);
+    }
+    Some(digest.finish().as_ref().to_vec())
+}
+
+/// Returns a number that is equal for equal names and contents. `None` if there are too many files.
+pub(super) fn digest(root: &Path) -> Option<u64> {
+    let mut all = Context::new(&SHA256);
+    for (path, digest) in digests(root)? {
+        all.update(path.as_os_str().as_bytes());
+        all.update(&[0]);
+        all.update(&digest);
+    }
+    all.finish()
+        .as_ref()
+        .first_chunk()
+        .copied()
+        .map(u64::from_be_bytes)
+}
+
+/// Returns whether `whole` has everything that `part` has.
+pub(super) fn is_part_of(part: &Path, whole: &Path) -> bool {
+    digests(part).is_some_and(|entries| {
+        entries
+            .into_iter()
+            .all(|(below, digest)| digest_of_entry(&joined(whole, &below)) == Some(digest))
+    })
+}
+
+/// Removes a directory with its entries, or a file.
+pub(super) fn remove(path: impl AsRef<Path>) -> io::Result<()> {
+    if fs::symlink_metadata(&path)?.is_dir() {
+        fs::remove_dir_all(path)
+    } else {
+        fs::remove_file(path)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_innermost_mount_decides_about_a_path() {
+        let mounts = Mounts::parse(
+            "1 0 8:1 / / rw - ext4 /dev/sda1 rw\n\
+             2 1 0:9 / /mnt/my\\040nas rw shared:1 - autofs systemd-1 rw\n\
+             3 2 0:10 / /mnt/my\\040nas rw - nfs4 nas:/ rw\n\
+             4 3 8:2 / /mnt/my\\040nas/cache rw - xfs /dev/sdb rw\n\
+             5 1 8:1 /tmp/systemd-private-1-muster.service-a/tmp /tmp rw - ext4 /dev/sda1 rw\n",
+        );
+        for (path, is_shared, is_private) in [
+            ("/srv/data", false, false),
+            ("/mnt/my nas/db", true, false),
+            ("/mnt/my nas2", false, false),
+            ("/mnt/my nas/cache/db", false, false),
+            ("/tmp/data", false, true),
+        ] {
+            let found = (
+                mounts.is_shared(path.as_ref()),
+                mounts.is_private(path.as_ref()),
+            );
+            assert_eq!(found, (is_shared, is_private), "{path}");
+        }
+        assert_eq!(
+            mounts.below("/mnt/my nas".as_ref()),
+            Some("/mnt/my nas/cache".as_ref())
+        );
+    }
+
+    #[test]
+    fn clones_have_one_digest_until_a_byte_differs() {
+        let [one, other] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        for dir in [&one, &other] {
+            fs::create_dir(dir.path().join("conf")).unwrap();
+            fs::write(dir.path().join("conf/a"), "order").unwrap();
+        }
+        let (one, other) = (one.path(), other.path());
+        assert!(digest(one).is_some() && digest(one) == digest(other));
+        fs::write(other.join("more"), "").unwrap();
+        assert!(is_part_of(one, other) && !is_part_of(other, one));
+        fs::write(other.join("conf/a"), "other").unwrap();
+        assert!(!is_part_of(one, other));
+        assert_ne!(digest(&one.join("conf/a")), digest(&other.join("conf/a")));
+        File::create(one.join("large"))
+            .unwrap()
+            .set_len(COMPARED_BYTES_MAX)
+            .unwrap();
+        assert_eq!(digest(one), None);
+    }
+}

@@ -1,0 +1,197 @@
+//! Reports the volumes of this node, after it has written the markers that are due.
+
+use std::{collections::BTreeMap, path::PathBuf, sync::Arc};
+
+use muster_proto::v1::{
+    self,
+    volume_request::{Supersession, Survey},
+};
+use muster_types::{
+    host_storage::{HostStorage, is_path},
+    mount::VolumeOptions,
+    volume::{Claim, Marker, VolumeCopy},
+};
+
+use super::{
+    Volumes, blocking,
+    directory::VolumeDirectory,
+    host_volumes::{self, HostVolumes},
+    of_disk,
+};
+use crate::executor::{
+    Result,
+    volumes::{NamedVolume, VolumeStore},
+};
+
+/// A volume, and its files if they can be measured.
+type Found = (v1::NodeVolume, Option<VolumeDirectory>);
+
+impl Volumes {
+    pub(super) async fn survey(&self, survey: Survey) -> Result<Vec<v1::NodeVolume>> {
+        let Survey {
+            mut claims,
+            names,
+            with_sizes,
+            supersessions,
+            host_volumes,
+        } = survey;
+        let Some(store) = self.executor.volumes() else {
+            return Ok(Vec::new());
+        };
+        let mut on_host = Vec::new();
+        for (name, volume) in host_volumes {
+            claims.extend(volume.claim);
+            on_host.extend(
+                volume
+                    .storage
+                    .map(|storage| (name, HostStorage::from(storage), volume.is_searched)),
+            );
+        }
+        self.on_host.note(
+            &names,
+            on_host
+                .iter()
+                .map(|(name, storage, _)| (name.clone(), storage.clone())),
+        );
+        for claim in claims
+            .into_iter()
+            .filter_map(|claim| Claim::try_from(claim).ok())
+        {
+            // The task that needs the volume shows the same error to users.
+            if let Err(error) = self.claim(&claim, &VolumeOptions::default()).await {
+                tracing::debug!(volume = claim.name, %error, "a volume got no marker");
+            }
+        }
+        for supersession in supersessions {
+            let name = supersession.name.clone();
+            if let Err(error) = self.supersede(store, supersession).await {
+                tracing::warn!(volume = name, %error, "cannot record that a copy is outdated");
+            }
+        }
+        let is_complete = names.is_empty();
+        let mut of_engine = if is_complete {
+            store.list().await?
+        } else {
+            Vec::new()
+        };
+        for name in names.iter().filter(|name| !is_path(name)) {
+            of_engine.extend(store.find(name).await?);
+        }
+        let host = self.on_host.clone();
+        let found = blocking(move || find_all(&host, of_engine, on_host)).await?;
+        if !with_sizes {
+            return Ok(found.into_iter().map(|(volume, _)| volume).collect());
+        }
+        let directories = found.iter().filter_map(|(_, directory)| directory.as_ref());
+        let paths = directories
+            .map(|directory| directory.data().to_owned())
+            .collect();
+        self.sizes.refresh(paths, is_complete).await;
+        let sizes = self.sizes.clone();
+        let add_details = move |(mut volume, directory): Found| {
+            if let Some(directory) = directory {
+                let text = |path: PathBuf| path.to_string_lossy().into_owned();
+                let size = sizes.latest(directory.data());
+                volume.size_bytes = size.map(|size| size.bytes);
+                volume.modified_at = size.map(|size| size.modified_ms);
+                volume.former_paths = directory.former().into_iter().map(text).collect();
+                volume.path = text(directory.data().to_owned());
+            }
+            volume
+        };
+        blocking(move || found.into_iter().map(add_details).collect()).await
+    }
+
+    async fn supersede(
+        &self,
+        store: &dyn VolumeStore,
+        Supersession {
+            name,
+            marker,
+            successor,
+        }: Supersession,
+    ) -> Result<()> {
+        let claiming = Arc::clone(&self.claiming).lock_owned().await;
+        let directory = match self.on_host.storage(&name) {
+            Some(storage) => self.find_on_host(&name, &storage).await?,
+            None => self.open(store, &name).await?,
+        };
+        let (Some(directory), Some(Ok(marker))) = (directory, marker.map(Marker::try_from)) else {
+            return Ok(());
+        };
+        let written = blocking(move || {
+            let _claiming = claiming;
+            directory.supersede(marker, successor)
+        });
+        written.await?.map_err(|error| of_disk(&error))
+    }
+}
+
+/// The flag of `on_host` is true if files without a marker count, too.
+fn find_all(
+    host: &HostVolumes,
+    of_engine: Vec<NamedVolume>,
+    on_host: Vec<(String, HostStorage, bool)>,
+) -> Vec<Found> {
+    let mut found: BTreeMap<String, Found> = BTreeMap::new();
+    for NamedVolume {
+        name,
+        data,
+        storage,
+        ..
+    } in of_engine
+    {
+        let volume = match data {
+            Some(data) => describe(name.clone(), VolumeDirectory::new(data)),
+            None => {
+                let remote = v1::NodeVolume {
+                    name: name.clone(),
+                    is_remote: true,
+                    is_on_device: on_host.iter().all(|(other, ..)| *other != name)
+                        && storage.as_ref().is_some_and(host_volumes::is_on_own_disk),
+                    ..v1::NodeVolume::default()
+                };
+                Some((remote, None))
+            }
+        };
+        found.extend(volume.map(|volume| (name, volume)));
+    }
+    for (name, storage, is_searched) in on_host {
+        // The options of a mount do not change a plain volume that exists.
+        if found
+            .get(&name)
+            .is_some_and(|(volume, _)| !volume.is_remote)
+        {
+            continue;
+        }
+        let volume = match host.find(&name, &storage) {
+            Err(unusable) => Some((unusable.describe(name.clone()), None)),
+            Ok(directory) => describe(name.clone(), directory.clone()).or_else(|| {
+                let finding = Some(is_searched.then(|| HostVolumes::search(&storage))??);
+                let volume = v1::NodeVolume {
+                    name: name.clone(),
+                    finding,
+                    ..v1::NodeVolume::default()
+                };
+                Some((volume, Some(directory)))
+            }),
+        };
+        found.extend(volume.map(|volume| (name, volume)));
+    }
+    found.into_values().collect()
+}
+
+/// Returns `None` for a volume without data.
+fn describe(name: String, directory: VolumeDirectory) -> Option<Found> {
+    let mut volume = v1::NodeVolume {
+        name,
+        ..v1::NodeVolume::default()
+    };
+    match directory.copy()? {
+        VolumeCopy::Marked(marker) => {
+            (volume.marker, volume.successor) = (Some(marker.into()), directory.successor());
+        }
+        copy => volume.is_unreadable = copy == VolumeCopy::Unreadable,
+    }
+    Some((volume, Some(directory)))
+}

@@ -1,0 +1,121 @@
+//! The first node of a bind mount, or of a volume on a path or a device. Unlike a plain volume, it may exist on any number
+//! of hosts before Muster has used it, as after `git clone` on each.
+
+use std::collections::BTreeSet;
+
+use muster_types::{
+    id::NodeId,
+    mount::MountSource,
+    service::Service,
+    task::{Slot, Template},
+    volume::VolumeCopy,
+    waiting::VolumeObstacle,
+};
+
+use super::{Pins, VolumeLocation, has_started};
+use crate::volumes::{self, MountedVolume};
+
+/// The nodes that have the paths which a task will bind.
+#[derive(Debug)]
+pub(in crate::plan) struct Candidates {
+    pub(in crate::plan) nodes: BTreeSet<NodeId>,
+    /// On any other node, the task would start without these files.
+    pub(in crate::plan) have_files: bool,
+}
+
+impl Pins<'_> {
+    /// Follows the slot's last task, or else the files. It waits if suitable nodes have different ones.
+    pub(super) fn first_site_of_storage(
+        &self,
+        service: &Service,
+        slot: Slot,
+        mounted: &MountedVolume<'_>,
+    ) -> Result<VolumeLocation, VolumeObstacle> {
+        let at = |data: Option<NodeId>| VolumeLocation::Unbound {
+            data,
+            is_provisional: data.is_some_and(|node| self.may_be_elsewhere(mounted, node)),
+        };
+        if let Some(node) = self.last_node(service, slot, &mounted.name) {
+            return Ok(at(Some(node)));
+        }
+        let holders = self.holders(service, &mounted.name);
+        match holders.as_slice() {
+            [] => Ok(at(None)),
+            [(node, VolumeCopy::Superseded(_)), ..] => Err(VolumeObstacle::Superseded {
+                node: volumes::node_name(self.state, *node),
+            }),
+            [(only, _)] => Ok(at(Some(*only))),
+            [(_, first @ VolumeCopy::Found(Some(_))), others @ ..]
+                if others.iter().all(|(_, other)| other == first) =>
+            {
+                Ok(at(None))
+            }
+            several => {
+                Err(self.choice_between(&Vec::from_iter(several.iter().map(|(node, _)| *node))))
+            }
+        }
+    }
+
+    /// Returns the suitable nodes with files. Those that a task has used before count for more than others.
+    fn holders(&self, service: &Service, name: &str) -> Vec<(NodeId, VolumeCopy)> {
+        let rank = |copy: VolumeCopy| match copy {
+            VolumeCopy::Marked(_) => Some(2),
+            VolumeCopy::Superseded(_) => Some(1),
+            VolumeCopy::Found(_) => Some(0),
+            VolumeCopy::Unmarked
+            | VolumeCopy::Unreadable
+            | VolumeCopy::Remote
+            | VolumeCopy::OnDevice
+            | VolumeCopy::Shared
+            | VolumeCopy::Empty => None,
+        };
+        let copies = self.state.volumes().copies(name);
+        let mut holders = Vec::from_iter(copies.filter(|(node, _)| self.suits(service, *node)));
+        let best = holders.iter().filter_map(|(_, copy)| rank(*copy)).max();
+        holders.retain(|(_, copy)| best.is_some() && rank(*copy) == best);
+        holders
+    }
+
+    /// Returns `None` if the nodes' reports leave the choice open.
+    pub(in crate::plan) fn candidates(
+        &self,
+        service: &Service,
+        template: &Template,
+        slot: Slot,
+    ) -> Option<Candidates> {
+        let unbound = self.mounted(service, template, slot).filter(|mounted| {
+            mounted.storage.is_some()
+                && matches!(
+                    self.site(service, slot, mounted),
+                    Ok(VolumeLocation::Unbound { .. })
+                )
+        });
+        let each = unbound.map(|mounted| {
+            let holders = self.holders(service, &mounted.name);
+            let is_created = matches!(&mounted.mount.source, MountSource::Bind { options, .. } if options.create_source);
+            let have_files = !holders.is_empty();
+            let copies = self.state.volumes().copies(&mounted.name);
+            let empty = copies.filter(|(_, copy)| *copy == VolumeCopy::Empty && !have_files && !is_created);
+            let nodes = holders.into_iter().chain(empty).map(|(node, _)| node).collect();
+            Candidates { nodes, have_files }
+        });
+        each.filter(|one| !one.nodes.is_empty()).reduce(|all, one| {
+            let nodes = &all.nodes & &one.nodes;
+            match (nodes.is_empty(), all.have_files) {
+                (false, have_files) => Candidates {
+                    nodes,
+                    have_files: have_files || one.have_files,
+                },
+                (true, true) => all,
+                (true, false) => one,
+            }
+        })
+    }
+
+    /// Returns whether a new service that only follows the path has to bind it, because its writer has not started yet.
+    pub(super) fn precedes_writer(&self, service: &Service, mounted: &MountedVolume<'_>) -> bool {
+        mounted.storage.is_some()
+            && self.group(&mounted.name).is_some()
+            && !self.state.tasks_of_service(service.id).any(has_started)
+    }
+}

@@ -1,0 +1,212 @@
+//! Where tasks with bind mounts run.
+
+use std::time::Duration;
+
+use muster_core::{
+    command::{Command, VolumeCommand},
+    operations::moves,
+    volumes::effects::DataEffect,
+};
+use muster_types::{
+    node::NodeState,
+    stack::RevisionStatus,
+    volume::VolumeCopy::{self, Empty, Found, Shared},
+};
+
+use super::harness::{StackFile, StackWorld};
+use crate::world::node_id;
+
+/// Returns a cluster of three nodes that have reported this about `/data`.
+fn with_copies(copies: [Option<VolumeCopy>; 3]) -> StackWorld {
+    let mut world = StackWorld::new();
+    for (number, copy) in (1..).zip(copies) {
+        let (node, changes) = (node_id(number), vec![("/data".to_owned(), copy)]);
+        world
+            .world
+            .commit(Command::Volumes(VolumeCommand::Report { node, changes }));
+    }
+    world
+}
+
+fn deploy(world: &mut StackWorld, services: &[&str]) {
+    assert_eq!(
+        world.deploy(&StackFile::new(services)),
+        RevisionStatus::Deployed,
+        "{services:?}"
+    );
+}
+
+fn pins(world: &StackWorld) -> Vec<String> {
+    let state = &world.world.state;
+    let pinned = state.volumes().pinned();
+    pinned
+        .map(|volume| {
+            format!(
+                "{} {}",
+                volume.name,
+                muster_core::volumes::node_name(state, volume.node.unwrap())
+            )
+        })
+        .collect()
+}
+
+#[test]
+fn the_first_task_follows_the_files() {
+    let [same, other, large] = [Some(1), Some(2), None].map(|digest| Some(Found(digest)));
+    for (copies, constraint, pinned) in [
+        ([None, None, same], "", "/data n3"),
+        ([Some(Empty), large, Some(Empty)], "", "/data n2"),
+        ([None, None, Some(Empty)], "", "/data n3"),
+        ([Some(Empty), same, same], "", "/data n2"),
+        ([Some(Shared), Some(Shared), same], "", "/data n3"),
+        ([None, same, other], "avoid=n2", "/data n3"),
+        ([Some(Shared), Some(Shared), Some(Empty)], "", ""),
+    ] {
+        let mut world = with_copies(copies);
+        deploy(&mut world, &[&format!("db bind=/data {constraint}")]);
+        assert_eq!(pins(&world).concat(), pinned, "{copies:?}");
+    }
+    for copies in [[None, same, other], [None, large, large]] {
+        let mut world = with_copies(copies);
+        world.create_by_hand("db bind=/data", false);
+        world.run_for(Duration::from_secs(5));
+        let waiting = world
+            .world
+            .state
+            .tasks()
+            .find_map(|task| task.waiting.as_ref());
+        assert!(
+            waiting
+                .unwrap()
+                .to_string()
+                .contains("several nodes (n2, n3)"),
+            "{copies:?}"
+        );
+    }
+}
+
+#[test]
+fn readers_and_writers_of_a_path_stay_together_through_updates_and_outages() {
+    let mut world = with_copies([None; 3]);
+    let file = |image| {
+        [
+            "web reads=/data".to_owned(),
+            format!("app bind=/data/ after=web image={image}"),
+            "log bind=/data/log after=app".to_owned(),
+        ]
+    };
+    for image in ["v1", "v2"] {
+        deploy(&mut world, &file(image).each_ref().map(String::as_str));
+        assert_eq!(
+            ["web", "app", "log"].map(|name| world.node_of(name)),
+            ["n1"; 3]
+        );
+    }
+    let nested = moves::check_storage(&world.world.state, "/data", node_id(2), true);
+    assert!(nested.unwrap_err().to_string().contains("cannot move"));
+    world.world.set_liveness(node_id(1), NodeState::Down);
+    world.run_for(Duration::from_mins(5));
+    assert!(
+        world
+            .world
+            .state
+            .tasks()
+            .all(|task| task.node_id.is_none_or(|node| node == node_id(1)))
+    );
+}
+
+#[test]
+fn services_that_run_apart_have_data_of_their_own_at_one_path() {
+    let mut world = with_copies([None; 3]);
+    let apart = [
+        "one bind=/data avoid=n2 avoid=n3",
+        "two bind=/data avoid=n1 avoid=n3",
+    ];
+    deploy(&mut world, &apart);
+    assert_eq!(pins(&world), ["/data n1", "/data@two n2"]);
+    deploy(
+        &mut world,
+        &[
+            "one bind=/data image=v2",
+            "two bind=/data image=v2",
+            "three reads=/data avoid=n1",
+        ],
+    );
+    assert_eq!(
+        ["one", "two", "three"].map(|name| world.node_of(name)),
+        ["n1", "n2", "n2"]
+    );
+    let onto_other = moves::check_storage(&world.world.state, "/data", node_id(2), true);
+    assert!(
+        onto_other
+            .unwrap_err()
+            .to_string()
+            .contains("would share its files")
+    );
+}
+
+#[test]
+fn running_tasks_are_pinned_where_they_are() {
+    let mut world = StackWorld::new();
+    deploy(
+        &mut world,
+        &[
+            "one bind=/data unpinned=/data",
+            "two bind=/data unpinned=/data",
+            "web replicas=3 bind=/data",
+        ],
+    );
+    let tasks = |world: &StackWorld| {
+        Vec::from_iter(
+            world
+                .world
+                .state
+                .tasks()
+                .map(|task| (task.id, task.desired)),
+        )
+    };
+    let (before, nodes) = (
+        tasks(&world),
+        ["one", "two"].map(|name| world.node_of(name)),
+    );
+    assert!(pins(&world).is_empty() && nodes[0] != nodes[1]);
+    deploy(
+        &mut world,
+        &[
+            "one bind=/data",
+            "two bind=/data",
+            "web replicas=3 bind=/data",
+        ],
+    );
+    assert_eq!((tasks(&world), pins(&world).len()), (before, 2));
+    deploy(
+        &mut world,
+        &[
+            "one bind=/data image=v2",
+            "two bind=/data image=v2",
+            "web replicas=3 bind=/data image=v2",
+        ],
+    );
+    assert_eq!(["one", "two"].map(|name| world.node_of(name)), nodes);
+    let of_web = world
+        .world
+        .state
+        .tasks_of_service(world.service("web").id)
+        .filter(|task| task.is_active());
+    assert_eq!(
+        std::collections::BTreeSet::from_iter(of_web.map(|task| task.node_id)).len(),
+        3
+    );
+}
+
+#[test]
+fn a_plan_names_the_data_of_a_project_that_has_moved() {
+    let mut world = with_copies([None; 3]);
+    deploy(&mut world, &["db bind=/data"]);
+    let plan = world
+        .plan(&StackFile::new(&["db bind=/release2/data"]))
+        .expect("a plan");
+    assert!(
+        matches!(&plan.data_effects[..], [DataEffect::PathStartsEmpty { former, .. }] if former == "/data")
+    );
+}
