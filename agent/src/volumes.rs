@@ -266,6 +266,7 @@ impl Volumes {
             sequence: request.sequence,
             volumes: result.unwrap_or_default(),
             jobs: statuses,
+            knows_groups: true,
             error,
         }
     }

@@ -40,6 +40,7 @@ pub enum Command {
     Restore(operation::RestoreArgs),
     #[command(visible_alias = "remove")]
     Rm(rm::Args),
+    Verify(operation::VerifyArgs),
 }
 
 pub async fn run(command: Command, context: &mut Context<'_>) -> Result<(), Error> {
@@ -50,6 +51,7 @@ pub async fn run(command: Command, context: &mut Context<'_>) -> Result<(), Erro
         Command::Cancel(args) => operation::cancel(args, context).await,
         Command::Move(args) => operation::relocate(args, context).await,
         Command::Restore(args) => operation::restore(args, context).await,
+        Command::Verify(args) => operation::verify(args, context).await,
         Command::Create(args) => create::run(args, context).await,
         Command::Export(args) => export::run(args, context).await,
         Command::Import(args) => import::run(args, context).await,

@@ -86,6 +86,7 @@ const TABLE: &[(&str, AccessRole, CallEffect, &str)] = &[
     ("Volumes/MoveVolume", Admin, Change, "volume move"),
     ("Volumes/BackUpVolume", Operator, Change, "volume backup"),
     ("Volumes/RestoreVolume", Admin, Change, "volume restore"),
+    ("Volumes/VerifyVolume", Operator, Change, "volume verify"),
     ("Volumes/GetVolumeOperation", Viewer, Read, "volume inspect"),
     ("Volumes/CancelVolumeOperation", Admin, Change, "volume cancel"),
     ("Volumes/ListBackups", Viewer, Read, "volume backups"),

@@ -8,6 +8,7 @@ mod command;
 mod peer;
 mod pipefail;
 mod run;
+mod verification;
 
 use std::{
     collections::BTreeMap,
@@ -114,6 +115,9 @@ impl VolumeJobs {
                 futures_util::future::OptionFuture::from(task).await;
                 host.discard(&job.volumes, move |directory| directory.written_by(id))
                     .await;
+                if job.action() == v1::volume_job::Action::Verify {
+                    host.abandon_scratch(&job.volumes).await;
+                }
             });
         }
         let status = |(id, job): (&UploadId, &RunningJob)| v1::VolumeJobStatus {

@@ -1,34 +1,40 @@
-//! Makes a backup: takes the files of one moment aside, uploads them, and checks that the store has them.
+//! Makes a backup: takes the files of one moment aside, uploads them, and checks that the store has them. Each volume of a
+//! job has a repository of its own, and none loses an older backup before all have the new one.
 //!
-//! The library reads no volume by itself. It gets the entries of [`Source`], and takes the content of a file from the
-//! previous backup if size, times and inode are the same.
+//! The library reads no volume by itself. It gets the entries of a [source](crate::source), and takes the content of a file
+//! from the previous backup if size, times and inode are the same.
+
+mod capture;
+pub(crate) mod entries;
+mod sparse;
 
 use std::{
-    fs::File,
-    io::{self, BufReader, Read},
-    path::{Path, PathBuf},
-    sync::Mutex,
-    time::Duration,
+    io,
+    path::Path,
+    sync::{Arc, Mutex},
 };
 
 use muster_proto::v1::{self, stored_backup::Reason, volume_job::Action, volume_job_status::State};
-use muster_types::{lock::MutexExt, show};
+use muster_types::show;
 use rustic_core::{
-    BackupOptions, ReadSource, ReadSourceEntry, RusticResult,
-    repofile::{Node, SnapshotFile},
+    BackupOptions, OpenStatus, Repository, RusticResult,
+    repofile::{Node, SnapshotFile, SnapshotSummary},
 };
-use rustix::fs::FileType;
 
+use self::{
+    capture::Capture,
+    entries::{Entries, EntryList},
+};
 use crate::{
     JobError, Result,
-    control::{self, Control},
-    files::{self, FileMetadata, at},
-    freezer,
-    repository::{self, DATA, DUMP, IndexedRepository, maintenance, node, size},
-    source::{self, BLOCK_BYTES, Entry, Mirror, Source, present},
-    staging::Staging,
+    control::Control,
+    images,
+    repository::{
+        self, DATA, DUMP, FILE, IndexedRepository, MOMENT, WITH, maintenance, node, size,
+    },
+    source::Entry,
     store::{
-        first_error,
+        Store,
         lock::{Lock, LockMode},
         note_error,
     },
@@ -37,52 +43,13 @@ use crate::{
 /// The same for all nodes, so restic shows one history across moves.
 const HOST: &str = "muster";
 
-type Entries = Box<dyn Iterator<Item = RusticResult<ReadSourceEntry<Content>>> + Send>;
-
-struct EntryList(Mutex<Option<Entries>>);
-
-impl ReadSource for EntryList {
-    type Open = Content;
-    type Iter = Entries;
-
-    fn size(&self) -> RusticResult<Option<u64>> {
-        Ok(None)
-    }
-
-    fn entries(&self) -> Entries {
-        self.0
-            .locked()
-            .take()
-            .unwrap_or_else(|| Box::new(std::iter::empty()))
-    }
-}
-
-struct Content {
-    reader: BufReader<io::Take<File>>,
-    path: PathBuf,
-    control: Control,
-    /// Its end counts only when the daemon confirms it.
-    is_input: bool,
-}
-
-impl Read for Content {
-    /// Fills the buffer, because the library shrinks its own to the shortest read.
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let mut filled = 0;
-        while filled < buffer.len() {
-            match self.reader.read(&mut buffer[filled..]) {
-                Ok(0) if self.is_input => {
-                    self.control.wait_for_release();
-                    break;
-                }
-                Ok(0) => break,
-                Ok(length) => filled += length,
-                Err(error) => return Err(io::Error::other(failed(at(&self.path)(error)))),
-            }
-        }
-        self.control.count(filled);
-        Ok(filled)
-    }
+/// One repository of the job.
+struct Part<'a> {
+    job: &'a v1::VolumeJob,
+    store: &'a Arc<Store>,
+    repository: Repository<OpenStatus>,
+    earlier: Vec<SnapshotFile>,
+    _lock: Lock,
 }
 
 pub(crate) fn failed(error: io::Error) -> Box<rustic_core::RusticError> {
@@ -90,54 +57,58 @@ pub(crate) fn failed(error: io::Error) -> Box<rustic_core::RusticError> {
 }
 
 pub(crate) fn run(job: &v1::VolumeJob, control: &Control) -> Result<()> {
-    repository::with_store(job, control, |store| {
-        let mut repository = repository::open(job, store)?;
-        let _lock = Lock::acquire(store, &repository.key(), LockMode::Shared)
-            .and_then(|lock| lock.map_err(|conflict| conflict.into_error(store)))
-            .map_err(note_error)?;
-        maintenance::check_packs(&repository, store)?;
-        let earlier = repository::snapshots(&repository)?.intact;
-        // The job may have run before a restart.
-        let snapshot = match earlier
+    let jobs = crate::parts(job);
+    repository::with_stores(&jobs, control, |stores| {
+        let open = |(job, store): (_, _)| {
+            Part::open(job, store).map_err(|error| Store::explain(store, &error))
+        };
+        let parts = jobs
             .iter()
-            .find(|one| repository::tag(one, "run") == Some(&job.id))
-        {
-            Some(snapshot) => snapshot.clone(),
-            None => {
-                let indexed = repository.to_indexed()?;
-                let snapshot = archive(&indexed, job, &earlier, control)?;
-                repository = indexed.drop_index();
-                snapshot
-            }
+            .zip(stores)
+            .map(open)
+            .collect::<Result<Vec<_>>>()?;
+        let snapshots = match made_before(&parts) {
+            Some(snapshots) => snapshots,
+            None => archive_all(job, &parts, control)?,
         };
         control.report(|status| status.set_state(State::Copied));
-        maintenance::check_packs(&repository, store)?;
-        let repository = maintenance::check_snapshot(repository, &snapshot)?;
-        if let Some(part) = job.maintenance {
-            maintenance::check(&repository, store, part)?;
+        let mut lacking = None;
+        for (part, snapshot) in parts.iter().zip(&snapshots) {
+            lacking = lacking.or(part.explained(part.check(snapshot))?);
         }
-        let described = repository::describe(&snapshot);
-        control.report(|status| status.backups = vec![described.clone()]);
-        if let (Some(before), Some(name)) = (described.shrunk_from_bytes, job.volumes.first()) {
-            let [before, now] = [before, described.size_bytes].map(show::bytes);
-            control.report(|status| {
-                status.error = format!(
-                    "the backup has only {now} after {before}, so no older one was removed; check the data, and if it has \
-                     shrunk on purpose, run `muster volume backup --accept-size {name}`"
-                )
+        let described = Vec::from_iter(snapshots.iter().map(repository::describe));
+        let together = described
+            .iter()
+            .cloned()
+            .reduce(|first, other| v1::StoredBackup {
+                size_bytes: first.size_bytes + other.size_bytes,
+                added_bytes: first.added_bytes + other.added_bytes,
+                ..first
             });
+        control.report(|status| status.backups = Vec::from_iter(together));
+        let mut named = job.volumes.iter().zip(&described);
+        let doubt = named.find_map(|(name, backup)| {
+            let [before, now] = [backup.shrunk_from_bytes?, backup.size_bytes].map(show::bytes);
+            Some(format!(
+                "the backup has only {now} after {before}, so no older one was removed; check the data, and if it has \
+                 shrunk on purpose, run `muster volume backup --accept-size {name}`"
+            ))
+        });
+        if let Some(doubt) = doubt.or(lacking) {
+            control.report(|status| status.error = doubt);
             return Ok(());
         }
-        if job.needs_permission && (!job.keep.is_empty() || job.maintenance.is_some()) {
+        if job.needs_permission
+            && jobs
+                .iter()
+                .any(|job| !job.keep.is_empty() || job.maintenance.is_some())
+        {
             control.wait_for_permission();
         }
-        let mut removed = maintenance::retain(&repository, job, earlier, &snapshot);
-        if job.maintenance.is_some() {
-            removed = removed.and_then(|()| maintenance::prune(&repository, store));
-        }
-        if let Err(error) = removed {
-            let (JobError::WrongPassword(why) | JobError::Damaged(why) | JobError::Other(why)) =
-                store.explain(&error);
+        let mut all = parts.iter().zip(&snapshots);
+        if let Err(JobError::WrongPassword(why) | JobError::Damaged(why) | JobError::Other(why)) =
+            all.try_for_each(|(part, snapshot)| part.explained(part.remove_older(snapshot)))
+        {
             control.report(|status| {
                 status.error =
                     format!("the backup is complete, but old data was not removed: {why}")
@@ -147,74 +118,219 @@ pub(crate) fn run(job: &v1::VolumeJob, control: &Control) -> Result<()> {
     })
 }
 
-fn archive(
-    repository: &IndexedRepository,
+/// Returns the snapshots of an earlier run of this job, if that got to all repositories.
+fn made_before(parts: &[Part<'_>]) -> Option<Vec<SnapshotFile>> {
+    let is_own =
+        |part: &Part<'_>, one: &SnapshotFile| repository::tag(one, "run") == Some(&part.job.id);
+    let last = parts.last()?;
+    let moment = repository::tag(last.earlier.iter().find(|one| is_own(last, one))?, MOMENT);
+    let of_part = |part: &Part<'_>| {
+        let mut earlier = part.earlier.iter();
+        earlier
+            .find(|one| is_own(part, one) && repository::tag(one, MOMENT) == moment)
+            .cloned()
+    };
+    parts.iter().map(of_part).collect()
+}
+
+fn archive_all(
     job: &v1::VolumeJob,
-    earlier: &[SnapshotFile],
+    parts: &[Part<'_>],
     control: &Control,
-) -> RusticResult<SnapshotFile> {
-    let mut options = BackupOptions::default().no_scan(true);
-    let mut snapshot = SnapshotFile {
+) -> Result<Vec<SnapshotFile>> {
+    // All get one time, so their retention keeps the same ones.
+    let mut common = SnapshotFile {
         hostname: HOST.to_owned(),
         ..SnapshotFile::default()
     };
-    let is_dump = job.action() == Action::BackUpInput;
-    let before = earlier.iter().rfind(|one| {
-        repository::is_dump(one) == is_dump && repository::tag(one, "owner") == Some(&job.owner)
-    });
-    let (name, entries) = if is_dump {
-        (DUMP, input(job, control).map_err(failed)?)
-    } else {
+    if parts.len() > 1 {
+        common
+            .tags
+            .add(format!("{MOMENT}={:016x}", rand::random::<u64>()));
+    }
+    if job.action() == Action::BackUpInput {
+        return parts[0]
+            .explained(parts[0].archive_input(common, control))
+            .map(|snapshot| vec![snapshot]);
+    }
+    let (mut captures, mut parents) = (Vec::new(), Vec::new());
+    for part in parts {
+        let indexed = part.explained(part.indexed())?;
         // Without a readable parent, all files are read.
-        let known = before.and_then(|parent| {
-            let tree = known(
-                repository,
-                &repository.node_from_snapshot_and_path(parent, DATA).ok()?,
-            )
-            .ok()?;
-            options.parent_opts.parents = vec![parent.id.to_hex().as_str().to_owned()];
-            Some(tree)
+        let parent = part.before().and_then(|parent| {
+            let root = indexed.node_from_snapshot_and_path(parent, DATA).ok()?;
+            Some((parent, known(&indexed, &root).ok()?))
         });
-        let (entries, stored_bytes) =
-            volume(job, known.unwrap_or_default(), control).map_err(failed)?;
-        size::note_stored(&mut snapshot, stored_bytes);
-        (DATA, entries)
-    };
-    options.parent_opts.force = options.parent_opts.parents.is_empty();
-    // The option is inverted in this version of the library: with it, inodes are compared.
-    options.parent_opts.ignore_inode = true;
-    let method = match job.action() {
-        Action::BackUpFrozen => "snapshot",
-        Action::BackUpStopped => "stop",
-        Action::BackUpLive => "live",
-        _ => "command",
-    };
-    let reason = match job.reason() {
-        Reason::Schedule => repository::SCHEDULE,
-        Reason::Demand => repository::DEMAND,
-        Reason::Unspecified => "",
-    };
-    let tags = [
-        ("method", method),
-        ("owner", &job.owner),
-        ("cluster", &job.cluster),
-        ("reason", reason),
-        ("run", &job.id),
-    ];
-    for (name, value) in tags.into_iter().filter(|(_, value)| !value.is_empty()) {
-        snapshot.tags.add(format!("{name}={value}"));
+        let (parent, tree) = parent.unzip();
+        captures.push(Capture::open(part.job, tree.unwrap_or_default())?);
+        parents.push((indexed, parent));
     }
-    // The cluster's state shrinks with every stack that is removed.
-    if !job.accepts_size && !job.volumes.is_empty() {
-        size::note_expected(&mut snapshot, before);
+    let is_direct = capture::take(job, &mut captures, control)?;
+    control.begin(0, if is_direct { 0 } else { job.bytes_per_second });
+    let all = parts.iter().zip(captures).zip(parents);
+    let snapshots = all.map(|((part, capture), (indexed, parent))| {
+        let mut snapshot = common.clone();
+        for other in job
+            .volumes
+            .iter()
+            .filter(|name| !part.job.volumes.contains(name))
+        {
+            snapshot
+                .tags
+                .add(format!("{WITH}={}", repository::escaped(other)));
+        }
+        part.explained(part.archive_files(indexed, parent, capture, snapshot, control))
+    });
+    snapshots.collect()
+}
+
+impl<'a> Part<'a> {
+    fn open(job: &'a v1::VolumeJob, store: &'a Arc<Store>) -> RusticResult<Self> {
+        let repository = repository::open(job, store)?;
+        let lock = Lock::acquire(store, &repository.key(), LockMode::Shared)
+            .and_then(|lock| lock.map_err(|conflict| conflict.into_error(store)))
+            .map_err(note_error)?;
+        maintenance::check_packs(&repository, store)?;
+        let earlier = repository::snapshots(&repository)?.intact;
+        Ok(Self {
+            job,
+            store,
+            repository,
+            earlier,
+            _lock: lock,
+        })
     }
-    repository::place_after(&mut snapshot, earlier);
-    repository.archive(
-        &options,
-        &EntryList(Mutex::new(Some(entries))),
-        snapshot,
-        &[Path::new("/").join(name)],
-    )
+
+    fn explained<T>(&self, result: RusticResult<T>) -> Result<T> {
+        result.map_err(|error| self.store.explain(&error))
+    }
+
+    fn indexed(&self) -> RusticResult<IndexedRepository> {
+        repository::open(self.job, self.store)?.to_indexed()
+    }
+
+    /// Returns the latest backup of the same owner and kind.
+    fn before(&self) -> Option<&SnapshotFile> {
+        self.earlier.iter().rfind(|one| {
+            repository::is_dump(one) == (self.job.action() == Action::BackUpInput)
+                && repository::tag(one, "owner") == Some(&self.job.owner)
+        })
+    }
+
+    fn archive_input(
+        &self,
+        snapshot: SnapshotFile,
+        control: &Control,
+    ) -> RusticResult<SnapshotFile> {
+        let indexed = self.indexed()?;
+        // Blobs of images are the same for all owners.
+        let parent = self.earlier.last().filter(|_| !self.job.images.is_empty());
+        let input = entries::input(self.job, control).map_err(failed)?;
+        let entries = Box::new(input.chain(images::entries(self.job, &indexed, parent, control)));
+        self.archive(
+            &indexed,
+            parent.map(|parent| *parent.id).into_iter().collect(),
+            DUMP,
+            entries,
+            snapshot,
+        )
+    }
+
+    fn archive_files(
+        &self,
+        mut indexed: IndexedRepository,
+        parent: Option<&SnapshotFile>,
+        mut capture: Capture,
+        mut snapshot: SnapshotFile,
+        control: &Control,
+    ) -> RusticResult<SnapshotFile> {
+        let mut parents = Vec::from_iter(parent.map(|parent| *parent.id));
+        if let Some(uploaded) = sparse::upload(&indexed, self.store, &mut capture, control)? {
+            parents.push(uploaded.parent);
+            snapshot
+                .summary
+                .insert(SnapshotSummary::default())
+                .data_added_packed = uploaded.added_bytes;
+            indexed = indexed.drop_index().to_indexed()?;
+        }
+        size::note_stored(&mut snapshot, capture.stored_bytes);
+        if capture.source.only.is_some() {
+            snapshot.tags.add(format!("{FILE}=1"));
+        }
+        control.restart(entries::changed_bytes(&capture.source.tree));
+        let entries = entries::of_volume(capture.source, capture.staging, control);
+        self.archive(&indexed, parents, DATA, entries, snapshot)
+    }
+
+    fn archive(
+        &self,
+        repository: &IndexedRepository,
+        parents: Vec<rustic_core::Id>,
+        name: &str,
+        entries: Entries,
+        mut snapshot: SnapshotFile,
+    ) -> RusticResult<SnapshotFile> {
+        let (job, mut options) = (self.job, BackupOptions::default().no_scan(true));
+        options.parent_opts.force = parents.is_empty();
+        options.parent_opts.parents = parents
+            .iter()
+            .map(|id| id.to_hex().as_str().to_owned())
+            .collect();
+        // The option is inverted in this version of the library: with it, inodes are compared.
+        options.parent_opts.ignore_inode = true;
+        let method = match job.action() {
+            Action::BackUpFrozen => "snapshot",
+            Action::BackUpStopped => "stop",
+            Action::BackUpLive => "live",
+            _ => "command",
+        };
+        let reason = match job.reason() {
+            Reason::Schedule => repository::SCHEDULE,
+            Reason::Demand => repository::DEMAND,
+            Reason::Unspecified => "",
+        };
+        let tags = [
+            ("method", method),
+            ("owner", &job.owner),
+            ("cluster", &job.cluster),
+            ("reason", reason),
+            ("run", &job.id),
+        ];
+        for (name, value) in tags.into_iter().filter(|(_, value)| !value.is_empty()) {
+            snapshot.tags.add(format!("{name}={value}"));
+        }
+        // The cluster's state shrinks with every stack that is removed.
+        if !job.accepts_size && !job.volumes.is_empty() {
+            size::note_expected(&mut snapshot, self.before());
+        }
+        repository::place_after(&mut snapshot, &self.earlier);
+        repository.archive(
+            &options,
+            &EntryList(Mutex::new(Some(entries))),
+            snapshot,
+            &[Path::new("/").join(name)],
+        )
+    }
+
+    /// Returns what the snapshot lacks of the cluster's images.
+    fn check(&self, snapshot: &SnapshotFile) -> RusticResult<Option<String>> {
+        maintenance::check_packs(&self.repository, self.store)?;
+        let indexed = self.indexed()?;
+        maintenance::check_snapshot(&indexed, snapshot)?;
+        let lacking = images::left_out(self.job, &indexed, snapshot);
+        drop(indexed);
+        if let Some(part) = self.job.maintenance {
+            maintenance::check(&self.repository, self.store, part)?;
+        }
+        Ok(lacking)
+    }
+
+    fn remove_older(&self, snapshot: &SnapshotFile) -> RusticResult<()> {
+        maintenance::retain(&self.repository, self.job, self.earlier.clone(), snapshot)?;
+        self.job
+            .maintenance
+            .map_or(Ok(()), |_| maintenance::prune(&self.repository, self.store))
+    }
 }
 
 /// Returns what a backup has of the files below a node.
@@ -244,151 +360,4 @@ fn known(repository: &IndexedRepository, stored: &Node) -> RusticResult<Entry> {
         children,
         ..Entry::default()
     })
-}
-
-fn input(job: &v1::VolumeJob, control: &Control) -> io::Result<Entries> {
-    control.begin(0, job.bytes_per_second);
-    let (now, path) = (source::now_minus(Duration::ZERO), Path::new("/").join(DUMP));
-    let metadata = FileMetadata {
-        mode: FileType::RegularFile.as_raw_mode() | 0o644,
-        mtime: now,
-        ..FileMetadata::default()
-    };
-    let node = node::of(&Entry {
-        name: DUMP.into(),
-        metadata,
-        ctime: now,
-        ..Entry::default()
-    })?;
-    let reader = BufReader::with_capacity(BLOCK_BYTES, control::data_socket()?.take(u64::MAX));
-    let open = Some(Content {
-        reader,
-        path: path.clone(),
-        control: control.clone(),
-        is_input: true,
-    });
-    Ok(Box::new(std::iter::once(Ok(ReadSourceEntry {
-        path,
-        node,
-        open,
-    }))))
-}
-
-/// Also returns the room that the files take.
-fn volume(job: &v1::VolumeJob, known: Entry, control: &Control) -> io::Result<(Entries, u64)> {
-    let mut source = Source::open(
-        Path::new(job.data_paths.first().ok_or(io::ErrorKind::InvalidInput)?),
-        known,
-    )?;
-    let mut staging = Staging::new(job.staging_paths.first().map(Path::new))?;
-    let stored_bytes = source.stored_bytes()?;
-    // Managers that record no reason allow only minutes for the stop.
-    let is_direct = job.action() == Action::BackUpStopped
-        && job.reason() != Reason::Unspecified
-        && staging.reserve(source.growth::<Staging>()?).is_err();
-    if is_direct {
-        staging = Staging::new(None)?;
-        control.report(|status| status.is_direct = true);
-    }
-    if job.action() == Action::BackUpLive {
-        source.pass(&mut staging, control)?;
-    } else {
-        source.converge(&mut staging, control, job.bytes_per_second)?;
-        control.report(|status| status.set_state(State::Ready));
-        freezer::while_frozen(&control.wait_for_release().freezers, control, || {
-            source.last_pass(&mut staging, control)
-        })?;
-    }
-    if is_direct {
-        control.begin(changed_bytes(&source.tree), 0);
-    } else {
-        control.begin(changed_bytes(&source.tree), job.bytes_per_second);
-        control.report(|status| status.set_state(State::Copied));
-    }
-    let Source { root, tree, .. } = source;
-    let mut pending = vec![(
-        PathBuf::new(),
-        Entry {
-            name: DATA.into(),
-            ..tree
-        },
-    )];
-    let entries = std::iter::from_fn(move || {
-        let (path, mut entry) = pending.pop().filter(|_| first_error().is_none())?;
-        pending.extend(
-            entry
-                .children
-                .drain(..)
-                .rev()
-                .map(|child| (path.join(&child.name), child)),
-        );
-        Some((path, entry))
-    });
-    let control = control.clone();
-    let entries = entries.filter_map(move |(path, entry)| {
-        for_library(&root, &staging, &path, entry, &control)
-            .map_err(|error| failed(at(&path)(error)))
-            .transpose()
-    });
-    Ok((Box::new(entries), stored_bytes))
-}
-
-fn changed_bytes(entry: &Entry) -> u64 {
-    let own = if entry.id == 0 {
-        0
-    } else {
-        entry.metadata.size
-    };
-    entry
-        .children
-        .iter()
-        .map(changed_bytes)
-        .fold(own, u64::saturating_add)
-}
-
-/// Returns `None` for a file that has vanished during a live backup.
-fn for_library(
-    root: &File,
-    staging: &Staging,
-    path: &Path,
-    mut entry: Entry,
-    control: &Control,
-) -> io::Result<Option<ReadSourceEntry<Content>>> {
-    let mut open = None;
-    if entry.id != 0 && entry.metadata.kind() == FileType::RegularFile {
-        let file = if let Some(staged) = staging.path_of(&entry) {
-            // The room is free as soon as the file is uploaded.
-            let file = File::open(&staged)?;
-            std::fs::remove_file(staged)?;
-            file
-        } else {
-            let Some(handle) = present(files::handle_below(root, path))? else {
-                return Ok(None);
-            };
-            let stat = handle.metadata()?;
-            if !stat.is_file() {
-                return Ok(None);
-            }
-            let metadata = FileMetadata::read(&handle, &stat)?;
-            entry.is_settled &= metadata == entry.metadata;
-            entry.metadata = metadata;
-            File::open(files::path_of(&handle))?
-        };
-        let reader = BufReader::with_capacity(BLOCK_BYTES / 4, file.take(entry.metadata.size));
-        open = Some(Content {
-            reader,
-            path: path.to_owned(),
-            control: control.clone(),
-            is_input: false,
-        });
-    }
-    // No backup takes the content of such a file from an earlier one.
-    if !entry.is_settled {
-        entry.ctime = source::now_minus(Duration::ZERO);
-    }
-    Ok(Some(ReadSourceEntry {
-        path: Path::new("/").join(DATA).join(path),
-        node: node::of(&entry)?,
-        open,
-    }))
 }

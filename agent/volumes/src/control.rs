@@ -124,6 +124,11 @@ impl Control {
     /// Starts the progress from zero. A rate of zero is no limit.
     pub(crate) fn begin(&self, total_bytes: u64, bytes_per_second: u64) {
         self.reporter.locked().bytes_per_second = bytes_per_second;
+        self.restart(total_bytes);
+    }
+
+    /// The same at the present rate.
+    pub(crate) fn restart(&self, total_bytes: u64) {
         self.report(|status| (status.done_bytes, status.total_bytes) = (0, total_bytes));
     }
 

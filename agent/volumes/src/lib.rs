@@ -9,6 +9,7 @@ mod control;
 mod destination;
 mod files;
 mod freezer;
+mod images;
 mod repository;
 mod restore;
 mod source;
@@ -72,6 +73,30 @@ pub fn main() -> ExitCode {
     control.finish(run(&job, &control))
 }
 
+/// Returns one job for each repository.
+fn parts(job: &v1::VolumeJob) -> Vec<v1::VolumeJob> {
+    let parts = [job].into_iter().chain(&job.parts).cloned().enumerate();
+    let parts = parts.map(|(at, part)| {
+        let own = |all: &[String]| Vec::from_iter(all.get(at).cloned());
+        v1::VolumeJob {
+            volumes: own(&job.volumes),
+            data_paths: own(&job.data_paths),
+            staging_paths: own(&job.staging_paths),
+            repository: part.repository,
+            backup_id: part.backup_id,
+            owner: part.owner,
+            keep: part.keep,
+            time_zone: part.time_zone,
+            maintenance: part.maintenance,
+            keeps_scheduled: part.keeps_scheduled,
+            verified_backup_id: part.verified_backup_id,
+            parts: Vec::new(),
+            ..job.clone()
+        }
+    });
+    parts.collect()
+}
+
 fn run(job: &v1::VolumeJob, control: &Control) -> Result<()> {
     match job.action() {
         Action::Send => transfer::send(job, control, control::data_socket()?),
@@ -79,7 +104,10 @@ fn run(job: &v1::VolumeJob, control: &Control) -> Result<()> {
         Action::BackUpFrozen | Action::BackUpStopped | Action::BackUpLive | Action::BackUpInput => {
             backup::run(job, control)
         }
-        Action::Restore => restore::run(job, control),
+        Action::Restore | Action::Verify => parts(job)
+            .iter()
+            .try_for_each(|part| restore::run(part, control)),
+        Action::RestoreImages => images::restore(job, control),
         Action::Dump => restore::dump(job, control, control::data_socket()?),
         Action::Prepare => repository::prepare(job, control),
         Action::List => repository::list(job, control),

@@ -3,6 +3,7 @@
 pub(crate) mod fetch;
 pub(crate) mod maintenance;
 pub(crate) mod node;
+pub(crate) mod pack;
 mod retention;
 pub(crate) mod size;
 
@@ -29,6 +30,12 @@ use crate::{
 pub(crate) const DATA: &str = "data";
 pub(crate) const DUMP: &str = "dump";
 
+/// Names of tags: each volume that was backed up together with this one, what all their backups have in common, and that the
+/// volume is a single file.
+pub(crate) const WITH: &str = "with";
+pub(crate) const MOMENT: &str = "moment";
+pub(crate) const FILE: &str = "file";
+
 /// Values of the tag `reason`.
 pub(crate) const SCHEDULE: &str = "schedule";
 pub(crate) const DEMAND: &str = "demand";
@@ -44,13 +51,25 @@ pub(crate) fn with_store(
     control: &Control,
     work: impl FnOnce(&Arc<Store>) -> RusticResult<()>,
 ) -> Result<()> {
-    let store = Arc::new(Store::open(job)?);
-    if let Err(error) = work(&store).map_err(|error| store.explain(&error)) {
+    with_stores(std::slice::from_ref(job), control, |stores| {
+        work(&stores[0]).map_err(|error| stores[0].explain(&error))
+    })
+}
+
+/// The same with one store for each job.
+pub(crate) fn with_stores(
+    jobs: &[v1::VolumeJob],
+    control: &Control,
+    work: impl FnOnce(&[Arc<Store>]) -> Result<()>,
+) -> Result<()> {
+    let stores = jobs.iter().map(|job| Store::open(job).map(Arc::new));
+    let stores = stores.collect::<Result<Vec<_>>>()?;
+    if let Err(error) = work(&stores) {
         drop(note_error(error.clone()));
-        store.remove_unindexed();
+        stores.iter().for_each(|store| store.remove_unindexed());
         return Err(error);
     }
-    control.report(|status| status.is_local = store.is_local());
+    control.report(|status| status.is_local = stores.iter().any(|store| store.is_local()));
     Ok(())
 }
 
@@ -98,18 +117,38 @@ fn exists(store: &Store) -> RusticResult<bool> {
     Ok(false)
 }
 
-fn report_key(repository: &Repository<OpenStatus>, control: &Control) {
+fn with_key(repository: &Repository<OpenStatus>) -> v1::VolumeJobStatus {
     let key = serde_json::to_vec(&repository.key()).unwrap_or_default();
-    control.report(|status| {
-        status.secrets = Some(v1::StoreSecrets {
+    v1::VolumeJobStatus {
+        secrets: Some(v1::StoreSecrets {
             key,
             ..v1::StoreSecrets::default()
-        })
-    });
+        }),
+        ..v1::VolumeJobStatus::default()
+    }
+}
+
+/// Reports the result of `work` for each of the job's repositories.
+fn for_each_part(
+    job: &v1::VolumeJob,
+    control: &Control,
+    work: impl Fn(&v1::VolumeJob, &Arc<Store>) -> RusticResult<v1::VolumeJobStatus>,
+) -> Result<()> {
+    for (at, part) in crate::parts(job).iter().enumerate() {
+        with_store(part, control, |store| {
+            let found = work(part, store)?;
+            control.report(|status| match at {
+                0 => *status = found,
+                _ => status.parts.push(found),
+            });
+            Ok(())
+        })?;
+    }
+    Ok(())
 }
 
 pub(crate) fn prepare(job: &v1::VolumeJob, control: &Control) -> Result<()> {
-    with_store(job, control, |store| {
+    for_each_part(job, control, |job, store| {
         let (repository, credentials) = closed(job, store)?;
         let repository = if exists(store)? {
             let repository = repository.open(&credentials)?;
@@ -125,27 +164,29 @@ pub(crate) fn prepare(job: &v1::VolumeJob, control: &Control) -> Result<()> {
                 (PACK_SIZE.parse().ok(), Some(0));
             repository.init(&credentials, &KeyOptions::default(), &config)?
         };
-        report_key(&repository, control);
-        Ok(())
+        Ok(with_key(&repository))
     })
 }
 
 pub(crate) fn list(job: &v1::VolumeJob, control: &Control) -> Result<()> {
-    with_store(job, control, |store| {
+    for_each_part(job, control, |job, store| {
         if !exists(store)? {
-            return Ok(());
+            return Ok(v1::VolumeJobStatus::default());
         }
         let repository = open(job, store)?;
-        report_key(&repository, control);
-        let listed = if job.backup_id.is_empty() {
-            let Snapshots { intact, unreadable } = snapshots(&repository)?;
-            control.report(|status| status.error = unreadable.unwrap_or_default());
-            intact
+        let Snapshots { intact, unreadable } = if job.backup_id.is_empty() {
+            snapshots(&repository)?
         } else {
-            vec![find(&repository, &job.backup_id)?]
+            Snapshots {
+                intact: vec![find(&repository, &job.backup_id)?],
+                unreadable: None,
+            }
         };
-        control.report(|status| status.backups = listed.iter().map(describe).collect());
-        Ok(())
+        Ok(v1::VolumeJobStatus {
+            backups: intact.iter().map(describe).collect(),
+            error: unreadable.unwrap_or_default(),
+            ..with_key(&repository)
+        })
     })
 }
 
@@ -286,6 +327,11 @@ pub(crate) fn tag<'a>(snapshot: &'a SnapshotFile, name: &str) -> Option<&'a str>
         .find_map(|tag| tag.strip_prefix(name)?.strip_prefix('='))
 }
 
+/// restic separates tags with commas.
+pub(crate) fn escaped(value: &str) -> String {
+    value.replace('%', "%25").replace(',', "%2C")
+}
+
 pub(crate) fn is_dump(snapshot: &SnapshotFile) -> bool {
     snapshot.paths.contains(&format!("/{DUMP}"))
 }
@@ -309,6 +355,18 @@ pub(crate) fn describe(snapshot: &SnapshotFile) -> v1::StoredBackup {
         cluster: text("cluster"),
         reason: reason.into(),
         shrunk_from_bytes: size::shrunk_from(snapshot),
+        others: (snapshot.tags.iter())
+            .filter_map(|tag| {
+                Some(
+                    tag.strip_prefix(WITH)?
+                        .strip_prefix('=')?
+                        .replace("%2C", ",")
+                        .replace("%25", "%"),
+                )
+            })
+            .collect(),
+        moment: text(MOMENT),
+        is_file: tag(snapshot, FILE).is_some(),
         origin: v1::stored_backup::Origin::Unspecified.into(),
     }
 }

@@ -75,8 +75,9 @@ pub(crate) fn run(job: &v1::VolumeJob, control: &Control) -> Result<()> {
             },
         )?;
         root.meta.mode.get_or_insert(0o755);
+        let bytes = Some(size::stored(&snapshot)).filter(|bytes| *bytes > 0);
         control.begin(
-            repository::describe(&snapshot).size_bytes,
+            bytes.unwrap_or(size::bytes(&snapshot)),
             job.bytes_per_second,
         );
         let mut restorer = Restorer {
@@ -198,8 +199,17 @@ impl Restorer<'_> {
         };
         let blobs = fetch::blobs(self.repository, self.store, self.blobs.drain(), gap_max)?;
         self.bytes = 0;
+        // A large hole is one such blob, many times.
+        let zeros = blobs
+            .iter()
+            .filter(|(_, bytes)| bytes.iter().all(|byte| *byte == 0));
+        let zeros: HashSet<_> = zeros.map(|(blob, _)| blob).collect();
         for step in std::mem::take(&mut self.steps) {
             let blob = match &step {
+                RestoreStep::Append(blob) if zeros.contains(blob) => {
+                    self.offset += blobs[blob].len() as u64;
+                    continue;
+                }
                 RestoreStep::Append(blob) => &blobs[blob][..],
                 RestoreStep::Create(..) | RestoreStep::Link(..) | RestoreStep::Finish(..) => &[],
             };

@@ -45,6 +45,11 @@ impl Staging {
         Some(self.directory.as_ref()?.join(entry.id.to_string()))
     }
 
+    /// The room is free as soon as the open file is uploaded.
+    pub(crate) fn release(&self, entry: &Entry) -> io::Result<()> {
+        self.path_of(entry).map_or(Ok(()), std::fs::remove_file)
+    }
+
     fn file(&self) -> io::Result<&File> {
         self.file
             .as_ref()

@@ -7,7 +7,12 @@ mod directory;
 pub(crate) mod lock;
 mod s3;
 
-use std::{collections::HashMap, ops::Range, sync::Mutex, time::Duration};
+use std::{
+    collections::HashMap,
+    ops::Range,
+    sync::{Mutex, OnceLock},
+    time::Duration,
+};
 
 use bytes::Bytes;
 use muster_proto::v1::{self, volume_job::Action};
@@ -85,6 +90,8 @@ pub(crate) struct Store {
     tree_packs: Mutex<HashMap<Id, Bytes>>,
     /// What [`Store::with_part`] has read, by pack and offset.
     parts: Mutex<HashMap<(Id, u32), Bytes>>,
+    /// A snapshot that only this process can read, and that no list has.
+    pub(crate) private_snapshot: OnceLock<(Id, Bytes)>,
 }
 
 impl Store {
@@ -123,6 +130,7 @@ impl Store {
             unindexed: Mutex::default(),
             tree_packs: Mutex::default(),
             parts: Mutex::default(),
+            private_snapshot: OnceLock::new(),
         };
         if store.path != STATE_REPOSITORY {
             store.check_present()?;
@@ -286,7 +294,10 @@ impl ReadBackend for Store {
     }
 
     fn read_full(&self, kind: FileType, id: &Id) -> RusticResult<Bytes> {
-        self.read(kind, id, None)
+        match self.private_snapshot.get() {
+            Some((own, bytes)) if own == id && kind == FileType::Snapshot => Ok(bytes.clone()),
+            _ => self.read(kind, id, None),
+        }
     }
 
     fn read_partial(

@@ -1,5 +1,6 @@
 //! This node's part of the cluster's images: it stores blobs, serves them, and fetches them from other nodes.
 
+mod backups;
 mod blobs;
 mod load;
 

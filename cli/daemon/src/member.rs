@@ -110,6 +110,7 @@ impl Member {
             record.node_id,
         ));
         let images = NodeImageStore::attach(&environment, &record, &keeper, &handle);
+        preflight.attach_images(images.clone());
         let port = Port::new(
             port_options(&keeper, &environment.proxy, &handle, &usage, images),
             listener,

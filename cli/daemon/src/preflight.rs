@@ -19,6 +19,8 @@ use muster_types::{
 };
 use tokio::sync::Semaphore;
 
+use crate::cluster_images::NodeImageStore;
+
 /// Number of processes at a time that open a store with its password. Each needs 128 MiB for that.
 const STORE_JOBS_MAX: usize = 3;
 /// Time after which a further one starts all the same. A store that hangs must not block the others.
@@ -34,6 +36,7 @@ pub(super) struct LocalHost {
     executor: Arc<dyn Executor>,
     /// Set once the agent is open. Before that, the manager has not published any port here.
     ingress: OnceLock<muster_agent::ingress::Handle>,
+    images: OnceLock<NodeImageStore>,
     store_jobs: Semaphore,
     /// Images with a digest and the time of their query. Platforms that a registry has listed never change.
     described: Mutex<BTreeMap<String, (Resolution, Instant)>>,
@@ -44,6 +47,7 @@ impl LocalHost {
         Self {
             executor,
             ingress: OnceLock::new(),
+            images: OnceLock::new(),
             described: Mutex::default(),
             store_jobs: Semaphore::new(STORE_JOBS_MAX),
         }
@@ -52,6 +56,10 @@ impl LocalHost {
     pub(super) fn attach(&self, ingress: muster_agent::ingress::Handle) {
         // Set once for each agent, and each agent has its own LocalHost.
         drop(self.ingress.set(ingress));
+    }
+
+    pub(super) fn attach_images(&self, images: NodeImageStore) {
+        drop(self.images.set(images));
     }
 }
 
@@ -87,7 +95,10 @@ impl Preflight for LocalHost {
 
     async fn access_store(&self, job: v1::VolumeJob, input: Vec<u8>) -> v1::VolumeJobStatus {
         let _permit = tokio::time::timeout(STORE_TURN_MAX, self.store_jobs.acquire()).await;
-        muster_agent::run_volume_job(&job, &input).await.0
+        match self.images.get().filter(|_| !job.images.is_empty()) {
+            Some(images) => images.run_job(job, &input).await,
+            None => muster_agent::run_volume_job(&job, &input).await.0,
+        }
     }
 
     async fn check_ingress_port(&self, protocol: Protocol, port: u16) -> Result<(), String> {

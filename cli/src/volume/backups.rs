@@ -87,10 +87,29 @@ pub fn age(status: Option<&v1::BackupStatus>, now: Timestamp) -> String {
     let Some(status) = status else {
         return "-".to_owned();
     };
-    let age = status.succeeded_at.map_or("never".to_owned(), |at| {
-        ago(Timestamp::from_millis(at), now)
-    });
-    match (status.error.is_empty(), status.is_overdue) {
+    let age = status
+        .succeeded_at
+        .map(|at| ago(Timestamp::from_millis(at), now));
+    with_trouble(age, &status.error, status.is_overdue)
+}
+
+/// Returns when a restore last worked and how long it took, and what is wrong since.
+pub fn verified(status: Option<&v1::BackupStatus>, now: Timestamp) -> String {
+    let Some(status) = status.and_then(|status| status.verification.as_ref()) else {
+        return "-".to_owned();
+    };
+    let took = show::duration(std::time::Duration::from_secs(
+        status.duration_ms.div_ceil(1_000),
+    ));
+    let age = status
+        .succeeded_at
+        .map(|at| format!("{}, in {took}", ago(Timestamp::from_millis(at), now)));
+    with_trouble(age, &status.error, status.is_overdue)
+}
+
+fn with_trouble(age: Option<String>, error: &str, is_overdue: bool) -> String {
+    let age = age.unwrap_or("never".to_owned());
+    match (error.is_empty(), is_overdue) {
         (false, _) => format!("{age} (latest failed)"),
         (true, true) => format!("{age} (overdue)"),
         (true, false) => age,

@@ -63,6 +63,17 @@ fn object(volume: &v1::Volume) -> Value {
             "Successor": copy.successor,
         })
     };
+    let verification = |verification: &v1::Verification| {
+        json!({
+            "Schedule": set(&verification.schedule),
+            "NextAt": verification.next_at.map(time),
+            "SucceededAt": verification.succeeded_at.map(time),
+            "DurationMs": verification.succeeded_at.map(|_| verification.duration_ms),
+            "BackupID": set(&verification.backup_id),
+            "Error": set(&verification.error),
+            "Overdue": verification.is_overdue,
+        })
+    };
     let backup = |backup: &v1::BackupStatus| {
         json!({
             "Store": backup.store,
@@ -73,6 +84,7 @@ fn object(volume: &v1::Volume) -> Value {
             "SucceededAt": backup.succeeded_at.map(time),
             "Error": set(&backup.error),
             "Overdue": backup.is_overdue,
+            "Verification": backup.verification.as_ref().map(verification),
         })
     };
     let operation = |operation: &v1::VolumeOperation| {
@@ -145,6 +157,13 @@ fn pretty(volume: &v1::Volume, now: Timestamp) -> String {
             .under("Next", next.unwrap_or_default())
             .under("Keep", &backup.keep)
             .under("Error", &backup.error);
+        if let Some(verification) = &backup.verification {
+            lines
+                .top("Verified", backups::verified(Some(backup), now))
+                .under("Backup", &verification.backup_id)
+                .under("Schedule", &verification.schedule)
+                .under("Error", &verification.error);
+        }
     }
     for copy in &volume.copies {
         let role = match (copy.is_current, copy.is_outdated) {

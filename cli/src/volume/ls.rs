@@ -18,7 +18,8 @@ use crate::{
 ///
 /// A volume with the scope cluster is pinned: its tasks run on its node. One with the scope node
 /// has separate data on each node. The size is - while its node is down, and until a large volume
-/// has been measured once. BACKUP is the age of the last complete backup.
+/// has been measured once. BACKUP is the age of the last complete backup, and VERIFIED says when
+/// a restore last worked, and how long it took.
 #[derive(clap::Args, Clone, Debug)]
 #[command(after_help = "Examples:
   muster volume ls
@@ -44,6 +45,7 @@ const COLUMNS: &[Column] = &[
     Column::new("Services", "SERVICES"),
     Column::new("State", "STATE"),
     Column::new("Backup", "BACKUP"),
+    Column::new("Verified", "VERIFIED"),
     Column::on_request("ID", "ID"),
     Column::on_request("Generation", "GENERATION"),
     Column::on_request("Stack", "STACK"),
@@ -157,6 +159,7 @@ fn row(volume: &v1::Volume, now: Timestamp) -> Vec<String> {
         volume.services.join(","),
         state(volume).to_owned(),
         backups::age(volume.backup.as_ref(), now),
+        backups::verified(volume.backup.as_ref(), now),
         volume.id.clone(),
         of_pinned(volume.generation.to_string()),
         volume.labels.get(STACK_LABEL).cloned().unwrap_or_default(),

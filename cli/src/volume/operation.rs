@@ -1,4 +1,4 @@
-//! `muster volume move`, `backup`, `restore` and `cancel`.
+//! `muster volume move`, `backup`, `restore`, `verify` and `cancel`.
 
 use muster_proto::v1;
 use muster_types::parse;
@@ -38,7 +38,8 @@ pub struct MoveArgs {
 /// Back up a volume now
 ///
 /// The backup is encrypted and deduplicated, and restic can read it. The defaults are the settings
-/// below x-muster.backup of the volume. Without such settings, all backups are kept.
+/// below x-muster.backup of the volume. Without such settings, all backups are kept. Other volumes that
+/// its tasks write to are backed up at the same moment, if they have the same settings.
 #[derive(clap::Args, Clone, Debug)]
 #[command(after_help = "Examples:
   muster volume backup shop_db
@@ -69,6 +70,9 @@ pub struct BackupArgs {
     /// Read all backups of the volume back, and prune them
     #[arg(long)]
     pub check: bool,
+    /// Leave out the other volumes that its tasks write to
+    #[arg(long)]
+    pub only: bool,
     #[command(flatten)]
     pub flags: OperationFlags,
     /// Name or id of the volume
@@ -80,7 +84,7 @@ pub struct BackupArgs {
 ///
 /// The backup is read beside the present data. Then the volume's tasks stop, and start again with the
 /// data of the backup. The former data stays on its node until `volume prune`. The volume need not
-/// exist, and its node may be lost.
+/// exist, and its node may be lost. Volumes that were backed up together are restored together.
 #[derive(clap::Args, Clone, Debug)]
 #[command(after_help = "Examples:
   muster volume restore shop_db --from latest --node host3
@@ -98,6 +102,9 @@ pub struct RestoreArgs {
     /// Create a volume with this name, and leave the original as it is
     #[arg(long = "as", value_name = "NAME", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     pub new_name: Option<String>,
+    /// Leave out the volumes that were backed up together with this one
+    #[arg(long)]
+    pub only: bool,
     #[command(flatten)]
     pub flags: OperationFlags,
     /// Name or id of the volume
@@ -105,7 +112,36 @@ pub struct RestoreArgs {
     pub name: String,
 }
 
-/// Stop the move, backup or restore of a volume
+/// Prove that the latest backup of a volume works
+///
+/// The backup is restored to a scratch volume, and the service's image starts on it without any
+/// network. Once its health check passes, the command runs in it. Then everything is removed. The
+/// defaults are the settings below x-muster.backup.verify of the volume.
+#[derive(clap::Args, Clone, Debug)]
+#[command(after_help = "Examples:
+  muster volume verify shop_db
+  muster volume verify --command 'psql -U shop -c \"select count(*) from orders\"' shop_db")]
+pub struct VerifyArgs {
+    /// Command that must succeed on the restored data; it runs with /bin/sh
+    #[arg(long, value_name = "COMMAND")]
+    pub command: Option<String>,
+    /// Service whose image runs, if several use the volume
+    #[arg(long, value_name = "SERVICE")]
+    pub service: Option<String>,
+    /// Backup store (default: the volume's, or the only one)
+    #[arg(long, value_name = "STORE")]
+    pub store: Option<String>,
+    /// Node for the scratch volume (default: the volume's node if it is up)
+    #[arg(long, value_name = "NODE")]
+    pub node: Option<String>,
+    #[command(flatten)]
+    pub flags: OperationFlags,
+    /// Name or id of the volume
+    #[arg(value_name = "VOLUME")]
+    pub name: String,
+}
+
+/// Stop the move, backup, restore or verification of a volume
 ///
 /// The volume keeps its data and its node, and stopped tasks start again.
 #[derive(clap::Args, Clone, Debug)]
@@ -143,6 +179,7 @@ pub async fn back_up(args: BackupArgs, context: &mut Context<'_>) -> Result<(), 
         command: args.command,
         keep: args.keep,
         checks: args.check,
+        is_alone: args.only,
         accepts_size: args.accept_size,
         service: args.service,
         bytes_per_second: args.flags.limit_rate.unwrap_or_default(),
@@ -163,9 +200,25 @@ pub async fn restore(args: RestoreArgs, context: &mut Context<'_>) -> Result<(),
         },
         node: args.node.unwrap_or_default(),
         new_name: args.new_name.unwrap_or_default(),
+        is_alone: args.only,
         bytes_per_second: args.flags.limit_rate.unwrap_or_default(),
     };
     let begun = daemon.volumes().restore_volume(request).await?;
+    progress::follow(&daemon, begun.into_inner(), args.flags.wait, context).await
+}
+
+pub async fn verify(args: VerifyArgs, context: &mut Context<'_>) -> Result<(), Error> {
+    let daemon = context.connect().await?;
+    daemon.check_provenance("`volume verify`").await?;
+    let request = v1::VerifyVolumeRequest {
+        name: args.name,
+        store: args.store.unwrap_or_default(),
+        node: args.node.unwrap_or_default(),
+        command: args.command,
+        service: args.service,
+        bytes_per_second: args.flags.limit_rate.unwrap_or_default(),
+    };
+    let begun = daemon.volumes().verify_volume(request).await?;
     progress::follow(&daemon, begun.into_inner(), args.flags.wait, context).await
 }
 

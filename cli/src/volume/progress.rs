@@ -39,6 +39,7 @@ pub(super) fn kind(operation: &v1::VolumeOperation) -> &'static str {
         Kind::Move => "move",
         Kind::Backup => "backup",
         Kind::Restore => "restore",
+        Kind::Verification => "verification",
         Kind::Unspecified => "operation",
     }
 }
@@ -54,6 +55,9 @@ pub(super) fn step(operation: &v1::VolumeOperation) -> (&'static str, &'static s
         }
         Step::FinalCopy => ("final-copy", "copying the last changes"),
         Step::Upload => ("upload", "uploading"),
+        Step::Start => ("start", "waiting for its service"),
+        Step::Check => ("check", "checking"),
+        Step::Clean => ("clean", "cleaning up"),
         Step::Done if !operation.starting_services.is_empty() => ("done", "starting its tasks"),
         Step::Done => ("done", "done"),
         Step::Failed => ("failed", "failed"),
@@ -103,8 +107,13 @@ pub(super) fn describe(operation: &v1::VolumeOperation) -> String {
         (None, None) => String::new(),
     };
     format!(
-        "{} to {to}: {}{detail}{tasks}",
+        "{} {} {to}: {}{detail}{tasks}",
         kind(operation),
+        if operation.kind() == Kind::Verification {
+            "on"
+        } else {
+            "to"
+        },
         step(operation).1
     )
 }
@@ -149,7 +158,7 @@ pub(crate) async fn follow(
     context.out.leave_live(&[]);
     let finished = finished?;
     if finished.step() == Step::Failed {
-        let unchanged = if finished.kind() == Kind::Backup {
+        let unchanged = if matches!(finished.kind(), Kind::Backup | Kind::Verification) {
             ""
         } else {
             ", and changed no data"
@@ -234,8 +243,19 @@ fn result(operation: &v1::VolumeOperation, now: Timestamp) -> String {
     );
     match operation.kind() {
         Kind::Move | Kind::Unspecified => format!("{subject} moved to node {node}"),
+        Kind::Verification => format!(
+            "backup {} of {subject}, made {}, is verified in {}",
+            backup.short_id(),
+            ago(Timestamp::from_millis(backup.created_at), now),
+            show::duration(Duration::from_secs(operation.elapsed_ms.div_ceil(1_000)))
+        ),
         Kind::Restore => format!(
-            "{subject} is restored on node {node} from backup {}, made {}",
+            "{subject} {} restored on node {node} from backup {}, made {}",
+            if operation.volumes.len() == 1 {
+                "is"
+            } else {
+                "are"
+            },
             backup.short_id(),
             ago(Timestamp::from_millis(backup.created_at), now)
         ),

@@ -95,6 +95,20 @@ pub fn users(state: &State) -> BTreeMap<&str, BTreeSet<&str>> {
     users
 }
 
+/// Returns the images that a backup of the state includes: those that services run, or can roll back to.
+#[must_use]
+pub fn needed(state: &State) -> Vec<&ClusterImage> {
+    let specs = state.services().flat_map(|service| {
+        let previous = service.previous.iter().map(|previous| &previous.spec);
+        previous.chain([&service.spec])
+    });
+    let mut digests: BTreeSet<_> = specs.filter_map(|spec| digest_in(&spec.task)).collect();
+    let images = state.images().iter().rev();
+    images
+        .filter(|image| digests.remove(image.digest.as_str()))
+        .collect()
+}
+
 /// Returns the nodes that are up, with the best holder first. Those of the same repository have most layers.
 #[must_use]
 pub fn candidates(state: &State, down: &BTreeSet<NodeId>, image: &ClusterImage) -> Vec<NodeId> {

@@ -1,10 +1,11 @@
-//! Moves, backups and restores of volumes. Each is a row with a step and a deadline, so any leader continues it.
+//! Moves, backups, restores and verifications of volumes. Each is a row with a step and a deadline, so any leader continues it.
 //!
 //! | Operation | Steps |
 //! |---|---|
 //! | move | `Prepare` the target, `Copy`, `Stop`, `FinalCopy` |
 //! | backup | `Prepare` the repository, `Copy`, `Stop` and `FinalCopy` as its method needs them, `Upload` |
 //! | restore | `Copy`, `Stop` |
+//! | [verification] | `Prepare` chooses the backup, `Copy`, `Start`, `Check`, `Clean` |
 //!
 //! Invariants:
 //! - A volume has one operation at a time.
@@ -17,9 +18,11 @@
 pub mod backups;
 pub mod driver;
 mod error;
+pub mod groups;
 pub mod moves;
 pub mod origins;
 pub mod returns;
+pub mod verification;
 
 use std::time::Duration;
 
@@ -43,7 +46,7 @@ use crate::{state::State, volumes};
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct OperationSpec {
     pub id: OperationId,
-    /// Only a move has several. A backup of the cluster's state has none.
+    /// The requested volume comes first. A backup of the cluster's state has none.
     pub volumes: Vec<String>,
     pub kind: OperationKind,
     /// Zero is no limit.
@@ -63,6 +66,9 @@ pub enum OperationKind {
         /// `None` while a manager is too old to know it.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         reason: Option<BackupReason>,
+        /// One for each further volume.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        others: Vec<BackupPart>,
     },
     Restore {
         to: NodeId,
@@ -71,7 +77,32 @@ pub enum OperationKind {
         of: String,
         backup: StoredBackup,
         key: SealedContent,
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        others: Vec<RepositoryAccess>,
     },
+    Verification {
+        node: NodeId,
+        store: String,
+        service: ServiceId,
+        command: Vec<String>,
+        /// One for each volume.
+        runs: Vec<Option<DueRun>>,
+    },
+}
+
+/// What a backup has for each of its volumes.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct BackupPart {
+    pub policy: BackupPolicy,
+    pub run: Option<DueRun>,
+    pub maintenance: Maintenance,
+}
+
+/// The key of a volume's repository, and the backup to read from it.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct RepositoryAccess {
+    pub key: Option<SealedContent>,
+    pub backup: Option<StoredBackup>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -105,6 +136,9 @@ pub struct StoredBackup {
     pub created_at: u64,
     pub size_bytes: u64,
     pub added_bytes: u64,
+    /// It has a dump or a single file. Only a verification notes that.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_one_file: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -114,6 +148,9 @@ pub enum OperationStep {
     Stop,
     FinalCopy,
     Upload,
+    Start,
+    Check,
+    Clean,
     Done,
     Failed,
 }
@@ -134,6 +171,9 @@ pub struct StepOutput {
     /// Names of the tasks that did not stop within their grace period.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub killed_tasks: Vec<String>,
+    /// Like `key` and `backup`, for each further volume.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub others: Vec<RepositoryAccess>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -158,10 +198,11 @@ pub struct VolumeOperation {
 impl OperationSpec {
     #[must_use]
     pub fn steps(&self) -> &'static [OperationStep] {
-        use OperationStep::{Copy, FinalCopy, Prepare, Stop, Upload};
+        use OperationStep::{Check, Clean, Copy, FinalCopy, Prepare, Start, Stop, Upload};
         match &self.kind {
             OperationKind::Move { .. } => &[Prepare, Copy, Stop, FinalCopy],
             OperationKind::Restore { .. } => &[Copy, Stop],
+            OperationKind::Verification { .. } => &[Prepare, Copy, Start, Check, Clean],
             OperationKind::Backup { .. } if self.volumes.is_empty() => &[Upload],
             OperationKind::Backup { policy, .. } => match policy.method {
                 BackupMethod::Snapshot => &[Prepare, Copy, Upload],
@@ -176,8 +217,51 @@ impl OperationSpec {
     pub fn target(&self) -> Option<NodeId> {
         match self.kind {
             OperationKind::Move { to, .. } | OperationKind::Restore { to, .. } => Some(to),
-            OperationKind::Backup { .. } => None,
+            OperationKind::Backup { .. } | OperationKind::Verification { .. } => None,
         }
+    }
+
+    /// Returns the node whose job writes the files.
+    #[must_use]
+    pub fn writer(&self) -> Option<NodeId> {
+        match self.kind {
+            OperationKind::Verification { node, .. } => Some(node),
+            OperationKind::Move { .. }
+            | OperationKind::Backup { .. }
+            | OperationKind::Restore { .. } => self.target(),
+        }
+    }
+
+    /// Returns whether the files come from a store.
+    #[must_use]
+    pub fn reads_store(&self) -> bool {
+        self.is_restore() || self.is_verification()
+    }
+
+    #[must_use]
+    pub fn is_verification(&self) -> bool {
+        matches!(self.kind, OperationKind::Verification { .. })
+    }
+
+    /// Returns one part for each volume of a backup, or for the cluster's state.
+    #[must_use]
+    pub fn backup_parts(&self) -> Vec<BackupPart> {
+        let OperationKind::Backup {
+            policy,
+            run,
+            maintenance,
+            others,
+            ..
+        } = &self.kind
+        else {
+            return Vec::new();
+        };
+        let first = BackupPart {
+            policy: policy.clone(),
+            run: *run,
+            maintenance: *maintenance,
+        };
+        [first].into_iter().chain(others.iter().cloned()).collect()
     }
 
     #[must_use]
@@ -185,7 +269,9 @@ impl OperationSpec {
         match &self.kind {
             OperationKind::Move { .. } => None,
             OperationKind::Backup { policy, .. } => Some(&policy.store),
-            OperationKind::Restore { store, .. } => Some(store),
+            OperationKind::Restore { store, .. } | OperationKind::Verification { store, .. } => {
+                Some(store)
+            }
         }
     }
 
@@ -200,6 +286,7 @@ impl OperationSpec {
             OperationKind::Move { .. } => "move",
             OperationKind::Backup { .. } => "backup",
             OperationKind::Restore { .. } => "restore",
+            OperationKind::Verification { .. } => "verification",
         }
     }
 
@@ -213,7 +300,8 @@ impl OperationStep {
     /// Returns the time after which the step fails. `Stop` also gets the grace period of its tasks.
     pub(crate) fn timeout(self) -> Duration {
         match self {
-            Self::Prepare => Duration::from_mins(30),
+            Self::Prepare | Self::Start | Self::Clean => Duration::from_mins(30),
+            Self::Check => Duration::from_hours(6),
             Self::Copy | Self::Upload => Duration::from_hours(24),
             Self::Stop => Duration::from_mins(1),
             Self::FinalCopy => Duration::from_mins(10),
@@ -236,7 +324,32 @@ impl VolumeOperation {
     /// Returns the node that reads the volumes.
     #[must_use]
     pub fn reader(&self) -> Option<NodeId> {
-        self.source.filter(|_| !self.spec.is_restore())
+        self.source.filter(|_| !self.spec.reads_store())
+    }
+
+    /// Returns the key and the backup of each volume, as far as they are known.
+    #[must_use]
+    pub fn repositories(&self) -> Vec<RepositoryAccess> {
+        let (key, backup, others) = match &self.spec.kind {
+            OperationKind::Restore {
+                key,
+                backup,
+                others,
+                ..
+            } => (Some(key), Some(backup), others),
+            OperationKind::Move { .. }
+            | OperationKind::Backup { .. }
+            | OperationKind::Verification { .. } => (
+                self.output.key.as_ref(),
+                self.output.backup.as_ref(),
+                &self.output.others,
+            ),
+        };
+        let first = RepositoryAccess {
+            key: key.cloned(),
+            backup: backup.cloned(),
+        };
+        [first].into_iter().chain(others.iter().cloned()).collect()
     }
 
     /// Returns whether the present step is a job of the leader's own host.
@@ -244,7 +357,7 @@ impl VolumeOperation {
     pub fn runs_on_leader(&self) -> bool {
         self.is_active()
             && self.spec.target().is_none()
-            && (self.source.is_none() || self.step == OperationStep::Prepare)
+            && (self.spec.volumes.is_empty() || self.step == OperationStep::Prepare)
     }
 
     /// Returns the tasks that may still use the volumes at their source.

@@ -194,9 +194,23 @@ fn of_backups(state: &State) -> Vec<Problem> {
                     )
                 }
             };
+            let cause = match (&subject, cause) {
+                (BackupSubject::Verification(_), ProblemCause::BackupFailed { store, detail }) => {
+                    ProblemCause::VerificationFailed { store, detail }
+                }
+                (BackupSubject::Verification(_), ProblemCause::BackupOverdue { store }) => {
+                    ProblemCause::VerificationFailed {
+                        store,
+                        detail: "it is overdue".to_owned(),
+                    }
+                }
+                (_, cause) => cause,
+            };
             let (kind, name) = match subject {
                 BackupSubject::State(_) => (SubjectKind::Cluster, String::new()),
-                BackupSubject::Volume(name) => (SubjectKind::Volume, name),
+                BackupSubject::Volume(name) | BackupSubject::Verification(name) => {
+                    (SubjectKind::Volume, name)
+                }
             };
             let stack = state
                 .volumes()

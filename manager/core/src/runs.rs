@@ -26,6 +26,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     command::{Command, RunCommand},
+    operations::verification,
     plan::{is_given_up, rollout_condition, words},
     progress::{
         Down,
@@ -78,13 +79,17 @@ pub fn agenda(state: &State, down: &Down, now: Timestamp) -> RunAgenda {
                 .commands
                 .extend(command.map(|command| command.of(service.id)));
         } else if let Some(of) = labels.get(RUN_OF).and_then(|id| id.parse().ok()) {
-            let is_obsolete = state.service(of).is_none_or(|of| {
-                labels.contains_key(HOOK_TIMEOUT)
-                    && single::hook_id(of) != service.id
-                    && state
-                        .tasks_of_service(service.id)
-                        .all(|task| task.status.state < TaskState::Starting)
-            });
+            let mut active = state.operations().active.iter();
+            let is_over = verification::is_run(&service.spec)
+                && active.all(|row| verification::run_id(row) != service.id);
+            let is_obsolete = is_over
+                || state.service(of).is_none_or(|of| {
+                    labels.contains_key(HOOK_TIMEOUT)
+                        && single::hook_id(of) != service.id
+                        && state
+                            .tasks_of_service(service.id)
+                            .all(|task| task.status.state < TaskState::Starting)
+                });
             if is_obsolete {
                 agenda
                     .commands

@@ -14,7 +14,7 @@ mod closed_ports;
 mod cluster;
 mod draining;
 mod files;
-mod images;
+pub(crate) mod images;
 mod jobs;
 mod listing;
 mod lock;

@@ -214,9 +214,11 @@ impl NodeVolumes {
                     .map(|(name, marker, _)| (name, marker)),
             );
         }
-        let found = timeout(SURVEY_MAX, self.call(Request::Survey(survey))).await;
-        let mut found =
-            found.map_err(|_elapsed| "its engine does not respond; check it, then try again")??;
+        let response = timeout(SURVEY_MAX, self.exchange(Request::Survey(survey))).await;
+        let response = response
+            .map_err(|_elapsed| "its engine does not respond; check it, then try again")??;
+        self.note_agent(replica, !response.knows_groups).await?;
+        let mut found = response.error.map_or(Ok(response.volumes), Err)?;
         found.retain(|volume| validate::volume_or_path(&volume.name).is_ok());
 
         let (changes, is_first) = replica.read(|state| {
@@ -234,6 +236,34 @@ impl NodeVolumes {
                     .map(|volume| (volume.name.clone(), volume)),
             );
         }
+        self.report(replica, &changes, is_first).await?;
+        if is_complete {
+            self.latest().surveyed_at = Some(Instant::now());
+        }
+        Ok(())
+    }
+
+    async fn note_agent(&self, replica: &Replica, is_earlier: bool) -> Result<(), String> {
+        let node = self.node;
+        if replica.read(|state| {
+            state.uses_provenance() && state.volumes().has_earlier_agent(node) != is_earlier
+        }) {
+            let noted = replica.propose(Command::Volumes(VolumeCommand::NoteAgent {
+                node,
+                is_earlier,
+            }));
+            noted.await.map_err(|error| error.to_string())?;
+        }
+        Ok(())
+    }
+
+    /// The first report of a node counts even without changes.
+    async fn report(
+        &self,
+        replica: &Replica,
+        changes: &[(String, Option<VolumeCopy>)],
+        is_first: bool,
+    ) -> Result<(), String> {
         let longest = changes.iter().map(|(name, _)| name.len()).max();
         let count = CHANGES_BYTES_MAX / (longest.unwrap_or_default() + CHANGE_BYTES);
         let mut parts: Vec<&[_]> = changes.chunks(count).collect();
@@ -249,9 +279,6 @@ impl NodeVolumes {
                 .propose(Command::Volumes(report))
                 .await
                 .map_err(|error| error.to_string())?;
-        }
-        if is_complete {
-            self.latest().surveyed_at = Some(Instant::now());
         }
         Ok(())
     }

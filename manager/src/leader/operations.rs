@@ -3,6 +3,7 @@
 //!
 //! Jobs of nodes outlive a leader. The next one sends the same jobs, and receives their statuses.
 
+pub(crate) mod choice;
 pub(crate) mod jobs;
 
 use std::{
@@ -271,7 +272,7 @@ impl OperationRunner {
                 continue;
             }
             let is_there = |row: &&VolumeOperation| {
-                row.reader() == Some(node) || row.spec.target() == Some(node)
+                row.reader() == Some(node) || row.spec.writer() == Some(node)
             };
             let jobs: Vec<_> = operations
                 .active
@@ -357,10 +358,10 @@ impl Round {
         } else {
             of_node(row.reader())
         };
-        let mut writer = of_node(row.spec.target());
+        let mut writer = of_node(row.spec.writer());
         let responded_at = row
             .spec
-            .target()
+            .writer()
             .and_then(|node| self.responded_at.get(&node));
         if writer.failure.is_none() && responded_at.is_none_or(|at| at.elapsed() > REPORT_AGE_MAX) {
             writer = &silent;

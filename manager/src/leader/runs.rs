@@ -82,7 +82,9 @@ impl RunStarter {
         let runs: BTreeSet<_> = state
             .services()
             .filter(|job| {
-                job.spec.labels.contains_key(RUN_OF) && !job.spec.labels.contains_key(HOOK_TIMEOUT)
+                job.spec.labels.contains_key(RUN_OF)
+                    && !job.spec.labels.contains_key(HOOK_TIMEOUT)
+                    && !muster_core::operations::verification::is_run(&job.spec)
             })
             .map(|job| job.id)
             .collect();

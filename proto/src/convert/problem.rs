@@ -101,6 +101,7 @@ causes! {
     BackupFailed { store, detail }
     BackupOverdue { store }
     StoreInherited { store }
+    VerificationFailed { store, detail }
     VolumeSuperseded { node }
     RouteClosed { route, detail }
     RoutePortClosed { port, nodes }

@@ -18,14 +18,19 @@ use crate::{
 
 /// Start of the labels `muster.backup.VOLUME.KEY`.
 pub const LABEL_PREFIX: &str = "muster.backup.";
-pub const LABEL_KEYS: [&str; 6] = [
+pub const LABEL_KEYS: [&str; 8] = [
     "store",
     "schedule",
     "time_zone",
     "method",
     "command",
     "keep",
+    "verify_schedule",
+    "verify_command",
 ];
+
+/// Label of the container in which a backup is verified. Such a container has no network.
+pub const VERIFICATION_LABEL: &str = "muster.verification";
 
 /// Directory of a store that has the repository of the cluster's state.
 pub const STATE_REPOSITORY: &str = "cluster";
@@ -39,6 +44,17 @@ pub struct BackupPolicy {
     pub schedule: Option<Schedule>,
     pub method: BackupMethod,
     pub keep: Retention,
+    /// An operation has no copy of it.
+    #[serde(default, skip)]
+    pub verification: VerificationPolicy,
+}
+
+/// When a backup is restored for a trial, and what checks it then.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct VerificationPolicy {
+    pub schedule: Option<Schedule>,
+    /// Empty if the health check is enough.
+    pub command: Vec<String>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -77,18 +93,39 @@ impl BackupPolicy {
         if values.iter().all(Option::is_none) {
             return Ok(None);
         }
-        let [store, cron, zone, method, command, keep] = values;
-        if zone.is_some() && cron.is_none() {
+        let [
+            store,
+            cron,
+            zone,
+            method,
+            command,
+            keep,
+            verify_cron,
+            verify_command,
+        ] = values;
+        if zone.is_some() && cron.or(verify_cron).is_none() {
             return Err("a time zone needs a schedule; add one, or remove time_zone".to_owned());
         }
-        let schedule =
-            cron.map(|cron| Schedule::new(cron, zone.unwrap_or(schedule::TIME_ZONE_DEFAULT)));
+        let schedule = |cron: Option<&str>| {
+            let zone = zone.unwrap_or(schedule::TIME_ZONE_DEFAULT);
+            cron.map(|cron| Schedule::new(cron, zone))
+                .transpose()
+                .map_err(|error| error.to_string())
+        };
+        let verification = VerificationPolicy {
+            schedule: schedule(verify_cron)?,
+            command: verify_command
+                .map(VerificationPolicy::parse_command)
+                .transpose()?
+                .unwrap_or_default(),
+        };
         let store = store.filter(|store| !store.is_empty());
         Ok(Some(Self {
             store: store
                 .ok_or("it names no store; add one that `muster backup-store ls` lists")?
                 .to_owned(),
-            schedule: schedule.transpose().map_err(|error| error.to_string())?,
+            schedule: schedule(cron)?,
+            verification,
             method: BackupMethod::parse(method, command)?,
             keep: keep
                 .map(Retention::parse)
@@ -99,25 +136,50 @@ impl BackupPolicy {
     }
 }
 
+/// A command is a JSON array of arguments, or else a line for `/bin/sh`. Returns `None` if it is empty.
+fn arguments(command: &str) -> Option<Vec<String>> {
+    let command = command.trim();
+    let argv: Vec<String> = serde_json::from_str(command)
+        .unwrap_or_else(|_| ["/bin/sh", "-c", command].map(str::to_owned).into());
+    (!command.is_empty() && !argv.is_empty()).then_some(argv)
+}
+
+impl VerificationPolicy {
+    pub fn parse_command(command: &str) -> Result<Vec<String>, String> {
+        arguments(command).ok_or_else(|| {
+            "the command of the verification is empty; write one, or leave it out".to_owned()
+        })
+    }
+}
+
+impl BackupPolicy {
+    /// Returns whether volumes with these policies are backed up at the same moments.
+    #[must_use]
+    pub fn is_in_step_with(&self, other: &Self) -> bool {
+        (&self.store, &self.schedule, &self.method)
+            == (&other.store, &other.schedule, &other.method)
+    }
+}
+
 impl BackupMethod {
-    /// A command is a JSON array of arguments, or else a line for `/bin/sh`. It implies its method.
+    /// Returns whether a backup has the files of one moment.
+    #[must_use]
+    pub fn has_moment(&self) -> bool {
+        matches!(self, Self::Snapshot | Self::Stop)
+    }
+
+    /// A command implies its method.
     pub fn parse(method: Option<&str>, command: Option<&str>) -> Result<Self, String> {
         match (method, command) {
             (None | Some("snapshot"), None) => Ok(Self::Snapshot),
             (Some("stop"), None) => Ok(Self::Stop),
             (Some("live"), None) => Ok(Self::Live),
-            (None | Some("command"), command) => {
-                let command = command.unwrap_or_default().trim();
-                let argv: Vec<String> = serde_json::from_str(command)
-                    .unwrap_or_else(|_| ["/bin/sh", "-c", command].map(str::to_owned).into());
-                if command.is_empty() || argv.is_empty() {
-                    return Err(
-                        "the method command needs a command; add one, like pg_dump -U postgres"
-                            .to_owned(),
-                    );
-                }
-                Ok(Self::Command(argv))
-            }
+            (None | Some("command"), command) => arguments(command.unwrap_or_default())
+                .map(Self::Command)
+                .ok_or_else(|| {
+                    "the method command needs a command; add one, like pg_dump -U postgres"
+                        .to_owned()
+                }),
             (Some(method @ ("snapshot" | "stop" | "live")), Some(_)) => Err(format!(
                 "the method {method} runs no command; remove the method or the command"
             )),

@@ -100,6 +100,12 @@ pub struct ContainerSpec {
 }
 
 impl ContainerSpec {
+    /// Returns whether the container gets no interface but the loopback.
+    #[must_use]
+    pub fn has_no_network(&self) -> bool {
+        self.labels.contains_key(crate::backup::VERIFICATION_LABEL)
+    }
+
     /// Docker's default.
     pub const STOP_GRACE_PERIOD: Duration = Duration::from_secs(10);
     /// Prefix of the container labels by which agents recognize their own containers. Users cannot

@@ -164,6 +164,11 @@ pub enum ProblemCause {
         store: String,
         detail: String,
     },
+    /// The latest attempt to restore a backup and to run its service has failed, or a scheduled one is missing.
+    VerificationFailed {
+        store: String,
+        detail: String,
+    },
     /// A scheduled backup has not reached the store in time.
     BackupOverdue {
         store: String,
@@ -275,6 +280,7 @@ impl ProblemCause {
             Self::VolumeConflict { .. } => "volume-conflict",
             Self::BackupFailed { .. } => "backup-failed",
             Self::BackupOverdue { .. } => "backup-overdue",
+            Self::VerificationFailed { .. } => "verification-failed",
             Self::StoreInherited { .. } => "store-inherited",
             Self::RouteClosed { .. } => "route-closed",
             Self::RoutePortClosed { .. } => "route-port-closed",
@@ -330,6 +336,7 @@ impl ProblemCause {
             | Self::RolledBack { .. }
             | Self::BackupFailed { .. }
             | Self::BackupOverdue { .. }
+            | Self::VerificationFailed { .. }
             | Self::StoreInherited { .. }
             | Self::RouteClosed { .. }
             | Self::AcmeNotConfigured { .. }

@@ -33,7 +33,7 @@ pub(crate) fn add_directory(lab: &BusyboxCluster) -> std::path::PathBuf {
     store.join("volumes/db")
 }
 
-fn restic(repository: &Path, line: &str) -> Command {
+pub(crate) fn restic(repository: &Path, line: &str) -> Command {
     let mut restic = Command::new("restic");
     restic.args([
         "--no-cache",

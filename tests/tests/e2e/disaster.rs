@@ -30,6 +30,13 @@ volumes:
 secrets: {key: {environment: KEY}}
 "#;
 
+fn without_images(hosts: &Hosts, host: usize) -> Daemon {
+    let mut daemon = Daemon::prepare(binary(), Engine::Embedded, hosts.place(host));
+    daemon.separate_images();
+    daemon.restart();
+    daemon
+}
+
 #[muster_lab::test(full(embedded))]
 fn the_store_and_its_password_bring_back_the_cluster_and_its_data() {
     require!(shop::present().and_then(|()| backup_store::present()));
@@ -40,8 +47,10 @@ fn the_store_and_its_password_bring_back_the_cluster_and_its_data() {
     server.add_to(&lost[0]);
     lost[0].ok(&[
         "image",
-        "load",
+        "push",
+        "--archive",
         &shop::archive("postgres").to_string_lossy(),
+        "shop/postgres:1.0.0",
     ]);
     fs::write(server.dir.join("compose.yml"), COMPOSE).expect("a file");
     output(
@@ -78,7 +87,7 @@ fn the_store_and_its_password_bring_back_the_cluster_and_its_data() {
         lost[host].kill();
         lost[host].kill_containers();
     }
-    let mut new = [start(2), start(3)];
+    let mut new = [2, 3].map(|host| without_images(&hosts, host));
     drop(lost);
 
     symlink(binary(), server.dir.join("muster")).expect("a link");
@@ -121,6 +130,13 @@ fn the_store_and_its_password_bring_back_the_cluster_and_its_data() {
     let new = Cluster::formed(new.into(), 2);
     new[0].wait_running("shop_db", 1);
     assert_eq!(new[0].ok(&psql("select count(*) from orders")), "1000");
+    new[0].ok(&[
+        "volume",
+        "verify",
+        "--command",
+        "psql -U shop -c 'select 1 / count(*) from orders'",
+        "shop_db",
+    ]);
     assert_eq!(
         new[0].ok(&["exec", "shop_db", "cat", "/run/secrets/key"]),
         "shop"

@@ -3,6 +3,7 @@
 mod acme;
 mod at_most_one;
 mod backup_faults;
+mod backup_groups;
 mod backup_retention;
 mod backup_stores;
 mod backups;
@@ -75,6 +76,7 @@ mod stacks;
 mod status;
 mod store;
 mod surviving_containers;
+mod verification;
 mod volume_copies;
 mod volume_writers;
 mod volumes;

@@ -138,6 +138,8 @@ pub(super) fn body(
         host_config: Some(HostConfig {
             network_mode: if options.host_network {
                 Some("host".to_owned())
+            } else if assignment.template.spec.container.has_no_network() {
+                Some("none".to_owned())
             } else {
                 assignment.networks.first().map(networks::name)
             },

@@ -113,7 +113,8 @@ impl ExternalNetwork {
 
     /// Prepares the host for a container. Gives a place in the node's bridge to a task without networks.
     pub(super) async fn place(&self, assignment: &Assignment) -> Result<Option<Interface>> {
-        if assignment.template.spec.container.options.host_network {
+        let container = &assignment.template.spec.container;
+        if container.options.host_network || container.has_no_network() {
             return Ok(None);
         }
         let mut state = self.0.state.lock().await;

@@ -89,12 +89,23 @@ impl Job {
         let (action, executor) = (spec.action(), self.host.volumes.executor.clone());
         let first_step = match action {
             Action::Receive => Some(Step::Prepare),
-            Action::Send | Action::BackUpStopped => Some(Step::Copy),
+            Action::Verify if spec.step() == Step::Clean => {
+                return self
+                    .host
+                    .remove_scratch(&spec.volumes)
+                    .await
+                    .map(|()| with_state(State::Done));
+            }
+            Action::Send | Action::BackUpStopped | Action::Verify => Some(Step::Copy),
             // These can begin again at any step.
             Action::BackUpFrozen | Action::BackUpLive | Action::BackUpInput | Action::Restore => {
                 None
             }
-            Action::Unspecified | Action::Prepare | Action::List | Action::Dump => {
+            Action::Unspecified
+            | Action::Prepare
+            | Action::List
+            | Action::Dump
+            | Action::RestoreImages => {
                 return Err("its muster is too old for this; upgrade it".to_owned());
             }
         };
@@ -108,7 +119,7 @@ impl Job {
                 "containers are simulated and have no data; choose another node".to_owned()
             });
         };
-        let writes = matches!(action, Action::Receive | Action::Restore);
+        let writes = matches!(action, Action::Receive | Action::Restore | Action::Verify);
         let storage = |name: &String| {
             (
                 name.clone(),
@@ -122,6 +133,7 @@ impl Job {
         }
         let directories = self.prepare(store, &mut spec, writes).await?;
         if writes
+            && action != Action::Verify
             && directories
                 .iter()
                 .all(|directory| directory.upload(self.id).is_dir())
@@ -155,6 +167,11 @@ impl Job {
                     .try_for_each(|directory| directory.complete(id, attempt))
             })
             .await?;
+            if action == Action::Verify {
+                self.host
+                    .verify(self.id, &mut self.orders, &self.status)
+                    .await?;
+            }
         }
         Ok(last)
     }

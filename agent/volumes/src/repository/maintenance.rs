@@ -49,10 +49,9 @@ pub(crate) fn check_packs(repository: &Repository<OpenStatus>, store: &Store) ->
 /// Reads a new snapshot and its trees back, and removes it if a blob is missing. The library drops a tree or a chunk
 /// if it has just written the other with the same bytes.
 pub(crate) fn check_snapshot(
-    repository: Repository<OpenStatus>,
+    repository: &super::IndexedRepository,
     snapshot: &SnapshotFile,
-) -> RusticResult<Repository<OpenStatus>> {
-    let repository = repository.to_indexed()?;
+) -> RusticResult<()> {
     let (mut trees, mut is_complete) = (
         vec![repository.get_file::<SnapshotFile>(&snapshot.id)?.tree],
         true,
@@ -68,7 +67,7 @@ pub(crate) fn check_snapshot(
         }
     }
     if is_complete && trees.is_empty() {
-        return Ok(repository.drop_index());
+        return Ok(());
     }
     repository.delete_snapshots(&[snapshot.id])?;
     Err(note_error(JobError::Other(
@@ -121,7 +120,8 @@ pub(crate) fn check(
         .map_err(|_| note_error(store.damaged("it does not read back as it was written")))
 }
 
-/// Forgets the earlier snapshots of the same owner and kind that the job does not keep. The newest always stays.
+/// Forgets the earlier snapshots of the same owner and kind that the job does not keep. The newest always stays, and so
+/// does the one that was verified last.
 pub(crate) fn retain(
     repository: &Repository<OpenStatus>,
     job: &v1::VolumeJob,
@@ -149,8 +149,11 @@ pub(crate) fn retain(
     };
     let backups = earlier.iter().map(|one| (local(one), role(one)));
     let backups = Vec::from_iter(backups.chain([(local(newest), Role::Counted)]));
-    let forgotten = retention::forgotten(&job.keep, &backups).into_iter();
-    repository.delete_snapshots(&Vec::from_iter(forgotten.map(|index| earlier[index].id)))
+    let forgotten = retention::forgotten(&job.keep, &backups)
+        .into_iter()
+        .map(|index| earlier[index].id);
+    let unverified = forgotten.filter(|id| id.to_hex().as_str() != job.verified_backup_id);
+    repository.delete_snapshots(&Vec::from_iter(unverified))
 }
 
 /// Removes the data that no snapshot needs. While another program uses the repository, that is left to a later backup.

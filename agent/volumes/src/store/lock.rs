@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use aes256ctr_poly1305aes::{Aes256CtrPoly1305Aes, Key, Nonce, aead::Aead};
+use aes256ctr_poly1305aes::{Aes256CtrPoly1305Aes, Nonce, aead::Aead};
 use muster_types::{lock::MutexExt, parse::QuotedInput};
 use rustic_core::{
     Id, ReadBackend,
@@ -20,7 +20,10 @@ use rustic_core::{
 use serde::{Deserialize, Serialize};
 
 use super::Store;
-use crate::{JobError, Result};
+use crate::{
+    JobError, Result,
+    repository::pack::{self, NONCE_BYTES},
+};
 
 /// Age at which restic calls a lock stale.
 const STALE: SignedDuration = SignedDuration::from_mins(30);
@@ -29,7 +32,6 @@ const REFRESH_INTERVAL: Duration = Duration::from_mins(5);
 const VALID: SignedDuration = SignedDuration::from_mins(25);
 /// No host has this name. restic would take a lock of its own host for stale unless the process exists there.
 const HOST: &str = "muster.invalid";
-const NONCE_BYTES: usize = 16;
 /// First byte of a file that is compressed.
 const COMPRESSED: u8 = 2;
 const LOCK_BYTES_MAX: u64 = 1 << 16;
@@ -86,10 +88,9 @@ impl Lock {
         key: &MasterKey,
         mode: LockMode,
     ) -> Result<std::result::Result<Self, Conflict>> {
-        let key = [&key.encrypt[..], &key.mac.k, &key.mac.r].concat();
         let held = Arc::new(HeldLock {
             store: store.clone(),
-            cipher: Aes256CtrPoly1305Aes::new(Key::from_slice(&key)),
+            cipher: pack::cipher(key),
             mode,
             file: Mutex::default(),
         });
@@ -153,16 +154,7 @@ impl HeldLock {
             username: "muster".to_owned(),
             pid: std::process::id(),
         };
-        let nonce: [u8; NONCE_BYTES] = rand::random();
-        let sealed = serde_json::to_vec(&lock)
-            .ok()
-            .and_then(|plain| {
-                self.cipher
-                    .encrypt(Nonce::from_slice(&nonce), &plain[..])
-                    .ok()
-            })
-            .ok_or_else(|| JobError::Other("a lock cannot be encrypted; report this".to_owned()))?;
-        let bytes = [&nonce[..], &sealed].concat();
+        let bytes = pack::seal(&self.cipher, &serde_json::to_vec(&lock).unwrap_or_default())?;
         let digest = ring::digest::digest(&ring::digest::SHA256, &bytes);
         let name: String = digest
             .as_ref()

@@ -12,6 +12,7 @@ fn labels(subject: &BackupSubject) -> [(&'static str, &str); 2] {
     match subject {
         BackupSubject::State(store) => [("kind", "cluster"), ("name", store)],
         BackupSubject::Volume(name) => [("kind", "volume"), ("name", name)],
+        BackupSubject::Verification(name) => [("kind", "verification"), ("name", name)],
     }
 }
 

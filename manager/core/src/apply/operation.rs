@@ -13,13 +13,13 @@ use muster_types::{
     volume::{ExpectedContent, Volume},
 };
 
-use super::{EntryStamp, TouchedObjects, node, volume};
+use super::{EntryStamp, TouchedObjects, node, service, volume};
 use crate::{
     command::OperationCommand,
     events,
     operations::{
         OperationError, OperationFailure, OperationKind, OperationSpec, OperationStep, StepOutput,
-        VolumeOperation, backups, moves, returns,
+        VolumeOperation, moves, returns, verification,
     },
     rejection::Rejection,
     state::{LeftCopy, State, VolumeDrain},
@@ -132,11 +132,7 @@ fn begin(
 ) -> Result<(), OperationError> {
     moves::check_beginning(state, spec)?;
     let step = *spec.steps().first().ok_or(OperationError::Stale)?;
-    if let (OperationKind::Backup { policy, run, .. }, Some(subject)) =
-        (&spec.kind, backups::subject(spec))
-    {
-        stores::note_beginning(state, stamp.at, &subject, policy, *run)?;
-    }
+    stores::note_beginning(state, stamp.at, spec)?;
     for name in &spec.volumes {
         // Only a restore gets here beside another operation.
         if let Some(other) = state.operations().of_volume(name).cloned() {
@@ -203,6 +199,15 @@ fn advance(
     }
     row.output = StepOutput {
         key: row.output.key.or_else(|| output.key.clone()),
+        backup: output
+            .backup
+            .clone()
+            .or(row.output.backup.filter(|_| row.spec.is_verification())),
+        others: if step == OperationStep::Prepare {
+            output.others.clone()
+        } else {
+            row.output.others
+        },
         killed_tasks: [row.output.killed_tasks, output.killed_tasks.clone()].concat(),
         ..output.clone()
     };
@@ -217,6 +222,27 @@ fn advance(
         finish(state, stamp.at, row, None, touched);
         return Ok(());
     };
+    if *next == OperationStep::Start {
+        let run = verification::run_spec(state, &row)
+            .ok_or(OperationFailure::Changed)
+            .and_then(|spec| {
+                let created =
+                    service::create(state, stamp, verification::run_id(&row), &spec, touched);
+                created.map_err(|why| OperationFailure::Job(why.to_string()))
+            });
+        if let Err(failure) = run {
+            finish(state, stamp.at, row, Some(failure), touched);
+            return Ok(());
+        }
+    }
+    if *next == OperationStep::Clean {
+        drop(service::remove(
+            state,
+            stamp,
+            verification::run_id(&row),
+            touched,
+        ));
+    }
     (row.step, row.step_at, row.deadline) = (*next, stamp.at, stamp.at + next.timeout());
     (row.done_bytes, row.total_bytes) = (0, 0);
     if *next == OperationStep::FinalCopy && row.output.is_direct {
@@ -250,8 +276,9 @@ fn replace_volumes(
     if target.is_none() {
         return;
     }
-    for (name, marker) in row.spec.volumes.iter().zip(&row.markers) {
-        let mut next = volume::successor(state, stamp, VolumeId::from_bits(bits), name, target);
+    for ((name, marker), at) in row.spec.volumes.iter().zip(&row.markers).zip(0..) {
+        let mut next =
+            volume::successor(state, stamp, VolumeId::from_bits(bits ^ at), name, target);
         let is_latest = state.uses_provenance();
         let left = &mut state.operations_mut().left_behind;
         if let Some((node, marker)) = row.reader().zip(*marker) {
@@ -349,8 +376,13 @@ fn finish(
     } else {
         (OperationStep::Done, Action::Complete)
     };
-    (row.step, row.step_at, row.failure, row.output.key) = (step, at, failure, None);
+    (row.failure, row.output.key) = (failure, None);
+    row.output
+        .others
+        .iter_mut()
+        .for_each(|other| other.key = None);
     stores::note_result(state, &row);
+    (row.step, row.step_at) = (step, at);
     events::of_operation(state, &row, action, &mut touched.events);
     let operations = state.operations_mut();
     operations.active.retain(|one| one.spec.id != row.spec.id);

@@ -37,6 +37,12 @@ pub(super) fn apply(
             check_node(state, Some(*node))?;
             report(state, stamp, *node, changes, touched);
         }
+        VolumeCommand::NoteAgent { node, is_earlier } => {
+            check_node(state, Some(*node))?;
+            let earlier = &mut state.volumes_mut().earlier_agents;
+            earlier.retain(|other| other != node);
+            earlier.extend(is_earlier.then_some(*node));
+        }
         VolumeCommand::Create {
             id,
             name,

@@ -62,14 +62,16 @@ pub enum OperationCommand {
 impl OperationCommand {
     pub(super) fn format(&self) -> u16 {
         let is_newer = match self {
-            Self::Begin(spec) => matches!(
-                spec.kind,
-                OperationKind::Backup {
-                    reason: Some(_),
-                    ..
+            Self::Begin(spec) => match &spec.kind {
+                OperationKind::Move { .. } => false,
+                OperationKind::Backup { reason, others, .. } => {
+                    reason.is_some() || !others.is_empty()
                 }
-            ),
+                OperationKind::Restore { others, .. } => !others.is_empty(),
+                OperationKind::Verification { .. } => true,
+            },
             Self::Advance { output, .. } => output.is_direct || !output.killed_tasks.is_empty(),
+            Self::SetCursor { subject, .. } => matches!(subject, BackupSubject::Verification(_)),
             Self::ForgetCopy(copy) => copy.is_latest,
             Self::PutStore { store, .. } => store.is_read_only || store.is_inherited,
             Self::Return(_) => true,
@@ -77,7 +79,6 @@ impl OperationCommand {
             | Self::Fail { .. }
             | Self::Drain { .. }
             | Self::RemoveStore { .. }
-            | Self::SetCursor { .. }
             | Self::NoteOverdue(_) => false,
         };
         if is_newer { PROVENANCE } else { OPERATIONS }

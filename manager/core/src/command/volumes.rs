@@ -40,6 +40,11 @@ pub enum VolumeCommand {
         content: ExpectedContent,
     },
     Operation(Box<super::OperationCommand>),
+    /// Whether the node's agent backs up only one volume at a time.
+    NoteAgent {
+        node: NodeId,
+        is_earlier: bool,
+    },
 }
 
 impl VolumeCommand {
@@ -53,6 +58,7 @@ impl VolumeCommand {
         match self {
             Self::Operation(command) => command.format(),
             Self::Report { changes, .. } if changes.iter().any(is_newer) => PROVENANCE,
+            Self::NoteAgent { .. } => PROVENANCE,
             Self::Begin
             | Self::Confirm
             | Self::Report { .. }

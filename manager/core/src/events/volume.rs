@@ -83,8 +83,13 @@ pub(crate) fn of_operation(
         .first()
         .map(|task| format!(", task {task} was killed"));
     let details = format!(
-        "{} to {to}{}",
+        "{} {} {to}{}",
         row.spec.noun(),
+        if row.spec.is_verification() {
+            "from"
+        } else {
+            "to"
+        },
         failure.or(killed).unwrap_or_default()
     );
     let of_state = (row.spec.volumes.is_empty() && action == Action::Fail)
@@ -102,11 +107,16 @@ pub(crate) fn of_operation(
 }
 
 pub(crate) fn of_overdue(state: &State, subject: &BackupSubject) -> Option<Event> {
+    let noun = if matches!(subject, BackupSubject::Verification(_)) {
+        "verification"
+    } else {
+        "backup"
+    };
     of_subject(
         state,
         subject,
         Action::Overdue,
-        "a scheduled backup is missing".to_owned(),
+        format!("a scheduled {noun} is missing"),
     )
 }
 
@@ -120,7 +130,7 @@ fn of_subject(
         BackupSubject::State(_) => {
             Event::new(EventSubject::Cluster(state.cluster()?.id), action, "")
         }
-        BackupSubject::Volume(name) => {
+        BackupSubject::Volume(name) | BackupSubject::Verification(name) => {
             let volume = state.volumes().get(name)?;
             Event::new(EventSubject::Volume(volume.id), action, name).labelled(&volume.labels)
         }

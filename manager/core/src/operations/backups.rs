@@ -17,8 +17,9 @@ use muster_types::{
 };
 
 use super::{
-    BackupReason, Maintenance, OperationFailure, OperationKind, OperationSpec, VolumeOperation,
-    moves,
+    BackupPart, BackupReason, Maintenance, OperationFailure, OperationKind, OperationSpec,
+    VolumeOperation, groups, moves,
+    verification::{self, VerificationRequest},
 };
 use crate::{
     command::{OperationCommand, PROVENANCE},
@@ -127,6 +128,22 @@ pub fn policies(state: &State) -> Policies<'_> {
             .entry(BackupSubject::Volume(volume))
             .or_insert((policy, Some(service)));
     }
+    let verifications = policies.iter().filter_map(|(subject, (policy, service))| {
+        let (BackupSubject::Volume(name), Some(schedule)) =
+            (subject, &policy.verification.schedule)
+        else {
+            return None;
+        };
+        let policy = BackupPolicy {
+            schedule: Some(schedule.clone()),
+            ..policy.clone()
+        };
+        Some((
+            BackupSubject::Verification(name.clone()),
+            (policy, *service),
+        ))
+    });
+    policies.extend(Vec::from_iter(verifications));
     for store in state
         .operations()
         .stores
@@ -144,14 +161,18 @@ pub fn policies(state: &State) -> Policies<'_> {
     policies
 }
 
-/// Returns `None` unless the operation is a backup.
+/// Returns what a backup or a verification records its result for, in the order of its volumes.
 #[must_use]
-pub fn subject(spec: &OperationSpec) -> Option<BackupSubject> {
-    let store = spec.store().filter(|_| !spec.is_restore())?;
-    Some(spec.volumes.first().cloned().map_or_else(
-        || BackupSubject::State(store.to_owned()),
-        BackupSubject::Volume,
-    ))
+pub fn subjects(spec: &OperationSpec) -> Vec<BackupSubject> {
+    let names = spec.volumes.iter().cloned();
+    match &spec.kind {
+        OperationKind::Backup { policy, .. } if spec.volumes.is_empty() => {
+            vec![BackupSubject::State(policy.store.clone())]
+        }
+        OperationKind::Backup { .. } => names.map(BackupSubject::Volume).collect(),
+        OperationKind::Verification { .. } => names.map(BackupSubject::Verification).collect(),
+        OperationKind::Move { .. } | OperationKind::Restore { .. } => Vec::new(),
+    }
 }
 
 #[must_use]
@@ -160,20 +181,18 @@ pub fn in_progress<'a>(state: &'a State, of: &BackupSubject) -> Option<&'a Volum
         .operations()
         .active
         .iter()
-        .find(|one| subject(&one.spec).as_ref() == Some(of))
+        .find(|one| subjects(&one.spec).contains(of))
 }
 
-/// Returns the spec of a backup. `checks` reads the whole repository back.
+/// Returns one subject's share of a backup. `checks` reads its whole repository back.
 #[must_use]
-pub fn spec(
+pub fn part(
     view: ClusterView<'_>,
-    id: OperationId,
     subject: &BackupSubject,
     mut policy: BackupPolicy,
     run: Option<DueRun>,
     checks: bool,
-    reason: BackupReason,
-) -> OperationSpec {
+) -> BackupPart {
     let record = view
         .state
         .operations()
@@ -193,9 +212,36 @@ pub fn spec(
     } else {
         Maintenance::None
     };
+    policy.verification = Default::default();
+    BackupPart {
+        policy,
+        run,
+        maintenance,
+    }
+}
+
+/// Returns the spec of a backup. `others` has the further volumes.
+#[must_use]
+pub fn spec(
+    state: &State,
+    id: OperationId,
+    (
+        subject,
+        BackupPart {
+            policy,
+            run,
+            maintenance,
+        },
+    ): (&BackupSubject, BackupPart),
+    others: Vec<(String, BackupPart)>,
+    reason: BackupReason,
+) -> OperationSpec {
+    let (names, others): (Vec<_>, _) = others.into_iter().unzip();
     let volumes = match subject {
         BackupSubject::State(_) => Vec::new(),
-        BackupSubject::Volume(name) => vec![name.clone()],
+        BackupSubject::Volume(name) | BackupSubject::Verification(name) => {
+            [vec![name.clone()], names].concat()
+        }
     };
     // A request that needs the reason is rejected, with the manager to upgrade.
     let is_needed = matches!(&reason, BackupReason::Demand(demand) if demand.accepts_size || demand.service.is_some());
@@ -206,10 +252,64 @@ pub fn spec(
             policy,
             run,
             maintenance,
-            reason: (is_needed || view.state.log_format() >= PROVENANCE).then_some(reason),
+            reason: (is_needed || state.log_format() >= PROVENANCE).then_some(reason),
+            others,
         },
         bytes_per_second: 0,
     }
+}
+
+/// Returns `None` for a verification that cannot begin yet.
+fn scheduled(
+    view: ClusterView<'_>,
+    policies: &Policies<'_>,
+    id: OperationId,
+    subject: &BackupSubject,
+) -> Option<OperationSpec> {
+    let (state, (policy, _)) = (view.state, policies.get(subject)?);
+    let part_of = |subject: &BackupSubject| {
+        let cursor = state
+            .operations()
+            .record(subject)
+            .and_then(|record| record.cursor.as_ref());
+        let run = cursor.and_then(|cursor| cursor.due(view.now));
+        Some(part(
+            view,
+            subject,
+            policies.get(subject)?.0.clone(),
+            run,
+            false,
+        ))
+    };
+    let others = match subject {
+        BackupSubject::Verification(name) => {
+            state
+                .operations()
+                .record(&BackupSubject::Volume(name.clone()))?
+                .success
+                .as_ref()?;
+            let request = VerificationRequest {
+                store: policy.store.clone(),
+                is_scheduled: true,
+                ..VerificationRequest::default()
+            };
+            return verification::spec(view, policies, id, name, request).ok();
+        }
+        BackupSubject::Volume(name) if policy.method.has_moment() => {
+            groups::backed_up_with(state, policies, name).split_off(1)
+        }
+        BackupSubject::Volume(_) | BackupSubject::State(_) => Vec::new(),
+    };
+    let others = others
+        .into_iter()
+        .filter_map(|name| Some((name.clone(), part_of(&BackupSubject::Volume(name))?)));
+    Some(spec(
+        state,
+        id,
+        (subject, part_of(subject)?),
+        others.collect(),
+        BackupReason::Schedule,
+    ))
 }
 
 /// Returns the first due time that no success has followed. It may lie ahead.
@@ -259,18 +359,24 @@ fn is_retry_due(view: ClusterView<'_>, of: &BackupSubject, policy: &BackupPolicy
     let attempts = || {
         operations
             .newest_first()
-            .filter(|one| subject(&one.spec).as_ref() == Some(of))
+            .filter(|one| subjects(&one.spec).contains(of))
     };
     let is_cancelled = attempts()
         .next()
         .is_some_and(|one| one.failure == Some(OperationFailure::Cancelled));
-    let latest_due = attempts().find_map(|one| match &one.spec.kind {
-        OperationKind::Backup { run, .. } => Some(run.as_ref()?.due),
-        OperationKind::Move { .. } | OperationKind::Restore { .. } => None,
+    let latest_due = attempts().find_map(|one| {
+        Some(
+            one.spec
+                .backup_parts()
+                .into_iter()
+                .find_map(|part| part.run)?
+                .due,
+        )
     });
     let due = latest_due.unwrap_or(*unmet);
-    // Damage does not pass, and each attempt would read the whole repository.
+    // Damage does not pass, and each attempt would read the whole repository, as a verification does.
     !matches!(failure, OperationFailure::Damaged(_))
+        && !matches!(of, BackupSubject::Verification(_))
         && !is_cancelled
         && (policy.method != BackupMethod::Stop || view.now < due + RETRY_WINDOW_OF_STOP)
         && *attempted_at + attempted_at.since(due).clamp(RETRY_FIRST, RETRY_MAX) <= view.now
@@ -285,21 +391,17 @@ pub fn due(view: ClusterView<'_>, ids: &mut dyn IdSource) -> Vec<OperationComman
         now,
     } = view;
     let (operations, policies) = (state.operations(), policies(state));
-    let mut busy: BTreeSet<NodeId> = operations
-        .active
-        .iter()
-        .filter_map(VolumeOperation::reader)
-        .collect();
-    let subjects: BTreeSet<_> = operations
+    let mut busy: BTreeSet<NodeId> = operations.active.iter().filter_map(node_of).collect();
+    let all: BTreeSet<_> = operations
         .records()
         .map(|(subject, _)| subject)
         .chain(policies.keys().cloned())
         .collect();
     let cursor_of = |subject: &BackupSubject| operations.record(subject)?.cursor.as_ref();
-    let mut subjects = Vec::from_iter(subjects);
-    subjects.sort_by_key(|subject| cursor_of(subject).map(|cursor| cursor.next));
+    let mut all = Vec::from_iter(all);
+    all.sort_by_key(|subject| cursor_of(subject).map(|cursor| cursor.next));
     let mut commands = Vec::new();
-    for subject in subjects {
+    for subject in all {
         let (policy, cursor) = (
             policies.get(&subject).map(|(policy, _)| policy),
             cursor_of(&subject),
@@ -324,27 +426,25 @@ pub fn due(view: ClusterView<'_>, ids: &mut dyn IdSource) -> Vec<OperationComman
         if operations.is_inherited(&policy.store) {
             continue;
         }
-        let run = cursor.due(now);
-        let (node, is_needed) = match &subject {
-            BackupSubject::State(store) => (None, lacks_state(state, store)),
-            BackupSubject::Volume(name) => (
-                state.volumes().get(name).and_then(|volume| volume.node),
-                false,
-            ),
-        };
-        if run.is_some() || is_needed || is_retry_due(view, &subject, policy) {
-            let id = OperationId::from_bits(ids.task_id().bits());
-            let spec = spec(
+        let is_needed =
+            matches!(&subject, BackupSubject::State(store) if lacks_state(state, store));
+        if (cursor.due(now).is_some() || is_needed || is_retry_due(view, &subject, policy))
+            && let Some(spec) = scheduled(
                 view,
-                id,
+                &policies,
+                OperationId::from_bits(ids.task_id().bits()),
                 &subject,
-                policy.clone(),
-                run,
-                false,
-                BackupReason::Schedule,
-            );
+            )
+        {
+            let own = spec
+                .volumes
+                .first()
+                .and_then(|name| state.volumes().get(name)?.node);
+            let node = spec.writer().or(own);
+            let is_begun = |command: &OperationCommand| matches!(command, OperationCommand::Begin(other) if other.volumes.iter().any(|name| spec.has_volume(name)));
             if node
                 .is_none_or(|node| liveness.of(node) == NodeState::Ready && !busy.contains(&node))
+                && !commands.iter().any(is_begun)
                 && moves::check_beginning(state, &spec).is_ok()
             {
                 busy.extend(node);
@@ -357,6 +457,12 @@ pub fn due(view: ClusterView<'_>, ids: &mut dyn IdSource) -> Vec<OperationComman
         }
     }
     commands
+}
+
+/// Returns the node whose disk a backup, a move or a verification keeps busy.
+fn node_of(row: &VolumeOperation) -> Option<NodeId> {
+    row.reader()
+        .or(row.spec.writer().filter(|_| row.spec.is_verification()))
 }
 
 fn becomes_overdue(

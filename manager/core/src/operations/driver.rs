@@ -6,7 +6,7 @@ use muster_types::{node::NodeState, task::Task, volume::ExpectedContent};
 
 use super::{
     OperationFailure, OperationKind, OperationStep, StepOutput, VolumeOperation, backups,
-    moves::VolumeGroup,
+    moves::VolumeGroup, verification,
 };
 use crate::{
     command::{OperationCommand, PROVENANCE},
@@ -73,7 +73,7 @@ pub fn next(
     // A new leader first has to see the target.
     let is_seen = row
         .spec
-        .target()
+        .writer()
         .is_none_or(|node| view.liveness.of(node) == NodeState::Ready);
     if is_seen && is_complete(view, row, reader.state, writer.state) {
         let is_up = |task: &&Task| {
@@ -103,7 +103,7 @@ pub fn next(
         done_bytes,
         total_bytes,
         ..
-    } = *if row.spec.is_restore() {
+    } = *if row.spec.reads_store() {
         writer
     } else {
         reader
@@ -150,7 +150,7 @@ fn failure(view: ClusterView<'_>, row: &VolumeOperation) -> Option<OperationFail
     } else {
         DOWN_MAX
     };
-    let mut nodes = row.reader().into_iter().chain(row.spec.target());
+    let mut nodes = row.reader().into_iter().chain(row.spec.writer());
     if let Some(lost) = nodes.find(|node| {
         state.node(*node).is_none()
             || liveness
@@ -166,22 +166,23 @@ fn failure(view: ClusterView<'_>, row: &VolumeOperation) -> Option<OperationFail
                     .source
                     .is_some_and(|node| !state.operations().evacuates(node))
         }
-        OperationKind::Backup { .. } | OperationKind::Restore { .. } => {
-            row.spec.store().is_some_and(|store| {
-                state
-                    .operations()
-                    .stores
-                    .get(store)
-                    .is_none_or(|store| store.is_read_only && !row.spec.is_restore())
-            })
-        }
+        OperationKind::Backup { .. }
+        | OperationKind::Restore { .. }
+        | OperationKind::Verification { .. } => row.spec.store().is_some_and(|store| {
+            state
+                .operations()
+                .stores
+                .get(store)
+                .is_none_or(|store| store.is_read_only && !row.spec.reads_store())
+        }),
     };
     if is_unwanted {
         Some(OperationFailure::Cancelled)
     } else if !row.is_current(state) {
         Some(OperationFailure::Changed)
     } else {
-        (row.deadline <= now).then_some(OperationFailure::DeadlineExceeded)
+        verification::failure(view, row)
+            .or((row.deadline <= now).then_some(OperationFailure::DeadlineExceeded))
     }
 }
 
@@ -192,7 +193,7 @@ fn is_complete(
     writer: JobState,
 ) -> bool {
     use JobState::{Copied, Done, Ready};
-    use OperationKind::{Backup, Move, Restore};
+    use OperationKind::{Backup, Move, Restore, Verification};
     use OperationStep as Step;
     let state = view.state;
     let has_stopped = || row.tasks(state).next().is_none();
@@ -201,7 +202,11 @@ fn is_complete(
         (Move { .. }, Step::Copy) => reader >= Ready,
         (Move { .. }, Step::FinalCopy) => reader == Done && writer == Done,
         (Move { .. } | Backup { .. }, Step::Stop) => has_stopped(),
-        (Backup { .. }, Step::Prepare) => reader == Done,
+        (Backup { .. } | Verification { .. }, Step::Prepare) => reader == Done,
+        (Verification { .. }, Step::Copy) => writer >= Ready,
+        (Verification { .. }, Step::Start) => verification::has_started(view, row),
+        (Verification { .. }, Step::Check) => writer >= Copied,
+        (Verification { .. }, Step::Clean) => writer == Done,
         (Backup { .. }, Step::Copy) if row.spec.steps().contains(&Step::Stop) => reader >= Ready,
         (Backup { .. }, Step::Copy | Step::FinalCopy) => reader >= Copied,
         (Backup { policy, .. }, Step::Upload) => {
@@ -220,7 +225,8 @@ fn is_complete(
         }
         (Move { .. } | Restore { .. }, Step::Upload)
         | (Restore { .. }, Step::Prepare | Step::FinalCopy)
-        | (_, Step::Done | Step::Failed) => false,
+        | (Verification { .. }, Step::Stop | Step::FinalCopy | Step::Upload)
+        | (_, Step::Start | Step::Check | Step::Clean | Step::Done | Step::Failed) => false,
     }
 }
 

@@ -229,7 +229,7 @@ pub fn check_beginning(state: &State, spec: &OperationSpec) -> Result<(), Operat
     }
     if let Some(store) = spec
         .store()
-        .filter(|store| !spec.is_restore() && operations.is_read_only(store))
+        .filter(|store| !spec.reads_store() && operations.is_read_only(store))
     {
         return Err(OperationError::ReadOnly(store.to_owned()));
     }
@@ -238,7 +238,9 @@ pub fn check_beginning(state: &State, spec: &OperationSpec) -> Result<(), Operat
         return Err(OperationError::TooMany(ACTIVE_MAX));
     }
     let is_repeated = spec.volumes.is_empty()
-        && backups::subject(spec).is_none_or(|of| backups::in_progress(state, &of).is_some());
+        && backups::subjects(spec)
+            .first()
+            .is_none_or(|of| backups::in_progress(state, of).is_some());
     if is_repeated || operations.get(spec.id).is_some() {
         return Err(OperationError::Stale);
     }
@@ -253,7 +255,7 @@ pub fn check_beginning(state: &State, spec: &OperationSpec) -> Result<(), Operat
                 operation: other.spec.noun().to_owned(),
             });
         }
-        if !spec.is_restore() {
+        if !spec.reads_store() {
             check_source(state, spec, name)?;
         }
         if let Some(to) = spec.target() {
@@ -556,7 +558,10 @@ pub fn drain_progress(view: ClusterView<'_>, node: NodeId, name: &str) -> (Progr
         ));
     };
     let Some(to) = running.spec.target() else {
-        return (ProgressState::Waiting, "waits for its backup".to_owned());
+        return (
+            ProgressState::Waiting,
+            format!("waits for its {}", running.spec.noun()),
+        );
     };
     let copied = match running.total_bytes {
         0 => String::new(),

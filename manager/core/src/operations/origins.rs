@@ -27,6 +27,8 @@ pub struct ListedBackup<'a> {
     pub is_dump: bool,
     /// It is far smaller than the ones before it.
     pub has_shrunk: bool,
+    /// A volume that was backed up together with it lacks that backup.
+    pub is_partial: bool,
 }
 
 /// Why a user has to choose a backup. The numbers are positions in the list.
@@ -34,6 +36,9 @@ pub struct ListedBackup<'a> {
 pub enum Doubt {
     NoBackup,
     Foreign {
+        latest: usize,
+    },
+    Partial {
         latest: usize,
     },
     Shrunk {
@@ -99,13 +104,18 @@ pub fn latest(
         .into_iter()
         .find(|wanted| origins.contains(wanted))
         .or(has_one_source.then_some(Origin::Unknown));
-    let mut candidates = (0..=last).rev().filter(|at| Some(origins[*at]) == wanted);
+    let own = (0..=last).rev().filter(|at| Some(origins[*at]) == wanted);
+    let mut candidates = own.clone().filter(|at| !backups[*at].is_partial);
     let of_files = candidates
         .clone()
         .find(|at| wants_files && !backups[*at].is_dump);
-    let latest = of_files
-        .or(candidates.clone().next())
-        .ok_or(Doubt::Foreign { latest: last })?;
+    let latest = of_files.or(candidates.clone().next()).ok_or(
+        own.clone()
+            .next()
+            .map_or(Doubt::Foreign { latest: last }, |latest| Doubt::Partial {
+                latest,
+            }),
+    )?;
     if !backups[latest].has_shrunk {
         return Ok(latest);
     }

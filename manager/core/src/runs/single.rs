@@ -17,7 +17,7 @@ use crate::state::State;
 const NAME_CHARS_MAX: usize = 50;
 
 /// Returns a job without traffic, ports or health check.
-fn spec(state: &State, of: &Service, id: ServiceId) -> ServiceSpec {
+pub(crate) fn spec(state: &State, of: &Service, id: ServiceId) -> ServiceSpec {
     let name: String = of.spec.name.chars().take(NAME_CHARS_MAX).collect();
     let mut spec = ServiceSpec {
         labels: of.spec.labels.clone(),

@@ -1,6 +1,6 @@
 //! Operations on volumes, backup stores, and what is known about the backups in them.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
 use muster_types::{
     backup::Retention,
@@ -26,6 +26,8 @@ pub struct Operations {
     pub stores: BTreeMap<String, BackupStore>,
     volume_backups: BTreeMap<String, BackupRecord>,
     state_backups: BTreeMap<String, BackupRecord>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    verifications: BTreeMap<String, BackupRecord>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
@@ -69,6 +71,8 @@ pub enum BackupSubject {
     /// The cluster's state in the store with this name.
     State(String),
     Volume(String),
+    /// The verifications of a volume's backups. They have a schedule and results, as backups do.
+    Verification(String),
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -87,6 +91,9 @@ pub struct BackupRecord {
     pub is_damaged: bool,
     /// A deployment was running at the latest attempt. A restore of that state marks it as failed.
     pub was_deploying: bool,
+    /// The backup of the latest verification that succeeded, and the time until its checks had passed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub verified: Option<(String, Duration)>,
 }
 
 impl Operations {
@@ -138,37 +145,47 @@ impl Operations {
         match subject {
             BackupSubject::State(store) => self.state_backups.get(store),
             BackupSubject::Volume(name) => self.volume_backups.get(name),
+            BackupSubject::Verification(name) => self.verifications.get(name),
         }
     }
 
     pub fn records(&self) -> impl Iterator<Item = (BackupSubject, &BackupRecord)> {
-        let states = self
-            .state_backups
-            .iter()
-            .map(|(store, record)| (BackupSubject::State(store.clone()), record));
-        states.chain(
-            self.volume_backups
+        let kinds = [
+            (&self.state_backups, BackupSubject::State as fn(_) -> _),
+            (&self.volume_backups, BackupSubject::Volume),
+            (&self.verifications, BackupSubject::Verification),
+        ];
+        kinds.into_iter().flat_map(|(records, subject)| {
+            records
                 .iter()
-                .map(|(name, record)| (BackupSubject::Volume(name.clone()), record)),
-        )
+                .map(move |(name, record)| (subject(name.clone()), record))
+        })
     }
 
     pub(crate) fn record_mut(&mut self, subject: &BackupSubject) -> &mut BackupRecord {
         match subject {
             BackupSubject::State(store) => self.state_backups.entry(store.clone()).or_default(),
             BackupSubject::Volume(name) => self.volume_backups.entry(name.clone()).or_default(),
+            BackupSubject::Verification(name) => {
+                self.verifications.entry(name.clone()).or_default()
+            }
         }
     }
 
     pub(crate) fn forget_volume(&mut self, name: &str) {
         self.volume_backups.remove(name);
+        self.verifications.remove(name);
         self.left_behind.retain(|copy| copy.name != name);
     }
 
     pub(crate) fn forget_store(&mut self, name: &str) {
         self.stores.remove(name);
         self.state_backups.remove(name);
-        for record in self.volume_backups.values_mut() {
+        for record in self
+            .volume_backups
+            .values_mut()
+            .chain(self.verifications.values_mut())
+        {
             record.success.take_if(|(_, store)| store == name);
             if record.attempt.take_if(|(_, store)| store == name).is_some() {
                 record.failure = None;

@@ -23,6 +23,9 @@ pub struct Volumes {
     copies: BTreeMap<String, Copies>,
     /// Nodes that have reported since the last recovery. Agents of earlier versions never do.
     surveyed: BTreeSet<NodeId>,
+    /// Nodes whose agents back up one volume at a time.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(crate) earlier_agents: BTreeSet<NodeId>,
     /// A node may have a newer generation than `rows` knows, or data that no row has.
     pub(crate) is_unconfirmed: bool,
     /// The latest confirmation. Tasks that got their node before it may have bound no volumes.
@@ -82,6 +85,11 @@ impl Volumes {
     #[must_use]
     pub fn is_surveyed(&self, node: NodeId) -> bool {
         self.surveyed.contains(&node)
+    }
+
+    #[must_use]
+    pub fn has_earlier_agent(&self, node: NodeId) -> bool {
+        self.earlier_agents.contains(&node)
     }
 
     #[must_use]
@@ -209,6 +217,7 @@ impl Volumes {
     /// Its volumes stay bound to the node.
     pub(crate) fn forget_node(&mut self, node: NodeId, hostname: Option<&str>) {
         self.surveyed.remove(&node);
+        self.earlier_agents.remove(&node);
         self.copies.retain(|_, copies| {
             copies.remove(&node);
             !copies.is_empty()

@@ -389,15 +389,9 @@ impl Operator {
             state,
             ..self.site.view()
         };
-        let spec = backups::spec(
-            view,
-            OperationId::from_bits(0),
-            &subject,
-            policy,
-            None,
-            false,
-            reason,
-        );
+        let (view, id) = (view, OperationId::from_bits(0));
+        let part = backups::part(view, &subject, policy, None, false);
+        let spec = backups::spec(view.state, id, (&subject, part), Vec::new(), reason);
         let owner = origins::owner(state, STORE, volume.id);
         if matches!(spec.kind, OperationKind::Backup { policy, .. } if !policy.keep.0.is_empty()) {
             self.store.retain(|backup| backup.owner != owner);
@@ -436,6 +430,7 @@ impl Operator {
             owner: &backup.owner,
             cluster: &backup.cluster,
             is_dump: false,
+            is_partial: false,
             has_shrunk: false,
         }));
         let chosen = if self.rules == Rules::LatestByName {
@@ -447,6 +442,7 @@ impl Operator {
             return;
         };
         let kind = OperationKind::Restore {
+            others: Vec::new(),
             to,
             store: STORE.to_owned(),
             of: name.to_owned(),

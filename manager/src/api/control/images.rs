@@ -155,7 +155,7 @@ fn holders_of(state: &State, nodes: impl IntoIterator<Item = NodeId>) -> Vec<v1:
         .collect()
 }
 
-fn show(state: &State, image: &ClusterImage) -> v1::ClusterImage {
+pub(crate) fn show(state: &State, image: &ClusterImage) -> v1::ClusterImage {
     v1::ClusterImage {
         name: cluster_image::short_name(&image.name).to_owned(),
         digest: image.digest.clone(),

@@ -9,6 +9,7 @@ mod removal;
 mod replacement;
 mod restore;
 mod stores;
+mod verification;
 
 use muster_core::command::VOLUMES;
 use std::time::Duration;
@@ -167,6 +168,16 @@ impl Volumes for Control {
     ) -> RpcResult<v1::VolumeOperation> {
         self.up_to_date().await?;
         self.begin_restore(self.context(&request)?, request.into_inner())
+            .await
+            .map(Response::new)
+    }
+
+    async fn verify_volume(
+        &self,
+        request: Request<v1::VerifyVolumeRequest>,
+    ) -> RpcResult<v1::VolumeOperation> {
+        self.up_to_date().await?;
+        self.begin_verification(self.context(&request)?, request.into_inner())
             .await
             .map(Response::new)
     }

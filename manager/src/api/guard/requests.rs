@@ -231,6 +231,7 @@ fn dispatch(check: &mut RequestCheck<'_>, message: &mut Bytes) -> Verdict {
         "Volumes/ReplaceVolume" => with!(|it: ReplaceVolumeRequest| check.volume(&it.name)),
         "Volumes/MoveVolume" => with!(|it: MoveVolumeRequest| check.volume(&it.name)),
         "Volumes/RestoreVolume" => with!(|it: RestoreVolumeRequest| check.volume(&it.name)),
+        "Volumes/VerifyVolume" => with!(|it: VerifyVolumeRequest| verification(check, it)),
         "Volumes/CancelVolumeOperation" => {
             with!(|it: CancelVolumeOperationRequest| check.volume(&it.name))
         }
@@ -325,6 +326,25 @@ fn command(check: &mut RequestCheck<'_>, input: &v1::ExecInput) -> Verdict {
     }
 }
 
+fn verification(check: &mut RequestCheck<'_>, request: &v1::VerifyVolumeRequest) -> Verdict {
+    let v1::VerifyVolumeRequest {
+        name,
+        store,
+        node,
+        command,
+        service,
+        bytes_per_second: _,
+    } = request;
+    check.volume(name)?;
+    if command.is_some() || service.is_some() || !store.is_empty() || !node.is_empty() {
+        check.role(
+            AccessRole::Admin,
+            "a verification with --command, --service, --store or --node",
+        )?;
+    }
+    Ok(())
+}
+
 fn backup(check: &mut RequestCheck<'_>, request: &mut v1::BackUpVolumeRequest) -> Verdict {
     let v1::BackUpVolumeRequest {
         name,
@@ -335,6 +355,7 @@ fn backup(check: &mut RequestCheck<'_>, request: &mut v1::BackUpVolumeRequest) -
         service,
         method: _,
         checks: _,
+        is_alone: _,
         bytes_per_second: _,
     } = request;
     check.volume(name)?;

@@ -1,15 +1,15 @@
 //! Converts operations to the jobs of their hosts, and the statuses of jobs to reports.
 
 use muster_core::{
-    assign,
+    assign, images,
     operations::{
-        BackupReason, Maintenance, OperationError, OperationFailure, OperationKind, OperationStep,
-        StepOutput, StoredBackup, VolumeOperation, backups,
+        BackupPart, BackupReason, Maintenance, OperationError, OperationFailure, OperationKind,
+        OperationStep, RepositoryAccess, StepOutput, StoredBackup, VolumeOperation, backups,
         driver::{JobReport, JobState},
         moves::VolumeGroup,
-        origins,
+        origins, verification,
     },
-    state::{LeftCopy, State},
+    state::{BackupSubject, LeftCopy, State},
     volumes,
 };
 use muster_proto::v1::{
@@ -22,15 +22,17 @@ use muster_proto::v1::{
 };
 use muster_types::{
     backup::{BackupMethod, BackupPolicy},
-    file::SealedContent,
     id::NodeId,
     schedule::TIME_ZONE_DEFAULT,
     task::Task,
     task_state::TaskState,
 };
 
-use super::JobHost;
-use crate::ca::{ClusterKey, backup_stores};
+use super::{JobHost, choice};
+use crate::{
+    api::control::images::show as show_image,
+    ca::{ClusterKey, backup_stores},
+};
 
 /// Maximum number of characters of a node's message in the log.
 const MESSAGE_CHARS_MAX: usize = 1_000;
@@ -42,6 +44,9 @@ pub(crate) fn wire_step(step: OperationStep) -> Step {
         OperationStep::Stop => Step::Stop,
         OperationStep::FinalCopy => Step::FinalCopy,
         OperationStep::Upload => Step::Upload,
+        OperationStep::Start => Step::Start,
+        OperationStep::Check => Step::Check,
+        OperationStep::Clean => Step::Clean,
         OperationStep::Done => Step::Done,
         OperationStep::Failed => Step::Failed,
     }
@@ -49,25 +54,30 @@ pub(crate) fn wire_step(step: OperationStep) -> Step {
 
 /// Returns what all jobs of the operation have in common.
 pub(super) fn bare(state: &State, row: &VolumeOperation) -> v1::VolumeJob {
+    let mut job = v1::VolumeJob {
+        id: row.spec.id.to_string(),
+        step: wire_step(row.step).into(),
+        volumes: row.spec.volumes.clone(),
+        bytes_per_second: row.spec.bytes_per_second,
+        ..v1::VolumeJob::default()
+    };
+    if row.spec.is_verification() {
+        job.set_action(Action::Verify);
+        job.volumes = verification::scratch_names(&row.spec);
+    }
     let storage = |name: &String| {
         Some((
             name.clone(),
             (&volumes::host_storage::of(state, name)?).into(),
         ))
     };
-    v1::VolumeJob {
-        storages: row.spec.volumes.iter().filter_map(storage).collect(),
-        id: row.spec.id.to_string(),
-        step: wire_step(row.step).into(),
-        volumes: row.spec.volumes.clone(),
-        bytes_per_second: row.spec.bytes_per_second,
-        ..v1::VolumeJob::default()
-    }
+    job.storages = job.volumes.iter().filter_map(storage).collect();
+    job
 }
 
 /// Hides a job from earlier agents if they would misread it.
 pub(super) fn for_any_agent(job: v1::VolumeJob) -> v1::VolumeJob {
-    if job.storages.is_empty() {
+    if job.storages.is_empty() && job.parts.is_empty() {
         return job;
     }
     v1::VolumeJob {
@@ -88,11 +98,12 @@ pub(super) fn of(
         bare(state, row),
         row.spec.volumes.first().map(String::as_str),
     );
+    // Only the target of a move has a part in the first step.
+    if row.step == OperationStep::Prepare && host.is_some() && host != row.spec.target() {
+        return Ok(None);
+    }
     let is_reader = host.is_some() && host == row.reader();
     if is_reader {
-        if row.step == OperationStep::Prepare {
-            return Ok(None);
-        }
         let rows = row
             .spec
             .volumes
@@ -103,11 +114,7 @@ pub(super) fn of(
             .map(|volume| (&volume.claim()).into())
             .collect();
     }
-    let repository = |store: &String, volume: Option<&str>, key: Option<&SealedContent>| {
-        let found = state.operations().stores.get(store);
-        let store = found.ok_or_else(|| OperationError::NoStore(store.clone()).to_string())?;
-        backup_stores::repository(state, cluster_key, store, volume, key).map(Some)
-    };
+    add_parts(&mut job, state, cluster_key, row, host)?;
     match &row.spec.kind {
         OperationKind::Move { to, .. } => {
             let (action, peer) = if is_reader {
@@ -130,43 +137,20 @@ pub(super) fn of(
                     .collect();
             }
         }
-        OperationKind::Restore {
-            store,
-            of,
-            backup,
-            key,
-            ..
-        } => {
-            job.set_action(Action::Restore);
-            (job.repository, job.backup_id) =
-                (repository(store, Some(of), Some(key))?, backup.id.clone());
+        OperationKind::Restore { .. } => job.set_action(Action::Restore),
+        OperationKind::Verification { .. } if host.is_none() => job.set_action(Action::List),
+        OperationKind::Verification { command, .. } => {
+            job.command.clone_from(command);
+            job.task_ids
+                .extend(verification::task(state, row).map(|task| task.id.to_string()));
         }
-        OperationKind::Backup {
-            policy,
-            maintenance,
-            reason,
-            ..
-        } => {
-            let key = row.output.key.as_ref();
-            if is_reader && key.is_none() {
-                return Err("the repository has no key; try again".to_owned());
-            }
-            job.repository = repository(&policy.store, name, key)?;
-            job.maintenance = match *maintenance {
-                Maintenance::None => None,
-                Maintenance::Part(index) => Some(v1::RepositoryPart {
-                    index,
-                    count: backups::CHECK_PARTS,
-                }),
-                Maintenance::All => Some(v1::RepositoryPart { index: 0, count: 1 }),
-            };
+        OperationKind::Backup { policy, reason, .. } => {
             let mut service = None;
             match reason {
                 None => {}
                 Some(BackupReason::Schedule) => job.set_reason(Reason::Schedule),
                 Some(BackupReason::Demand(demand)) => {
                     job.set_reason(Reason::Demand);
-                    job.keeps_scheduled = policy.schedule.is_some() && !demand.names_retention;
                     job.accepts_size = demand.accepts_size;
                     service = demand.service.as_deref();
                 }
@@ -178,6 +162,89 @@ pub(super) fn of(
     Ok(Some(job))
 }
 
+/// Adds what differs between the volumes of an operation with a store. The first one's part is the job itself.
+fn add_parts(
+    job: &mut v1::VolumeJob,
+    state: &State,
+    cluster_key: &ClusterKey,
+    row: &VolumeOperation,
+    host: JobHost,
+) -> Result<(), String> {
+    let Some(store) = row.spec.store() else {
+        return Ok(());
+    };
+    let found = state.operations().stores.get(store);
+    let store = found.ok_or_else(|| OperationError::NoStore(store.to_owned()).to_string())?;
+    let cluster = state
+        .cluster()
+        .map(|cluster| cluster.id.to_string())
+        .unwrap_or_default();
+    let (repositories, backup_parts) = (row.repositories(), row.spec.backup_parts());
+    let mut parts = vec![v1::VolumeJob::default(); row.spec.volumes.len().saturating_sub(1)];
+    for (at, part) in [&mut *job].into_iter().chain(&mut parts).enumerate() {
+        let name = match &row.spec.kind {
+            OperationKind::Restore { of, .. } if at == 0 => Some(of),
+            _ => row.spec.volumes.get(at),
+        };
+        let key = repositories.get(at).and_then(|access| access.key.as_ref());
+        // Without a key, the job would get the password.
+        if host.is_some() && key.is_none() {
+            return Err("the repository has no key; try again".to_owned());
+        }
+        part.repository = Some(backup_stores::repository(
+            state,
+            cluster_key,
+            store,
+            name.map(String::as_str),
+            key,
+        )?);
+        let Some(BackupPart {
+            policy,
+            maintenance,
+            ..
+        }) = backup_parts.get(at)
+        else {
+            part.backup_id.extend(
+                repositories
+                    .get(at)
+                    .and_then(|access| Some(access.backup.as_ref()?.id.as_str())),
+            );
+            continue;
+        };
+        part.maintenance = match *maintenance {
+            Maintenance::None => None,
+            Maintenance::Part(index) => Some(v1::RepositoryPart {
+                index,
+                count: backups::CHECK_PARTS,
+            }),
+            Maintenance::All => Some(v1::RepositoryPart { index: 0, count: 1 }),
+        };
+        let id = row
+            .markers
+            .get(at)
+            .copied()
+            .flatten()
+            .map(|marker| marker.id.to_string());
+        part.owner = origins::owner(state, &store.name, id.as_ref().unwrap_or(&cluster));
+        part.keep.clone_from(&policy.keep.0);
+        let schedule = policy.schedule.as_ref();
+        schedule
+            .map_or(TIME_ZONE_DEFAULT, |schedule| &schedule.time_zone)
+            .clone_into(&mut part.time_zone);
+        part.keeps_scheduled = schedule.is_some()
+            && matches!(&row.spec.kind, OperationKind::Backup { reason: Some(BackupReason::Demand(demand)), .. } if !demand.names_retention);
+        let record = name.and_then(|name| {
+            state
+                .operations()
+                .record(&BackupSubject::Verification(name.clone()))
+        });
+        part.verified_backup_id
+            .extend(record.and_then(|record| Some(record.verified.as_ref()?.0.as_str())));
+    }
+    (job.parts, job.cluster) = (parts, cluster);
+    Ok(())
+}
+
 /// `service` is the one that the request has chosen for the command.
 fn add_policy(
     job: &mut v1::VolumeJob,
@@ -186,29 +253,21 @@ fn add_policy(
     policy: &BackupPolicy,
     service: Option<&str>,
 ) {
-    job.cluster = state
-        .cluster()
-        .map(|cluster| cluster.id.to_string())
-        .unwrap_or_default();
-    job.keep.clone_from(&policy.keep.0);
-    job.time_zone = policy
-        .schedule
-        .as_ref()
-        .map_or(TIME_ZONE_DEFAULT, |schedule| &schedule.time_zone)
-        .to_owned();
-    let (Some(node), Some(Some(marker)), Some(name)) =
-        (row.source, row.markers.first(), row.spec.volumes.first())
-    else {
-        job.owner = origins::owner(state, &policy.store, &job.cluster);
+    let (Some(node), Some(name)) = (row.source, row.spec.volumes.first()) else {
+        job.images = images::needed(state)
+            .into_iter()
+            .map(|image| show_image(state, image))
+            .collect();
         return job.set_action(Action::BackUpInput);
     };
-    job.owner = origins::owner(state, &policy.store, marker.id);
-    let mut tasks: Vec<&Task> = tasks_on(state, node, name)
-        .filter(|task| task.holds_resources())
-        .collect();
-    let writes = |task: &Task| {
-        volumes::of_task(state, task).any(|one| one.name == *name && !one.mount.read_only)
+    let mounts = |task: &Task, wants_writer: bool| {
+        volumes::of_task(state, task)
+            .any(|one| row.spec.has_volume(&one.name) && !(wants_writer && one.mount.read_only))
     };
+    let tasks = state
+        .tasks_of_node(node)
+        .filter(|task| task.holds_resources() && mounts(task, false));
+    let (mut tasks, writes) = (Vec::from_iter(tasks), |task: &Task| mounts(task, true));
     let action = match &policy.method {
         _ if row.step == OperationStep::Prepare => Action::Prepare,
         BackupMethod::Stop => Action::BackUpStopped,
@@ -219,8 +278,8 @@ fn add_policy(
         }
         BackupMethod::Command(command) => {
             // Any service with the volume may carry settings without a command.
-            let of_policy = backups::subject(&row.spec)
-                .and_then(|subject| backups::policies(state).remove(&subject))
+            let of_policy = backups::policies(state)
+                .remove(&BackupSubject::Volume(name.clone()))
                 .filter(|(own, _)| matches!(own.method, BackupMethod::Command(_)))
                 .and_then(|(_, service)| service);
             let service = service.or(of_policy.map(|service| service.spec.name.as_str()));
@@ -285,6 +344,7 @@ pub(crate) fn stored(backup: &v1::StoredBackup) -> StoredBackup {
         created_at: backup.created_at,
         size_bytes: backup.size_bytes,
         added_bytes: backup.added_bytes,
+        is_one_file: false,
     }
 }
 
@@ -292,8 +352,26 @@ pub(super) fn report(
     state: &State,
     cluster_key: &ClusterKey,
     host: JobHost,
-    status: v1::VolumeJobStatus,
+    mut status: v1::VolumeJobStatus,
 ) -> JobReport {
+    let row = status
+        .id
+        .parse()
+        .ok()
+        .and_then(|id| state.operations().get(id));
+    let verified = row
+        .map(|row| &row.spec)
+        .filter(|spec| spec.is_verification());
+    if let Some(spec) = verified.filter(|_| host.is_none() && status.state() == WireState::Done)
+        && let Err(why) = choice::for_verification(
+            state,
+            spec.store().unwrap_or_default(),
+            &spec.volumes,
+            &mut status,
+        )
+    {
+        status = failed(&status.id, why.message());
+    }
     let place = host.map(|node| format!("on node {}, ", volumes::node_name(state, node)));
     let error = format!("{}{}", place.unwrap_or_default(), printable(&status.error));
     let (state, failure) = match status.state() {
@@ -310,10 +388,19 @@ pub(super) fn report(
             Some(OperationFailure::Job(error.clone())),
         ),
     };
-    let key = status.secrets.filter(|_| host.is_none());
+    let access = |part: &v1::VolumeJobStatus| RepositoryAccess {
+        key: (part.secrets.as_ref().filter(|_| host.is_none()))
+            .and_then(|secrets| backup_stores::seal(cluster_key, &secrets.key).ok()),
+        backup: part.backups.last().map(|backup| StoredBackup {
+            is_one_file: verified.is_some() && (backup.is_dump || backup.is_file),
+            ..stored(backup)
+        }),
+    };
+    let RepositoryAccess { key, backup } = access(&status);
     let output = StepOutput {
-        key: key.and_then(|secrets| backup_stores::seal(cluster_key, &secrets.key).ok()),
-        backup: status.backups.last().map(stored),
+        key,
+        backup,
+        others: status.parts.iter().map(access).collect(),
         is_store_local: status.is_local,
         frozen_ms: status.frozen_ms,
         retention_error: (!status.error.is_empty()).then_some(error),

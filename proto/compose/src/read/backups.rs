@@ -22,6 +22,7 @@ pub(super) struct VolumeBackup {
     labels: BTreeMap<String, String>,
     /// Key of the service in which a command runs.
     service: Option<String>,
+    /// Of a dump, or of a verification.
     has_command: bool,
 }
 
@@ -33,7 +34,13 @@ pub(super) fn read(
     let (at, path) = (own.get("backup")?.key, own.path("backup"));
     let fields = own.below("backup", keys::BACKUP, findings)?;
     let mut labels = BTreeMap::from([(backup::label(volume, "store"), String::new())]);
-    for key in backup::LABEL_KEYS {
+    let verify = fields.below("verify", keys::BACKUP_VERIFY, findings);
+    for label in backup::LABEL_KEYS {
+        let (fields, key) = match (label.strip_prefix("verify_"), &verify) {
+            (Some(key), Some(verify)) => (verify, key),
+            (Some(_), None) => continue,
+            (None, _) => (&fields, label),
+        };
         let value = match (
             key,
             fields.get(key).is_some_and(|node| node.as_text().is_none()),
@@ -50,7 +57,7 @@ pub(super) fn read(
             }),
             (_, _) => fields.text(key, findings).map(str::to_owned),
         };
-        labels.extend(value.map(|value| (backup::label(volume, key), value)));
+        labels.extend(value.map(|value| (backup::label(volume, label), value)));
     }
     if let Err(error) = BackupPolicy::from_labels(&labels, volume) {
         findings.error(at, &path, error);
@@ -61,7 +68,7 @@ pub(super) fn read(
         volume: volume.to_owned(),
         at,
         path,
-        has_command: labels.contains_key(&backup::label(volume, "command")),
+        has_command: verify.is_some() || labels.contains_key(&backup::label(volume, "command")),
         labels,
         service,
     })

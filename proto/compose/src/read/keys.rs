@@ -273,7 +273,10 @@ pub(super) const BACKUP: Keys = &[
     ("method", Read),
     ("command", Read),
     ("service", Read),
+    ("verify", Read),
 ];
+
+pub(super) const BACKUP_VERIFY: Keys = &[("schedule", Read), ("command", Read)];
 
 pub(super) const BACKUP_KEEP: Keys = &[
     ("last", Read),

@@ -110,7 +110,7 @@ impl Problem {
             ),
             Cause::ImageUnavailable { detail } => (
                 format!("no node that is up holds its image {detail}"),
-                format!("start a holder, or run `muster image push {detail}`"),
+                format!("start a holder, or run `muster image push {detail}`, and after a new build `muster service update --image {detail} {name}`"),
             ),
             Cause::ReplicasMissing { detail, .. } => (
                 with(&format!("{affected} {} still not running", verb("is", "are")), detail),
@@ -162,6 +162,10 @@ impl Problem {
             Cause::BackupFailed { store, detail } => (
                 with(&format!("its last backup to store {store} failed"), detail),
                 format!("fix the cause, and run `{}`", backup_command(&self.subject, store)),
+            ),
+            Cause::VerificationFailed { store, detail } => (
+                with(&format!("its backup in store {store} has not passed its verification"), detail),
+                format!("fix the cause, and run `muster volume verify {name}`"),
             ),
             Cause::BackupOverdue { store } => (
                 format!("its backup to store {store} is overdue"),

@@ -58,6 +58,7 @@ pub(super) fn request(state: &State, name: &str, chance: &SeededRng) -> Option<O
         });
     } else {
         OperationKind::Restore {
+            others: Vec::new(),
             to,
             store: STORE.to_owned(),
             of: name.to_owned(),

@@ -10,7 +10,8 @@ use crate::{
     apply::TouchedObjects,
     events,
     operations::{
-        Maintenance, OperationError, OperationFailure, OperationKind, VolumeOperation, backups,
+        BackupPart, Maintenance, OperationError, OperationFailure, OperationKind, OperationSpec,
+        VolumeOperation, backups,
     },
     state::{BackupRecord, BackupStore, BackupSubject, State},
 };
@@ -54,7 +55,9 @@ pub(super) fn remove(state: &mut State, name: &str) -> Result<(), OperationError
 fn exists(state: &State, subject: &BackupSubject) -> bool {
     match subject {
         BackupSubject::State(store) => state.operations().stores.contains_key(store),
-        BackupSubject::Volume(name) => state.volumes().get(name).is_some(),
+        BackupSubject::Volume(name) | BackupSubject::Verification(name) => {
+            state.volumes().get(name).is_some()
+        }
     }
 }
 
@@ -105,56 +108,90 @@ fn counts(record: &BackupRecord, policy: &BackupPolicy) -> bool {
     record.cursor.is_none() || policy.schedule.is_some()
 }
 
+/// Returns the subjects of an operation with their parts. A verification is a part without maintenance.
+fn parts(spec: &OperationSpec) -> impl Iterator<Item = (BackupSubject, BackupPart)> + use<> {
+    let parts = match &spec.kind {
+        OperationKind::Verification { store, runs, .. } => {
+            let policy = BackupPolicy {
+                store: store.clone(),
+                ..BackupPolicy::default()
+            };
+            let part = |run: &Option<DueRun>| BackupPart {
+                policy: policy.clone(),
+                run: *run,
+                maintenance: Maintenance::None,
+            };
+            runs.iter().map(part).collect()
+        }
+        OperationKind::Move { .. }
+        | OperationKind::Backup { .. }
+        | OperationKind::Restore { .. } => spec.backup_parts(),
+    };
+    backups::subjects(spec).into_iter().zip(parts)
+}
+
 /// Rejects a second run for one due time.
 pub(super) fn note_beginning(
     state: &mut State,
     at: Timestamp,
-    subject: &BackupSubject,
-    policy: &BackupPolicy,
-    run: Option<DueRun>,
+    spec: &OperationSpec,
 ) -> Result<(), OperationError> {
-    let mut record = state
-        .operations()
-        .record(subject)
-        .cloned()
-        .unwrap_or_default();
-    if let Some(run) = run {
-        if !record
-            .cursor
-            .as_mut()
-            .is_some_and(|cursor| cursor.start(run))
-        {
-            return Err(OperationError::Stale);
+    let mut records = Vec::new();
+    for (subject, BackupPart { policy, run, .. }) in parts(spec) {
+        let mut record = state
+            .operations()
+            .record(&subject)
+            .cloned()
+            .unwrap_or_default();
+        if let Some(run) = run {
+            if !record
+                .cursor
+                .as_mut()
+                .is_some_and(|cursor| cursor.start(run))
+            {
+                return Err(OperationError::Stale);
+            }
+            record.unmet.get_or_insert(run.due);
         }
-        record.unmet.get_or_insert(run.due);
+        if spec.is_verification() || counts(&record, &policy) {
+            record.attempt = Some((at, policy.store));
+            record.was_deploying = state.stacks().any(muster_types::stack::Stack::is_active);
+        }
+        records.extend(exists(state, &subject).then_some((subject, record)));
     }
-    if counts(&record, policy) {
-        record.attempt = Some((at, policy.store.clone()));
-        record.was_deploying = state.stacks().any(muster_types::stack::Stack::is_active);
+    for (subject, record) in records {
+        *state.operations_mut().record_mut(&subject) = record;
     }
-    *state.operations_mut().record_mut(subject) = record;
     Ok(())
 }
 
+/// The row has its last step.
 pub(super) fn note_result(state: &mut State, row: &VolumeOperation) {
-    let (
-        OperationKind::Backup {
-            policy,
-            maintenance,
-            ..
-        },
-        Some(subject),
-    ) = (&row.spec.kind, backups::subject(&row.spec))
-    else {
-        return;
-    };
-    if !exists(state, &subject) || !state.operations().stores.contains_key(&policy.store) {
-        return;
+    let mut backups = row.repositories().into_iter().map(|access| access.backup);
+    for (subject, part) in parts(&row.spec) {
+        let backup = backups.next().flatten();
+        if !exists(state, &subject) || !state.operations().stores.contains_key(&part.policy.store) {
+            continue;
+        }
+        let record = state.operations_mut().record_mut(&subject);
+        if row.spec.is_verification() || counts(record, &part.policy) {
+            note_outcome(record, row, &part);
+        }
+        if row.spec.is_verification() && row.failure.is_none() {
+            record.verified = backup.map(|backup| (backup.id, row.step_at.since(row.started_at)));
+        }
     }
-    let record = state.operations_mut().record_mut(&subject);
-    if !counts(record, policy) {
-        return;
-    }
+}
+
+fn note_outcome(
+    record: &mut BackupRecord,
+    row: &VolumeOperation,
+    BackupPart {
+        policy,
+        maintenance,
+        ..
+    }: &BackupPart,
+) {
     match &row.failure {
         // A scheduled backup becomes overdue instead.
         Some(OperationFailure::Cancelled) => {}

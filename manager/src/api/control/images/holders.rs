@@ -13,14 +13,15 @@ use muster_core::{
     state::State,
     volumes::node_name,
 };
-use muster_proto::v1::{self, node_images_client::NodeImagesClient};
+use muster_proto::v1::{self, node_images_client::NodeImagesClient, volume_job::Action};
 use muster_types::{cluster_image::ClusterImage, id::NodeId};
 use tokio::time::{Instant, sleep, timeout};
 use tonic::{Status, transport::Channel};
 
-use super::{ImageService, holders_of};
+use super::{ImageService, holders_of, show};
 use crate::{
     api::{containers::explained, control::lookup},
+    ca::backup_stores,
     platform::{
         Peer,
         connect::{self, LONG_PING_MAX},
@@ -193,10 +194,49 @@ impl ImageService {
         }
     }
 
+    /// Brings the images that services need, and that no node holds, from the backup stores to the leader's host.
+    async fn restore_lost(&self, state: &State, up: &BTreeSet<NodeId>) {
+        let config = &self.control.handle.config;
+        let lost = images::needed(state)
+            .into_iter()
+            .filter(|image| image.holders.is_disjoint(up));
+        let images = Vec::from_iter(lost.map(|image| show(state, image)));
+        for store in state
+            .operations()
+            .stores
+            .values()
+            .filter(|_| !images.is_empty())
+        {
+            let job = v1::VolumeJob {
+                action: Action::RestoreImages.into(),
+                repository: backup_stores::repository(
+                    state,
+                    &config.cluster_key,
+                    store,
+                    None,
+                    None,
+                )
+                .ok(),
+                images: images.clone(),
+                ..v1::VolumeJob::default()
+            };
+            let status = config.preflight.access_store(job, Vec::new()).await;
+            if status.error.is_empty() {
+                return;
+            }
+            tracing::warn!(
+                store = store.name,
+                "lost images were not restored: {}",
+                status.error
+            );
+        }
+    }
+
     /// Returns the time until the next pass.
     async fn repair(&self, up: &BTreeSet<NodeId>) -> Result<Duration, Status> {
         let mut delay = PASS_INTERVAL;
         let (handle, state) = (&self.control.handle, self.control.handle.state().await?);
+        self.restore_lost(&state, up).await;
         for image in state.images().iter().rev() {
             let copies = self.replicate(&state, image).await;
             // A holder that is away keeps its copy until enough others have one.

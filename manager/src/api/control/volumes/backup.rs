@@ -1,7 +1,7 @@
 //! Backups on demand. A request takes from the volume's settings what it leaves out.
 
 use muster_core::{
-    operations::{BackupDemand, BackupReason, OperationSpec, backups},
+    operations::{BackupDemand, BackupReason, OperationSpec, backups, groups},
     state::{BackupSubject, State},
     volumes,
 };
@@ -24,15 +24,7 @@ impl Control {
         context: RequestContext,
         request: v1::BackUpVolumeRequest,
     ) -> Result<v1::VolumeOperation, Status> {
-        if request
-            .command
-            .as_ref()
-            .is_some_and(|command| command.len() > COMMAND_BYTES_MAX)
-        {
-            return Err(Status::invalid_argument(
-                "the command is longer than 16 KiB; put it into a script",
-            ));
-        }
+        check_command(request.command.as_deref())?;
         self.begin_operation(context, |view| {
             let subject = match request.name.as_str() {
                 "" => BackupSubject::State(request.store.clone()),
@@ -48,10 +40,9 @@ impl Control {
             let store = stores::chosen(view.state, &subject, &request.store)?
                 .name
                 .clone();
-            let own = backups::policies(view.state)
-                .remove(&subject)
-                .map(|(policy, _)| policy)
-                .unwrap_or_default();
+            let policies = backups::policies(view.state);
+            let own_of = |subject: &BackupSubject| policies.get(subject).map(|(policy, _)| policy.clone()).unwrap_or_default();
+            let own = own_of(&subject);
             let has_own_command = matches!(own.method, BackupMethod::Command(_));
             let method = match (request.method.as_deref(), request.command.as_deref()) {
                 (method, None) if method.is_none_or(|method| method == own.method.name()) => {
@@ -70,44 +61,35 @@ impl Control {
                 }
                 (_, _, None) => {}
             }
-            let keep = match &request.keep {
-                Some(keep) => Retention::parse(keep).map_err(|error| status::malformed(&error))?,
-                // It would take the place of the scheduled backup of its day, which may be the good one.
-                None if own.store == store
-                    && (own.schedule.is_none()
-                        || own.keep.0.keys().all(|period| period == "last")) =>
-                {
-                    own.keep
-                }
-                None => Retention::default(),
-            };
-            let names_retention = request.keep.is_some();
-            if view.state.operations().is_inherited(&store) && (request.checks || names_retention && !keep.0.is_empty()) {
+            let named = request.keep.as_deref().map(Retention::parse).transpose().map_err(|error| status::malformed(&error))?;
+            if view.state.operations().is_inherited(&store) && (request.checks || named.as_ref().is_some_and(|keep| !keep.0.is_empty())) {
                 return Err(Status::failed_precondition(format!(
                     "this cluster was restored, and removes nothing from store {store}; leave out --keep and --check, or run \
                      `muster backup-store update --replace-original {store}` if the original is gone for good"
                 )));
             }
-            let schedule = own.schedule.filter(|_| own.store == store);
-            let policy = BackupPolicy {
-                store,
-                method,
-                keep,
-                schedule,
+            let part = |subject: &BackupSubject, named: Option<Retention>| {
+                let own = Some(own_of(subject)).filter(|own| own.store == store).unwrap_or_default();
+                // It would take the place of the scheduled backup of its day, which may be the good one.
+                let applies = own.schedule.is_none() || own.keep.0.keys().all(|period| period == "last");
+                let keep = named.or(applies.then_some(own.keep)).unwrap_or_default();
+                let policy = BackupPolicy { store: store.clone(), method: method.clone(), keep, ..own };
+                backups::part(view, subject, policy, None, request.checks)
             };
-            let spec = backups::spec(
-                view,
-                context.operation(),
-                &subject,
-                policy,
-                None,
-                request.checks,
-                BackupReason::Demand(BackupDemand {
-                    names_retention,
-                    accepts_size: request.accepts_size,
-                    service: request.service,
-                }),
-            );
+            let others = match &subject {
+                BackupSubject::Volume(name) if method.has_moment() && !request.is_alone => {
+                    groups::backed_up_with(view.state, &policies, name).split_off(1)
+                }
+                _ => Vec::new(),
+            };
+            let others = others.into_iter().map(|name| (name.clone(), part(&BackupSubject::Volume(name), named.clone())));
+            let reason = BackupReason::Demand(BackupDemand {
+                names_retention: named.is_some(),
+                accepts_size: request.accepts_size,
+                service: request.service,
+            });
+            let first = (&subject, part(&subject, named.clone()));
+            let spec = backups::spec(view.state, context.operation(), first, others.collect(), reason);
             Ok(OperationSpec {
                 bytes_per_second: request.bytes_per_second,
                 ..spec
@@ -115,6 +97,15 @@ impl Control {
         })
         .await
     }
+}
+
+pub(super) fn check_command(command: Option<&str>) -> Result<(), Status> {
+    if command.is_some_and(|command| command.len() > COMMAND_BYTES_MAX) {
+        return Err(Status::invalid_argument(
+            "the command is longer than 16 KiB; put it into a script",
+        ));
+    }
+    Ok(())
 }
 
 /// Rejects a command for which several services, or none, come into question. `has_service` is true if the volume's

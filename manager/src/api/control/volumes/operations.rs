@@ -202,6 +202,7 @@ pub(super) fn show(state: &State, row: &VolumeOperation) -> v1::VolumeOperation 
         OperationKind::Move { .. } => (Kind::Move, None),
         OperationKind::Backup { .. } => (Kind::Backup, row.output.backup.as_ref()),
         OperationKind::Restore { backup, .. } => (Kind::Restore, Some(backup)),
+        OperationKind::Verification { .. } => (Kind::Verification, row.output.backup.as_ref()),
     };
     let starting: BTreeSet<_> = row
         .starting_tasks(state)
@@ -220,7 +221,7 @@ pub(super) fn show(state: &State, row: &VolumeOperation) -> v1::VolumeOperation 
         volumes: row.spec.volumes.clone(),
         node_name: row
             .spec
-            .target()
+            .writer()
             .or(row.source)
             .map(|node| node_name(state, node))
             .unwrap_or_default(),
@@ -241,5 +242,6 @@ pub(super) fn show(state: &State, row: &VolumeOperation) -> v1::VolumeOperation 
         awaited_tasks: row.jobs_to_finish(state).map(Task::name).collect(),
         killed_tasks: row.output.killed_tasks.clone(),
         is_direct: row.output.is_direct,
+        elapsed_ms: row.step_at.millis().saturating_sub(row.started_at.millis()),
     }
 }

@@ -20,10 +20,11 @@ use muster_types::{
 use tokio::time::timeout;
 use tonic::Status;
 
-use super::{Control, rejected, restore, volume_name};
+use super::{Control, rejected, volume_name};
 use crate::{
     api::control::request::{Repetition, RequestContext},
     ca::backup_stores,
+    leader::operations::choice,
     status,
 };
 
@@ -48,7 +49,7 @@ impl Control {
         if let Repetition::New(store) = self.inspect(context.first(), |state| {
             self.requested_store(state, request)
         })? {
-            let states = self.access(&store, None, Action::List, "").await?.backups;
+            let states = self.access(&store, &[], Action::List, "").await?.backups;
             if store.is_read_only && states.is_empty() && !is_update {
                 return Err(Status::failed_precondition(format!(
                     "{} has no backups to read; check the URL, or leave out --read-only",
@@ -66,7 +67,7 @@ impl Control {
             if !store.is_read_only
                 && !store.is_inherited
                 && self
-                    .access(&store, None, Action::Prepare, "")
+                    .access(&store, &[], Action::Prepare, "")
                     .await?
                     .is_local
             {
@@ -207,7 +208,9 @@ impl Control {
             .handle
             .replica
             .read(|state| volume_name(state, request.name));
-        let (store, listed) = self.read_repository(&name, &request.store, "").await?;
+        let (store, listed) = self
+            .read_repositories(std::slice::from_ref(&name), &request.store, "")
+            .await?;
         if listed.backups.is_empty()
             && listed.error.is_empty()
             && self
@@ -236,44 +239,62 @@ impl Control {
         })
     }
 
-    /// Lists the backups of a volume, which need not exist. With an id, it lists that one.
-    pub(super) async fn read_repository(
+    /// Lists the backups of volumes, which need not exist. With an id, it lists only that one of the first.
+    pub(super) async fn read_repositories(
         &self,
-        volume: &str,
+        volumes: &[String],
         store: &str,
         backup_id: &str,
     ) -> Result<(BackupStore, v1::VolumeJobStatus), Status> {
-        validate::volume_or_path(volume).map_err(|error| status::malformed(&error))?;
-        let subject = BackupSubject::Volume(volume.to_owned());
+        validate::volume_or_path(&volumes[0]).map_err(|error| status::malformed(&error))?;
+        let subject = BackupSubject::Volume(volumes[0].clone());
         let store = self
             .handle
             .replica
             .read(|state| chosen(state, &subject, store).cloned())?;
         let mut listed = self
-            .access(&store, Some(volume), Action::List, backup_id)
+            .access(&store, volumes, Action::List, backup_id)
             .await?;
         self.handle
             .replica
-            .read(|state| restore::add_origins(state, volume, &mut listed.backups));
+            .read(|state| choice::add_origins(state, volumes, &mut listed));
         Ok((store, listed))
     }
 
     async fn access(
         &self,
         store: &BackupStore,
-        volume: Option<&str>,
+        volumes: &[String],
         action: Action,
         backup_id: &str,
     ) -> Result<v1::VolumeJobStatus, Status> {
-        let config = &self.handle.config;
-        let repository = self.handle.replica.read(|state| {
-            backup_stores::repository(state, &config.cluster_key, store, volume, None)
-        });
+        let (config, volume) = (&self.handle.config, volumes.first());
+        let job_of = |volume: Option<&String>| {
+            let repository = self.handle.replica.read(|state| {
+                backup_stores::repository(
+                    state,
+                    &config.cluster_key,
+                    store,
+                    volume.map(String::as_str),
+                    None,
+                )
+            });
+            let repository = Some(repository.map_err(Status::failed_precondition)?);
+            Ok::<_, Status>(v1::VolumeJob {
+                repository,
+                ..v1::VolumeJob::default()
+            })
+        };
         let job = v1::VolumeJob {
             action: action.into(),
-            repository: Some(repository.map_err(Status::failed_precondition)?),
+            parts: volumes
+                .iter()
+                .skip(1)
+                .map(Some)
+                .map(job_of)
+                .collect::<Result<_, _>>()?,
             backup_id: backup_id.to_owned(),
-            ..v1::VolumeJob::default()
+            ..job_of(volume)?
         };
         match timeout(ACCESS_MAX, config.preflight.access_store(job, Vec::new())).await {
             Ok(status) if status.state() == JobState::Done => Ok(status),
@@ -344,11 +365,21 @@ pub(super) fn status(
         .record(subject)
         .cloned()
         .unwrap_or_default();
+    let verified = match subject {
+        BackupSubject::Volume(name) => state
+            .operations()
+            .record(&BackupSubject::Verification(name.clone())),
+        BackupSubject::State(_) | BackupSubject::Verification(_) => None,
+    };
+    let used = record
+        .attempt
+        .or(record.success.clone())
+        .or(verified.and_then(|record| record.attempt.clone()));
     Some(v1::BackupStatus {
-        store: policy.map(|policy| policy.store.clone()).or(record
-            .attempt
-            .or(record.success.clone())
-            .map(|(_, store)| store))?,
+        store: policy
+            .map(|policy| policy.store.clone())
+            .or(used.map(|(_, store)| store))?,
+        verification: verified.map(super::verification::status),
         schedule: policy
             .and_then(|policy| policy.schedule.as_ref())
             .map(ToString::to_string)

@@ -1,0 +1,143 @@
+//! The steps of a verification after its restore. The managers start its task, and this job owns its scratch volumes.
+
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use muster_proto::v1::{self, volume_job_status::State, volume_operation::Step};
+use muster_types::{
+    id::{UploadId, VolumeId},
+    mount::VolumeOptions,
+    volume::{Claim, ExpectedContent, Marker},
+};
+use tokio::{
+    sync::watch,
+    time::{Instant, sleep},
+};
+
+use super::JobHost;
+use crate::executor::{
+    ContainerId, Executor, ExecutorError,
+    command::{AttachedCommand, CommandOutput, CommandSpec},
+};
+
+/// The end of the command's output that a failure shows.
+const OUTPUT_BYTES_MAX: usize = 400;
+/// Time for which the task has to run. Without a health check, only that shows a failed start.
+const STABLE_AFTER: Duration = Duration::from_secs(3);
+/// Maximum wait until the task's container is gone, and the interval between two attempts.
+const REMOVAL_MAX: Duration = Duration::from_mins(10);
+const REMOVAL_INTERVAL: Duration = Duration::from_millis(250);
+
+impl JobHost {
+    pub(super) async fn verify(
+        &self,
+        id: UploadId,
+        orders: &mut watch::Receiver<v1::VolumeJob>,
+        status: &watch::Sender<v1::VolumeJobStatus>,
+    ) -> Result<(), String> {
+        let names = orders.borrow().volumes.clone();
+        for name in &names {
+            let claim = Claim {
+                name: name.clone(),
+                marker: Marker {
+                    id: VolumeId::from_bits(id.bits()),
+                    generation: 1,
+                },
+                content: ExpectedContent::Imported(id),
+                storage: None,
+            };
+            self.volumes
+                .claim(&claim, &VolumeOptions::default())
+                .await
+                .map_err(|error| error.to_string())?;
+        }
+        let mut proceed = async |state: State, step: Step| {
+            status.send_modify(|status| status.set_state(state));
+            let order = orders.wait_for(|order| order.step() == step).await;
+            order
+                .map(|order| order.clone())
+                .map_err(|_closed| "it was cancelled".to_owned())
+        };
+        let order = proceed(State::Ready, Step::Check).await?;
+        // The managers fail the verification if the task exits meanwhile.
+        sleep(STABLE_AFTER).await;
+        if !order.command.is_empty() {
+            let mut tasks = order.task_ids.iter();
+            let container = tasks.find_map(|task| self.volumes.containers.get(task.parse().ok()?));
+            let container = container.ok_or("its task has stopped; try again")?;
+            check(&*self.volumes.executor, &container, &order.command).await?;
+        }
+        proceed(State::Copied, Step::Clean).await?;
+        self.remove_scratch(&names).await
+    }
+
+    /// The engine keeps a volume until the task's container is removed.
+    pub(super) async fn remove_scratch(&self, names: &[String]) -> Result<(), String> {
+        let (deadline, Some(store)) = (
+            Instant::now() + REMOVAL_MAX,
+            self.volumes.executor.volumes(),
+        ) else {
+            return Ok(());
+        };
+        for name in names {
+            while let Err(error) = store.remove(name).await {
+                if Instant::now() >= deadline {
+                    return Err(format!(
+                        "volume {name} was not removed ({error}); remove it with `muster volume rm {name}`"
+                    ));
+                }
+                sleep(REMOVAL_INTERVAL).await;
+            }
+        }
+        Ok(())
+    }
+
+    /// A task that was just being prepared creates its volumes once more.
+    pub(super) async fn abandon_scratch(&self, names: &[String]) {
+        for delay in [Duration::ZERO, Duration::from_mins(1)] {
+            sleep(delay).await;
+            if let Err(error) = self.remove_scratch(names).await {
+                tracing::warn!(error, "a verification has left a volume behind");
+            }
+        }
+    }
+}
+
+async fn check(
+    executor: &dyn Executor,
+    container: &ContainerId,
+    argv: &[String],
+) -> Result<(), String> {
+    let of_engine = |error: ExecutorError| {
+        format!("the command could not run to its end ({error}); check it with `muster exec`")
+    };
+    let spec = CommandSpec {
+        argv: super::pipefail::enable(argv)?,
+        ..CommandSpec::default()
+    };
+    let AttachedCommand::Streams {
+        mut output,
+        process,
+        input: _input,
+    } = executor.attach(container, spec).await.map_err(of_engine)?
+    else {
+        return Err(of_engine(ExecutorError::Gone));
+    };
+    let mut last = Vec::new();
+    while let Some(part) = output.next().await {
+        let (CommandOutput::Stdout(bytes) | CommandOutput::Stderr(bytes)) =
+            part.map_err(of_engine)?;
+        last.extend(bytes);
+        last.drain(..last.len().saturating_sub(OUTPUT_BYTES_MAX));
+    }
+    let said = match String::from_utf8_lossy(&last).trim() {
+        "" => String::new(),
+        text => format!(" ({text})"),
+    };
+    match process.exit_code().await.map_err(of_engine)? {
+        0 => Ok(()),
+        code => Err(format!(
+            "the command exited with code {code}{said}; look at the data with `muster volume restore --as`"
+        )),
+    }
+}

@@ -1,0 +1,189 @@
+//! Writes blobs in restic's format. The library stores only what its own chunker has read, holes included.
+
+use std::collections::HashSet;
+
+use aes256ctr_poly1305aes::{Aes256CtrPoly1305Aes, Key, Nonce, aead::Aead};
+use rustic_core::{
+    DataId, FileType, Id, RusticResult, TreeId, WriteBackend,
+    repofile::{MasterKey, Node},
+};
+use serde_json::{Value, json};
+
+use super::IndexedRepository;
+use crate::{
+    JobError,
+    store::{Store, note_error},
+};
+
+pub(crate) const NONCE_BYTES: usize = 16;
+const PACK_BYTES: usize = 16 << 20;
+/// Number of blobs after which an index is written. restic reads an index file as a whole.
+const INDEXED_MAX: usize = 50_000;
+const COMPRESSION_LEVEL: i32 = 3;
+
+pub(crate) fn cipher(key: &MasterKey) -> Aes256CtrPoly1305Aes {
+    Aes256CtrPoly1305Aes::new(Key::from_slice(
+        &[&key.encrypt[..], &key.mac.k, &key.mac.r].concat(),
+    ))
+}
+
+/// Encrypts a file or a blob.
+pub(crate) fn seal(cipher: &Aes256CtrPoly1305Aes, plain: &[u8]) -> Result<Vec<u8>, JobError> {
+    let nonce: [u8; NONCE_BYTES] = rand::random();
+    let sealed = cipher.encrypt(Nonce::from_slice(&nonce), plain);
+    let sealed =
+        sealed.map_err(|_| JobError::Other("data cannot be encrypted; report this".to_owned()))?;
+    Ok([&nonce[..], &sealed].concat())
+}
+
+fn digest(bytes: &[u8]) -> [u8; 32] {
+    let digest = ring::digest::digest(&ring::digest::SHA256, bytes);
+    digest.as_ref().try_into().unwrap_or_default()
+}
+
+pub(crate) fn id_of(bytes: &[u8]) -> Id {
+    Id::new(digest(bytes))
+}
+
+/// A pack has blobs of one kind.
+#[derive(Default)]
+struct OpenPack {
+    bytes: Vec<u8>,
+    header: Vec<u8>,
+    blobs: Vec<Value>,
+}
+
+pub(crate) struct PackWriter<'a> {
+    repository: &'a IndexedRepository,
+    store: &'a Store,
+    cipher: Aes256CtrPoly1305Aes,
+    /// For data, and for trees.
+    open: [OpenPack; 2],
+    written: HashSet<(bool, Id)>,
+    /// The packs that no index has yet, and their number of blobs.
+    unindexed: (Vec<Value>, usize),
+    added_bytes: u64,
+}
+
+impl<'a> PackWriter<'a> {
+    pub(crate) fn new(repository: &'a IndexedRepository, store: &'a Store) -> Self {
+        Self {
+            repository,
+            store,
+            cipher: cipher(&repository.key()),
+            open: Default::default(),
+            written: HashSet::new(),
+            unindexed: Default::default(),
+            added_bytes: 0,
+        }
+    }
+
+    pub(crate) fn seal(&self, plain: &[u8]) -> RusticResult<Vec<u8>> {
+        seal(&self.cipher, plain).map_err(note_error)
+    }
+
+    pub(crate) fn data(&mut self, plain: &[u8]) -> RusticResult<DataId> {
+        let id = DataId::from(id_of(plain));
+        if self.repository.get_index_entry(&id).is_err() {
+            self.add(false, plain)?;
+        }
+        Ok(id)
+    }
+
+    /// The nodes are in order of name.
+    pub(crate) fn tree(&mut self, nodes: &[Node]) -> RusticResult<TreeId> {
+        let mut plain = b"{\"nodes\":".to_vec();
+        serde_json::to_writer(&mut plain, nodes)
+            .map_err(|error| note_error(JobError::Other(error.to_string())))?;
+        plain.extend(b"}\n");
+        let id = TreeId::from(id_of(&plain));
+        if self.repository.get_index_entry(&id).is_err() {
+            self.add(true, &plain)?;
+        }
+        Ok(id)
+    }
+
+    fn add(&mut self, is_tree: bool, plain: &[u8]) -> RusticResult<()> {
+        let digest = digest(plain);
+        if !self.written.insert((is_tree, Id::new(digest))) {
+            return Ok(());
+        }
+        // The first version of the format has no compression.
+        let compressed = (self.repository.config().version > 1)
+            .then(|| zstd::bulk::compress(plain, COMPRESSION_LEVEL));
+        let compressed = compressed
+            .transpose()
+            .map_err(|error| note_error(error.into()))?;
+        let sealed = self.seal(compressed.as_deref().unwrap_or(plain))?;
+        let length = |bytes: &[u8]| {
+            u32::try_from(bytes.len())
+                .map_err(|error| note_error(JobError::Other(error.to_string())))
+        };
+        let pack = &mut self.open[usize::from(is_tree)];
+        let mut entry = json!({
+            "id": Id::new(digest),
+            "type": if is_tree { "tree" } else { "data" },
+            "offset": pack.bytes.len(),
+            "length": sealed.len(),
+        });
+        pack.header
+            .push(u8::from(is_tree) | u8::from(compressed.is_some()) << 1);
+        pack.header.extend(length(&sealed)?.to_le_bytes());
+        if compressed.is_some() {
+            pack.header.extend(length(plain)?.to_le_bytes());
+            entry["uncompressed_length"] = plain.len().into();
+        }
+        pack.header.extend(digest);
+        pack.blobs.push(entry);
+        pack.bytes.extend(sealed);
+        if pack.bytes.len() >= PACK_BYTES || pack.blobs.len() >= INDEXED_MAX {
+            self.write_pack(is_tree)?;
+        }
+        if self.unindexed.1 >= INDEXED_MAX {
+            self.write_index()?;
+        }
+        Ok(())
+    }
+
+    fn write_pack(&mut self, is_tree: bool) -> RusticResult<()> {
+        let OpenPack {
+            mut bytes,
+            header,
+            blobs,
+        } = std::mem::take(&mut self.open[usize::from(is_tree)]);
+        if blobs.is_empty() {
+            return Ok(());
+        }
+        let header = self.seal(&header)?;
+        bytes.extend(&header);
+        bytes.extend(
+            u32::try_from(header.len())
+                .unwrap_or_default()
+                .to_le_bytes(),
+        );
+        let id = id_of(&bytes);
+        self.added_bytes += bytes.len() as u64;
+        self.unindexed.1 += blobs.len();
+        self.unindexed.0.push(json!({"id": id, "blobs": blobs}));
+        self.store
+            .write_bytes(FileType::Pack, &id, false, bytes.into())
+    }
+
+    fn write_index(&mut self) -> RusticResult<()> {
+        let (packs, _) = std::mem::take(&mut self.unindexed);
+        if packs.is_empty() {
+            return Ok(());
+        }
+        let index = self.seal(json!({"packs": packs}).to_string().as_bytes())?;
+        self.store
+            .write_bytes(FileType::Index, &id_of(&index), false, index.into())
+    }
+
+    /// Returns what the packs have added to the store.
+    pub(crate) fn finish(mut self) -> RusticResult<u64> {
+        self.write_pack(false)?;
+        self.write_pack(true)?;
+        self.write_index()?;
+        Ok(self.added_bytes)
+    }
+}

@@ -1,0 +1,348 @@
+//! Proves that a backup works: it is restored to scratch volumes, and a single run of its service starts on them.
+//!
+//! The run has no network, and can write to no data of the cluster. The node's job owns the scratch volumes, so they are
+//! never pinned.
+
+use std::{path::Path, time::Duration};
+
+use muster_types::{
+    backup::VERIFICATION_LABEL,
+    id::{NodeId, OperationId, ServiceId},
+    mount::{Mount, MountSource, VolumeOptions},
+    node::{Availability, NodeState},
+    parse,
+    runs::RUN_OF,
+    schedule::DueRun,
+    service::{Service, ServiceSpec},
+    task::Task,
+    task_state::TaskState,
+    volume::{SCOPE_LABEL, SCOPE_NODE},
+};
+
+use super::{
+    OperationError, OperationFailure, OperationKind, OperationSpec, OperationStep, VolumeOperation,
+    backups::Policies, groups,
+};
+use crate::{
+    plan::{schedule, words},
+    runs::single,
+    stack::ClusterView,
+    state::{BackupSubject, State},
+    volumes::{self, node_name},
+};
+
+/// Where the run finds a dump, or a volume that is a single file.
+const ONE_FILE_TARGET: &str = "/verify";
+/// Maximum time for which the task may lack a node.
+const UNPLACED_MAX: Duration = Duration::from_mins(1);
+
+/// What a user may choose. The volume's settings decide the rest.
+#[derive(Clone, Debug, Default)]
+pub struct VerificationRequest {
+    pub store: String,
+    pub node: Option<NodeId>,
+    pub service: Option<String>,
+    pub command: Option<Vec<String>>,
+    pub is_scheduled: bool,
+}
+
+pub fn spec(
+    view: ClusterView<'_>,
+    policies: &Policies<'_>,
+    id: OperationId,
+    name: &str,
+    request: VerificationRequest,
+) -> Result<OperationSpec, OperationError> {
+    let state = view.state;
+    let own = policies.get(&BackupSubject::Volume(name.to_owned()));
+    let has_dumps = own.is_some_and(|(policy, _)| {
+        matches!(
+            policy.method,
+            muster_types::backup::BackupMethod::Command(_)
+        )
+    });
+    let volumes = if has_dumps {
+        vec![name.to_owned()]
+    } else {
+        groups::backed_up_with(state, policies, name)
+    };
+    let service = service(
+        state,
+        name,
+        request.service.as_deref(),
+        own.and_then(|(_, service)| *service),
+    )?;
+    let command = request
+        .command
+        .or_else(|| Some(own?.0.verification.command.clone()))
+        .unwrap_or_default();
+    // Another volume's due time is met, unless it has checks of its own.
+    let run = |other: &String| -> Option<DueRun> {
+        let (policy, _) = policies.get(&BackupSubject::Volume(other.clone()))?;
+        let record = state
+            .operations()
+            .record(&BackupSubject::Verification(other.clone()))?;
+        record
+            .cursor
+            .as_ref()?
+            .due(view.now)
+            .filter(|_| request.is_scheduled && policy.verification.command == command)
+    };
+    let kind = OperationKind::Verification {
+        node: node(view, name, service, request.node)?,
+        store: request.store,
+        service: service.id,
+        runs: volumes.iter().map(run).collect(),
+        command,
+    };
+    Ok(OperationSpec {
+        id,
+        volumes,
+        kind,
+        bytes_per_second: 0,
+    })
+}
+
+/// `of_policy` has the volume's settings.
+fn service<'a>(
+    state: &'a State,
+    name: &str,
+    named: Option<&str>,
+    of_policy: Option<&Service>,
+) -> Result<&'a Service, OperationError> {
+    let running = state
+        .services()
+        .filter(|service| !service.spec.mode.is_job());
+    let mounts = running.filter_map(|service| {
+        let mut mounted = volumes::of_service(state, service)
+            .filter(|one| one.name == name)
+            .peekable();
+        mounted.peek()?;
+        Some((service, mounted.any(|one| one.mount.is_exclusive())))
+    });
+    let mut users = Vec::from_iter(mounts);
+    if let Some(named) = named {
+        users.retain(|(service, _)| service.spec.name == named);
+    } else if let Some(at) = users
+        .iter()
+        .position(|(service, _)| of_policy.is_some_and(|own| own.id == service.id))
+    {
+        return Ok(users[at].0);
+    } else if users.iter().any(|(_, writes)| *writes) {
+        users.retain(|(_, writes)| *writes);
+    }
+    let mut names = Vec::from_iter(users.iter().map(|(service, _)| service.spec.name.as_str()));
+    names.sort_unstable();
+    match (users.as_slice(), named) {
+        ([(only, _)], _) => Ok(*only),
+        ([], Some(named)) => Err(format!("no service {named} mounts volume {name}; `muster volume ls` shows its services")),
+        ([], None) => Err(format!(
+            "no service runs with volume {name}, so nothing can check its data; create one, which needs no replicas"
+        )),
+        (_, _) => Err(format!("several services use volume {name} ({}); choose one with --service", names.join(", "))),
+    }
+    .map_err(OperationError::Obstructed)
+}
+
+/// The volume's own node comes first, because it has the image and the service's other files.
+fn node(
+    view: ClusterView<'_>,
+    name: &str,
+    service: &Service,
+    named: Option<NodeId>,
+) -> Result<NodeId, OperationError> {
+    let state = view.state;
+    let own = state.volumes().get(name).and_then(|volume| volume.node);
+    let fitting = state.nodes().filter(|node| {
+        view.liveness.of(node.id) == NodeState::Ready
+            && node.spec.availability == Availability::Active
+            && named.map_or_else(
+                || schedule::meets_constraints(state, &service.template, node).is_ok(),
+                |named| named == node.id,
+            )
+    });
+    let best = fitting
+        .map(|node| node.id)
+        .min_by_key(|node| Some(*node) != own);
+    best.ok_or_else(|| {
+        OperationError::Obstructed(match named {
+            Some(node) => format!(
+                "node {} is not up and active; choose another",
+                node_name(state, node)
+            ),
+            None => format!(
+                "no active node suits service {}; choose one with --node",
+                service.spec.name
+            ),
+        })
+    })
+}
+
+/// Returns the names of the scratch volumes, one for each volume.
+#[must_use]
+pub fn scratch_names(spec: &OperationSpec) -> Vec<String> {
+    (0..spec.volumes.len())
+        .map(|at| format!("muster-verify-{}-{at}", spec.id))
+        .collect()
+}
+
+#[must_use]
+pub fn run_id(row: &VolumeOperation) -> ServiceId {
+    ServiceId::from_bits(row.spec.id.bits())
+}
+
+#[must_use]
+pub fn is_run(spec: &ServiceSpec) -> bool {
+    spec.labels.contains_key(RUN_OF) && spec.task.container.has_no_network()
+}
+
+#[must_use]
+pub fn task<'a>(state: &'a State, row: &VolumeOperation) -> Option<&'a Task> {
+    state
+        .tasks_of_service(run_id(row))
+        .min_by_key(|task| (task.created_at, task.id))
+}
+
+/// Returns `None` if the service is gone, or no longer mounts the volume.
+pub(crate) fn run_spec(state: &State, row: &VolumeOperation) -> Option<ServiceSpec> {
+    let OperationKind::Verification { node, service, .. } = row.spec.kind else {
+        return None;
+    };
+    let (of, first) = (state.service(service)?, row.spec.volumes.first()?);
+    let of_slot = |slot| Vec::from_iter(volumes::of_slot(state, of, &of.template, slot));
+    let mounted = volumes::distinct_slots(of)
+        .map(of_slot)
+        .find(|all| all.iter().any(|one| one.name == *first))?;
+    let mut spec = single::spec(state, of, run_id(row));
+    let (task, original) = (&mut spec.task, &of.spec.task.container);
+    task.networks.clear();
+    task.resources.reservations = Default::default();
+    task.placement.constraints = Vec::from_iter(parse::constraint(&format!("node.id=={node}")));
+    let container = &mut task.container;
+    container
+        .labels
+        .insert(VERIFICATION_LABEL.to_owned(), row.spec.id.to_string());
+    (container.health, container.health_timing) = (original.health.clone(), original.health_timing);
+    (container.hostname, container.stop_signal) =
+        (original.hostname.clone(), Some("SIGKILL".to_owned()));
+    let options = &mut container.options;
+    (
+        options.host_network,
+        options.privileges.host_pid,
+        options.privileges.host_ipc,
+    ) = (false, false, false);
+    options.privileges.resources.clear();
+    options.privileges.devices.clear();
+    let (scratch, repositories) = (scratch_names(&row.spec), row.repositories());
+    for mount in std::mem::take(&mut container.mounts) {
+        let name = mounted
+            .iter()
+            .find(|one| one.mount.target == mount.target)
+            .map(|one| &one.name);
+        let at = row
+            .spec
+            .volumes
+            .iter()
+            .position(|own| name.is_some_and(|name| name == own));
+        let is_one_file = |at: usize| {
+            repositories
+                .get(at)
+                .and_then(|one| one.backup.as_ref())
+                .is_some_and(|one| one.is_one_file)
+        };
+        match at {
+            Some(at) if !is_one_file(at) => container.mounts.push(Mount {
+                source: scratch_volume(&scratch[at]),
+                ..mount
+            }),
+            Some(0) => {
+                let target = ONE_FILE_TARGET.to_owned();
+                container.mounts.retain(|other| other.target != target);
+                container.mounts.push(Mount {
+                    source: scratch_volume(&scratch[0]),
+                    target,
+                    read_only: false,
+                });
+                container.mounts.extend(harmless(mount));
+            }
+            Some(_) | None => container.mounts.extend(harmless(mount)),
+        }
+    }
+    spec.labels.retain(|key, _| !key.starts_with(SCOPE_LABEL));
+    Some(spec)
+}
+
+fn scratch_volume(name: &str) -> MountSource {
+    let options = VolumeOptions {
+        labels: [(SCOPE_LABEL.to_owned(), SCOPE_NODE.to_owned())].into(),
+        no_copy: true,
+        ..VolumeOptions::default()
+    };
+    MountSource::Volume {
+        name: name.to_owned(),
+        options,
+    }
+}
+
+/// Returns what takes the place of a mount whose data is not restored. A socket would lead out of the run.
+fn harmless(mount: Mount) -> Option<Mount> {
+    let looks_like_file = Path::new(&mount.target).extension().is_some();
+    match &mount.source {
+        source if source.api_socket().is_some() => None,
+        MountSource::Bind { path, .. }
+            if Path::new(path)
+                .extension()
+                .is_some_and(|ending| ending == "sock") =>
+        {
+            None
+        }
+        MountSource::Bind { .. } if looks_like_file || mount.data_source().is_none() => {
+            Some(Mount {
+                read_only: true,
+                ..mount
+            })
+        }
+        _ if mount.is_exclusive() => Some(Mount {
+            source: MountSource::volume(""),
+            ..mount
+        }),
+        MountSource::Volume { .. } | MountSource::Bind { .. } | MountSource::Tmpfs { .. } => {
+            Some(mount)
+        }
+    }
+}
+
+pub(super) fn has_started(view: ClusterView<'_>, row: &VolumeOperation) -> bool {
+    task(view.state, row).is_some_and(|task| task.status.state == TaskState::Running)
+}
+
+/// Returns why the run cannot check the data.
+pub(super) fn failure(view: ClusterView<'_>, row: &VolumeOperation) -> Option<OperationFailure> {
+    if !matches!(row.step, OperationStep::Start | OperationStep::Check) {
+        return None;
+    }
+    if view.state.service(run_id(row)).is_none() {
+        return Some(OperationFailure::Changed);
+    }
+    let task = task(view.state, row)?;
+    let why = match &task.waiting {
+        _ if task.status.state == TaskState::Complete => "it has exited".to_owned(),
+        _ if task.status.state.is_final() => {
+            let lines = task
+                .status
+                .evidence
+                .iter()
+                .flat_map(|evidence| evidence.log_tail.last());
+            lines.fold(words::cause(task), |cause, line| {
+                format!("{cause} ({line})")
+            })
+        }
+        Some(waiting) if task.node_id.is_none() && row.step_at + UNPLACED_MAX <= view.now => {
+            waiting.to_string()
+        }
+        Some(_) | None => return None,
+    };
+    Some(OperationFailure::Job(format!(
+        "the service does not run on the restored data: {why}; look at the data with `muster volume restore --as`"
+    )))
+}
