@@ -126,9 +126,10 @@ impl Volumes {
                 driver_options: driver_options.clone(),
                 ..options.clone()
             };
-            if store.create(&claim.name, &options).await?.data.is_some() {
+            let found = store.create(&claim.name, &options).await?.storage;
+            if found.as_ref().map(HostStorage::path) != Some(storage.path()) {
                 return Err(ExecutorError::Rejected(format!(
-                    "this node has a plain volume {} in place of the one on {}; remove it there",
+                    "volume {} exists on this node with other options, and is not on {}; give the new volume another name",
                     claim.name,
                     storage.path()
                 )));
@@ -380,6 +381,7 @@ fn rejected(Claim { name, storage, .. }: &Claim, rejection: VolumeRejection) -> 
             "the data in {path} is gone from this node; mount its disk, run `muster volume restore {name}`, or start empty with \
              `muster volume reset {name}`"
         ),
+        VolumeRejection::Immovable(why) => why,
         VolumeRejection::Occupied => format!(
             "this node has other files in {path}; move them away, or use them with `muster volume adopt {name}`"
         ),

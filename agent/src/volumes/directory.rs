@@ -52,6 +52,8 @@ pub(super) enum VolumeRejection {
     Superseded,
     /// A path has files that are not the volume's.
     Occupied,
+    /// Has the reason and the next step.
+    Immovable(String),
     Disk(io::Error),
 }
 
@@ -88,7 +90,7 @@ enum Kind {
     Path,
     Device {
         /// Keeps its file system mounted.
-        _root: Option<Arc<File>>,
+        root: Option<Arc<File>>,
     },
 }
 
@@ -136,7 +138,7 @@ impl VolumeDirectory {
         let data = root.as_ref().map_or(device, |root| opened(root).into());
         Self {
             kind: Kind::Device {
-                _root: root.map(Arc::new),
+                root: root.map(Arc::new),
             },
             records,
             work: data.clone(),
@@ -157,6 +159,13 @@ impl VolumeDirectory {
         }
     }
 
+    fn identity(&self) -> Option<Identity> {
+        match self.kind {
+            Kind::Engine | Kind::Device { root: None } => None,
+            Kind::Path | Kind::Device { root: Some(_) } => Identity::of(&self.data),
+        }
+    }
+
     /// Returns false if the data is gone. A user may replace the files at a path, but an empty directory in their place is
     /// a mistake, like a disk that is not mounted.
     fn is_intact(&self) -> bool {
@@ -166,13 +175,12 @@ impl VolumeDirectory {
             .flatten()
             .and_then(|file| file.identity);
         self.exists()
-            && recorded
-                .zip(Identity::of(&self.data))
-                .is_none_or(|(before, now)| {
-                    before == now
-                        || (now.has_own_disk || !before.has_own_disk)
-                            && !host_files::is_empty(&self.data).unwrap_or(true)
-                })
+            && recorded.zip(self.identity()).is_none_or(|(before, now)| {
+                before == now
+                    || matches!(self.kind, Kind::Path)
+                        && (now.has_own_disk || !before.has_own_disk)
+                        && !host_files::is_empty(&self.data).unwrap_or(true)
+            })
     }
 
     /// Returns `None` if there is no data.
@@ -227,8 +235,19 @@ impl VolumeDirectory {
         if found == Some(claim.marker) && self.successor().is_some() {
             return Err(VolumeRejection::Superseded);
         }
+        if fs::symlink_metadata(&next).is_ok_and(|planted| !planted.is_dir()) {
+            fs::remove_file(&next)?;
+        }
         if found != Some(claim.marker) {
             let is_of_host = !matches!(self.kind, Kind::Engine);
+            if is_of_host && claim.content == ExpectedContent::Reset {
+                let shown = claim
+                    .storage
+                    .as_ref()
+                    .map_or(claim.name.as_str(), |storage| storage.path());
+                self.check_movable(shown)
+                    .map_err(VolumeRejection::Immovable)?;
+            }
             match claim.content {
                 ExpectedContent::Marked => return Err(VolumeRejection::Missing),
                 ExpectedContent::Existing if !self.exists() => {
@@ -255,7 +274,7 @@ impl VolumeDirectory {
         if !self.is_intact() {
             return Err(VolumeRejection::Missing);
         }
-        let identity = Identity::of(&self.data).filter(|_| matches!(self.kind, Kind::Path));
+        let identity = self.identity();
         if identity.is_some()
             && self
                 .marker_file()?

@@ -242,6 +242,12 @@ pub(super) fn is_part_of(part: &Path, whole: &Path) -> bool {
 
 /// Removes a directory with its entries, or a file.
 pub(super) fn remove(path: impl AsRef<Path>) -> io::Result<()> {
+    if let Some(point) = Mounts::read().below(path.as_ref()) {
+        return Err(io::Error::other(format!(
+            "a file system is mounted at {}",
+            point.display()
+        )));
+    }
     if fs::symlink_metadata(&path)?.is_dir() {
         fs::remove_dir_all(path)
     } else {

@@ -100,7 +100,7 @@ impl HostVolumes {
         };
         let root = match mount_point.filter(|point| host_files::is_mount_point(point)) {
             Some(point) => File::open(point),
-            None => mount_detached(&records, path, kind, options),
+            None => mount_detached(&self.dir, path, kind, options),
         };
         let root = root.map_err(|error| {
             format!("the daemon cannot mount {path} ({error}); check the device, or mount it on the host and name its path")
@@ -167,9 +167,10 @@ fn usable(path: &Path) -> Result<PathBuf, Unusable> {
     Ok(path)
 }
 
-/// Returns the root of a device's file system. It stays mounted until the file is closed, and no crash leaves it behind.
-fn mount_detached(records: &Path, device: &str, kind: &str, options: &str) -> io::Result<File> {
-    let point = records.join(format!("mount-{:08x}", rand::random::<u32>()));
+/// Returns the root of a device's file system. It stays mounted until the file is closed. Nothing removes files from
+/// `dir` itself, so a mount that a crash leaves there is harmless.
+fn mount_detached(dir: &Path, device: &str, kind: &str, options: &str) -> io::Result<File> {
+    let point = dir.join(format!("mount-{:08x}", rand::random::<u32>()));
     fs::create_dir_all(&point)?;
     // The other options are flags of one mount.
     let values = Vec::from_iter(options.split(',').filter(|option| option.contains('=')));

@@ -320,3 +320,46 @@ fn files_that_are_not_the_volumes_give_way_only_to_a_copy_that_has_them() {
         );
     }
 }
+
+#[test]
+fn a_reset_follows_no_link_that_a_task_has_planted() {
+    use std::os::unix::fs::{MetadataExt, symlink};
+    let (scratch, rows, directory) = used_path(false);
+    let (reset, mode) = (claim(2, ExpectedContent::Reset), || {
+        fs::metadata(scratch.path()).expect("there").mode()
+    });
+    let (planted, before) = (
+        directory
+            .data()
+            .with_file_name(format!(".data.muster-next-{}-2", reset.marker.id)),
+        mode(),
+    );
+    fs::set_permissions(
+        directory.data(),
+        std::os::unix::fs::PermissionsExt::from_mode(0o777),
+    )
+    .expect("changed");
+    symlink(scratch.path(), planted).expect("a link");
+    directory.claim(&reset, false).expect("claimed");
+    assert_eq!((mode(), rows.exists()), (before, false));
+}
+
+#[test]
+fn files_that_were_written_to_a_superseded_path_are_not_the_volumes() {
+    let (_scratch, rows, directory) = used_path(false);
+    directory
+        .supersede(claim(1, ExpectedContent::Marked).marker, "host2".to_owned())
+        .expect("recorded");
+    let upload = directory.upload(UPLOAD);
+    fs::create_dir(&upload).expect("created");
+    directory
+        .check_swap("data", Some(&upload))
+        .expect("an earlier generation");
+    let later = std::time::SystemTime::now() + std::time::Duration::from_mins(1);
+    fs::File::open(rows)
+        .and_then(|file| file.set_modified(later))
+        .expect("changed");
+    directory
+        .check_swap("data", Some(&upload))
+        .expect_err("somebody else's files");
+}

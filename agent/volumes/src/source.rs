@@ -32,6 +32,8 @@ const SETTLED_AFTER: Duration = Duration::from_secs(1);
 /// Maximum number of passes while tasks run. They stop earlier once the changes are few, or do not get fewer.
 const PASSES_MAX: usize = 4;
 const FEW_BYTES: u64 = 32 << 20;
+/// A volume that is a mount point has other generations inside, under these names.
+const SET_ASIDE: [&str; 2] = [".muster-former-", ".muster-upload-"];
 
 /// Receives the changes of a pass. `write` and `punch` refer to the file of the last `open`.
 pub(crate) trait Mirror {
@@ -141,8 +143,18 @@ fn listing(directory: &File, path: &Path, only: Option<&OsStr>) -> io::Result<Ve
     }
     let entries = fs::read_dir(files::path_of(directory)).and_then(Iterator::collect);
     let mut entries: Vec<fs::DirEntry> = present(entries).map_err(at(path))?.unwrap_or_default();
-    if let Some(only) = only.filter(|_| path.as_os_str().is_empty()) {
-        entries.retain(|entry| entry.file_name() == only);
+    if path.as_os_str().is_empty() {
+        let is_set_aside = |name: &OsStr| {
+            SET_ASIDE
+                .iter()
+                .any(|start| name.as_encoded_bytes().starts_with(start.as_bytes()))
+        };
+        entries.retain(|entry| {
+            only.map_or_else(
+                || !is_set_aside(&entry.file_name()),
+                |only| entry.file_name() == only,
+            )
+        });
     }
     Ok(entries)
 }

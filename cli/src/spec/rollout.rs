@@ -61,7 +61,7 @@ macro_rules! rollout_flags {
                 help = "Order in which tasks start and stop (default auto; Swarm: stop-first)",
                 long_help = "Order in which tasks start and stop (default auto; Swarm: stop-first)\n\n\
                              auto starts the new task first, unless a slot cannot run twice because of a host port, a \
-                             writable volume, --network host or --on-isolation stop.",
+                             writable volume or bind mount, --network host or --on-isolation stop.",
             )]
             pub order: Option<UpdateOrder>,
             #[arg(

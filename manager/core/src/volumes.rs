@@ -59,6 +59,7 @@ pub fn of_slot<'a>(
         slot,
     };
     mounted(
+        state,
         template,
         move |mount| service.spec.pinning(mount),
         move |text| values.fill(text),
@@ -137,12 +138,13 @@ pub fn of_task<'a>(state: &'a State, task: &'a Task) -> impl Iterator<Item = Mou
             Cow::Borrowed(text)
         }
     };
-    mounted(&task.template, pinning, fill, move |path| {
+    mounted(state, &task.template, pinning, fill, move |path| {
         host_storage::name_for_task(state, task, path)
     })
 }
 
 fn mounted<'a>(
+    state: &'a State,
     template: &'a Template,
     pinning: impl Fn(&Mount) -> Option<Pinning>,
     fill: impl Fn(&'a str) -> Cow<'a, str>,
@@ -167,7 +169,8 @@ fn mounted<'a>(
                 (name.into(), Some(HostStorage::Bind(path)))
             }
         };
-        Some(MountedVolume {
+        // Managers of earlier versions know no host storage, and must reach the same state.
+        (storage.is_none() || state.uses_provenance()).then_some(MountedVolume {
             name,
             pinning,
             mount,
@@ -281,12 +284,14 @@ pub fn need_provenance(state: &State) -> bool {
         || !state.operations().stores.is_empty()
         || state
             .services()
+            .any(|service| format_to_pin(&service.template, &service.spec) == Some(PROVENANCE))
+        || state
+            .services()
             .flat_map(|service| of_service(state, service))
             .any(|one| {
                 // Only from then on do the nodes report which volumes with options are on their own disks.
                 let has_options = |(_, copy)| copy == VolumeCopy::Remote;
-                one.pinning == Pinning::Always
-                    && (one.storage.is_some() || state.volumes().copies(&one.name).any(has_options))
+                one.pinning == Pinning::Always && state.volumes().copies(&one.name).any(has_options)
             })
 }
 

@@ -3,17 +3,20 @@
 use std::{
     fs::{self, File, Permissions},
     io::{self, ErrorKind},
-    os::unix::fs::{MetadataExt, PermissionsExt, chown},
+    os::unix::fs::{MetadataExt, PermissionsExt, chown, fchown},
     path::{Path, PathBuf},
     time::{SystemTime, UNIX_EPOCH},
 };
 
 use muster_proto::volume_process::SINGLE_FILE_MODE;
 use muster_types::volume::Marker;
-use rustix::fs::{Access, XattrFlags};
+use rustix::fs::{Access, Mode, OFlags, XattrFlags};
 
-use super::{FORMER, Kind, VolumeDirectory, create_directory, suffix};
-use crate::volumes::host_files::{self, Identity, Mounts};
+use super::{FORMER, Kind, MARKER, VolumeDirectory, create_directory, suffix};
+use crate::volumes::{
+    host_files::{self, Identity, Mounts},
+    measure,
+};
 
 /// Inside of a mount point, has the entries that are yet to move up.
 const FILLING: &str = "filling";
@@ -31,8 +34,17 @@ impl VolumeDirectory {
         let is_own = self.marker_file()?.is_some_and(|file| {
             file.identity
                 .is_none_or(|own| Some(own) == Identity::of(&self.data))
+                && (file.successor.is_none() || !self.has_changed_since_marker())
         });
         Ok(!matches!(self.kind, Kind::Engine) && !is_own && !host_files::is_empty(&self.data)?)
+    }
+
+    fn has_changed_since_marker(&self) -> bool {
+        let written = fs::metadata(self.records.join(MARKER))
+            .ok()
+            .and_then(|file| u64::try_from(file.mtime()).ok());
+        let changed = measure(&self.data, usize::MAX).map(|size| size.modified_ms / 1_000);
+        changed.is_none() || changed > written
     }
 
     /// Returns why the data cannot be replaced, with the next step. `copy` is the new data, once it is complete. `shown` is the
@@ -64,29 +76,7 @@ impl VolumeDirectory {
                 "{shown} was on a disk of its own, which is not mounted; mount it, or give it up with `muster volume reset`"
             ));
         }
-        let is_mounted_file = self.data.is_file() && host_files::is_mount_point(&self.data);
-        let mounts = Mounts::read();
-        let kept = mounts
-            .below(&self.data)
-            .or(is_mounted_file.then_some(self.data.as_path()));
-        if let Some(kept) = kept.or(self
-            .records
-            .starts_with(&self.data)
-            .then_some(self.records.as_path()))
-        {
-            return Err(format!(
-                "{shown} cannot be set aside, because it has {}; restore with --as",
-                kept.display()
-            ));
-        }
-        let writable = fs::create_dir_all(&self.work)
-            .and_then(|()| Ok(rustix::fs::access(&self.work, Access::WRITE_OK)?));
-        if let Err(error) = writable {
-            return Err(format!(
-                "the daemon cannot write to {} ({error}); with Docker Engine, add it to ReadWritePaths= of muster.service",
-                self.work.display()
-            ));
-        }
+        self.check_movable(shown)?;
         // A clone of the project on each host has some of the same files.
         let is_covered = || match copy {
             Some(copy) => host_files::is_part_of(
@@ -103,24 +93,63 @@ impl VolumeDirectory {
         Ok(())
     }
 
+    /// Returns why storage of the host cannot be set aside.
+    pub(super) fn check_movable(&self, shown: &str) -> Result<(), String> {
+        let is_mounted_file = self.data.is_file() && host_files::is_mount_point(&self.data);
+        let mounts = Mounts::read();
+        let kept = mounts
+            .below(&self.data)
+            .or(is_mounted_file.then_some(self.data.as_path()));
+        if let Some(kept) = kept.or(self
+            .records
+            .starts_with(&self.data)
+            .then_some(self.records.as_path()))
+        {
+            return Err(format!(
+                "{shown} cannot be set aside, because it has {}; move that away first",
+                kept.display()
+            ));
+        }
+        let writable = fs::create_dir_all(&self.work)
+            .and_then(|()| Ok(rustix::fs::access(&self.work, Access::WRITE_OK)?));
+        if let Err(error) = writable {
+            return Err(format!(
+                "the daemon cannot write to {} ({error}); with Docker Engine, add it to ReadWritePaths= of muster.service",
+                self.work.display()
+            ));
+        }
+        Ok(())
+    }
+
     /// Creates the next data of a reset.
     pub(super) fn create_empty(&self, next: &Path) -> io::Result<()> {
         create_directory(next)?;
-        if let Some(present) = fs::metadata(&self.data)
+        let Some(present) = fs::metadata(&self.data)
             .ok()
             .filter(|_| !matches!(self.kind, Kind::Engine))
-        {
-            // No engine gives a path of the host the owner that the image has there.
-            let mut empty = next.to_owned();
-            if present.is_file() {
-                empty.push("file");
-                File::create(&empty)?;
-                fs::set_permissions(next, Permissions::from_mode(SINGLE_FILE_MODE))?;
-            }
-            chown(&empty, Some(present.uid()), Some(present.gid()))?;
-            fs::set_permissions(empty, present.permissions())?;
+        else {
+            return Ok(());
+        };
+        // A task may reach the directory above, and put a link here.
+        let flags = OFlags::NOFOLLOW | OFlags::CLOEXEC;
+        let mut empty = File::from(rustix::fs::open(
+            next,
+            flags | OFlags::DIRECTORY,
+            Mode::empty(),
+        )?);
+        if present.is_file() {
+            empty.set_permissions(Permissions::from_mode(SINGLE_FILE_MODE))?;
+            empty = rustix::fs::openat(
+                &empty,
+                "file",
+                flags | OFlags::CREATE | OFlags::WRONLY,
+                Mode::empty(),
+            )?
+            .into();
         }
-        Ok(())
+        // No engine gives a path of the host the owner that the image has there.
+        fchown(&empty, Some(present.uid()), Some(present.gid()))?;
+        empty.set_permissions(present.permissions())
     }
 
     /// Completes the replacement by `next`, if one is pending. `former` is the marker of the present data.

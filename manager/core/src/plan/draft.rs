@@ -84,6 +84,11 @@ impl<'a> Draft<'a> {
         &self.pins
     }
 
+    pub(super) fn knowing(mut self, liveness: &crate::liveness::Liveness) -> Self {
+        self.pins.has_absent_node = liveness.all_down().next().is_some();
+        self
+    }
+
     #[must_use]
     pub fn now(&self) -> Timestamp {
         self.now

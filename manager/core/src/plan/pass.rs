@@ -64,7 +64,7 @@ impl fmt::Debug for PlanPass<'_, '_> {
 impl<'a, 'i> PlanPass<'a, 'i> {
     pub(super) fn new(input: PlanInput<'a>, ids: &'i mut dyn IdSource) -> Self {
         Self {
-            draft: Draft::new(input.state, input.now),
+            draft: Draft::new(input.state, input.now).knowing(input.liveness),
             liveness: input.liveness,
             now: input.now,
             again: BTreeSet::new(),

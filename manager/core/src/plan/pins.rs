@@ -44,6 +44,8 @@ pub struct Pins<'a> {
     groups: OnceCell<Groups>,
     /// A binding may change which volume a path stands for in other services.
     pub(super) has_bound_path: bool,
+    /// Such a node has not looked for the files of a new path.
+    pub(super) has_absent_node: bool,
 }
 
 /// What one volume means for the node of a task.
@@ -71,6 +73,7 @@ impl<'a> Pins<'a> {
             has_silent_node: OnceCell::new(),
             groups: OnceCell::new(),
             has_bound_path: false,
+            has_absent_node: false,
         }
     }
 
@@ -286,7 +289,9 @@ impl<'a> Pins<'a> {
                                 .user(service, one)
                                 .is_some_and(|user| !volume.services.contains(user))
                     }
-                    None => !self.bound.contains_key(&*one.name) && !is_remote(self.state, one),
+                    None => {
+                        !self.bound.contains_key(&*one.name) && !self.is_shared(one, || Some(node))
+                    }
                 }
         });
         let late = |(index, mounted): (usize, MountedVolume<'_>)| VolumeBinding {
@@ -329,11 +334,8 @@ impl<'a> Pins<'a> {
         'a: 's,
     {
         let state: &'s State = self.state;
-        volumes::of_slot(state, service, template, slot).filter(move |mounted| {
-            state.uses_volumes()
-                && mounted.pinning != Pinning::Never
-                && (mounted.storage.is_none() || state.uses_provenance())
-        })
+        volumes::of_slot(state, service, template, slot)
+            .filter(move |mounted| state.uses_volumes() && mounted.pinning != Pinning::Never)
     }
 
     /// Returns the name under which the volume of a bind mount records the service.
@@ -403,7 +405,9 @@ impl<'a> Pins<'a> {
                     is_provisional: false,
                 })
             }
-            None if is_remote(self.state, mounted) => Ok(VolumeLocation::Free),
+            None if self.is_shared(mounted, || self.last_node(service, slot, name)) => {
+                Ok(VolumeLocation::Free)
+            }
             None if mounted.pinning == Pinning::IfPinned
                 && !self.precedes_writer(service, mounted) =>
             {
@@ -578,7 +582,8 @@ fn is_remote(state: &State, mounted: &MountedVolume<'_>) -> bool {
     match mounted.storage {
         None => copies().any(|copy| copy == VolumeCopy::Remote),
         Some(_) => {
-            copies().any(|copy| copy == VolumeCopy::Shared) && !copies().any(VolumeCopy::is_data)
+            copies().any(|copy| copy == VolumeCopy::Shared)
+                && !copies().any(|copy| matches!(copy, VolumeCopy::Marked(_)))
         }
     }
 }

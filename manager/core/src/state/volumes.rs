@@ -169,7 +169,12 @@ impl Volumes {
         let is_other = |(node, copy): (_, VolumeCopy)| {
             Some(node) != volume.node
                 && copy != VolumeCopy::Marked(volume.marker())
-                && (volume.storage.is_none() || copy.is_data())
+                && volume.storage.as_ref().is_none_or(|storage| {
+                    copy.is_data()
+                        && self
+                            .at_path(storage.path())
+                            .all(|other| other.node != Some(node))
+                })
         };
         volume.provisional_for.is_some() && self.copies(&volume.name).any(is_other)
             || self.has_rival(volume)

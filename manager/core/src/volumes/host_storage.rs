@@ -11,7 +11,7 @@ use muster_types::{
     id::NodeId,
     mount::plain_path,
     runs::RUN_OF,
-    service::Service,
+    service::{Mode, Service},
     task::Task,
     volume::{Pinning, Volume},
 };
@@ -38,10 +38,12 @@ pub(super) fn name_for_service(state: &State, service: &Service, path: &str) -> 
     if let Some(own) = known.at_path(path).find(|row| row.services.contains(name)) {
         return own.name.clone();
     }
+    // A single reader joins the writer. Several may not fit on its node.
+    let has_replicas = matches!(service.spec.mode, Mode::Replicated { replicas: 2.. });
     let has_used = |task: &&Task| {
         has_started(task)
             && task.template.spec.container.mounts.iter().any(|mount| {
-                mount.is_exclusive()
+                (mount.is_exclusive() || has_replicas)
                     && mount.data_source().is_some_and(|source| {
                         assign::with_values(state, task, |values| {
                             plain_path(&values.fill(source)) == path

@@ -389,7 +389,7 @@ impl Operator {
             state,
             ..self.site.view()
         };
-        let (view, id) = (view, OperationId::from_bits(0));
+        let id = OperationId::from_bits(0);
         let part = backups::part(view, &subject, policy, None, false);
         let spec = backups::spec(view.state, id, (&subject, part), Vec::new(), reason);
         let owner = origins::owner(state, STORE, volume.id);

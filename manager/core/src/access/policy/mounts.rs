@@ -135,7 +135,7 @@ impl<'a> PolicyCheck<'a> {
                             .as_ref()
                             .is_some_and(|own| can_become(&name, &own.path().replace(' ', "")))
                     });
-                    rows.any(|row| !self.token.covers(owner(&row.labels)))
+                    mount.read_only || rows.any(|row| !self.token.covers(owner(&row.labels)))
                 } else {
                     !self.is_own_volume(stack, &volume_name(service, name))
                 };

@@ -12,7 +12,7 @@ use muster_types::{
     waiting::VolumeObstacle,
 };
 
-use super::{Pins, VolumeLocation, has_started};
+use super::{Pins, VolumeLocation, has_started, is_remote};
 use crate::volumes::{self, MountedVolume};
 
 /// The nodes that have the paths which a task will bind.
@@ -40,7 +40,11 @@ impl Pins<'_> {
         }
         let holders = self.holders(service, &mounted.name);
         match holders.as_slice() {
-            [] => Ok(at(None)),
+            [] => Ok(VolumeLocation::Unbound {
+                data: None,
+                is_provisional: self.has_absent_node
+                    || !self.state.volumes().earlier_agents.is_empty(),
+            }),
             [(node, VolumeCopy::Superseded(_)), ..] => Err(VolumeObstacle::Superseded {
                 node: volumes::node_name(self.state, *node),
             }),
@@ -54,6 +58,22 @@ impl Pins<'_> {
                 Err(self.choice_between(&Vec::from_iter(several.iter().map(|(node, _)| *node))))
             }
         }
+    }
+
+    /// Returns whether the mount pins nothing, because it is on shared storage. A slot that has files on the disk of its
+    /// own node stays with them.
+    pub(super) fn is_shared(
+        &self,
+        mounted: &MountedVolume<'_>,
+        own: impl FnOnce() -> Option<NodeId>,
+    ) -> bool {
+        let has_files = |node| {
+            matches!(
+                self.state.volumes().copy(&mounted.name, node),
+                Some(VolumeCopy::Found(_))
+            )
+        };
+        is_remote(self.state, mounted) && !own().is_some_and(has_files)
     }
 
     /// Returns the suitable nodes with files. Those that a task has used before count for more than others.
@@ -83,21 +103,27 @@ impl Pins<'_> {
         template: &Template,
         slot: Slot,
     ) -> Option<Candidates> {
-        let unbound = self.mounted(service, template, slot).filter(|mounted| {
-            mounted.storage.is_some()
-                && matches!(
-                    self.site(service, slot, mounted),
-                    Ok(VolumeLocation::Unbound { .. })
-                )
-        });
-        let each = unbound.map(|mounted| {
+        let on_hosts = self
+            .mounted(service, template, slot)
+            .filter(|mounted| mounted.storage.is_some());
+        let each = on_hosts.filter_map(|mounted| {
+            match self.site(service, slot, &mounted).ok()? {
+                VolumeLocation::Unbound { .. } => {}
+                VolumeLocation::OwnCopy(_) | VolumeLocation::Bound(_) => return None,
+                // The other nodes have not mounted the storage.
+                VolumeLocation::Free => {
+                    let copies = self.state.volumes().copies(&mounted.name);
+                    let shared = copies.filter(|(_, copy)| *copy == VolumeCopy::Shared);
+                    return Some(Candidates { nodes: shared.map(|(node, _)| node).collect(), have_files: true });
+                }
+            }
             let holders = self.holders(service, &mounted.name);
             let is_created = matches!(&mounted.mount.source, MountSource::Bind { options, .. } if options.create_source);
             let have_files = !holders.is_empty();
             let copies = self.state.volumes().copies(&mounted.name);
             let empty = copies.filter(|(_, copy)| *copy == VolumeCopy::Empty && !have_files && !is_created);
             let nodes = holders.into_iter().chain(empty).map(|(node, _)| node).collect();
-            Candidates { nodes, have_files }
+            Some(Candidates { nodes, have_files })
         });
         each.filter(|one| !one.nodes.is_empty()).reduce(|all, one| {
             let nodes = &all.nodes & &one.nodes;

@@ -58,9 +58,7 @@ fn the_first_task_follows_the_files() {
         ([Some(Empty), large, Some(Empty)], "", "/data n2"),
         ([None, None, Some(Empty)], "", "/data n3"),
         ([Some(Empty), same, same], "", "/data n2"),
-        ([Some(Shared), Some(Shared), same], "", "/data n3"),
         ([None, same, other], "avoid=n2", "/data n3"),
-        ([Some(Shared), Some(Shared), Some(Empty)], "", ""),
     ] {
         let mut world = with_copies(copies);
         deploy(&mut world, &[&format!("db bind=/data {constraint}")]);
@@ -208,5 +206,49 @@ fn a_plan_names_the_data_of_a_project_that_has_moved() {
         .expect("a plan");
     assert!(
         matches!(&plan.data_effects[..], [DataEffect::PathStartsEmpty { former, .. }] if former == "/data")
+    );
+}
+
+#[test]
+fn a_task_on_shared_storage_is_not_pinned_and_avoids_nodes_that_lack_it() {
+    for unmounted in [Empty, Found(Some(1))] {
+        let mut world = with_copies([Some(unmounted), Some(Shared), Some(Shared)]);
+        deploy(&mut world, &["db bind=/data"]);
+        assert_eq!(
+            (world.node_of("db").as_str(), pins(&world)),
+            ("n2", Vec::new())
+        );
+    }
+}
+
+#[test]
+fn files_on_a_node_that_was_down_at_the_first_start_are_a_conflict() {
+    let mut world = with_copies([None; 3]);
+    world.world.set_liveness(node_id(3), NodeState::Down);
+    deploy(&mut world, &["db bind=/data"]);
+    let (node, changes) = (node_id(3), vec![("/data".to_owned(), Some(Found(None)))]);
+    world
+        .world
+        .commit(Command::Volumes(VolumeCommand::Report { node, changes }));
+    let known = world.world.state.volumes();
+    assert!(known.is_contested(known.get("/data").expect("pinned")));
+}
+
+#[test]
+fn replicas_that_have_read_a_path_on_several_nodes_stay_there() {
+    let mut world = with_copies([None; 3]);
+    deploy(&mut world, &["web replicas=3 reads=/data"]);
+    deploy(
+        &mut world,
+        &["web replicas=3 reads=/data image=v2", "renew bind=/data"],
+    );
+    let running = world
+        .world
+        .state
+        .tasks_of_service(world.service("web").id)
+        .filter(|task| task.is_active());
+    assert_eq!(
+        std::collections::BTreeSet::from_iter(running.map(|task| task.node_id)).len(),
+        3
     );
 }

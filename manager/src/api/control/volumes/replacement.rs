@@ -98,6 +98,9 @@ impl Control {
                 // The node puts the data in its place.
                 self.survey(std::slice::from_ref(name), false, SURVEY_WAIT)
                     .await;
+                self.handle
+                    .replica
+                    .read(|state| check_emptied(state, name))?;
             }
         }
         self.handle.replica.read(|state| {
@@ -135,6 +138,11 @@ impl Replacement<'_> {
             }
         };
         if let Some(node) = node {
+            if state.volumes().has_earlier_agent(node)
+                && volumes::host_storage::of(state, name).is_some()
+            {
+                return Err(unsurveyed(state, node));
+            }
             moves::check_storage(state, name, node, false).map_err(super::rejected)?;
         }
         node.map_or(Ok(()), |node| self.check_constraints(node))?;
@@ -369,6 +377,21 @@ impl Replacement<'_> {
             })
             .collect()
     }
+}
+
+/// Host storage is emptied at once, which its node may have refused.
+fn check_emptied(state: &State, name: &str) -> Result<(), Status> {
+    let pending = state
+        .volumes()
+        .get(name)
+        .filter(|volume| volume.content == ExpectedContent::Reset);
+    pending.and_then(|volume| volume.storage.as_ref()).map_or(Ok(()), |storage| {
+        Err(Status::failed_precondition(format!(
+            "the node has not emptied {}, and no task starts until it has; the next task's error says why, and \
+             `muster volume adopt {name}` keeps the files",
+            storage.path()
+        )))
+    })
 }
 
 fn unsurveyed(state: &State, node: NodeId) -> Status {
