@@ -256,7 +256,10 @@ impl Volumes {
                 Ok(Vec::new())
             }
             Some(Request::Expire(expire)) => self.expire(expire).await.map(|()| Vec::new()),
-            Some(Request::Survey(survey)) => self.survey(survey).await,
+            Some(Request::Survey(survey)) => self
+                .survey(survey)
+                .await
+                .inspect(|found| jobs.remove_stale_scratch(found)),
             Some(Request::Remove(remove)) => self.remove(remove).await.map(|()| Vec::new()),
             None => Err(ExecutorError::Rejected(
                 "its muster is too old for this; upgrade it".to_owned(),

@@ -116,7 +116,7 @@ impl VolumeJobs {
                 host.discard(&job.volumes, move |directory| directory.written_by(id))
                     .await;
                 if job.action() == v1::volume_job::Action::Verify {
-                    host.abandon_scratch(&job.volumes).await;
+                    drop(host.remove_scratch(&job.volumes).await);
                 }
             });
         }

@@ -105,9 +105,12 @@ pub(crate) fn run(job: &v1::VolumeJob, control: &Control) -> Result<()> {
         {
             control.wait_for_permission();
         }
+        let verified = Vec::from_iter(parts.iter().filter_map(Part::verified_moment));
         let mut all = parts.iter().zip(&snapshots);
         if let Err(JobError::WrongPassword(why) | JobError::Damaged(why) | JobError::Other(why)) =
-            all.try_for_each(|(part, snapshot)| part.explained(part.remove_older(snapshot)))
+            all.try_for_each(|(part, snapshot)| {
+                part.explained(part.remove_older(snapshot, &verified))
+            })
         {
             control.report(|status| {
                 status.error =
@@ -325,8 +328,22 @@ impl<'a> Part<'a> {
         Ok(lacking)
     }
 
-    fn remove_older(&self, snapshot: &SnapshotFile) -> RusticResult<()> {
-        maintenance::retain(&self.repository, self.job, self.earlier.clone(), snapshot)?;
+    fn verified_moment(&self) -> Option<&str> {
+        let mut earlier = self.earlier.iter();
+        repository::tag(
+            earlier.find(|one| one.id.to_hex().as_str() == self.job.verified_backup_id)?,
+            MOMENT,
+        )
+    }
+
+    fn remove_older(&self, snapshot: &SnapshotFile, verified_moments: &[&str]) -> RusticResult<()> {
+        maintenance::retain(
+            &self.repository,
+            self.job,
+            self.earlier.clone(),
+            snapshot,
+            verified_moments,
+        )?;
         self.job
             .maintenance
             .map_or(Ok(()), |_| maintenance::prune(&self.repository, self.store))

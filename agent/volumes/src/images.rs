@@ -135,7 +135,7 @@ pub(crate) fn left_out(
         .find(|image| blobs(image).any(|name| !stored.contains_key(name)));
     lacking.map(|image| {
         format!(
-            "the backup lacks image {}, because no holder has it, so no older one was removed; start a holder, or push it again",
+            "the backup lacks image {}, so no older one was removed",
             image.name
         )
     })

@@ -33,6 +33,8 @@ enum RestoreStep {
     Create(PathBuf, FileMetadata),
     Link(PathBuf, PathBuf),
     Append(DataId),
+    /// Leaves a hole of this many bytes.
+    Skip(u64),
     Finish(PathBuf, FileMetadata),
 }
 
@@ -45,6 +47,8 @@ struct Restorer<'a> {
     /// The blobs of `steps`, and their size.
     blobs: HashSet<DataId>,
     bytes: u64,
+    /// The length of each blob that has only zeros. A large hole is one of them, many times.
+    zeros: HashMap<DataId, u64>,
     /// Zero is no limit.
     bytes_per_second: u64,
     /// Length of the open file so far.
@@ -88,6 +92,7 @@ pub(crate) fn run(job: &v1::VolumeJob, control: &Control) -> Result<()> {
             steps: Vec::new(),
             blobs: HashSet::new(),
             bytes: 0,
+            zeros: HashMap::new(),
             bytes_per_second: job.bytes_per_second,
             offset: 0,
             first_names: HashMap::new(),
@@ -142,7 +147,8 @@ impl Restorer<'_> {
             )));
         }
         for blob in stored.content.iter().flatten() {
-            self.push(RestoreStep::Append(*blob))?;
+            let hole = self.zeros.get(blob).copied();
+            self.push(hole.map_or(RestoreStep::Append(*blob), RestoreStep::Skip))?;
         }
         for child in stored
             .subtree
@@ -199,19 +205,23 @@ impl Restorer<'_> {
         };
         let blobs = fetch::blobs(self.repository, self.store, self.blobs.drain(), gap_max)?;
         self.bytes = 0;
-        // A large hole is one such blob, many times.
         let zeros = blobs
             .iter()
             .filter(|(_, bytes)| bytes.iter().all(|byte| *byte == 0));
-        let zeros: HashSet<_> = zeros.map(|(blob, _)| blob).collect();
-        for step in std::mem::take(&mut self.steps) {
+        self.zeros
+            .extend(zeros.map(|(blob, bytes)| (*blob, bytes.len() as u64)));
+        for mut step in std::mem::take(&mut self.steps) {
+            if let RestoreStep::Append(blob) = &step
+                && let Some(bytes) = self.zeros.get(blob)
+            {
+                step = RestoreStep::Skip(*bytes);
+            }
             let blob = match &step {
-                RestoreStep::Append(blob) if zeros.contains(blob) => {
-                    self.offset += blobs[blob].len() as u64;
-                    continue;
-                }
                 RestoreStep::Append(blob) => &blobs[blob][..],
-                RestoreStep::Create(..) | RestoreStep::Link(..) | RestoreStep::Finish(..) => &[],
+                RestoreStep::Create(..)
+                | RestoreStep::Link(..)
+                | RestoreStep::Skip(_)
+                | RestoreStep::Finish(..) => &[],
             };
             self.carry_out(&step, blob).map_err(failed)?;
             self.control.count(blob.len());
@@ -229,6 +239,7 @@ impl Restorer<'_> {
                 }
             }
             RestoreStep::Link(path, first) => destination.change(path, EntryChange::Link(first))?,
+            RestoreStep::Skip(bytes) => self.offset += bytes,
             RestoreStep::Append(_) => {
                 files::write_sparse(blob, self.offset, |offset, bytes| {
                     destination.write(offset, bytes)

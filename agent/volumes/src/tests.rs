@@ -247,7 +247,7 @@ fn retained(last: u32, made: &[(&str, u64)]) -> Vec<usize> {
         }
         let mut earlier = repository::snapshots(&opened)?.intact;
         let newest = earlier.pop().unwrap();
-        repository::maintenance::retain(&opened, &job, earlier, &newest)?;
+        repository::maintenance::retain(&opened, &job, earlier, &newest, &[])?;
         kept = repository::snapshots(&opened)?.intact;
         Ok(())
     })

@@ -5,7 +5,7 @@ mod blobs;
 mod load;
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     io,
     sync::{Arc, Mutex, Weak},
     time::Duration,
@@ -46,6 +46,8 @@ pub(super) struct NodeImageStore {
     executor: Arc<dyn Executor>,
     /// The blobs and images that are being fetched.
     turns: Arc<Mutex<BTreeMap<String, Weak<tokio::sync::Mutex<()>>>>>,
+    /// The blobs that the latest backup to each store has, by its URL.
+    backed_up: Arc<Mutex<BTreeMap<String, BTreeSet<String>>>>,
 }
 
 fn failed(error: io::Error) -> Status {
@@ -66,6 +68,7 @@ impl NodeImageStore {
             managers: ManagerAddresses::of(agent, record),
             executor: Arc::clone(&environment.executor),
             turns: Arc::default(),
+            backed_up: Arc::default(),
         };
         agent.provide(Arc::new(store.clone()), environment.settings.idle_program);
         store

@@ -85,8 +85,8 @@ pub enum OperationKind {
         store: String,
         service: ServiceId,
         command: Vec<String>,
-        /// One for each volume.
-        runs: Vec<Option<DueRun>>,
+        /// Its result counts for the first volume. The others are restored because that one may need them.
+        run: Option<DueRun>,
     },
 }
 
@@ -301,7 +301,7 @@ impl OperationStep {
     pub(crate) fn timeout(self) -> Duration {
         match self {
             Self::Prepare | Self::Start | Self::Clean => Duration::from_mins(30),
-            Self::Check => Duration::from_hours(6),
+            Self::Check => Duration::from_hours(2),
             Self::Copy | Self::Upload => Duration::from_hours(24),
             Self::Stop => Duration::from_mins(1),
             Self::FinalCopy => Duration::from_mins(10),
@@ -414,7 +414,7 @@ impl VolumeOperation {
             .all(|(name, marker)| {
                 let volume = state.volumes().get(name);
                 volume.map(|volume| volume.marker()) == *marker
-                    && volume.and_then(|volume| volume.node) == self.source
+                    && volume.is_none_or(|volume| volume.node == self.source)
             })
     }
 }

@@ -19,7 +19,9 @@ mod volumes;
 
 pub use self::{
     access::{AccessCertificate, AccessState},
-    operations::{BackupRecord, BackupStore, BackupSubject, LeftCopy, Operations, VolumeDrain},
+    operations::{
+        BackupRecord, BackupStore, BackupSubject, LeftCopy, Operations, VerifiedBackup, VolumeDrain,
+    },
     routing::{
         AcmeAccount, AcmeOrder, CertificateIssuer, ManagedCertificate, Routing, StoredCertificate,
     },

@@ -14,7 +14,7 @@ mod closed_ports;
 mod cluster;
 mod draining;
 mod files;
-pub(crate) mod images;
+mod images;
 mod jobs;
 mod listing;
 mod lock;

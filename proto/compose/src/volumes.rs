@@ -152,12 +152,12 @@ fn backed_up_apart(spec: &ServiceSpec) -> Option<String> {
     let (other, _) = all.iter().find(|(_, other)| {
         other
             .as_ref()
-            .is_none_or(|other| !other.is_in_step_with(own))
+            .is_none_or(|other| !other.is_in_step_with(own) || other.keep != own.keep)
     })?;
     (!spec.mode.is_job()).then(|| {
         format!(
-            "volume {other} is not backed up at the same moment as {name}; if their data belongs together, give both the same \
-             store, schedule and method"
+            "volume {other} does not get the same backups as {name}; if their data belongs together, give both the same \
+             store, schedule, method and keep"
         )
     })
 }

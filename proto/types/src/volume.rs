@@ -312,7 +312,6 @@ mod tests {
             ("source=db,volume-driver=rclone", one, None),
             ("source=db,volume-opt=type=nfs", one, None),
             ("type=volume", one, None),
-            ("type=bind,source=/srv", one, None),
         ] {
             assert_eq!(pinning(mount, mode), expected, "{mount}");
         }

@@ -80,6 +80,7 @@ fn a_database_and_its_log_are_backed_up_at_one_moment_and_restored_together() {
         lab.muster("volume backup --only db")
             .contains("of volume db is")
     );
+    fails(&lab, "volume restore db", "was made alone");
 }
 
 #[muster_lab::test(full(embedded))]

@@ -128,6 +128,7 @@ fn a_service_that_rejects_its_data_or_a_cancellation_leaves_nothing_behind() {
 
     lab.muster("volume backup --command hostname db");
     lab.muster("service update --label-add muster.backup.db.store=nas --label-add muster.backup.db.command=hostname app");
+    fails(&lab, "volume verify db", "add a command that checks it");
     verify(&lab, "test -s /verify/dump && test -z \"$(ls /v)\"")
         .expect("a dump is beside an empty volume");
     lab.muster("status");

@@ -6,6 +6,7 @@ use futures_util::StreamExt;
 use muster_proto::v1::{self, volume_job_status::State, volume_operation::Step};
 use muster_types::{
     id::{UploadId, VolumeId},
+    lock::MutexExt,
     mount::VolumeOptions,
     volume::{Claim, ExpectedContent, Marker},
 };
@@ -14,7 +15,7 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-use super::JobHost;
+use super::{JobHost, VolumeJobs};
 use crate::executor::{
     ContainerId, Executor, ExecutorError,
     command::{AttachedCommand, CommandOutput, CommandSpec},
@@ -27,6 +28,24 @@ const STABLE_AFTER: Duration = Duration::from_secs(3);
 /// Maximum wait until the task's container is gone, and the interval between two attempts.
 const REMOVAL_MAX: Duration = Duration::from_mins(10);
 const REMOVAL_INTERVAL: Duration = Duration::from_millis(250);
+
+impl VolumeJobs {
+    /// Removes the scratch volumes that no job has, as after a restore of the cluster's state.
+    pub(in crate::volumes) fn remove_stale_scratch(&self, found: &[v1::NodeVolume]) {
+        let running = self.running.locked();
+        let is_stale = |name: &&String| {
+            let id = name
+                .strip_prefix("muster-verify-")
+                .and_then(|rest| rest.split_once('-')?.0.parse().ok());
+            id.is_some_and(|id: UploadId| !running.contains_key(&id))
+        };
+        for name in found.iter().map(|volume| &volume.name).filter(is_stale) {
+            let (executor, name) = (self.host.volumes.executor.clone(), name.clone());
+            // The next survey tries again.
+            tokio::spawn(async move { executor.volumes()?.remove(&name).await.ok() });
+        }
+    }
+}
 
 impl JobHost {
     pub(super) async fn verify(
@@ -90,16 +109,6 @@ impl JobHost {
             }
         }
         Ok(())
-    }
-
-    /// A task that was just being prepared creates its volumes once more.
-    pub(super) async fn abandon_scratch(&self, names: &[String]) {
-        for delay in [Duration::ZERO, Duration::from_mins(1)] {
-            sleep(delay).await;
-            if let Err(error) = self.remove_scratch(names).await {
-                tracing::warn!(error, "a verification has left a volume behind");
-            }
-        }
     }
 }
 

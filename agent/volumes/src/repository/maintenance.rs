@@ -10,7 +10,7 @@ use rustic_core::{
 };
 
 use super::{
-    DEMAND, is_dump,
+    DEMAND, MOMENT, is_dump,
     retention::{self, Role},
     size, snapshots, tag,
 };
@@ -127,6 +127,7 @@ pub(crate) fn retain(
     job: &v1::VolumeJob,
     mut earlier: Vec<SnapshotFile>,
     newest: &SnapshotFile,
+    verified_moments: &[&str],
 ) -> RusticResult<()> {
     if job.keep.is_empty() {
         return Ok(());
@@ -149,11 +150,20 @@ pub(crate) fn retain(
     };
     let backups = earlier.iter().map(|one| (local(one), role(one)));
     let backups = Vec::from_iter(backups.chain([(local(newest), Role::Counted)]));
+    let is_protected = |one: &SnapshotFile| {
+        one.id.to_hex().as_str() == job.verified_backup_id
+            || tag(one, MOMENT).is_some_and(|moment| {
+                // The other volumes of its group would be left without it.
+                verified_moments.contains(&moment)
+                    || tag(newest, MOMENT).is_none() && job.reason() == Reason::Demand
+            })
+    };
     let forgotten = retention::forgotten(&job.keep, &backups)
         .into_iter()
-        .map(|index| earlier[index].id);
-    let unverified = forgotten.filter(|id| id.to_hex().as_str() != job.verified_backup_id);
-    repository.delete_snapshots(&Vec::from_iter(unverified))
+        .map(|index| &earlier[index]);
+    repository.delete_snapshots(&Vec::from_iter(
+        forgotten.filter(|one| !is_protected(one)).map(|one| one.id),
+    ))
 }
 
 /// Removes the data that no snapshot needs. While another program uses the repository, that is left to a later backup.

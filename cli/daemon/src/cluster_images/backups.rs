@@ -6,7 +6,10 @@ use std::{
 };
 
 use muster_proto::v1::{self, volume_job::Action, volume_job_status::State};
-use muster_types::cluster_image::{CHUNK_BYTES, digits};
+use muster_types::{
+    cluster_image::{CHUNK_BYTES, digits},
+    lock::MutexExt,
+};
 
 use super::{NodeImageStore, blobs::BlobDirectory};
 
@@ -35,16 +38,41 @@ impl NodeImageStore {
                     ..v1::VolumeJobStatus::default()
                 });
         }
+        let url = job
+            .repository
+            .as_ref()
+            .map(|repository| repository.url.clone())
+            .unwrap_or_default();
+        let (known, mut failure) = (
+            self.backed_up.locked().remove(&url).unwrap_or_default(),
+            None,
+        );
         for image in &job.images {
             let mut holders = image.holders.clone();
-            for digest in blobs(image) {
+            for digest in blobs(image).filter(|digest| !known.contains(*digest)) {
+                // A damaged copy would stay in all later backups.
+                let own = digest.clone();
+                drop(self.on_disk(move |blobs| blobs.verify(&own)).await);
                 // The store may have the blob already. Otherwise the job names the image.
-                if self.fetch(digest, &mut holders).await.is_err() {
+                if let Err(error) = self.fetch(digest, &mut holders).await {
+                    failure = Some(error);
                     break;
                 }
             }
         }
-        muster_agent::run_volume_job(&job, input).await.0
+        let (mut status, _) = muster_agent::run_volume_job(&job, input).await;
+        match failure {
+            _ if status.error.is_empty() => {
+                self.backed_up
+                    .locked()
+                    .insert(url, job.images.iter().flat_map(blobs).cloned().collect());
+            }
+            Some(error) if status.state() == State::Done => {
+                status.error = format!("{}: {error}", status.error)
+            }
+            Some(_) | None => {}
+        }
+        status
     }
 
     async fn restore(&self, mut job: v1::VolumeJob) -> io::Result<v1::VolumeJobStatus> {

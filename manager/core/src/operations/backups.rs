@@ -143,7 +143,10 @@ pub fn policies(state: &State) -> Policies<'_> {
             (policy, *service),
         ))
     });
-    policies.extend(Vec::from_iter(verifications));
+    // No command about them could be proposed before.
+    policies.extend(Vec::from_iter(
+        verifications.filter(|_| state.log_format() >= PROVENANCE),
+    ));
     for store in state
         .operations()
         .stores
@@ -170,7 +173,9 @@ pub fn subjects(spec: &OperationSpec) -> Vec<BackupSubject> {
             vec![BackupSubject::State(policy.store.clone())]
         }
         OperationKind::Backup { .. } => names.map(BackupSubject::Volume).collect(),
-        OperationKind::Verification { .. } => names.map(BackupSubject::Verification).collect(),
+        OperationKind::Verification { .. } => {
+            names.take(1).map(BackupSubject::Verification).collect()
+        }
         OperationKind::Move { .. } | OperationKind::Restore { .. } => Vec::new(),
     }
 }
@@ -290,7 +295,7 @@ fn scheduled(
                 .as_ref()?;
             let request = VerificationRequest {
                 store: policy.store.clone(),
-                is_scheduled: true,
+                run: part_of(subject)?.run,
                 ..VerificationRequest::default()
             };
             return verification::spec(view, policies, id, name, request).ok();
@@ -461,8 +466,10 @@ pub fn due(view: ClusterView<'_>, ids: &mut dyn IdSource) -> Vec<OperationComman
 
 /// Returns the node whose disk a backup, a move or a verification keeps busy.
 fn node_of(row: &VolumeOperation) -> Option<NodeId> {
-    row.reader()
-        .or(row.spec.writer().filter(|_| row.spec.is_verification()))
+    row.reader().or(row
+        .spec
+        .writer()
+        .filter(|_| row.spec.is_verification() && row.step == super::OperationStep::Copy))
 }
 
 fn becomes_overdue(

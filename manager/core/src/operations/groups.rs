@@ -68,7 +68,12 @@ fn connected(state: &State, name: &str, accepts: impl Fn(&str) -> bool) -> Vec<S
         .position(|names| names.iter().any(|one| group.contains(one)))
     {
         for other in slots.swap_remove(at) {
-            if !group.contains(&other) && place(&other) == place(name) && accepts(&other) {
+            if !group.contains(&other)
+                && place(&other)
+                    .zip(place(name))
+                    .is_none_or(|(other, own)| other == own)
+                && accepts(&other)
+            {
                 group.push(other);
             }
         }

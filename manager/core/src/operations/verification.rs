@@ -14,6 +14,7 @@ use muster_types::{
     runs::RUN_OF,
     schedule::DueRun,
     service::{Service, ServiceSpec},
+    stack::owner,
     task::Task,
     task_state::TaskState,
     volume::{SCOPE_LABEL, SCOPE_NODE},
@@ -43,7 +44,7 @@ pub struct VerificationRequest {
     pub node: Option<NodeId>,
     pub service: Option<String>,
     pub command: Option<Vec<String>>,
-    pub is_scheduled: bool,
+    pub run: Option<DueRun>,
 }
 
 pub fn spec(
@@ -76,23 +77,11 @@ pub fn spec(
         .command
         .or_else(|| Some(own?.0.verification.command.clone()))
         .unwrap_or_default();
-    // Another volume's due time is met, unless it has checks of its own.
-    let run = |other: &String| -> Option<DueRun> {
-        let (policy, _) = policies.get(&BackupSubject::Volume(other.clone()))?;
-        let record = state
-            .operations()
-            .record(&BackupSubject::Verification(other.clone()))?;
-        record
-            .cursor
-            .as_ref()?
-            .due(view.now)
-            .filter(|_| request.is_scheduled && policy.verification.command == command)
-    };
     let kind = OperationKind::Verification {
         node: node(view, name, service, request.node)?,
         store: request.store,
         service: service.id,
-        runs: volumes.iter().map(run).collect(),
+        run: request.run,
         command,
     };
     Ok(OperationSpec {
@@ -110,9 +99,15 @@ fn service<'a>(
     named: Option<&str>,
     of_policy: Option<&Service>,
 ) -> Result<&'a Service, OperationError> {
-    let running = state
-        .services()
-        .filter(|service| !service.spec.mode.is_job());
+    // The volume's stack chooses the command, so it must not get the secrets of another.
+    let stack = state
+        .volumes()
+        .get(name)
+        .map(|volume| owner(&volume.labels));
+    let running = state.services().filter(|service| {
+        !service.spec.mode.is_job()
+            && (named.is_some() || stack == Some(owner(&service.spec.labels)))
+    });
     let mounts = running.filter_map(|service| {
         let mut mounted = volumes::of_service(state, service)
             .filter(|one| one.name == name)
@@ -137,7 +132,7 @@ fn service<'a>(
         ([(only, _)], _) => Ok(*only),
         ([], Some(named)) => Err(format!("no service {named} mounts volume {name}; `muster volume ls` shows its services")),
         ([], None) => Err(format!(
-            "no service runs with volume {name}, so nothing can check its data; create one, which needs no replicas"
+            "no service of its stack runs with volume {name}; create one, which needs no replicas, or name another with --service"
         )),
         (_, _) => Err(format!("several services use volume {name} ({}); choose one with --service", names.join(", "))),
     }
@@ -231,6 +226,7 @@ pub(crate) fn run_spec(state: &State, row: &VolumeOperation) -> Option<ServiceSp
         options.privileges.host_pid,
         options.privileges.host_ipc,
     ) = (false, false, false);
+    options.privileges.is_privileged = false;
     options.privileges.resources.clear();
     options.privileges.devices.clear();
     let (scratch, repositories) = (scratch_names(&row.spec), row.repositories());
@@ -263,9 +259,16 @@ pub(crate) fn run_spec(state: &State, row: &VolumeOperation) -> Option<ServiceSp
                     target,
                     read_only: false,
                 });
-                container.mounts.extend(harmless(mount));
+                // The present data must not stand in for the backup.
+                let empty = Mount {
+                    source: MountSource::volume(""),
+                    ..mount
+                };
+                container
+                    .mounts
+                    .extend(Some(empty).filter(|empty| !looks_like_file(empty)));
             }
-            Some(_) | None => container.mounts.extend(harmless(mount)),
+            Some(_) | None => container.mounts.extend(harmless(state, mount)),
         }
     }
     spec.labels.retain(|key, _| !key.starts_with(SCOPE_LABEL));
@@ -284,31 +287,39 @@ fn scratch_volume(name: &str) -> MountSource {
     }
 }
 
-/// Returns what takes the place of a mount whose data is not restored. A socket would lead out of the run.
-fn harmless(mount: Mount) -> Option<Mount> {
-    let looks_like_file = Path::new(&mount.target).extension().is_some();
-    match &mount.source {
-        source if source.api_socket().is_some() => None,
-        MountSource::Bind { path, .. }
-            if Path::new(path)
-                .extension()
-                .is_some_and(|ending| ending == "sock") =>
-        {
-            None
-        }
-        MountSource::Bind { .. } if looks_like_file || mount.data_source().is_none() => {
-            Some(Mount {
+fn looks_like_file(mount: &Mount) -> bool {
+    Path::new(&mount.target).extension().is_some()
+}
+
+/// Returns what takes the place of a mount whose data is not restored. A socket would lead out of the run, even through a
+/// read-only mount, and whatever a service writes to may have one.
+fn harmless(state: &State, mount: Mount) -> Option<Mount> {
+    let is_written = |source: &str| {
+        let mut all = state
+            .services()
+            .flat_map(|service| &service.spec.task.container.mounts);
+        all.any(|other| other.is_exclusive() && other.data_source() == Some(source))
+    };
+    let is_bind = matches!(mount.source, MountSource::Bind { .. });
+    match (&mount.source, mount.data_source()) {
+        (MountSource::Bind { path, .. }, None) => {
+            let is_plain = ["/etc", "/lib", "/usr"]
+                .iter()
+                .any(|above| Path::new(path).starts_with(above));
+            is_plain.then_some(Mount {
                 read_only: true,
                 ..mount
             })
         }
-        _ if mount.is_exclusive() => Some(Mount {
+        (_, Some(_)) if is_bind && looks_like_file(&mount) => Some(Mount {
+            read_only: true,
+            ..mount
+        }),
+        (_, Some(source)) if mount.is_exclusive() || is_written(source) => Some(Mount {
             source: MountSource::volume(""),
             ..mount
         }),
-        MountSource::Volume { .. } | MountSource::Bind { .. } | MountSource::Tmpfs { .. } => {
-            Some(mount)
-        }
+        (_, _) => Some(mount),
     }
 }
 

@@ -91,9 +91,16 @@ pub struct BackupRecord {
     pub is_damaged: bool,
     /// A deployment was running at the latest attempt. A restore of that state marks it as failed.
     pub was_deploying: bool,
-    /// The backup of the latest verification that succeeded, and the time until its checks had passed.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub verified: Option<(String, Duration)>,
+    /// Of the latest verification that succeeded, by store.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub verified: BTreeMap<String, VerifiedBackup>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct VerifiedBackup {
+    pub id: String,
+    /// Until its checks had passed.
+    pub duration: Duration,
 }
 
 impl Operations {
@@ -186,6 +193,7 @@ impl Operations {
             .values_mut()
             .chain(self.verifications.values_mut())
         {
+            record.verified.remove(name);
             record.success.take_if(|(_, store)| store == name);
             if record.attempt.take_if(|(_, store)| store == name).is_some() {
                 record.failure = None;

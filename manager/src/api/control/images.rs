@@ -22,7 +22,6 @@ use muster_proto::{
 };
 use muster_types::{
     cluster_image::{self, ClusterImage, ImageVariant, LAYERS_MAX, VARIANTS_MAX},
-    id::NodeId,
     parse, pin,
 };
 use tokio::time::timeout;
@@ -32,6 +31,7 @@ use super::{Control, RpcResult};
 use crate::{
     api::{containers::explained, forward::PassedOn},
     handle::Handle,
+    leader::images::show,
     platform::connect::Connect,
     status,
 };
@@ -140,30 +140,6 @@ impl ImageService {
             .readable_by_all(&ImageCommand::Push(image.clone()).into())
             .map_err(|error| status::unproposed(&error))?;
         Ok((state, image))
-    }
-}
-
-fn holders_of(state: &State, nodes: impl IntoIterator<Item = NodeId>) -> Vec<v1::ImageHolder> {
-    nodes
-        .into_iter()
-        .filter_map(|id| state.node(id))
-        .map(|node| v1::ImageHolder {
-            node_id: node.id.to_string(),
-            name: node_name(state, node.id),
-            address: node.address.clone(),
-        })
-        .collect()
-}
-
-pub(crate) fn show(state: &State, image: &ClusterImage) -> v1::ClusterImage {
-    v1::ClusterImage {
-        name: cluster_image::short_name(&image.name).to_owned(),
-        digest: image.digest.clone(),
-        variants: image.variants.iter().map(Into::into).collect(),
-        size_bytes: image.size_bytes,
-        holders: holders_of(state, image.holders.clone()),
-        pushed_at: image.pushed_at.millis(),
-        services: Vec::new(),
     }
 }
 

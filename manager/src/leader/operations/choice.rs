@@ -2,7 +2,7 @@
 
 use muster_core::{
     operations::{
-        backups,
+        OperationKind, OperationSpec, backups,
         origins::{self, Doubt, ListedBackup, Origin},
     },
     state::{BackupSubject, State},
@@ -193,10 +193,13 @@ impl<'a> Listing<'a> {
 /// Reduces the lists of a verification to the one backup of each volume that a restore would take.
 pub(super) fn for_verification(
     state: &State,
-    store: &str,
-    volumes: &[String],
+    spec: &OperationSpec,
     found: &mut v1::VolumeJobStatus,
 ) -> Result<(), Status> {
+    let OperationKind::Verification { store, command, .. } = &spec.kind else {
+        return Ok(());
+    };
+    let volumes = &spec.volumes;
     add_origins(state, volumes, found);
     let listing = Listing {
         store,
@@ -204,6 +207,22 @@ pub(super) fn for_verification(
         found,
     };
     let (first, _) = listing.latest(state, true)?;
+    let newest = found
+        .backups
+        .iter()
+        .rfind(|one| one.origin() == WireOrigin::Own);
+    let doubt = match newest {
+        _ if !found.error.is_empty() => Some(format!("{}, and may be the latest; replace or delete that file", found.error)),
+        None => Some("the volume has no backup of its own; make one first".to_owned()),
+        Some(newest) if listing.lacking(newest).is_some() => {
+            Some("its latest backup is incomplete; make another first".to_owned())
+        }
+        Some(_) if (first.is_dump || first.is_file) && command.is_empty() => Some(
+            "its backup is one file, which the service does not read by itself; add a command that checks it in /verify".to_owned(),
+        ),
+        Some(_) => None,
+    };
+    doubt.map_or(Ok(()), |doubt| Err(Status::failed_precondition(doubt)))?;
     let others = listing.companions(first).map(|(name, found, own)| {
         let alone = Listing {
             store,

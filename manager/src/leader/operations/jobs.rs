@@ -30,8 +30,8 @@ use muster_types::{
 
 use super::{JobHost, choice};
 use crate::{
-    api::control::images::show as show_image,
     ca::{ClusterKey, backup_stores},
+    leader::images::show as show_image,
 };
 
 /// Maximum number of characters of a node's message in the log.
@@ -239,7 +239,7 @@ fn add_parts(
                 .record(&BackupSubject::Verification(name.clone()))
         });
         part.verified_backup_id
-            .extend(record.and_then(|record| Some(record.verified.as_ref()?.0.as_str())));
+            .extend(record.and_then(|record| Some(record.verified.get(&store.name)?.id.as_str())));
     }
     (job.parts, job.cluster) = (parts, cluster);
     Ok(())
@@ -363,12 +363,7 @@ pub(super) fn report(
         .map(|row| &row.spec)
         .filter(|spec| spec.is_verification());
     if let Some(spec) = verified.filter(|_| host.is_none() && status.state() == WireState::Done)
-        && let Err(why) = choice::for_verification(
-            state,
-            spec.store().unwrap_or_default(),
-            &spec.volumes,
-            &mut status,
-        )
+        && let Err(why) = choice::for_verification(state, spec, &mut status)
     {
         status = failed(&status.id, why.message());
     }

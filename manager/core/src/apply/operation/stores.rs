@@ -1,10 +1,6 @@
 //! Backup stores, and the records of their schedules and results.
 
-use muster_types::{
-    backup::BackupPolicy,
-    schedule::{DueRun, ScheduleCursor},
-    time::Timestamp,
-};
+use muster_types::{backup::BackupPolicy, schedule::ScheduleCursor, time::Timestamp};
 
 use crate::{
     apply::TouchedObjects,
@@ -13,7 +9,7 @@ use crate::{
         BackupPart, Maintenance, OperationError, OperationFailure, OperationKind, OperationSpec,
         VolumeOperation, backups,
     },
-    state::{BackupRecord, BackupStore, BackupSubject, State},
+    state::{BackupRecord, BackupStore, BackupSubject, State, VerifiedBackup},
 };
 
 /// Maximum number of stores. Each gets the cluster's state.
@@ -111,17 +107,16 @@ fn counts(record: &BackupRecord, policy: &BackupPolicy) -> bool {
 /// Returns the subjects of an operation with their parts. A verification is a part without maintenance.
 fn parts(spec: &OperationSpec) -> impl Iterator<Item = (BackupSubject, BackupPart)> + use<> {
     let parts = match &spec.kind {
-        OperationKind::Verification { store, runs, .. } => {
+        OperationKind::Verification { store, run, .. } => {
             let policy = BackupPolicy {
                 store: store.clone(),
                 ..BackupPolicy::default()
             };
-            let part = |run: &Option<DueRun>| BackupPart {
-                policy: policy.clone(),
+            vec![BackupPart {
+                policy,
                 run: *run,
                 maintenance: Maintenance::None,
-            };
-            runs.iter().map(part).collect()
+            }]
         }
         OperationKind::Move { .. }
         | OperationKind::Backup { .. }
@@ -167,9 +162,7 @@ pub(super) fn note_beginning(
 
 /// The row has its last step.
 pub(super) fn note_result(state: &mut State, row: &VolumeOperation) {
-    let mut backups = row.repositories().into_iter().map(|access| access.backup);
     for (subject, part) in parts(&row.spec) {
-        let backup = backups.next().flatten();
         if !exists(state, &subject) || !state.operations().stores.contains_key(&part.policy.store) {
             continue;
         }
@@ -177,8 +170,14 @@ pub(super) fn note_result(state: &mut State, row: &VolumeOperation) {
         if row.spec.is_verification() || counts(record, &part.policy) {
             note_outcome(record, row, &part);
         }
-        if row.spec.is_verification() && row.failure.is_none() {
-            record.verified = backup.map(|backup| (backup.id, row.step_at.since(row.started_at)));
+        if let (true, None, Some(backup)) =
+            (row.spec.is_verification(), &row.failure, &row.output.backup)
+        {
+            let verified = VerifiedBackup {
+                id: backup.id.clone(),
+                duration: row.step_at.since(row.started_at),
+            };
+            record.verified.insert(part.policy.store, verified);
         }
     }
 }

@@ -18,10 +18,11 @@ use muster_types::{cluster_image::ClusterImage, id::NodeId};
 use tokio::time::{Instant, sleep, timeout};
 use tonic::{Status, transport::Channel};
 
-use super::{ImageService, holders_of, show};
+use super::ImageService;
 use crate::{
     api::{containers::explained, control::lookup},
     ca::backup_stores,
+    leader::images::{holders_of, show},
     platform::{
         Peer,
         connect::{self, LONG_PING_MAX},
@@ -194,12 +195,13 @@ impl ImageService {
         }
     }
 
-    /// Brings the images that services need, and that no node holds, from the backup stores to the leader's host.
-    async fn restore_lost(&self, state: &State, up: &BTreeSet<NodeId>) {
+    /// Brings the images that services need, and that no node holds, from the backup stores to the leader's host. Returns
+    /// whether that has happened.
+    async fn restore_lost(&self, state: &State, lost: &BTreeSet<&str>) -> bool {
         let config = &self.control.handle.config;
         let lost = images::needed(state)
             .into_iter()
-            .filter(|image| image.holders.is_disjoint(up));
+            .filter(|image| lost.contains(image.digest.as_str()));
         let images = Vec::from_iter(lost.map(|image| show(state, image)));
         for store in state
             .operations()
@@ -222,7 +224,7 @@ impl ImageService {
             };
             let status = config.preflight.access_store(job, Vec::new()).await;
             if status.error.is_empty() {
-                return;
+                return true;
             }
             tracing::warn!(
                 store = store.name,
@@ -230,15 +232,17 @@ impl ImageService {
                 status.error
             );
         }
+        false
     }
 
     /// Returns the time until the next pass.
     async fn repair(&self, up: &BTreeSet<NodeId>) -> Result<Duration, Status> {
         let mut delay = PASS_INTERVAL;
         let (handle, state) = (&self.control.handle, self.control.handle.state().await?);
-        self.restore_lost(&state, up).await;
+        let mut lost = BTreeSet::new();
         for image in state.images().iter().rev() {
             let copies = self.replicate(&state, image).await;
+            lost.extend(copies.holders.is_empty().then_some(image.digest.as_str()));
             // A holder that is away keeps its copy until enough others have one.
             let removed = if copies.holders.len() == HOLDERS {
                 &image.holders - &copies.holders
@@ -264,6 +268,9 @@ impl ImageService {
                     .await
                     .map_err(|error| crate::status::unproposed(&error))?;
             }
+        }
+        if self.restore_lost(&state, &lost).await {
+            delay = Duration::ZERO;
         }
         for node in up {
             // A deposed leader gets no state, so it removes nothing.

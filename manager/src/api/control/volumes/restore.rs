@@ -3,6 +3,7 @@
 use muster_core::{
     operations::{OperationKind, OperationSpec, RepositoryAccess, groups, moves::VolumeGroup},
     stack::ClusterView,
+    state::State,
 };
 use muster_proto::v1;
 use muster_types::{id::NodeId, mount::plain_path, node::NodeState, validate};
@@ -52,21 +53,9 @@ impl Control {
             volumes: &group,
             found: &found,
         };
-        let (backup, mut warnings) = if request.backup_id.is_empty() {
-            self.handle
-                .replica
-                .read(|state| listing.latest(state, name == of))?
-        } else {
-            let named = found.backups.last().map(|backup| (backup, Vec::new()));
-            named.ok_or_else(|| Status::internal("the store has listed no backup"))?
-        };
-        listing.check_complete(backup)?;
-        if backup.is_dump && name == of {
-            return Err(Status::failed_precondition(format!(
-                "that backup has the output of a command, not the files of volume {of}; restore it with --as NAME and load its \
-                 file `dump`, or choose another with --from"
-            )));
-        }
+        let chosen =
+            |state: &State| choose(state, &listing, &request.backup_id, name == of, is_grouped);
+        let (backup, mut warnings) = self.handle.replica.read(chosen)?;
         let seal = |found: &v1::VolumeJobStatus| {
             let key = found.secrets.clone().unwrap_or_default().key;
             backup_stores::seal(&self.handle.config.cluster_key, &key).map_err(Status::internal)
@@ -128,6 +117,55 @@ impl Control {
             ..begun.await?
         })
     }
+}
+
+/// Returns the backup and warnings. Rejects one whose restore would put files of different moments together.
+fn choose<'a>(
+    state: &State,
+    listing: &Listing<'a>,
+    id: &str,
+    is_in_place: bool,
+    is_grouped: bool,
+) -> Result<(&'a v1::StoredBackup, Vec<String>), Status> {
+    let (name, backups) = (&listing.volumes[0], &listing.found.backups);
+    let (backup, warnings) = if id.is_empty() {
+        listing.latest(state, is_in_place)?
+    } else {
+        (
+            backups
+                .last()
+                .ok_or_else(|| Status::internal("the store has listed no backup"))?,
+            Vec::new(),
+        )
+    };
+    if backup.is_dump && is_in_place {
+        return Err(Status::failed_precondition(format!(
+            "that backup has the output of a command, not the files of volume {name}; restore it with --as NAME and load its \
+             file `dump`, or choose another with --from"
+        )));
+    }
+    listing.check_complete(backup)?;
+    let is_of_group = |other: &String| listing.volumes.contains(other);
+    let of_group = backups
+        .iter()
+        .rfind(|one| one.origin == backup.origin && one.others.iter().any(is_of_group));
+    if let Some(whole) = of_group.filter(|_| backup.others.is_empty()) {
+        return Err(Status::failed_precondition(format!(
+            "the latest backup of volume {name} was made alone; restore it with --only, or restore the last one of its group with \
+             `--from {}`",
+            whole.short_id()
+        )));
+    }
+    let mut apart = backup
+        .others
+        .iter()
+        .filter(|other| is_grouped && !is_of_group(other));
+    if let Some(other) = apart.find(|other| state.volumes().get(other).is_some()) {
+        return Err(Status::failed_precondition(format!(
+            "volume {other} was backed up together with {name}, but no task writes to both now; restore each with --only"
+        )));
+    }
+    Ok((backup, warnings))
 }
 
 /// Warns of volumes that belong to the backup or to the group, and are not among the restored ones.

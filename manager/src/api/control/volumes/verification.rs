@@ -5,7 +5,7 @@ use muster_core::{
         OperationError, OperationSpec, backups,
         verification::{self, VerificationRequest},
     },
-    state::{BackupRecord, BackupSubject},
+    state::{BackupRecord, BackupSubject, VerifiedBackup},
 };
 use muster_proto::v1;
 use muster_types::backup::VerificationPolicy;
@@ -41,7 +41,7 @@ impl Control {
                 node: chosen_node(state, &request.node)?,
                 service: request.service,
                 command,
-                is_scheduled: false,
+                run: None,
             };
             let spec = verification::spec(
                 view,
@@ -60,7 +60,14 @@ impl Control {
 }
 
 pub(super) fn status(record: &BackupRecord) -> v1::Verification {
-    let (backup_id, duration) = record.verified.clone().unwrap_or_default();
+    let latest = record
+        .success
+        .as_ref()
+        .and_then(|(_, store)| record.verified.get(store));
+    let VerifiedBackup {
+        id: backup_id,
+        duration,
+    } = latest.cloned().unwrap_or_default();
     let cursor = record.cursor.as_ref();
     v1::Verification {
         schedule: cursor

@@ -1,0 +1,126 @@
+//! The first node of a volume. A name without a pinned volume may still have data on the nodes, and the first binding
+//! follows that data. If several nodes have some, it follows the slot's last task, or waits for `volume adopt`.
+
+use muster_types::{
+    host_storage::HostStorage,
+    id::NodeId,
+    service::Service,
+    task::Slot,
+    volume::{Pinning, VolumeCopy},
+    waiting::VolumeObstacle,
+};
+
+use super::{Pins, VolumeLocation, has_started};
+use crate::{
+    plan::schedule,
+    volumes::{self, MountedVolume, node_name},
+};
+
+/// Maximum number of nodes that a reason names. It is stored with each task that waits for it.
+const NAMED_MAX: usize = 8;
+
+impl Pins<'_> {
+    pub(super) fn first_site(
+        &self,
+        service: &Service,
+        slot: Slot,
+        mounted: &MountedVolume<'_>,
+    ) -> Result<VolumeLocation, VolumeObstacle> {
+        let name = &*mounted.name;
+        let at = |node| VolumeLocation::Unbound {
+            data: Some(node),
+            is_provisional: self.may_be_elsewhere(mounted, node),
+        };
+        if let Some(node) = self.last_used(service, slot, name) {
+            return Ok(at(node));
+        }
+        // A restored state does not know the volume, and the node that it was moved to has not reported.
+        let copies = || self.state.volumes().copies(name);
+        if copies().all(|(_, copy)| matches!(copy, VolumeCopy::Superseded(_)))
+            && let Some((node, _)) = copies().next()
+        {
+            let node = node_name(self.state, node);
+            return Err(VolumeObstacle::Superseded { node });
+        }
+        let holders: Vec<NodeId> = self
+            .state
+            .volumes()
+            .copies(name)
+            .filter(|(_, copy)| !copy.is_finding())
+            .map(|(node, _)| node)
+            .collect();
+        match holders.as_slice() {
+            [] => Ok(VolumeLocation::Unbound {
+                data: None,
+                is_provisional: self.has_silent_node(),
+            }),
+            [only] if self.suits(service, *only) => Ok(at(*only)),
+            // A global service, for example, makes copies everywhere.
+            _ if self.is_used_per_node(name) => Ok(VolumeLocation::Unbound {
+                data: None,
+                is_provisional: true,
+            }),
+            [only] => Ok(at(*only)),
+            several => Err(self.choice_between(several)),
+        }
+    }
+
+    pub(super) fn suits(&self, service: &Service, node: NodeId) -> bool {
+        self.state.node(node).is_some_and(|node| {
+            schedule::meets_constraints(self.state, &service.template, node).is_ok()
+        })
+    }
+
+    pub(super) fn choice_between(&self, nodes: &[NodeId]) -> VolumeObstacle {
+        let named = nodes.iter().take(NAMED_MAX);
+        let mut nodes = Vec::from_iter(named.map(|node| node_name(self.state, *node)));
+        nodes.sort();
+        VolumeObstacle::Copies { nodes }
+    }
+
+    /// Returns the node on which the slot last ran with this volume, if it may still have it.
+    pub(super) fn last_used(&self, service: &Service, slot: Slot, name: &str) -> Option<NodeId> {
+        let known = self.state.volumes();
+        self.last_node(service, slot, name)
+            .filter(|node| !known.is_surveyed(*node) || known.copy(name, *node).is_some())
+    }
+
+    pub(super) fn last_node(&self, service: &Service, slot: Slot, name: &str) -> Option<NodeId> {
+        let state = self.state;
+        let ran = state.tasks_of_slot(service.id, slot).filter(|task| {
+            has_started(task) && volumes::of_task(state, task).any(|mounted| mounted.name == name)
+        });
+        let node = ran.max_by_key(|task| (task.created_at, task.id))?.node_id?;
+        state.node(node).map(|_| node)
+    }
+
+    pub(super) fn may_be_elsewhere(&self, mounted: &MountedVolume<'_>, node: NodeId) -> bool {
+        let (state, name) = (self.state, &*mounted.name);
+        match mounted.storage {
+            None => {
+                state.volumes().copies(name).any(|(other, _)| other != node)
+                    || self.has_silent_node()
+            }
+            // Each node's data gets a volume of its own.
+            Some(HostStorage::Bind(_)) => false,
+            Some(HostStorage::Volume(_)) => state.tasks().any(|task| {
+                task.is_active()
+                    && task.node_id.is_some_and(|other| other != node)
+                    && volumes::of_task(state, task).any(|one| one.name == name)
+            }),
+        }
+    }
+
+    fn has_silent_node(&self) -> bool {
+        *self
+            .has_silent_node
+            .get_or_init(|| volumes::silent_nodes(self.state).next().is_some())
+    }
+
+    fn is_used_per_node(&self, name: &str) -> bool {
+        let mut mounted = self.state.services().flat_map(|service| {
+            volumes::of_slot(self.state, service, &service.template, Slot::Number(1))
+        });
+        mounted.any(|mounted| mounted.pinning != Pinning::Always && mounted.name == name)
+    }
+}
