@@ -96,7 +96,7 @@ pub struct UpdateArgs {
     #[arg(long, value_name = "URL")]
     pub url: Option<String>,
     /// This cluster was restored, and the original is gone for good: continue its backups and their retention
-    #[arg(long, conflicts_with = "read_only")]
+    #[arg(long)]
     pub replace_original: bool,
     #[command(flatten)]
     pub flags: StoreFlags,
@@ -163,6 +163,8 @@ pub async fn run(command: Command, context: &mut Context<'_>) -> Result<(), Erro
             put(request, args.flags, context).await
         }
         Command::Update(args) => {
+            let read_only = ("--read-only", args.flags.read_only == Some(true));
+            crate::flags::apart(("--replace-original", args.replace_original), &[read_only])?;
             let request = v1::PutBackupStoreRequest {
                 name: args.name,
                 url: args.url,
