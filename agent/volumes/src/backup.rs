@@ -29,9 +29,7 @@ use crate::{
     JobError, Result,
     control::Control,
     images,
-    repository::{
-        self, DATA, DUMP, FILE, IndexedRepository, MOMENT, WITH, maintenance, node, size,
-    },
+    repository::{self, DATA, DUMP, IndexedRepository, MOMENT, WITH, maintenance, node, size},
     source::Entry,
     store::{
         Store,
@@ -257,9 +255,6 @@ impl<'a> Part<'a> {
             indexed = indexed.drop_index().to_indexed()?;
         }
         size::note_stored(&mut snapshot, capture.stored_bytes);
-        if capture.source.only.is_some() {
-            snapshot.tags.add(format!("{FILE}=1"));
-        }
         control.restart(entries::changed_bytes(&capture.source.tree));
         let entries = entries::of_volume(capture.source, capture.staging, control);
         self.archive(&indexed, parents, DATA, entries, snapshot)

@@ -30,11 +30,9 @@ use crate::{
 pub(crate) const DATA: &str = "data";
 pub(crate) const DUMP: &str = "dump";
 
-/// Names of tags: each volume that was backed up together with this one, what all their backups have in common, and that the
-/// volume is a single file.
+/// Names of tags: each volume that was backed up together with this one, and what all their backups have in common.
 pub(crate) const WITH: &str = "with";
 pub(crate) const MOMENT: &str = "moment";
-pub(crate) const FILE: &str = "file";
 
 /// Values of the tag `reason`.
 pub(crate) const SCHEDULE: &str = "schedule";
@@ -366,7 +364,6 @@ pub(crate) fn describe(snapshot: &SnapshotFile) -> v1::StoredBackup {
             })
             .collect(),
         moment: text(MOMENT),
-        is_file: tag(snapshot, FILE).is_some(),
         origin: v1::stored_backup::Origin::Unspecified.into(),
     }
 }

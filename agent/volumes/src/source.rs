@@ -89,7 +89,7 @@ pub(crate) struct Source {
     pub(crate) root: File,
     pub(crate) tree: Entry,
     /// Set if the volume is this one file of `root`.
-    pub(crate) only: Option<OsString>,
+    only: Option<OsString>,
     last_id: u64,
     /// Keeps a task's clients from choosing blocks with equal hashes.
     seed: u64,

@@ -247,7 +247,9 @@ fn result(operation: &v1::VolumeOperation, now: Timestamp) -> String {
             "backup {} of {subject}, made {}, is verified in {}",
             backup.short_id(),
             ago(Timestamp::from_millis(backup.created_at), now),
-            show::duration(Duration::from_secs(operation.elapsed_ms.div_ceil(1_000)))
+            show::duration(Duration::from_secs(
+                operation.verified_in_ms.div_ceil(1_000)
+            ))
         ),
         Kind::Restore => format!(
             "{subject} {} restored on node {node} from backup {}, made {}",

@@ -136,9 +136,9 @@ pub struct StoredBackup {
     pub created_at: u64,
     pub size_bytes: u64,
     pub added_bytes: u64,
-    /// It has a dump or a single file. Only a verification notes that.
+    /// Only a verification notes this.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub is_one_file: bool,
+    pub is_dump: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -171,6 +171,9 @@ pub struct StepOutput {
     /// Names of the tasks that did not stop within their grace period.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub killed_tasks: Vec<String>,
+    /// For each volume of a verification that is a single file, where its node has restored it. Empty for the others.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub file_paths: Vec<String>,
     /// Like `key` and `backup`, for each further volume.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub others: Vec<RepositoryAccess>,

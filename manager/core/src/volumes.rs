@@ -373,6 +373,28 @@ pub fn unknown_generation(state: &State, volume: &Volume) -> Option<VolumeObstac
     })
 }
 
+/// Returns the conflict if the task has run with data of its own node under the volume's name, as it may while its mount has
+/// another scope.
+pub(crate) fn diverged(state: &State, volume: &Volume, task: &Task) -> Option<VolumeObstacle> {
+    let (own, other) = volume
+        .node
+        .zip(task.node_id)
+        .filter(|(own, other)| own != other)?;
+    let has_data = volume.storage.is_some() || state.volumes().copy(&volume.name, other).is_some();
+    (has_data
+        && volume.provisional_for.is_none()
+        && task.fence.0 > volume.since.0
+        && crate::plan::pins::has_started(task)
+        && state.node(other).is_some()
+        && of_task(state, task)
+            .any(|one| one.name == volume.name && one.pinning == Pinning::Always))
+    .then(|| {
+        let mut nodes = Vec::from([own, other].map(|node| node_name(state, node)));
+        nodes.sort();
+        VolumeObstacle::Copies { nodes }
+    })
+}
+
 /// Returns why no task can use the volume: its node is down or removed, its data is missing, or
 /// somebody has to choose between copies. `node_names` has all nodes of the state.
 #[must_use]
@@ -386,6 +408,13 @@ pub fn obstacle(
     let known = state.volumes();
     let pinned = known.get(name);
     if let Some(obstacle) = pinned.and_then(|volume| unknown_generation(state, volume)) {
+        return Some(obstacle);
+    }
+    if let Some(obstacle) = users
+        .tasks
+        .iter()
+        .find_map(|task| diverged(state, pinned?, task))
+    {
         return Some(obstacle);
     }
     if let Some(volume) = pinned

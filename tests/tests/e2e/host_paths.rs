@@ -90,6 +90,17 @@ fn the_data_of_a_project_stays_with_its_tasks_through_a_release_a_drain_and_a_re
     lab.muster(&format!("volume backup {data}/"));
 
     lab.shell("shop_db", "echo second >/data/orders");
+    let config = data.replace("/data", "/db.cnf");
+    lab.muster(&format!("volume backup {config}"));
+    lab.shell("shop_db", "echo live >>/db.cnf");
+    lab.cluster[0].ok(&[
+        "volume",
+        "verify",
+        "--command",
+        "grep same /db.cnf && ! grep live /db.cnf",
+        &config,
+    ]);
+    lab.shell("shop_db", "echo same >/db.cnf");
     shell(&own[0], "echo foreign >data/notes");
     fails(
         &lab,

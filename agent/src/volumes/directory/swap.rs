@@ -25,6 +25,11 @@ const FILLING: &str = "filling";
 const ATTRIBUTES_BYTES_MAX: usize = 64 << 10;
 
 impl VolumeDirectory {
+    /// Returns the file of a plain volume to which a single file was restored.
+    pub(in crate::volumes) fn only_file(&self) -> Option<PathBuf> {
+        single_file(&self.data).flatten()
+    }
+
     fn is_mount_point(&self) -> bool {
         self.work == self.data
     }

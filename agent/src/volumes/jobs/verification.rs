@@ -70,6 +70,23 @@ impl JobHost {
                 .await
                 .map_err(|error| error.to_string())?;
         }
+        let store = self
+            .volumes
+            .executor
+            .volumes()
+            .ok_or("containers are simulated")?;
+        for name in &names {
+            let directory = self
+                .volumes
+                .open(store, name)
+                .await
+                .map_err(|error| error.to_string())?;
+            let file = directory
+                .and_then(|directory| directory.only_file())
+                .unwrap_or_default();
+            status
+                .send_modify(|status| status.file_paths.push(file.to_string_lossy().into_owned()));
+        }
         let mut proceed = async |state: State, step: Step| {
             status.send_modify(|status| status.set_state(state));
             let order = orders.wait_for(|order| order.step() == step).await;
@@ -146,7 +163,7 @@ async fn check(
     match process.exit_code().await.map_err(of_engine)? {
         0 => Ok(()),
         code => Err(format!(
-            "the command exited with code {code}{said}; look at the data with `muster volume restore --as`"
+            "the command exited with code {code}{said}; look at the data with `muster volume restore VOLUME --as COPY`"
         )),
     }
 }

@@ -94,7 +94,10 @@ pub fn next(
             Ok(()) => Some(OperationCommand::Advance {
                 id,
                 step,
-                output: output(view.state, row, reader),
+                output: StepOutput {
+                    file_paths: writer.output.file_paths.clone(),
+                    ..output(view.state, row, reader)
+                },
             }),
             Err(failure) => fail(failure),
         };

@@ -17,7 +17,7 @@ use muster_types::{
     stack::owner,
     task::Task,
     task_state::TaskState,
-    volume::{SCOPE_LABEL, SCOPE_NODE},
+    volume::{SCOPE_LABEL, SCOPE_NODE, scope_label},
 };
 
 use super::{
@@ -32,8 +32,8 @@ use crate::{
     volumes::{self, node_name},
 };
 
-/// Where the run finds a dump, or a volume that is a single file.
-const ONE_FILE_TARGET: &str = "/verify";
+/// Where the run finds a dump.
+const DUMP_TARGET: &str = "/verify";
 /// Maximum time for which the task may lack a node.
 const UNPLACED_MAX: Duration = Duration::from_mins(1);
 
@@ -230,6 +230,7 @@ pub(crate) fn run_spec(state: &State, row: &VolumeOperation) -> Option<ServiceSp
     options.privileges.resources.clear();
     options.privileges.devices.clear();
     let (scratch, repositories) = (scratch_names(&row.spec), row.repositories());
+    let mut scopes = Vec::new();
     for mount in std::mem::take(&mut container.mounts) {
         let name = mounted
             .iter()
@@ -240,38 +241,40 @@ pub(crate) fn run_spec(state: &State, row: &VolumeOperation) -> Option<ServiceSp
             .volumes
             .iter()
             .position(|own| name.is_some_and(|name| name == own));
-        let is_one_file = |at: usize| {
-            repositories
-                .get(at)
-                .and_then(|one| one.backup.as_ref())
-                .is_some_and(|one| one.is_one_file)
+        let Some(at) = at else {
+            container.mounts.extend(harmless(state, mount));
+            continue;
         };
-        match at {
-            Some(at) if !is_one_file(at) => container.mounts.push(Mount {
-                source: scratch_volume(&scratch[at]),
-                ..mount
-            }),
-            Some(0) => {
-                let target = ONE_FILE_TARGET.to_owned();
+        let is_dump = repositories
+            .get(at)
+            .and_then(|one| one.backup.as_ref())
+            .is_some_and(|one| one.is_dump);
+        let source = match row
+            .output
+            .file_paths
+            .get(at)
+            .filter(|path| !path.is_empty())
+        {
+            Some(path) => {
+                scopes.push((scope_label(path), SCOPE_NODE.to_owned()));
+                MountSource::bind(path)
+            }
+            None if is_dump => {
+                let target = DUMP_TARGET.to_owned();
                 container.mounts.retain(|other| other.target != target);
                 container.mounts.push(Mount {
-                    source: scratch_volume(&scratch[0]),
+                    source: scratch_volume(&scratch[at]),
                     target,
                     read_only: false,
                 });
-                // The present data must not stand in for the backup.
-                let empty = Mount {
-                    source: MountSource::volume(""),
-                    ..mount
-                };
-                container
-                    .mounts
-                    .extend(Some(empty).filter(|empty| !looks_like_file(empty)));
+                MountSource::volume("")
             }
-            Some(_) | None => container.mounts.extend(harmless(state, mount)),
-        }
+            None => scratch_volume(&scratch[at]),
+        };
+        container.mounts.push(Mount { source, ..mount });
     }
     spec.labels.retain(|key, _| !key.starts_with(SCOPE_LABEL));
+    spec.labels.extend(scopes);
     Some(spec)
 }
 
@@ -354,6 +357,6 @@ pub(super) fn failure(view: ClusterView<'_>, row: &VolumeOperation) -> Option<Op
         Some(_) | None => return None,
     };
     Some(OperationFailure::Job(format!(
-        "the service does not run on the restored data: {why}; look at the data with `muster volume restore --as`"
+        "the service does not run on the restored data: {why}; look at the data with `muster volume restore VOLUME --as COPY`"
     )))
 }

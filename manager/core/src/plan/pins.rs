@@ -441,6 +441,10 @@ impl<'a> Pins<'a> {
                 return Ok(VolumeLocation::OwnCopy(own));
             }
         }
+        let mut tasks = self.state.tasks_of_slot(service.id, slot);
+        if let Some(obstacle) = tasks.find_map(|task| volumes::diverged(self.state, volume, task)) {
+            return Err(obstacle);
+        }
         if self.state.node(node).is_none() {
             let node = volume
                 .node_hostname

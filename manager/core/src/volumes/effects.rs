@@ -41,6 +41,10 @@ pub enum DataEffect {
     },
     #[error("{path} leaves its data behind on node {node}: no service mounts it any more")]
     PathLeavesData { path: String, node: String },
+    #[error(
+        "volume {0} is no longer pinned: a task on another node starts with what that node has"
+    )]
+    Unpinned(String),
     #[error("volume {0} loses its scheduled backups; the earlier ones stay in the store")]
     LosesBackups(String),
     #[error("volume {volume} is not backed up, because store {store} is read-only")]
@@ -177,6 +181,16 @@ pub fn of_change(
                 },
                 None => DataEffect::LeavesData(name.clone()),
             }),
+    );
+    let released = new.iter().flat_map(|service| of_service(state, service));
+    let released =
+        released.filter(|one| one.pinning == Pinning::Never && old_mounts.contains_key(&*one.name));
+    let names = BTreeSet::from_iter(released.map(|one| one.name.into_owned()));
+    effects.extend(
+        names
+            .into_iter()
+            .filter(|name| state.volumes().get(name).is_some())
+            .map(DataEffect::Unpinned),
     );
     let kept = scheduled(state, new.iter().chain(others()));
     let lost = scheduled(state, old.iter())

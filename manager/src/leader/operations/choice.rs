@@ -152,7 +152,7 @@ impl<'a> Listing<'a> {
         Status::failed_precondition(match doubt {
             Doubt::NoBackup if found.error.is_empty() => {
                 return Status::not_found(format!(
-                    "store {store} has no backup of volume {volume}; check the name, or choose another store with --store"
+                    "store {store} has no backup of volume {volume}; check the name, choose another store with --store, or let a lost volume start empty with `muster volume reset {volume}`"
                 ));
             }
             Doubt::NoBackup => format!(
@@ -217,8 +217,8 @@ pub(super) fn for_verification(
         Some(newest) if listing.lacking(newest).is_some() => {
             Some("its latest backup is incomplete; make another first".to_owned())
         }
-        Some(_) if (first.is_dump || first.is_file) && command.is_empty() => Some(
-            "its backup is one file, which the service does not read by itself; add a command that checks it in /verify".to_owned(),
+        Some(_) if first.is_dump && command.is_empty() => Some(
+            "its backup is a dump, which the service does not read by itself; add a command that checks it at /verify/dump".to_owned(),
         ),
         Some(_) => None,
     };

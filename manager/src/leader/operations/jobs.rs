@@ -344,7 +344,7 @@ pub(crate) fn stored(backup: &v1::StoredBackup) -> StoredBackup {
         created_at: backup.created_at,
         size_bytes: backup.size_bytes,
         added_bytes: backup.added_bytes,
-        is_one_file: false,
+        is_dump: false,
     }
 }
 
@@ -387,7 +387,7 @@ pub(super) fn report(
         key: (part.secrets.as_ref().filter(|_| host.is_none()))
             .and_then(|secrets| backup_stores::seal(cluster_key, &secrets.key).ok()),
         backup: part.backups.last().map(|backup| StoredBackup {
-            is_one_file: verified.is_some() && (backup.is_dump || backup.is_file),
+            is_dump: verified.is_some() && backup.is_dump,
             ..stored(backup)
         }),
     };
@@ -395,6 +395,12 @@ pub(super) fn report(
     let output = StepOutput {
         key,
         backup,
+        file_paths: status
+            .file_paths
+            .iter()
+            .filter(|_| verified.is_some())
+            .cloned()
+            .collect(),
         others: status.parts.iter().map(access).collect(),
         is_store_local: status.is_local,
         frozen_ms: status.frozen_ms,

@@ -110,7 +110,7 @@ impl Problem {
             ),
             Cause::ImageUnavailable { detail } => (
                 format!("no node that is up holds its image {detail}"),
-                format!("start a holder, or run `muster image push {detail}`, and after a new build `muster service update --image {detail} {name}`"),
+                format!("wait while the leader fetches it from a backup store; without one, start a holder, or run `muster image push {detail}`, and after a new build `muster service update --image {detail} {name}`"),
             ),
             Cause::ReplicasMissing { detail, .. } => (
                 with(&format!("{affected} {} still not running", verb("is", "are")), detail),

@@ -108,6 +108,14 @@ pub fn volume_or_path(name: &str) -> Result {
     if host_storage::is_path(name) && name.len() <= 2 * PATH_BYTES_MAX && !name.contains('\0') {
         return Ok(());
     }
+    if name.contains('/') {
+        let wrong = format!("a volume cannot be called {}", QuotedInput(name));
+        return Err(ValidationError::new(
+            "name",
+            wrong,
+            "give a bind mount by its absolute path, as `muster volume ls` shows it",
+        ));
+    }
     named_volume(name, &BTreeMap::new())
 }
 

@@ -75,6 +75,10 @@ impl VolumeObstacle {
                 "volume {name} is on node {node}, which has left the cluster; join that host again, restore a backup, load a copy with \
                  `muster volume import {name}`, or {reset}"
             ),
+            Self::Missing { node } if crate::host_storage::is_path(name) => format!(
+                "volume {name} was removed or replaced on node {node}; put it back or mount its disk, run \
+                 `muster volume restore {name}`, or {reset}"
+            ),
             Self::Missing { node } => format!(
                 "volume {name} was removed or replaced on node {node}; load a copy with `muster volume import {name}`, \
                  choose one with `muster volume adopt {name}`, or {reset}"

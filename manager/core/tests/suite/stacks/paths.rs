@@ -252,3 +252,31 @@ fn replicas_that_have_read_a_path_on_several_nodes_stay_there() {
         3
     );
 }
+
+#[test]
+fn a_task_that_has_left_its_path_under_another_scope_waits_for_a_choice() {
+    let mut world = with_copies([None; 3]);
+    deploy(&mut world, &["db bind=/data"]);
+    let unpinned = StackFile::new(&["db bind=/data unpinned=/data avoid=n1"]);
+    assert_eq!(
+        world.plan(&unpinned).expect("a plan").data_effects,
+        [DataEffect::Unpinned("/data".to_owned())]
+    );
+    world.deploy(&unpinned);
+    let plan = world
+        .plan(&StackFile::new(&["db bind=/data image=v2"]))
+        .expect("a plan");
+    world.begin(plan);
+    world.run_for(Duration::from_secs(10));
+    let waiting = world
+        .world
+        .state
+        .tasks()
+        .find_map(|task| task.waiting.as_ref());
+    assert!(
+        waiting
+            .expect("it waits")
+            .to_string()
+            .contains("several nodes (n1, n2)")
+    );
+}

@@ -218,7 +218,17 @@ pub(super) fn show(state: &State, row: &VolumeOperation) -> v1::VolumeOperation 
         id: row.spec.id.to_string(),
         kind: kind.into(),
         step: jobs::wire_step(row.step).into(),
-        volumes: row.spec.volumes.clone(),
+        volumes: row
+            .spec
+            .volumes
+            .iter()
+            .take(if row.spec.is_verification() {
+                1
+            } else {
+                usize::MAX
+            })
+            .cloned()
+            .collect(),
         node_name: row
             .spec
             .writer()
@@ -242,6 +252,6 @@ pub(super) fn show(state: &State, row: &VolumeOperation) -> v1::VolumeOperation 
         awaited_tasks: row.jobs_to_finish(state).map(Task::name).collect(),
         killed_tasks: row.output.killed_tasks.clone(),
         is_direct: row.output.is_direct,
-        elapsed_ms: row.step_at.millis().saturating_sub(row.started_at.millis()),
+        verified_in_ms: super::verification::duration_ms(state, row),
     }
 }

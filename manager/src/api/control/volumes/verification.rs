@@ -2,10 +2,10 @@
 
 use muster_core::{
     operations::{
-        OperationError, OperationSpec, backups,
+        OperationError, OperationSpec, VolumeOperation, backups,
         verification::{self, VerificationRequest},
     },
-    state::{BackupRecord, BackupSubject, VerifiedBackup},
+    state::{BackupRecord, BackupSubject, State, VerifiedBackup},
 };
 use muster_proto::v1;
 use muster_types::backup::VerificationPolicy;
@@ -84,4 +84,19 @@ pub(super) fn status(record: &BackupRecord) -> v1::Verification {
             .unwrap_or_default(),
         is_overdue: record.is_overdue,
     }
+}
+
+/// Returns zero unless the operation is the verification that the volume has recorded last.
+pub(super) fn duration_ms(state: &State, row: &VolumeOperation) -> u64 {
+    let subjects = backups::subjects(&row.spec);
+    let record = subjects
+        .first()
+        .and_then(|subject| state.operations().record(subject));
+    let own = record.filter(|record| {
+        record
+            .success
+            .as_ref()
+            .is_some_and(|(at, _)| *at == row.started_at)
+    });
+    own.map_or(0, |record| status(record).duration_ms)
 }
