@@ -92,6 +92,7 @@ pub fn apply_with_events(
     let outcome = match dispatch(state, stamp, &entry.command, &mut touched) {
         Ok(outcome) => {
             state.files.collect();
+            touched.nodes_of_scopes(state, stamp.version());
             before.compare(state, emitted);
             emitted.append(&mut touched.events);
             outcome

@@ -66,6 +66,29 @@ impl TouchedObjects {
             != after.and_then(networks::service_network_part);
     }
 
+    /// The labels of a service decide which bind mounts its running tasks claim. `version` is that of the change.
+    pub(super) fn nodes_of_scopes(
+        &mut self,
+        state: &State,
+        version: muster_types::version::Version,
+    ) {
+        let changed = self.services.iter().filter_map(|id| state.service(*id));
+        for service in changed.filter(|service| service.version == version) {
+            let mut mounts = service.spec.task.container.mounts.iter();
+            if mounts.any(|mount| {
+                mount
+                    .data_source()
+                    .is_some_and(muster_types::host_storage::is_path)
+            }) {
+                self.nodes.extend(
+                    state
+                        .tasks_of_service(service.id)
+                        .filter_map(|task| task.node_id),
+                );
+            }
+        }
+    }
+
     /// `services` must be complete.
     pub(super) fn every_service(&mut self, services: impl Iterator<Item = ServiceId>) {
         self.services.extend(services);
