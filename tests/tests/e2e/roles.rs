@@ -127,7 +127,7 @@ async fn request(admin: &Daemon, caller: &Daemon, rpc: &str, stack: &str) -> Opt
         }
         "WatchStack" | "CompareRevision" | "ForgetStack" | "ListGrants" => message!(WatchStackRequest { stack: stack, revision: 1_u64 }),
         "CreateVolume" => message!(CreateClusterVolumeRequest { name: new, labels: labels }),
-        "DeleteVolume" | "BackUpVolume" | "ListBackups" => message!(DeleteVolumeRequest { name: data }),
+        "DeleteVolume" | "BackUpVolume" | "VerifyVolume" | "ListBackups" => message!(DeleteVolumeRequest { name: data }),
         _ => return None,
     })
 }
