@@ -1,5 +1,5 @@
-//! Makes a shell's command fail if any part of its pipeline fails. `dump | gzip` would otherwise succeed with nothing
-//! but a header.
+//! Makes a shell's command fail if any of its parts fails. `dump | gzip` would otherwise succeed with nothing but a header,
+//! and `dump one; dump other` with half of the data.
 
 /// Programs that pass the argument after `-c` to a shell.
 const SHELLS: [&str; 7] = ["sh", "ash", "dash", "bash", "zsh", "su", "runuser"];
@@ -38,27 +38,43 @@ fn bars(line: &str) -> Bars {
     found
 }
 
+/// Returns the position of the argument that a shell reads as its line.
+fn position_of_line(argv: &[String]) -> Option<usize> {
+    let shell = argv.iter().position(|word| is_shell(word))?;
+    let takes_user = !argv[shell].ends_with("sh");
+    for at in shell + 1..argv.len() {
+        let word = &argv[at];
+        if word.starts_with('-') && !word.starts_with("--") && word.contains('c') {
+            return Some(at + 1);
+        }
+        // The remaining arguments are those of a script, or of another program.
+        let is_script =
+            !takes_user && !word.starts_with(['-', '+']) && !argv[at - 1].ends_with('o');
+        if word == "--" || is_script {
+            break;
+        }
+    }
+    None
+}
+
 /// Returns the command with `pipefail` if it passes a line with a pipe to a shell. Debian 12's `sh` lacks that option, so
-/// bash takes its place there. Without bash, the command fails. A command that names the option stays as it is.
+/// bash takes its place there. Without bash, the command fails. A command that names the option is trusted
+/// with its pipes. A list of commands stops at the first failure.
 pub(super) fn enable(argv: &[String]) -> Result<Vec<String>, String> {
     let mut argv = argv.to_vec();
-    let is_line_flag =
-        |word: &String| word.starts_with('-') && !word.starts_with("--") && word.contains('c');
-    let mut words = argv
-        .iter()
-        .enumerate()
-        .skip_while(|(_, word)| !is_shell(word));
-    let line = words
-        .find(|(_, word)| is_line_flag(word))
-        .map(|(index, _)| index + 1);
+    let line = position_of_line(&argv);
     let is_decided = argv.iter().any(|word| word.contains("pipefail"));
-    let Some(line) = line
-        .and_then(|index| argv.get_mut(index))
-        .filter(|_| !is_decided)
-    else {
+    let Some(line) = line.and_then(|index| argv.get_mut(index)) else {
         return Ok(argv);
     };
-    let Bars { is_open, is_quoted } = bars(line);
+    if line.contains([';', '\n']) {
+        line.insert_str(0, "set -e; ");
+    }
+    let Bars { is_open, is_quoted } = if is_decided {
+        Bars::default()
+    } else {
+        bars(line)
+    };
     if is_quoted && line.split_whitespace().any(is_shell) {
         return Err("the command has a pipe in an inner shell, which would hide a failure before the pipe; remove the pipe, \
             because backups are compressed anyway, or begin that shell's line with `set -o pipefail;`".to_owned());
@@ -99,6 +115,19 @@ mod tests {
         }
     }
 
+    #[test]
+    fn the_arguments_of_other_programs_are_no_line() {
+        for (command, position) in [
+            ("su postgres -c LINE", Some(3)),
+            ("bash -o nounset -c LINE", Some(4)),
+            ("runuser -u postgres -- psql -c QUERY", None),
+            ("bash /backup.sh -c FILE", None),
+        ] {
+            let argv = Vec::from_iter(command.split(' ').map(str::to_owned));
+            assert_eq!(position_of_line(&argv), position, "{command}");
+        }
+    }
+
     /// Returns the output if the command succeeds.
     fn run(argv: &[&str], path: &str) -> Option<String> {
         let argv = enable(&Vec::from_iter(argv.iter().map(|word| (*word).to_owned()))).ok()?;
@@ -119,10 +148,12 @@ mod tests {
         let echo = ["/bin/sh", "-c", "echo \"$1\" 'a|b' | cat", "name", "it's"];
         assert_eq!(run(&echo, PATH).unwrap(), "it's a|b\n");
         assert!(run(&["/bin/sh", "-c", "false | true # no pipefail"], PATH).is_some());
+        assert!(run(&["/bin/sh", "-c", "set +e; false; true | true"], PATH).is_some());
         assert_eq!(run(&["/bin/sh", "-c", "false | true"], "/nowhere"), None);
         for argv in [
             &["/bin/sh", "-c", "false | true"][..],
-            &["sh", "-e", "-c", "false | true; true"],
+            &["sh", "-c", "false | true; true | true"],
+            &["sh", "-c", "false\ntrue"],
             &["env", "sh", "-ec", "false | true; true"],
             &["sh", "-c", "sh -c 'false | true'"],
         ] {
