@@ -72,6 +72,11 @@ impl<'a> FieldReader<'a> {
                 Some(KeySupport::Unsupported(why)) => {
                     findings.unsupported(value.key, &below(), *why)
                 }
+                None if key == "x-muster" => findings.warning(
+                    value.key,
+                    &below(),
+                    "this has no effect: it belongs at the top level, or directly below a service, a volume or a mount",
+                ),
                 None if key.starts_with("x-") => {}
                 None => {
                     let advice = match nearest(key, keys.iter().map(|(known, _)| *known)) {

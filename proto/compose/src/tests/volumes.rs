@@ -101,3 +101,13 @@ volumes: {{db: {{x-muster: {{backup: {{store: s, {keys}}}}}}}}}"
         assert_eq!(findings(mode, keys), "");
     }
 }
+
+#[test]
+fn settings_at_the_wrong_level_are_a_warning() {
+    let file = "services: {db: {image: 'app:1', volumes: [{type: bind, source: /a, target: /a, bind: {x-muster: {scope: node}}}]}}";
+    let shown = shown(&FakeInputs::of(file).stack().1);
+    assert!(
+        shown.contains("bind.x-muster: this has no effect"),
+        "{shown}"
+    );
+}
