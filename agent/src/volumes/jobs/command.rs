@@ -1,11 +1,11 @@
-//! The method `command`: runs a command in a task, and passes its output to the volume process.
+//! Runs commands in tasks: that of a dump, whose output goes to the volume process, and that of a verification.
 
-use std::time::Duration;
+use std::{fmt, pin::Pin, time::Duration};
 
 use bytes::BytesMut;
-use futures_util::StreamExt;
+use futures_util::{StreamExt, stream::BoxStream};
 use tokio::{
-    io::AsyncWriteExt,
+    io::{AsyncWrite, AsyncWriteExt},
     net::UnixStream,
     time::{Instant, MissedTickBehavior, interval},
 };
@@ -15,8 +15,8 @@ use crate::executor::{
     command::{AttachedCommand, CommandOutput, CommandProcess, CommandSpec},
 };
 
-/// The end of the command's standard error that a failure shows.
-const ERROR_BYTES_MAX: usize = 400;
+/// The end of the command's messages that a failure shows.
+const MESSAGES_BYTES_MAX: usize = 400;
 /// Maximum output that is kept in memory after the exit. The buffers of the engines have a few MiB.
 const TAIL_BYTES_MAX: usize = 32 << 20;
 const EXIT_CHECK_INTERVAL: Duration = Duration::from_millis(200);
@@ -68,6 +68,85 @@ impl Drop for StopOnDrop {
     }
 }
 
+#[derive(Default)]
+struct LastMessages(Vec<u8>);
+
+impl LastMessages {
+    fn push(&mut self, bytes: &[u8]) {
+        self.0.extend(bytes);
+        self.0
+            .drain(..self.0.len().saturating_sub(MESSAGES_BYTES_MAX));
+    }
+}
+
+impl fmt::Display for LastMessages {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match String::from_utf8_lossy(&self.0).trim() {
+            "" => Ok(()),
+            text => write!(out, " ({text})"),
+        }
+    }
+}
+
+struct StartedCommand {
+    output: BoxStream<'static, Result<CommandOutput, ExecutorError>>,
+    process: Box<dyn CommandProcess>,
+    /// Stays open until the command has exited.
+    input: Pin<Box<dyn AsyncWrite + Send>>,
+}
+
+fn of_engine(error: ExecutorError) -> String {
+    format!("the command could not run to its end ({error}); check it with `muster exec`")
+}
+
+async fn start(
+    executor: &dyn Executor,
+    container: &ContainerId,
+    argv: &[String],
+) -> Result<StartedCommand, String> {
+    let spec = CommandSpec {
+        argv: super::pipefail::enable(argv)?,
+        ..CommandSpec::default()
+    };
+    match executor.attach(container, spec).await.map_err(of_engine)? {
+        AttachedCommand::Streams {
+            output,
+            process,
+            input,
+        } => Ok(StartedCommand {
+            output,
+            process,
+            input,
+        }),
+        AttachedCommand::Detached => Err(of_engine(ExecutorError::Gone)),
+    }
+}
+
+/// Runs the command of a verification.
+pub(super) async fn check(
+    executor: &dyn Executor,
+    container: &ContainerId,
+    argv: &[String],
+) -> Result<(), String> {
+    let StartedCommand {
+        mut output,
+        process,
+        input: _input,
+    } = start(executor, container, argv).await?;
+    let mut said = LastMessages::default();
+    while let Some(part) = output.next().await {
+        let (CommandOutput::Stdout(bytes) | CommandOutput::Stderr(bytes)) =
+            part.map_err(of_engine)?;
+        said.push(&bytes);
+    }
+    match process.exit_code().await.map_err(of_engine)? {
+        0 => Ok(()),
+        code => Err(format!(
+            "the command exited with code {code}{said}; look at the data with `muster volume restore VOLUME --as COPY`"
+        )),
+    }
+}
+
 /// Succeeds once the command has succeeded, and all its output is passed on.
 pub(super) async fn feed(
     executor: &dyn Executor,
@@ -76,22 +155,13 @@ pub(super) async fn feed(
     mut data: UnixStream,
 ) -> Result<(), String> {
     let container = container.ok_or("no task runs with the volume, so its command cannot; start the service, or choose another method")?;
-    let of_engine = |error: ExecutorError| {
-        format!("the command could not run to its end ({error}); check it with `muster exec`")
-    };
-    let spec = CommandSpec {
-        argv: super::pipefail::enable(argv)?,
-        ..CommandSpec::default()
-    };
-    let AttachedCommand::Streams {
+    let StartedCommand {
         mut output,
         process,
         input: _input,
-    } = executor.attach(&container, spec).await.map_err(of_engine)?
-    else {
-        return Err(of_engine(ExecutorError::Gone));
-    };
-    let (mut running, mut errors, mut is_empty) = (StopOnDrop(Some(process)), Vec::new(), true);
+    } = start(executor, &container, argv).await?;
+    let (mut running, mut errors, mut is_empty) =
+        (StopOnDrop(Some(process)), LastMessages::default(), true);
     let (mut backlog, mut backlog_max) = (BytesMut::new(), 0);
     let mut checks = interval(EXIT_CHECK_INTERVAL);
     checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -124,22 +194,13 @@ pub(super) async fn feed(
                     }
                 }
             }
-            CommandOutput::Stderr(bytes) => {
-                errors.extend(bytes);
-                errors.drain(..errors.len().saturating_sub(ERROR_BYTES_MAX));
-            }
+            CommandOutput::Stderr(bytes) => errors.push(&bytes),
         }
     }
     let process = running
         .0
         .take()
         .ok_or_else(|| of_engine(ExecutorError::Gone))?;
-    let errors = String::from_utf8_lossy(&errors);
-    let errors = if errors.trim().is_empty() {
-        String::new()
-    } else {
-        format!(" ({})", errors.trim())
-    };
     match process.exit_code().await.map_err(of_engine)? {
         0 if is_empty => Err(format!(
             "the command wrote nothing{errors}; let it write the backup to its standard output"

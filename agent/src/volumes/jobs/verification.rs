@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use futures_util::StreamExt;
 use muster_proto::v1::{self, volume_job_status::State, volume_operation::Step};
 use muster_types::{
     id::{UploadId, VolumeId},
@@ -15,14 +14,8 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-use super::{JobHost, VolumeJobs};
-use crate::executor::{
-    ContainerId, Executor, ExecutorError,
-    command::{AttachedCommand, CommandOutput, CommandSpec},
-};
+use super::{JobHost, VolumeJobs, command::check};
 
-/// The end of the command's output that a failure shows.
-const OUTPUT_BYTES_MAX: usize = 400;
 /// Time for which the task has to run. Without a health check, only that shows a failed start.
 const STABLE_AFTER: Duration = Duration::from_secs(3);
 /// Maximum wait until the task's container is gone, and the interval between two attempts.
@@ -126,44 +119,5 @@ impl JobHost {
             }
         }
         Ok(())
-    }
-}
-
-async fn check(
-    executor: &dyn Executor,
-    container: &ContainerId,
-    argv: &[String],
-) -> Result<(), String> {
-    let of_engine = |error: ExecutorError| {
-        format!("the command could not run to its end ({error}); check it with `muster exec`")
-    };
-    let spec = CommandSpec {
-        argv: super::pipefail::enable(argv)?,
-        ..CommandSpec::default()
-    };
-    let AttachedCommand::Streams {
-        mut output,
-        process,
-        input: _input,
-    } = executor.attach(container, spec).await.map_err(of_engine)?
-    else {
-        return Err(of_engine(ExecutorError::Gone));
-    };
-    let mut last = Vec::new();
-    while let Some(part) = output.next().await {
-        let (CommandOutput::Stdout(bytes) | CommandOutput::Stderr(bytes)) =
-            part.map_err(of_engine)?;
-        last.extend(bytes);
-        last.drain(..last.len().saturating_sub(OUTPUT_BYTES_MAX));
-    }
-    let said = match String::from_utf8_lossy(&last).trim() {
-        "" => String::new(),
-        text => format!(" ({text})"),
-    };
-    match process.exit_code().await.map_err(of_engine)? {
-        0 => Ok(()),
-        code => Err(format!(
-            "the command exited with code {code}{said}; look at the data with `muster volume restore VOLUME --as COPY`"
-        )),
     }
 }
