@@ -12,7 +12,10 @@ use futures_util::{
     stream::{self, BoxStream},
 };
 use muster_images::directory;
-use muster_proto::v1::{self, node_volume_data_server::NodeVolumeData};
+use muster_proto::{
+    v1::{self, node_volume_data_server::NodeVolumeData},
+    volume_process::SET_ASIDE,
+};
 use muster_types::{id::UploadId, mount::VolumeOptions, validate};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -60,7 +63,7 @@ impl NodeVolumeData for VolumeData {
         let (chunks, stream) = mpsc::channel(CHUNKS_MAX);
         std::thread::spawn(move || {
             let output = BufWriter::with_capacity(CHUNK_BYTES, Sender(chunks.clone()));
-            if let Err(error) = directory::export(found.data(), output) {
+            if let Err(error) = directory::export(found.data(), &SET_ASIDE, output) {
                 let text = format!("volume {name} cannot be read: {}", of_disk(&error));
                 let _ = chunks.blocking_send(Err(Status::failed_precondition(text)));
             }
@@ -107,6 +110,11 @@ impl VolumeData {
         let v1::UploadVolumeRequest { name, bytes, .. } =
             messages.message().await?.unwrap_or_default();
         let store = self.store(&name)?;
+        let written = [(name.clone(), self.volumes.on_host.storage(&name))];
+        self.volumes
+            .check_writers(&written)
+            .await
+            .map_err(Status::failed_precondition)?;
         let existed = self
             .volumes
             .open(store, &name)

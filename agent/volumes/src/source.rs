@@ -15,7 +15,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use muster_proto::volume_process::SINGLE_FILE_MODE;
+use muster_proto::volume_process::{SET_ASIDE, SINGLE_FILE_MODE};
 use rustix::{
     fs::{FileType, SeekFrom, seek},
     io::Errno,
@@ -32,8 +32,6 @@ const SETTLED_AFTER: Duration = Duration::from_secs(1);
 /// Maximum number of passes while tasks run. They stop earlier once the changes are few, or do not get fewer.
 const PASSES_MAX: usize = 4;
 const FEW_BYTES: u64 = 32 << 20;
-/// A volume that is a mount point has other generations inside, under these names.
-const SET_ASIDE: [&str; 2] = [".muster-former-", ".muster-upload-"];
 
 /// Receives the changes of a pass. `write` and `punch` refer to the file of the last `open`.
 pub(crate) trait Mirror {

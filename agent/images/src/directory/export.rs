@@ -29,10 +29,12 @@ const ATTRIBUTE_BYTES_MAX: usize = 64 << 10;
 /// Length of the fields for a path and for the target of a link in a header.
 const NAME_BYTES: usize = 100;
 
-/// Writes the archive. After an error it has no end marker, so nobody takes it for complete. Blocks.
-pub fn export(directory: &Path, output: impl Write) -> io::Result<()> {
+/// Writes the archive. After an error it has no end marker, so nobody takes it for complete. Entries of the directory
+/// itself are left out if their names begin with one of `left_out`. Blocks.
+pub fn export(directory: &Path, left_out: &'static [&str], output: impl Write) -> io::Result<()> {
     let mut archive = Archive {
         output,
+        left_out,
         links: HashMap::new(),
         buffer: vec![0; ATTRIBUTE_BYTES_MAX],
     };
@@ -42,6 +44,7 @@ pub fn export(directory: &Path, output: impl Write) -> io::Result<()> {
 
 struct Archive<W> {
     output: W,
+    left_out: &'static [&'static str],
     /// The first path of each file with several names, by device and inode.
     links: HashMap<(u64, u64), PathBuf>,
     buffer: Vec<u8>,
@@ -67,6 +70,12 @@ impl<W: Write> Archive<W> {
             .map_err(at)?
             .map(|entry| Ok(entry?.file_name()));
         let mut names = names.collect::<io::Result<Vec<_>>>().map_err(at)?;
+        let left_out = if depth == 0 { self.left_out } else { &[] };
+        names.retain(|name| {
+            !left_out
+                .iter()
+                .any(|start| name.as_bytes().starts_with(start.as_bytes()))
+        });
         names.sort_unstable();
         for name in names {
             match rustix::fs::openat(

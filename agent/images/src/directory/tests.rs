@@ -15,7 +15,7 @@ use super::{export, import};
 
 fn exported(directory: &Path) -> Vec<u8> {
     let mut archive = Vec::new();
-    export(directory, &mut archive).expect("exported");
+    export(directory, &[], &mut archive).expect("exported");
     archive
 }
 
