@@ -73,9 +73,22 @@ struct MarkerFile {
     /// Of the data at a path of the host.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     identity: Option<Identity>,
+    /// UUID of the file system on a device.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    file_system: Option<String>,
 }
 
 impl MarkerFile {
+    fn new(Marker { id, generation }: Marker) -> Self {
+        Self {
+            id,
+            generation,
+            successor: None,
+            identity: None,
+            file_system: None,
+        }
+    }
+
     fn marker(&self) -> Marker {
         Marker {
             id: self.id,
@@ -91,6 +104,7 @@ enum Kind {
     Device {
         /// Keeps its file system mounted.
         root: Option<Arc<File>>,
+        file_system: Option<String>,
     },
 }
 
@@ -131,7 +145,12 @@ impl VolumeDirectory {
         }
     }
 
-    pub(super) fn of_device(records: PathBuf, device: PathBuf, root: Option<File>) -> Self {
+    pub(super) fn of_device(
+        records: PathBuf,
+        device: PathBuf,
+        root: Option<File>,
+        file_system: Option<String>,
+    ) -> Self {
         // The volume process opens this path, too.
         let opened =
             |root: &File| format!("/proc/{}/fd/{}/.", std::process::id(), root.as_raw_fd());
@@ -139,6 +158,7 @@ impl VolumeDirectory {
         Self {
             kind: Kind::Device {
                 root: root.map(Arc::new),
+                file_system,
             },
             records,
             work: data.clone(),
@@ -161,20 +181,29 @@ impl VolumeDirectory {
 
     fn identity(&self) -> Option<Identity> {
         match self.kind {
-            Kind::Engine | Kind::Device { root: None } => None,
-            Kind::Path | Kind::Device { root: Some(_) } => Identity::of(&self.data),
+            Kind::Engine | Kind::Device { root: None, .. } => None,
+            Kind::Path | Kind::Device { root: Some(_), .. } => Identity::of(&self.data),
+        }
+    }
+
+    fn file_system(&self) -> Option<&String> {
+        match &self.kind {
+            Kind::Engine | Kind::Path => None,
+            Kind::Device { file_system, .. } => file_system.as_ref(),
         }
     }
 
     /// Returns false if the data is gone. A user may replace the files at a path, but an empty directory in their place is
     /// a mistake, like a disk that is not mounted.
     fn is_intact(&self) -> bool {
-        let recorded = self
-            .marker_file()
-            .ok()
-            .flatten()
-            .and_then(|file| file.identity);
+        let file = self.marker_file().ok().flatten();
+        let (recorded, file_system) =
+            file.map_or((None, None), |file| (file.identity, file.file_system));
         self.exists()
+            && file_system
+                .as_ref()
+                .zip(self.file_system())
+                .is_none_or(|(before, now)| before == now)
             && recorded.zip(self.identity()).is_none_or(|(before, now)| {
                 before == now
                     || matches!(self.kind, Kind::Path)
@@ -203,7 +232,10 @@ impl VolumeDirectory {
     /// Records that a later generation exists, if the data has this marker. No claim of it succeeds afterwards.
     pub(super) fn supersede(&self, marker: Marker, successor: String) -> io::Result<()> {
         if let Some(file) = self.marker_file()?.filter(|file| file.marker() == marker) {
-            self.write_marker(marker, Some(successor), file.identity)?;
+            self.write_marker(&MarkerFile {
+                successor: Some(successor),
+                ..file
+            })?;
         }
         Ok(())
     }
@@ -268,19 +300,22 @@ impl VolumeDirectory {
                 }
                 ExpectedContent::Imported(_) => return Err(VolumeRejection::Missing),
             }
-            self.write_marker(claim.marker, None, None)?;
+            self.write_marker(&MarkerFile::new(claim.marker))?;
         }
         self.swap(&next, found.filter(|found| *found != claim.marker))?;
         if !self.is_intact() {
             return Err(VolumeRejection::Missing);
         }
-        let identity = self.identity();
-        if identity.is_some()
-            && self
-                .marker_file()?
-                .is_some_and(|file| file.identity != identity)
-        {
-            self.write_marker(claim.marker, None, identity)?;
+        if let Some(file) = self.marker_file()? {
+            let identity = self.identity().or(file.identity);
+            let file_system = self.file_system().or(file.file_system.as_ref()).cloned();
+            if (identity, &file_system) != (file.identity, &file.file_system) {
+                self.write_marker(&MarkerFile {
+                    identity,
+                    file_system,
+                    ..file
+                })?;
+            }
         }
         Ok(())
     }
@@ -425,25 +460,14 @@ impl VolumeDirectory {
         !matches!(self.kind, Kind::Engine) || self.records.parent().is_some_and(Path::is_dir)
     }
 
-    fn write_marker(
-        &self,
-        Marker { id, generation }: Marker,
-        successor: Option<String>,
-        identity: Option<Identity>,
-    ) -> io::Result<()> {
-        let marker = MarkerFile {
-            id,
-            generation,
-            successor,
-            identity,
-        };
+    fn write_marker(&self, marker: &MarkerFile) -> io::Result<()> {
         if !matches!(self.kind, Kind::Engine) && !self.records.exists() {
             fs::create_dir_all(&self.records)?;
             rustix::fs::syncfs(File::open(&self.records)?)?;
         }
         let new = self.records.join("muster.new");
         let mut file = File::create(&new)?;
-        file.write_all(&serde_json::to_vec(&marker)?)?;
+        file.write_all(&serde_json::to_vec(marker)?)?;
         file.sync_all()?;
         fs::rename(new, self.records.join(MARKER))?;
         File::open(&self.records)?.sync_all()

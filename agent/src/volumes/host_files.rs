@@ -126,6 +126,18 @@ pub(super) fn is_mount_point(path: &Path) -> bool {
     }
 }
 
+/// Returns the name of the link in `links` that leads to the device. The daemon's unit may forbid it to open a device.
+pub(super) fn file_system_on(device: impl AsRef<Path>, links: impl AsRef<Path>) -> Option<String> {
+    let device = fs::canonicalize(device).ok()?;
+    let links = fs::read_dir(links).ok()?.flatten();
+    let mut own = links.filter(|link| fs::canonicalize(link.path()).is_ok_and(|to| to == device));
+    let first = own.next()?;
+    // udev adds the new link before it removes the old one.
+    own.next()
+        .is_none()
+        .then(|| first.file_name().to_string_lossy().into_owned())
+}
+
 /// Distinguishes a directory or a file from one that has taken its place.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub(super) struct Identity {

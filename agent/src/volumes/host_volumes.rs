@@ -21,6 +21,9 @@ use super::{
     host_files::{self, Mounts},
 };
 
+/// udev keeps a link to each device here, named after its file system.
+const BY_UUID: &str = "/dev/disk/by-uuid";
+
 #[derive(Clone, Debug)]
 pub(super) struct HostVolumes {
     dir: PathBuf,
@@ -80,7 +83,12 @@ impl HostVolumes {
     ) -> Result<VolumeDirectory, Unusable> {
         let (records, path) = (self.records(name, storage), Path::new(storage.path()));
         if storage.file_system().is_some() {
-            return Ok(VolumeDirectory::of_device(records, path.to_owned(), None));
+            return Ok(VolumeDirectory::of_device(
+                records,
+                path.to_owned(),
+                None,
+                host_files::file_system_on(path, BY_UUID),
+            ));
         }
         Ok(VolumeDirectory::of_path(records, usable(path)?))
     }
@@ -105,7 +113,12 @@ impl HostVolumes {
         let root = root.map_err(|error| {
             format!("the daemon cannot mount {path} ({error}); check the device, or mount it on the host and name its path")
         })?;
-        Ok(VolumeDirectory::of_device(records, path.into(), Some(root)))
+        Ok(VolumeDirectory::of_device(
+            records,
+            path.into(),
+            Some(root),
+            host_files::file_system_on(path, BY_UUID),
+        ))
     }
 
     /// Describes storage without a marker. It blocks.

@@ -363,3 +363,26 @@ fn files_that_were_written_to_a_superseded_path_are_not_the_volumes() {
         .check_swap("data", Some(&upload))
         .expect_err("somebody else's files");
 }
+
+#[test]
+fn a_device_that_was_formatted_again_is_missing_although_it_cannot_be_opened() {
+    let scratch = tempfile::tempdir().expect("a directory");
+    let [device, links] = ["sdb1", "by-uuid"].map(|name| scratch.path().join(name));
+    fs::write(&device, "").expect("written");
+    fs::create_dir(&links).expect("created");
+    std::os::unix::fs::symlink("../sdb1", links.join("first")).expect("a link");
+    let claimed = |generation, content| {
+        let uuid = super::host_files::file_system_on(&device, &links);
+        let directory =
+            VolumeDirectory::of_device(scratch.path().join("records"), device.clone(), None, uuid);
+        (
+            directory.claim(&claim(generation, content), false).is_ok(),
+            directory.copy().is_some(),
+        )
+    };
+    assert_eq!(claimed(1, ExpectedContent::New), (true, true));
+    assert_eq!(claimed(1, ExpectedContent::Marked), (true, true));
+    fs::rename(links.join("first"), links.join("second")).expect("renamed");
+    assert_eq!(claimed(1, ExpectedContent::Marked), (false, false));
+    assert_eq!(claimed(2, ExpectedContent::Existing), (true, true));
+}
