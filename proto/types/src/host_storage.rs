@@ -106,7 +106,8 @@ pub(crate) fn can_have_data(path: &str) -> bool {
     path.is_absolute()
         && path.parent().is_some()
         && path.extension().is_none_or(|ending| ending != "sock")
-        && !SYSTEM_PATHS.iter().any(|system| path.starts_with(system))
+        // udisks mounts disks there.
+        && (path.starts_with("/run/media") || !SYSTEM_PATHS.iter().any(|system| path.starts_with(system)))
 }
 
 /// Returns whether the name of a volume is the source of a bind mount.
@@ -131,6 +132,7 @@ mod tests {
             (bind("/srv//shop/./data/"), Some("/srv/shop/data")),
             (bind("/tmp/data"), Some("/tmp/data")),
             (bind("/devices"), Some("/devices")),
+            (bind("/run/media/me/disk"), Some("/run/media/me/disk")),
             (bind("/"), None),
             (bind("/dev/dri"), None),
             (bind("/etc/localtime"), None),

@@ -69,7 +69,7 @@ pub(super) fn source(mount: &Mount, root: &Path, dir: &Path) -> Result<PathBuf> 
             }
             if !path.exists() {
                 return Err(Error::Rejected(format!(
-                    "this host has no {} to mount at {target}; create it here, or keep the service off this node",
+                    "this host has no {} to mount at {target}; copy its files here, or keep the service off this node",
                     path.display()
                 )));
             }
