@@ -157,21 +157,26 @@ pub(crate) fn restore(job: &v1::VolumeJob, control: &Control) -> Result<()> {
         let repository = repository::open(job, store)?;
         let snapshots = repository::snapshots(&repository)?.intact;
         let repository = repository.to_indexed()?;
+        let write = |node: &Node, path: &Path| {
+            let mut file = File::create(path).map_err(failed)?;
+            let next = "free some space on the leader's host";
+            files::check_room(&file, node.meta.size.saturating_mul(2), next).map_err(failed)?;
+            repository.dump(node, &mut file)
+        };
+        // One damaged blob does not keep the other images away.
+        let mut result = Ok(());
         for snapshot in snapshots.iter().rev() {
             for (name, node) in stored(&repository, snapshot) {
-                if wanted.remove(name.as_str()) {
-                    let mut file = File::create(staging.join(name)).map_err(failed)?;
-                    files::check_room(
-                        &file,
-                        node.meta.size.saturating_mul(2),
-                        "free some space on the leader's host",
-                    )
-                    .map_err(failed)?;
-                    repository.dump(&node, &mut file)?;
+                let path = staging.join(&name);
+                if wanted.remove(name.as_str())
+                    && let Err(error) = write(&node, &path)
+                {
+                    drop(std::fs::remove_file(path));
+                    result = result.and(Err(error));
                 }
             }
             if wanted.is_empty() {
-                return Ok(());
+                return result;
             }
         }
         Err(note_error(JobError::Other(

@@ -95,13 +95,11 @@ pub fn users(state: &State) -> BTreeMap<&str, BTreeSet<&str>> {
     users
 }
 
-/// Returns the images that a backup of the state includes: those that services run, or can roll back to.
+/// Returns the images that a backup of the state includes: those that services run now, or after one rollback.
 #[must_use]
 pub fn needed(state: &State) -> Vec<&ClusterImage> {
-    let specs = state.services().flat_map(|service| {
-        let previous = service.previous.iter().map(|previous| &previous.spec);
-        previous.chain([&service.spec])
-    });
+    let present = state.services().map(|service| &service.spec);
+    let specs = present.chain(crate::volumes::removal::rollback_specs(state));
     let mut digests: BTreeSet<_> = specs.filter_map(|spec| digest_in(&spec.task)).collect();
     let images = state.images().iter().rev();
     images

@@ -48,15 +48,14 @@ impl NodeImageStore {
             None,
         );
         for image in &job.images {
-            let mut holders = image.holders.clone();
+            let (mut holders, mut is_lacking) = (image.holders.clone(), false);
             for digest in blobs(image).filter(|digest| !known.contains(*digest)) {
                 // A damaged copy would stay in all later backups.
                 let own = digest.clone();
                 drop(self.on_disk(move |blobs| blobs.verify(&own)).await);
                 // The store may have the blob already. Otherwise the job names the image.
-                if let Err(error) = self.fetch(digest, &mut holders).await {
-                    failure = Some(error);
-                    break;
+                if !is_lacking && let Err(error) = self.fetch(digest, &mut holders).await {
+                    (failure, is_lacking) = (Some(error), true);
                 }
             }
         }

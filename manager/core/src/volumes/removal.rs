@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use muster_types::{
     id::NodeId,
+    service::ServiceSpec,
     stack::RevisionStatus,
     volume::{ExpectedContent, Volume, VolumeCopy},
 };
@@ -46,9 +47,8 @@ pub fn is_outdated(state: &State, down: &BTreeSet<NodeId>, volume: &Volume, node
         })
 }
 
-/// Returns the volumes that `service rollback` or `stack rollback` would mount.
-#[must_use]
-pub fn of_rollbacks(state: &State) -> BTreeSet<String> {
+/// Returns the specs that `service rollback` or `stack rollback` would bring back.
+pub(crate) fn rollback_specs(state: &State) -> impl Iterator<Item = &ServiceSpec> {
     let of_services = state
         .services()
         .filter_map(|service| Some(&service.previous.as_ref()?.spec));
@@ -63,11 +63,14 @@ pub fn of_rollbacks(state: &State) -> BTreeSet<String> {
             .flat_map(|one| one.release.services.values())
             .map(|one| &one.spec)
     });
+    of_services.chain(of_stacks)
+}
+
+/// Returns the volumes that they mount.
+#[must_use]
+pub fn of_rollbacks(state: &State) -> BTreeSet<String> {
     let mut names = BTreeSet::new();
-    for spec in of_services
-        .chain(of_stacks)
-        .filter(|spec| !spec.task.container.mounts.is_empty())
-    {
+    for spec in rollback_specs(state).filter(|spec| !spec.task.container.mounts.is_empty()) {
         names.extend(of_service(state, &drafted(state, spec)).map(|one| one.name.into_owned()));
     }
     names
