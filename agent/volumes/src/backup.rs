@@ -29,7 +29,11 @@ use crate::{
     JobError, Result,
     control::Control,
     images,
-    repository::{self, DATA, DUMP, IndexedRepository, MOMENT, WITH, maintenance, node, size},
+    repository::{
+        self, DATA, DUMP, IndexedRepository, MOMENT, WITH,
+        maintenance::{self, GroupMoments},
+        node, size,
+    },
     source::Entry,
     store::{
         Store,
@@ -88,7 +92,7 @@ pub(crate) fn run(job: &v1::VolumeJob, control: &Control) -> Result<()> {
         let doubt = named.find_map(|(name, backup)| {
             let [before, now] = [backup.shrunk_from_bytes?, backup.size_bytes].map(show::bytes);
             Some(format!(
-                "the backup has only {now} after {before}, so no older one was removed; check the data, and if it has \
+                "the backup has only {now} after {before}, so no older one was removed; check the data, and if {name} has \
                  shrunk on purpose, run `muster volume backup --accept-size {name}`"
             ))
         });
@@ -103,12 +107,12 @@ pub(crate) fn run(job: &v1::VolumeJob, control: &Control) -> Result<()> {
         {
             control.wait_for_permission();
         }
-        let verified = Vec::from_iter(parts.iter().filter_map(Part::verified_moment));
+        let group = GroupMoments::of(&Vec::from_iter(
+            parts.iter().map(|part| (part.job, part.earlier.as_slice())),
+        ));
         let mut all = parts.iter().zip(&snapshots);
         if let Err(JobError::WrongPassword(why) | JobError::Damaged(why) | JobError::Other(why)) =
-            all.try_for_each(|(part, snapshot)| {
-                part.explained(part.remove_older(snapshot, &verified))
-            })
+            all.try_for_each(|(part, snapshot)| part.explained(part.remove_older(snapshot, &group)))
         {
             control.report(|status| {
                 status.error =
@@ -323,21 +327,13 @@ impl<'a> Part<'a> {
         Ok(lacking)
     }
 
-    fn verified_moment(&self) -> Option<&str> {
-        let mut earlier = self.earlier.iter();
-        repository::tag(
-            earlier.find(|one| one.id.to_hex().as_str() == self.job.verified_backup_id)?,
-            MOMENT,
-        )
-    }
-
-    fn remove_older(&self, snapshot: &SnapshotFile, verified_moments: &[&str]) -> RusticResult<()> {
+    fn remove_older(&self, snapshot: &SnapshotFile, group: &GroupMoments<'_>) -> RusticResult<()> {
         maintenance::retain(
             &self.repository,
             self.job,
             self.earlier.clone(),
             snapshot,
-            verified_moments,
+            group,
         )?;
         self.job
             .maintenance

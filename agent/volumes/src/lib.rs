@@ -90,6 +90,8 @@ fn parts(job: &v1::VolumeJob) -> Vec<v1::VolumeJob> {
             maintenance: part.maintenance,
             keeps_scheduled: part.keeps_scheduled,
             verified_backup_id: part.verified_backup_id,
+            // The user has seen only this volume's size.
+            accepts_size: job.accepts_size && at == 0,
             parts: Vec::new(),
             ..job.clone()
         }

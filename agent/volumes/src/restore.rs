@@ -20,7 +20,11 @@ use crate::{
     files::{self, FileMetadata},
     repository::{self, DATA, DUMP, IndexedRepository, fetch, node, size},
     source::{Entry, EntryChange, Source},
-    store::Store,
+    store::{
+        Store,
+        lock::{Lock, LockMode},
+        note_error,
+    },
 };
 
 /// Number of requests to the store at a time.
@@ -67,6 +71,14 @@ pub(crate) fn run(job: &v1::VolumeJob, control: &Control) -> Result<()> {
         .build_global();
     repository::with_store(job, control, |store| {
         let repository = repository::open(job, store)?;
+        // A store that is full takes no lock, and can still be read.
+        let is_own = job.repository.as_ref().is_some_and(|store| store.is_own);
+        let lock = is_own
+            .then(|| Lock::acquire(store, &repository.key(), LockMode::Shared).ok())
+            .flatten();
+        let _lock = lock
+            .transpose()
+            .map_err(|conflict| note_error(conflict.into_error(store)))?;
         let snapshot = repository::find(&repository, &job.backup_id)?;
         check_room(job, staging, size::stored(&snapshot)).map_err(failed)?;
         let repository = &repository.to_indexed()?;

@@ -228,6 +228,7 @@ fn retained(last: u32, made: &[(&str, u64)]) -> Vec<usize> {
                 key: serde_json::to_vec(&MasterKey::new()).unwrap(),
                 ..v1::StoreSecrets::default()
             }),
+            is_own: true,
         }),
         ..v1::VolumeJob::default()
     };
@@ -247,7 +248,7 @@ fn retained(last: u32, made: &[(&str, u64)]) -> Vec<usize> {
         }
         let mut earlier = repository::snapshots(&opened)?.intact;
         let newest = earlier.pop().unwrap();
-        repository::maintenance::retain(&opened, &job, earlier, &newest, &[])?;
+        repository::maintenance::retain(&opened, &job, earlier, &newest, &Default::default())?;
         kept = repository::snapshots(&opened)?.intact;
         Ok(())
     })

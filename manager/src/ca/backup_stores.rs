@@ -54,6 +54,7 @@ pub(crate) fn repository(
         url: store.url.clone(),
         path: volume.map_or_else(|| STATE_REPOSITORY.to_owned(), directory),
         secrets: Some(secrets),
+        is_own: !store.is_read_only && !store.is_inherited,
     })
 }
 

@@ -75,6 +75,7 @@ fn restic_and_muster_respect_each_others_locks() {
         "volume backup db",
         &format!("is locked by process {}", holder.id()),
     );
+    fails(&lab, "volume restore db", "is locked by process");
     holder.kill().expect("it still runs");
     holder.wait().expect("it exits");
     output(&mut restic(&repository, "unlock"));

@@ -10,7 +10,7 @@ use rustic_core::{
 };
 
 use super::{
-    DEMAND, MOMENT, is_dump,
+    DEMAND, MOMENT, describe, is_dump,
     retention::{self, Role},
     size, snapshots, tag,
 };
@@ -120,6 +120,46 @@ pub(crate) fn check(
         .map_err(|_| note_error(store.damaged("it does not read back as it was written")))
 }
 
+/// The moments of a group that retention treats alike in all its repositories.
+#[derive(Debug, Default)]
+pub(crate) struct GroupMoments<'a> {
+    verified: HashSet<&'a str>,
+    /// A volume has shrunk at them, or lacks its backup.
+    unusable: HashSet<&'a str>,
+}
+
+impl<'a> GroupMoments<'a> {
+    /// Takes the job and the earlier snapshots of each volume.
+    pub(crate) fn of(parts: &[(&v1::VolumeJob, &'a [SnapshotFile])]) -> Self {
+        let moments = |all: &'a [SnapshotFile]| {
+            HashSet::<_>::from_iter(all.iter().filter_map(|one| tag(one, MOMENT)))
+        };
+        let present = Vec::from_iter(parts.iter().map(|(job, all)| (job, moments(all))));
+        let mut group = Self::default();
+        for (job, all) in parts {
+            for (one, moment) in all.iter().filter_map(|one| Some((one, tag(one, MOMENT)?))) {
+                let backup = describe(one);
+                // With another `keep`, the other half may just have expired.
+                let is_partial = present.iter().any(|(other, moments)| {
+                    other.keep == job.keep
+                        && other
+                            .volumes
+                            .iter()
+                            .any(|name| backup.others.contains(name))
+                        && !moments.contains(moment)
+                });
+                group
+                    .verified
+                    .extend((backup.id == job.verified_backup_id).then_some(moment));
+                group
+                    .unusable
+                    .extend((is_partial || backup.shrunk_from_bytes.is_some()).then_some(moment));
+            }
+        }
+        group
+    }
+}
+
 /// Forgets the earlier snapshots of the same owner and kind that the job does not keep. The newest always stays, and so
 /// does the one that was verified last.
 pub(crate) fn retain(
@@ -127,7 +167,7 @@ pub(crate) fn retain(
     job: &v1::VolumeJob,
     mut earlier: Vec<SnapshotFile>,
     newest: &SnapshotFile,
-    verified_moments: &[&str],
+    group: &GroupMoments<'_>,
 ) -> RusticResult<()> {
     if job.keep.is_empty() {
         return Ok(());
@@ -146,6 +186,7 @@ pub(crate) fn retain(
         false if job.keeps_scheduled => Role::Kept,
         true if job.reason() == Reason::Schedule => Role::Extra,
         _ if size::shrunk_from(one).is_some() => Role::Extra,
+        _ if tag(one, MOMENT).is_some_and(|moment| group.unusable.contains(moment)) => Role::Extra,
         _ => Role::Counted,
     };
     let backups = earlier.iter().map(|one| (local(one), role(one)));
@@ -154,7 +195,7 @@ pub(crate) fn retain(
         one.id.to_hex().as_str() == job.verified_backup_id
             || tag(one, MOMENT).is_some_and(|moment| {
                 // The other volumes of its group would be left without it.
-                verified_moments.contains(&moment)
+                group.verified.contains(moment)
                     || tag(newest, MOMENT).is_none() && job.reason() == Reason::Demand
             })
     };

@@ -276,7 +276,7 @@ mod tests {
                 repository: Some(v1::BackupRepository {
                     url: dir.path().display().to_string(),
                     path: muster_types::backup::STATE_REPOSITORY.to_owned(),
-                    secrets: None,
+                    ..v1::BackupRepository::default()
                 }),
                 ..v1::VolumeJob::default()
             };
