@@ -34,7 +34,10 @@ use self::{
 pub(crate) use self::{freeze::Freezes, jobs::VolumeJobs, sizes::measure};
 pub use self::{process::run_job as run_volume_job, transfer::VolumeData};
 use crate::{
-    executor::{Executor, ExecutorError, Result, volumes::VolumeStore},
+    executor::{
+        Executor, ExecutorError, Result,
+        volumes::{ForeignMount, VolumeStore},
+    },
     task::context::ContainerDirectory,
 };
 
@@ -283,11 +286,14 @@ impl Volumes {
         let Some(store) = self.executor.volumes() else {
             return Ok(());
         };
+        let foreign = store
+            .foreign_mounts()
+            .await
+            .map_err(|error| error.to_string())?;
         for (name, storage) in volumes {
-            if let Some(container) = store
-                .foreign_writer(name, storage.as_ref().map(HostStorage::path))
-                .await
-                .map_err(|error| error.to_string())?
+            if let Some(ForeignMount { container, .. }) = foreign
+                .iter()
+                .find(|mount| mount.is_of(name, storage.as_ref()))
             {
                 return Err(format!(
                     "container {container}, which Muster did not start, writes to volume {name}; stop it on this node with \

@@ -11,6 +11,7 @@ pub(crate) mod progress;
 pub mod prune;
 pub mod replace;
 pub mod rm;
+pub mod update;
 
 use clap::Subcommand;
 use muster_proto::v1::{self, volume::State};
@@ -40,6 +41,7 @@ pub enum Command {
     Restore(operation::RestoreArgs),
     #[command(visible_alias = "remove")]
     Rm(rm::Args),
+    Update(update::Args),
     Verify(operation::VerifyArgs),
 }
 
@@ -60,6 +62,7 @@ pub async fn run(command: Command, context: &mut Context<'_>) -> Result<(), Erro
         Command::Prune(args) => prune::run(args, context).await,
         Command::Reset(args) => replace::reset(args, context).await,
         Command::Rm(args) => rm::run(args, context).await,
+        Command::Update(args) => update::run(args, context).await,
     }
 }
 

@@ -140,6 +140,7 @@ pub(crate) fn merge_touched(held: &mut TouchedObjects, new: &TouchedObjects, pla
         networks,
         orders,
         stacks,
+        backup_labels: _,
         events: _,
     } = new;
     held.services.extend(services);

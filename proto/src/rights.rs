@@ -81,6 +81,7 @@ const TABLE: &[(&str, AccessRole, CallEffect, &str)] = &[
     ("Routes/GetLocalRoot", Viewer, Read, "cert root"),
     ("Volumes/ListVolumes", Viewer, Read, "volume ls"),
     ("Volumes/CreateVolume", Deployer, Change, "volume create"),
+    ("Volumes/UpdateVolumes", Admin, Change, "volume update"),
     ("Volumes/DeleteVolume", Deployer, Direct, "volume rm"),
     ("Volumes/ReplaceVolume", Admin, Change, "volume replace"),
     ("Volumes/MoveVolume", Admin, Change, "volume move"),

@@ -19,6 +19,21 @@ pub struct NamedVolume {
     pub mount_point: Option<PathBuf>,
 }
 
+#[derive(Clone, Debug)]
+pub struct ForeignMount {
+    pub container: String,
+    pub volume: Option<String>,
+    pub source: PathBuf,
+}
+
+impl ForeignMount {
+    #[must_use]
+    pub fn is_of(&self, name: &str, storage: Option<&HostStorage>) -> bool {
+        self.volume.as_deref() == Some(name)
+            || storage.is_some_and(|storage| self.source == Path::new(storage.path()))
+    }
+}
+
 #[async_trait]
 pub trait VolumeStore: Send + Sync {
     /// Lists the volumes that have a name.
@@ -29,9 +44,9 @@ pub trait VolumeStore: Send + Sync {
     /// Changes nothing if the volume exists.
     async fn create(&self, name: &str, options: &VolumeOptions) -> Result<NamedVolume>;
 
-    /// Returns the name of a running container that is no task, and may write to the volume, or to its path on the host.
-    async fn foreign_writer(&self, _name: &str, _path: Option<&str>) -> Result<Option<String>> {
-        Ok(None)
+    /// Returns what the running containers that are no tasks may write to.
+    async fn foreign_mounts(&self) -> Result<Vec<ForeignMount>> {
+        Ok(Vec::new())
     }
 
     /// Returns whether the daemon sees the same at this path as the engine does.

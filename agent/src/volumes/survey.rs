@@ -78,7 +78,8 @@ impl Volumes {
             of_engine.extend(store.find(name).await?);
         }
         let host = self.on_host.clone();
-        let found = blocking(move || find_all(&host, of_engine, on_host)).await?;
+        let mut found = blocking(move || find_all(&host, of_engine, on_host)).await?;
+        self.add_foreign_writers(store, &mut found).await;
         if !with_sizes {
             return Ok(found.into_iter().map(|(volume, _)| volume).collect());
         }
@@ -100,6 +101,24 @@ impl Volumes {
             volume
         };
         blocking(move || found.into_iter().map(add_details).collect()).await
+    }
+
+    async fn add_foreign_writers(&self, store: &dyn VolumeStore, found: &mut [Found]) {
+        let volumes = found.iter_mut().map(|(volume, _)| volume);
+        let used = Vec::from_iter(
+            volumes.filter(|volume| volume.marker.is_some() || volume.is_unreadable),
+        );
+        if used.is_empty() {
+            return;
+        }
+        let foreign = store.foreign_mounts().await.unwrap_or_default();
+        for volume in used {
+            let storage = self.on_host.storage(&volume.name);
+            let mount = foreign
+                .iter()
+                .find(|mount| mount.is_of(&volume.name, storage.as_ref()));
+            volume.foreign_writer = mount.map(|mount| mount.container.clone());
+        }
     }
 
     async fn supersede(

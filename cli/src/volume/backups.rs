@@ -89,7 +89,8 @@ pub fn age(status: Option<&v1::BackupStatus>, now: Timestamp) -> String {
     };
     let age = status
         .succeeded_at
-        .map(|at| ago(Timestamp::from_millis(at), now));
+        .map(|at| ago(Timestamp::from_millis(at), now))
+        .or(status.is_store_inherited.then(|| "unknown".to_owned()));
     with_trouble(age, &status.error, status.is_overdue)
 }
 

@@ -80,6 +80,8 @@ fn object(volume: &v1::Volume) -> Value {
             "Method": set(&backup.method),
             "Schedule": set(&backup.schedule),
             "Keep": set(&backup.keep),
+            "LabelsOf": set(&backup.labels_of),
+            "Paused": backup.is_paused,
             "NextAt": backup.next_at.map(time),
             "SucceededAt": backup.succeeded_at.map(time),
             "Error": set(&backup.error),
@@ -152,10 +154,17 @@ fn pretty(volume: &v1::Volume, now: Timestamp) -> String {
             .under("Schedule", &backup.schedule);
         let next = backup
             .next_at
-            .map(|at| Timestamp::from_millis(at).to_string());
+            .map(|at| Timestamp::from_millis(at).to_string())
+            .or(backup.is_paused.then(|| {
+                format!(
+                    "paused until service {} mounts the volume",
+                    backup.labels_of
+                )
+            }));
         lines
             .under("Next", next.unwrap_or_default())
             .under("Keep", &backup.keep)
+            .under("Labels of", &backup.labels_of)
             .under("Error", &backup.error);
         if let Some(verification) = &backup.verification {
             lines

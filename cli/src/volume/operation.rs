@@ -4,7 +4,10 @@ use muster_proto::v1;
 use muster_types::parse;
 
 use super::progress::{self, WaitFlags};
-use crate::{context::Context, error::Error};
+use crate::{
+    context::{BatchOutcome, Context},
+    error::Error,
+};
 
 #[derive(clap::Args, Clone, Debug)]
 pub struct OperationFlags {
@@ -80,7 +83,7 @@ pub struct BackupArgs {
     pub name: String,
 }
 
-/// Restore a volume from a backup
+/// Restore volumes from their backups
 ///
 /// The backup is read beside the present data. Then the volume's tasks stop, and start again with the
 /// data of the backup. The former data stays on its node until `volume prune`. The volume need not
@@ -107,9 +110,9 @@ pub struct RestoreArgs {
     pub only: bool,
     #[command(flatten)]
     pub flags: OperationFlags,
-    /// Name or id of the volume
-    #[arg(value_name = "VOLUME")]
-    pub name: String,
+    /// Names or ids of volumes; each group is restored once
+    #[arg(required = true, value_name = "VOLUME")]
+    pub names: Vec<String>,
 }
 
 /// Prove that the latest backup of a volume works
@@ -189,22 +192,53 @@ pub async fn back_up(args: BackupArgs, context: &mut Context<'_>) -> Result<(), 
 }
 
 pub async fn restore(args: RestoreArgs, context: &mut Context<'_>) -> Result<(), Error> {
+    let backup_id = Some(args.from).filter(|from| from != "latest");
+    if args.names.len() > 1 && (backup_id.is_some() || args.new_name.is_some()) {
+        return Err(Error::Failed(
+            "--from and --as are for one volume; restore the others with a command of their own"
+                .to_owned(),
+        ));
+    }
     let daemon = context.connect().await?;
     let request = v1::RestoreVolumeRequest {
-        name: args.name,
+        name: String::new(),
         store: args.store.unwrap_or_default(),
-        backup_id: if args.from == "latest" {
-            String::new()
-        } else {
-            args.from
-        },
+        backup_id: backup_id.unwrap_or_default(),
         node: args.node.unwrap_or_default(),
         new_name: args.new_name.unwrap_or_default(),
         is_alone: args.only,
         bytes_per_second: args.flags.limit_rate.unwrap_or_default(),
     };
-    let begun = daemon.volumes().restore_volume(request).await?;
-    progress::follow(&daemon, begun.into_inner(), args.flags.wait, context).await
+    let (mut restored, mut each) = (Vec::new(), BatchOutcome::default());
+    let is_single = args.names.len() == 1;
+    let known = if is_single {
+        Vec::new()
+    } else {
+        daemon.list_volumes(args.names.clone(), false).await?
+    };
+    for wanted in args.names {
+        let name = known
+            .iter()
+            .find(|volume| volume.id == wanted)
+            .map_or(wanted, |volume| volume.name.clone());
+        if restored.contains(&name) {
+            continue;
+        }
+        let request = v1::RestoreVolumeRequest {
+            name,
+            ..request.clone()
+        };
+        match daemon.volumes().restore_volume(request).await {
+            Ok(begun) => {
+                restored.extend(begun.get_ref().volumes.clone());
+                // After Ctrl-C, no further volume may be replaced.
+                progress::follow(&daemon, begun.into_inner(), args.flags.wait, context).await?;
+            }
+            Err(status) if is_single => return Err(status.into()),
+            Err(status) => each.note(Err(status.into()), context.out)?,
+        }
+    }
+    each.outcome()
 }
 
 pub async fn verify(args: VerifyArgs, context: &mut Context<'_>) -> Result<(), Error> {

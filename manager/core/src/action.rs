@@ -3,7 +3,7 @@
 //! changed since, the action is skipped and the rest of the plan is applied.
 
 use crate::command::{OPERATIONS, PROVENANCE, VOLUMES};
-use muster_types::{id::VolumeId, waiting::VolumeObstacle};
+use muster_types::{id::VolumeId, volume::UnsearchedNodes, waiting::VolumeObstacle};
 use std::{collections::BTreeMap, net::Ipv4Addr};
 
 use muster_types::{
@@ -65,6 +65,8 @@ pub struct VolumeBinding {
     /// The service that uses this data of a bind mount from now on.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub service: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unsearched: Option<UnsearchedNodes>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

@@ -39,6 +39,7 @@ pub(crate) use self::{
 use crate::{
     command::{Command, CommandEntry, CommandOutcome, LAST_SEEN, LogPosition},
     events,
+    operations::settings,
     rejection::Rejection,
     state::State,
 };
@@ -78,8 +79,9 @@ pub fn apply_with_events(
     let is_new_leader = at.term != state.applied.term;
     state.applied = at;
     state.stamped = stamp.at;
-    if entry.format >= LAST_SEEN {
-        state.newest_entry = state.newest_entry.max(entry.format);
+    if entry.format >= LAST_SEEN && entry.format > state.newest_entry {
+        state.newest_entry = entry.format;
+        settings::follow_labels(state);
     }
     if is_new_leader {
         emitted.extend(events::of_leader(state, at.term));
@@ -92,6 +94,9 @@ pub fn apply_with_events(
     let outcome = match dispatch(state, stamp, &entry.command, &mut touched) {
         Ok(outcome) => {
             state.files.collect();
+            if std::mem::take(&mut touched.backup_labels) {
+                settings::follow_labels(state);
+            }
             touched.nodes_of_scopes(state, stamp.version());
             before.compare(state, emitted);
             emitted.append(&mut touched.events);

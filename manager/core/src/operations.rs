@@ -22,6 +22,7 @@ pub mod groups;
 pub mod moves;
 pub mod origins;
 pub mod returns;
+pub mod settings;
 pub mod verification;
 
 use std::time::Duration;
@@ -417,7 +418,10 @@ impl VolumeOperation {
             .all(|(name, marker)| {
                 let volume = state.volumes().get(name);
                 volume.map(|volume| volume.marker()) == *marker
-                    && volume.is_none_or(|volume| volume.node == self.source)
+                    && volume.is_none_or(|volume| {
+                        volume.node == self.source
+                            || volume.node.is_none() && self.spec.is_restore()
+                    })
             })
     }
 }

@@ -40,6 +40,8 @@ pub struct LeaderFacts<'a> {
     pub closed_ports: &'a BTreeMap<NodeId, Vec<ClosedPort>>,
     pub routes: &'a muster_types::route::table::RouteTable,
     pub nodes_without_routes: &'a [NodeId],
+    /// Names of containers that are no tasks, by the node and the volume that they write to.
+    pub foreign_writers: &'a BTreeMap<NodeId, BTreeMap<String, String>>,
     /// The name by which commands find each node of the state.
     pub node_names: &'a BTreeMap<NodeId, String>,
 }
@@ -60,6 +62,7 @@ pub fn list(state: &State, facts: &LeaderFacts<'_>) -> Vec<Problem> {
     problems.retain(|problem| !is_part_of_deployment(state, problem));
     problems.extend(state.stacks().filter_map(of_stack));
     problems.extend(of_volumes(state, facts, &down));
+    problems.extend(of_foreign_writers(state, facts));
     problems.extend(of_backups(state));
     problems.extend(of_stores(state));
     problems.extend(crate::images::problems(state, &down));
@@ -151,6 +154,34 @@ fn of_volumes(state: &State, facts: &LeaderFacts<'_>, down: &Down) -> Vec<Proble
             stack: labels.find_map(|labels| labels.get(STACK_LABEL)).cloned(),
             since,
             ..Problem::new(SubjectKind::Volume, name.to_string(), cause)
+        })
+    });
+    problems.collect()
+}
+
+/// A task does not start beside such a container, but the container may have started later.
+fn of_foreign_writers(state: &State, facts: &LeaderFacts<'_>) -> Vec<Problem> {
+    let all = facts
+        .foreign_writers
+        .iter()
+        .flat_map(|(node, writers)| writers.iter().map(move |one| (*node, one)));
+    let problems = all.filter_map(|(node, (name, container))| {
+        let volume = state
+            .volumes()
+            .get(name)
+            .filter(|volume| volume.node == Some(node))?;
+        state.tasks_of_node(node).find(|task| {
+            task.status.state == muster_types::task_state::TaskState::Running
+                && volumes::of_task(state, task)
+                    .any(|one| one.name == *name && one.mount.is_exclusive())
+        })?;
+        let cause = ProblemCause::VolumeForeignWriter {
+            node: facts.node_name(node),
+            detail: container.clone(),
+        };
+        Some(Problem {
+            stack: volume.labels.get(STACK_LABEL).cloned(),
+            ..Problem::new(SubjectKind::Volume, name.clone(), cause)
         })
     });
     problems.collect()

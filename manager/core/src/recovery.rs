@@ -76,6 +76,7 @@ pub fn recovered(
     apply::interrupt_operations(&mut state);
     if crate::volumes::need_provenance(&state) {
         state.newest_entry = state.newest_entry.max(PROVENANCE);
+        crate::operations::settings::follow_labels(&mut state);
     }
     if state.uses_volumes() {
         let are_needed = crate::volumes::are_needed(&state);

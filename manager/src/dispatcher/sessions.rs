@@ -109,6 +109,14 @@ impl Sessions {
             .collect()
     }
 
+    /// Returns the containers that are no tasks and write to a volume, by node and volume.
+    pub(crate) fn foreign_writers(&self) -> BTreeMap<NodeId, BTreeMap<String, String>> {
+        let sessions = self.volumes().into_values().flatten();
+        sessions
+            .map(|session| (session.node, session.latest().foreign_writers.clone()))
+            .collect()
+    }
+
     /// Returns the latest report of each node with a session. Agents of earlier versions serve no routes.
     pub(crate) fn route_reports(&self) -> BTreeMap<NodeId, Option<Arc<RouteReport>>> {
         self.table()

@@ -83,8 +83,34 @@ pub(crate) struct LatestSurvey {
     /// Storage that a spec will pin, and the time of its admission.
     pub(crate) admitted: BTreeMap<String, (HostStorage, Instant)>,
     pub(crate) details: BTreeMap<String, v1::NodeVolume>,
+    /// Names of containers, by volume.
+    pub(crate) foreign_writers: BTreeMap<String, String>,
     /// The latest finished operation of the node that it knows to be finished.
     pub(crate) settled: Option<muster_types::id::OperationId>,
+}
+
+impl LatestSurvey {
+    fn note_writers(&mut self, names: &[String], found: &[v1::NodeVolume]) {
+        let writers = found
+            .iter()
+            .filter_map(|volume| Some((volume.name.clone(), volume.foreign_writer.clone()?)));
+        self.foreign_writers
+            .retain(|name, _| !names.is_empty() && !names.contains(name));
+        self.foreign_writers
+            .extend(writers.filter(|(_, container)| validate::volume_or_path(container).is_ok()));
+    }
+}
+
+/// Returns the paths that were bound while the node could not look at them. They need a report even if it has nothing there.
+fn awaited_from(state: &State, node: NodeId, names: &[String]) -> Vec<String> {
+    let awaited = state.volumes().pinned().filter(|volume| {
+        volume
+            .unsearched
+            .as_ref()
+            .is_some_and(|all| all.nodes.contains(&node))
+            && (names.is_empty() || names.contains(&volume.name))
+    });
+    awaited.map(|volume| volume.name.clone()).collect()
 }
 
 pub(super) fn channel(node: NodeId) -> (Arc<NodeVolumes>, Inbox) {
@@ -188,6 +214,7 @@ impl NodeVolumes {
                 marker: Some((*marker).into()),
                 successor: successor.clone(),
             });
+        let awaited = replica.read(|state| awaited_from(state, self.node, &names));
         let survey = Survey {
             host_volumes: replica.read(|state| self.host_volumes(state, &names, &claims)),
             supersessions: supersessions.collect(),
@@ -221,12 +248,17 @@ impl NodeVolumes {
         let mut found = response.error.map_or(Ok(response.volumes), Err)?;
         found.retain(|volume| validate::volume_or_path(&volume.name).is_ok());
 
-        let (changes, is_first) = replica.read(|state| {
+        let (mut changes, is_first) = replica.read(|state| {
             (
                 changes(state, self.node, &names, &found),
                 !state.volumes().is_surveyed(self.node),
             )
         });
+        let absent = awaited.into_iter().filter(|name| {
+            response.knows_groups && found.iter().all(|volume| volume.name != *name)
+        });
+        changes.extend(absent.map(|name| (name, None)));
+        self.latest().note_writers(&names, &found);
         if with_sizes {
             let details = &mut self.latest().details;
             details.retain(|name, _| !is_complete && !names.contains(name));
@@ -300,7 +332,9 @@ impl NodeVolumes {
         }
         all.retain(|name, _| names.is_empty() || names.contains(name));
         let described = all.into_iter().map(|(name, storage)| {
-            let is_settled = |row: &Volume| row.content.has_data() && row.provisional_for.is_none();
+            let is_settled = |row: &Volume| {
+                row.content.has_data() && row.provisional_for.is_none() && row.unsearched.is_none()
+            };
             let volume = HostVolume {
                 storage: Some((&storage).into()),
                 claim: claims

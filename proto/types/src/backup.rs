@@ -1,7 +1,7 @@
 //! Settings of backups.
 //!
-//! A volume's policy is a set of labels of a service that mounts it. A change of labels replaces no container,
-//! is part of a stack's revision, and passes through Docker's API.
+//! They are a field of the volume. A service writes them as labels, because a change of labels replaces no container, is part
+//! of a stack's revision, and passes through Docker's API.
 
 mod location;
 
@@ -38,6 +38,42 @@ pub const STATE_REPOSITORY: &str = "cluster";
 /// In the owner of a backup, separates the id of its volume or cluster from the incarnation of a restored cluster.
 pub const RESTORED: char = '@';
 
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BackupSettings {
+    pub policy: BackupPolicy,
+    pub source: SettingsSource,
+    /// They came from labels, and no service mounts the volume, or not the one that makes its dumps. Further runs would
+    /// only displace the older backups, or fail.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_paused: bool,
+    /// An admin's settings, which return when the labels are gone.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replaced: Option<Box<Self>>,
+}
+
+/// Who has written the backup settings of a volume.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum SettingsSource {
+    /// The service may be gone.
+    Labels {
+        service: String,
+        stack: Option<String>,
+    },
+    /// An admin, who may have named a service.
+    Request { service: Option<String> },
+}
+
+impl SettingsSource {
+    /// Returns the service that runs the commands.
+    #[must_use]
+    pub fn service(&self) -> Option<&str> {
+        match self {
+            Self::Labels { service, .. } => Some(service),
+            Self::Request { service } => service.as_deref(),
+        }
+    }
+}
+
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupPolicy {
     pub store: String,
@@ -45,12 +81,12 @@ pub struct BackupPolicy {
     pub method: BackupMethod,
     pub keep: Retention,
     /// An operation has no copy of it.
-    #[serde(default, skip)]
+    #[serde(default, skip_serializing_if = "VerificationPolicy::is_empty")]
     pub verification: VerificationPolicy,
 }
 
 /// When a backup is restored for a trial, and what checks it then.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VerificationPolicy {
     pub schedule: Option<Schedule>,
     /// Empty if the health check is enough.
@@ -90,9 +126,58 @@ impl BackupPolicy {
         volume: &str,
     ) -> Result<Option<Self>, String> {
         let values = LABEL_KEYS.map(|key| labels.get(&label(volume, key)).map(String::as_str));
-        if values.iter().all(Option::is_none) {
-            return Ok(None);
+        let has_any = values.iter().any(Option::is_some);
+        has_any.then(|| Self::parse(values)).transpose()
+    }
+
+    /// Returns the policy with other values for some of [`LABEL_KEYS`]. An empty one stands for the default.
+    pub fn changed(&self, changes: [Option<&str>; 8]) -> Result<Self, String> {
+        let [
+            store,
+            cron,
+            zone,
+            method,
+            command,
+            keep,
+            verify_cron,
+            verify_command,
+        ] = changes;
+        fn or<'a>(new: Option<&'a str>, own: Option<&'a str>) -> Option<&'a str> {
+            new.or(own).filter(|value| !value.is_empty())
         }
+        let schedules = [&self.schedule, &self.verification.schedule].map(Option::as_ref);
+        let [own_cron, own_verify_cron] = schedules.map(|own| Some(own?.cron.as_str()));
+        let (cron, verify_cron) = (or(cron, own_cron), or(verify_cron, own_verify_cron));
+        let own_zone = schedules[0]
+            .or(schedules[1])
+            .filter(|_| cron.or(verify_cron).is_some());
+        let mut policy = Self::parse([
+            or(store, Some(&self.store)),
+            cron,
+            or(zone, own_zone.map(|own| own.time_zone.as_str())),
+            or(method, None),
+            or(command, None),
+            or(keep, None),
+            verify_cron,
+            or(verify_command, None),
+        ])?;
+        let has_command = matches!(self.method, BackupMethod::Command(_));
+        if method.is_none() && command.is_none_or(|command| command.is_empty() && !has_command) {
+            policy.method = self.method.clone();
+        }
+        if keep.is_none() {
+            policy.keep = self.keep.clone();
+        }
+        if verify_command.is_none() {
+            policy
+                .verification
+                .command
+                .clone_from(&self.verification.command);
+        }
+        Ok(policy)
+    }
+
+    fn parse(values: [Option<&str>; 8]) -> Result<Self, String> {
         let [
             store,
             cron,
@@ -120,7 +205,7 @@ impl BackupPolicy {
                 .unwrap_or_default(),
         };
         let store = store.filter(|store| !store.is_empty());
-        Ok(Some(Self {
+        Ok(Self {
             store: store
                 .ok_or("it names no store; add one that `muster backup-store ls` lists")?
                 .to_owned(),
@@ -132,7 +217,14 @@ impl BackupPolicy {
                 .transpose()
                 .map_err(|error| error.to_string())?
                 .unwrap_or_default(),
-        }))
+        })
+    }
+
+    /// Returns whether volumes with these policies are backed up at the same moments.
+    #[must_use]
+    pub fn is_in_step_with(&self, other: &Self) -> bool {
+        (&self.store, &self.schedule, &self.method)
+            == (&other.store, &other.schedule, &other.method)
     }
 }
 
@@ -145,19 +237,14 @@ fn arguments(command: &str) -> Option<Vec<String>> {
 }
 
 impl VerificationPolicy {
+    fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+
     pub fn parse_command(command: &str) -> Result<Vec<String>, String> {
         arguments(command).ok_or_else(|| {
             "the command of the verification is empty; write one, or leave it out".to_owned()
         })
-    }
-}
-
-impl BackupPolicy {
-    /// Returns whether volumes with these policies are backed up at the same moments.
-    #[must_use]
-    pub fn is_in_step_with(&self, other: &Self) -> bool {
-        (&self.store, &self.schedule, &self.method)
-            == (&other.store, &other.schedule, &other.method)
     }
 }
 
@@ -211,6 +298,14 @@ impl Retention {
     pub const PERIODS: [&str; 6] = ["last", "hourly", "daily", "weekly", "monthly", "yearly"];
     /// Maximum count for one period. Each backup reads the list of all earlier ones.
     pub const COUNT_MAX: u32 = 10_000;
+
+    /// Returns whether it may remove a backup that `before` has kept.
+    #[must_use]
+    pub fn may_remove_from(&self, before: &Self) -> bool {
+        let is_lower =
+            |(period, count): (&String, &u32)| self.0.get(period).copied().unwrap_or(0) < *count;
+        !self.0.is_empty() && (before.0.is_empty() || before.0.iter().any(is_lower))
+    }
 
     /// Parses `daily=7,weekly=4`, or `all`.
     pub fn parse(text: &str) -> Result<Self, ParseError> {
@@ -301,6 +396,38 @@ mod tests {
             ("time_zone", "UTC"),
         ] {
             assert!(policy(&[("store", "s"), wrong]).is_err(), "{wrong:?}");
+        }
+    }
+
+    #[test]
+    fn a_change_keeps_the_other_settings() {
+        let parsed = |text: &str| {
+            let pairs = text.split(' ').filter_map(|pair| pair.split_once('='));
+            policy(&Vec::from_iter(pairs.chain([("store", "s")]))).map(Option::unwrap)
+        };
+        let zoned = "schedule=@daily time_zone=Europe/Berlin";
+        let full = format!("{zoned} command=dump keep=last=2 verify_command=check");
+        for (before, change, after) in [
+            (&*full, ("store", "s"), &*full),
+            (
+                zoned,
+                ("schedule", "@weekly"),
+                "schedule=@weekly time_zone=Europe/Berlin",
+            ),
+            (zoned, ("schedule", ""), ""),
+            ("command=dump", ("method", "stop"), "method=stop"),
+            ("command=dump", ("command", ""), ""),
+            ("method=stop", ("command", ""), "method=stop"),
+            ("method=stop", ("command", "dump"), "command=dump"),
+            ("keep=last=2", ("keep", ""), ""),
+            ("", ("time_zone", "UTC"), "time_zone=UTC"),
+        ] {
+            let changes = LABEL_KEYS.map(|key| (key == change.0).then_some(change.1));
+            assert_eq!(
+                parsed(before).unwrap().changed(changes),
+                parsed(after),
+                "{before} {change:?}"
+            );
         }
     }
 

@@ -155,6 +155,11 @@ pub enum ProblemCause {
     VolumeSuperseded {
         node: String,
     },
+    /// A container that Muster did not start writes to the volume beside a task. `detail` is its name.
+    VolumeForeignWriter {
+        node: String,
+        detail: String,
+    },
     /// Several nodes have data under the volume's name.
     VolumeConflict {
         nodes: Vec<String>,
@@ -278,6 +283,7 @@ impl ProblemCause {
             Self::VolumeMissing { .. } => "volume-missing",
             Self::VolumeSuperseded { .. } => "volume-superseded",
             Self::VolumeConflict { .. } => "volume-conflict",
+            Self::VolumeForeignWriter { .. } => "volume-foreign-writer",
             Self::BackupFailed { .. } => "backup-failed",
             Self::BackupOverdue { .. } => "backup-overdue",
             Self::VerificationFailed { .. } => "verification-failed",
@@ -314,6 +320,7 @@ impl ProblemCause {
             Self::VolumeNodeDown { node }
             | Self::VolumeNodeRemoved { node }
             | Self::VolumeSuperseded { node }
+            | Self::VolumeForeignWriter { node, .. }
             | Self::VolumeMissing { node } => std::slice::from_ref(node),
             Self::NoLeader { .. }
             | Self::QuorumAtRisk { .. }

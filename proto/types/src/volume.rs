@@ -8,6 +8,7 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 use crate::{
+    backup::BackupSettings,
     host_storage::HostStorage,
     id::{NodeId, UploadId, VolumeId},
     mount::{Mount, MountSource, VolumeOptions, plain_path},
@@ -128,6 +129,28 @@ pub struct Volume {
     /// another node.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub services: BTreeSet<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unsearched: Option<UnsearchedNodes>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backup: Option<BackupSettings>,
+}
+
+/// Nodes that could not look at a path when its first task was placed. They may have the right files.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UnsearchedNodes {
+    pub nodes: BTreeSet<NodeId>,
+    /// Of the files with which the task began.
+    pub digest: Option<u64>,
+}
+
+impl UnsearchedNodes {
+    /// Returns whether the task might have started on this copy, and with other files.
+    #[must_use]
+    pub fn has_other_files(&self, node: NodeId, copy: VolumeCopy) -> bool {
+        self.nodes.contains(&node)
+            && copy.is_data()
+            && (self.digest.is_none() || copy != VolumeCopy::Found(self.digest))
+    }
 }
 
 impl Volume {
@@ -147,6 +170,16 @@ impl Volume {
                 .unknown_generations
                 .iter()
                 .any(|range| range.contains(&generation))
+    }
+
+    /// Notes what a node has at the path. Unless that is a conflict, its later files do not matter.
+    pub fn note_search(&mut self, node: NodeId, found: Option<VolumeCopy>) {
+        self.unsearched.take_if(|all| {
+            if found.is_none_or(|copy| !all.has_other_files(node, copy)) {
+                all.nodes.remove(&node);
+            }
+            all.nodes.is_empty()
+        });
     }
 
     /// Continues with a later generation that a node has.

@@ -84,6 +84,54 @@ fn a_database_and_its_log_are_backed_up_at_one_moment_and_restored_together() {
 }
 
 #[muster_lab::test(full(embedded))]
+fn a_group_keeps_its_good_backups_whole_while_one_volume_has_shrunk() {
+    require!(busybox::present());
+    let lab = BusyboxCluster::make(binary(), 1);
+    add_directory(&lab);
+    lab.create(
+        "db",
+        "--mount source=db,target=/db --mount source=redo,target=/redo IMAGE",
+    );
+    let fill = |text: &str| {
+        lab.shell(
+            "db",
+            &format!("seq 999 | tee /db/rows >/redo/rows; echo {text} >/redo/name"),
+        )
+    };
+    let back_up = "volume backup --keep last=2 db";
+    fill("good");
+    lab.muster(back_up);
+    let good = lab.muster("volume backups --quiet db");
+    lab.shell("db", "rm /db/rows");
+    for _ in 0..2 {
+        fails(&lab, back_up, "--accept-size db");
+    }
+    fill("repaired");
+    lab.muster(back_up);
+    for line in [
+        "service scale db=0",
+        "volume reset db",
+        &format!("volume restore --from {good} db"),
+        "service scale db=1",
+    ] {
+        lab.muster(line);
+    }
+    assert_eq!(lab.shell("db", "cat /redo/name"), "good");
+    assert_eq!(
+        lab.muster("volume restore db redo")
+            .matches("are restored")
+            .count(),
+        1
+    );
+
+    lab.until_shell("db", "rm /db/rows /redo/rows");
+    fails(&lab, "volume backup --accept-size db", "--accept-size redo");
+    lab.muster("volume backup --accept-size redo");
+    lab.muster("volume backup --only db");
+    fails(&lab, "volume verify db", "was made alone");
+}
+
+#[muster_lab::test(full(embedded))]
 fn volumes_with_one_schedule_share_their_runs_and_others_stay_apart() {
     require!(busybox::present());
     let lab = BusyboxCluster::make(binary(), 1);

@@ -161,3 +161,53 @@ fn a_volume_that_fills_over_half_of_its_disk_is_backed_up_and_restored() {
     lab.muster("service rm app");
     lab.muster("volume rm db");
 }
+
+#[muster_lab::test(full(embedded))]
+fn an_admin_sets_the_backups_of_a_volume_unless_labels_do() {
+    require!(busybox::present());
+    let mut lab = with_volume(1, 0);
+    let update = |flags: &str| format!("volume update {flags} db");
+    fails(&lab, &update("--backup-schedule @daily"), "names no store");
+    add_directory(&lab);
+    let task = lab.muster("service ps --quiet app");
+    for (flags, said) in [
+        ("--backup-store typo", "no backup store typo"),
+        ("--backup-keep daily", "a period without a count"),
+        (
+            "--backup-command hostname --backup-service typo",
+            "no service typo mounts",
+        ),
+        ("--backup-schedule @daily typo", "no volume typo"),
+    ] {
+        fails(&lab, &update(flags), said);
+    }
+    lab.cluster[0].ok(&["volume", "update", "--backup-schedule", "* * * * *", "db"]);
+    lab.muster(&update("--backup-keep last=3"));
+    lab.cluster[0].stop();
+    lab.cluster[0].restart();
+    let settings = "volume inspect --format {{.Backup.Schedule}},{{.Backup.Keep}} db";
+    lab.until_shown(settings, "* * * * * (UTC),last=3");
+    lab.until_shown("volume inspect db", "\"Step\"");
+    lab.until_shown("volume backups db", "schedule");
+    assert_eq!(lab.muster("service ps --quiet app"), task);
+    fails(&lab, "backup-store rm nas", "--backup-rm db");
+
+    lab.muster("service update --label-add muster.backup.db.store=nas --label-add muster.backup.db.schedule=@yearly app");
+    fails(
+        &lab,
+        &update("--backup-rm"),
+        "the labels of service app set",
+    );
+    lab.muster("service rollback app");
+    lab.until_shown(settings, "* * * * * (UTC),last=3");
+    lab.muster(&update("--backup-rm"));
+    lab.muster("service rollback app");
+    lab.muster("service rm app");
+    lab.until_shown(
+        "volume inspect --pretty db",
+        "paused until service app mounts",
+    );
+    lab.until_shown("volume backup db", "is in store");
+    lab.muster("backup-store rm nas");
+    assert_eq!(lab.muster("volume ls --format {{.Backup}}"), "-");
+}

@@ -157,6 +157,10 @@ fn different_files_wait_for_a_choice_and_a_directory_that_is_gone_is_not_created
     lab.until_shown("volume ls", "in-use");
     assert_eq!(lab.until_shell("db", "cat /data/orders"), "right");
 
+    lab.until_shown(
+        "service update --label-add muster.scope./typo=node db",
+        "names the source of no bind mount",
+    );
     lab.muster(&format!(
         "service update --label-add muster.scope.{data}=node db"
     ));
@@ -205,11 +209,18 @@ fn a_volume_on_a_disk_of_its_own_is_pinned_and_restored_only_while_that_is_empty
         "service scale shop_db=0",
         "volume reset shop_db",
         "volume restore shop_db",
-        "volume prune --force",
-        "service scale shop_db=1",
     ] {
         lab.muster(line);
     }
+    let archive = lab.hosts.dir().join("db.tar");
+    lab.muster(&format!("volume export shop_db {}", archive.display()));
+    let listed = output(Command::new("tar").arg("-tf").arg(archive));
+    assert!(
+        listed.contains("rows") && !listed.contains(".muster-"),
+        "{listed}"
+    );
+    lab.muster("volume prune --force");
+    lab.muster("service scale shop_db=1");
     assert_eq!(
         lab.until_shell("shop_db", "cat /data/rows; ls -A /data; stat -c %u /data"),
         "first\nrows\n1000"
@@ -242,7 +253,7 @@ impl Drop for LoopDevice {
 }
 
 #[muster_lab::test(full(embedded, docker))]
-fn a_volume_on_a_device_is_backed_up_and_restored() {
+fn a_volume_on_a_device_is_restored_also_after_it_was_formatted_again() {
     require!(busybox::present().and_then(|()| small_disk::present()));
     let lab = BusyboxCluster::make(binary(), 1);
     add_directory(&lab);
@@ -266,6 +277,19 @@ fn a_volume_on_a_device_is_backed_up_and_restored() {
     lab.shell("db", "echo first >/data/rows");
     lab.muster("volume backup --method stop db");
     lab.shell("db", "rm /data/rows");
+    lab.muster("volume restore db");
+    assert_eq!(lab.until_shell("db", "cat /data/rows"), "first");
+
+    lab.muster("service scale db=0");
+    muster_lab::wait::until("the device to be free", || {
+        let made = Command::new("mkfs.ext4")
+            .args(["-qF", &device.0])
+            .output()
+            .expect("mkfs runs");
+        made.status.success().then_some(()).ok_or(made)
+    });
+    lab.muster("service scale --detach db=1");
+    lab.until_shown("service ps --no-trunc db", "is gone from this node");
     lab.muster("volume restore db");
     assert_eq!(lab.until_shell("db", "cat /data/rows"), "first");
 }

@@ -118,7 +118,10 @@ fn a_rehearsal_leaves_the_store_alone_until_it_replaces_the_original() {
     let spare = &lab.cluster[1];
     let until = |line: &str| wait::until(line, || run(spare, line));
     until(&format!("node rm --force {}", lab.cluster[0].node_id()));
+    let age = || until("volume ls --format {{.Backup}}");
+    assert_eq!(age(), "unknown\n");
     until("volume restore db");
+    assert!(age().contains("ago"));
     assert_eq!(until("exec app cat /v/rows"), "first\n");
     says(
         run(spare, "status --format {{.Kind}}"),
@@ -164,4 +167,40 @@ fn a_rehearsal_leaves_the_store_alone_until_it_replaces_the_original() {
     says(run(spare, "volume backup db"), true, "is in store");
     assert!(!lab.muster("volume backups --quiet db").contains(&original));
     until("status");
+}
+
+#[muster_lab::test(full(embedded))]
+fn a_store_that_a_rehearsal_adds_later_is_undecided_too() {
+    require!(busybox::present());
+    let mut lab = with_volume(2, 0);
+    lab.cluster[1].ok(&["leave"]);
+    let dir = lab.hosts.dir().display().to_string();
+    std::fs::write(format!("{dir}/key"), [7; 32]).expect("a file");
+    lab.muster(&format!("backup --key-file {dir}/key {dir}/state"));
+    add_directory(&lab);
+    lab.muster("volume backup db");
+    lab.hosts.cut(1);
+    let before = files(&Path::new(&dir).join("store"));
+    says(
+        run(
+            &lab.cluster[1],
+            &format!("restore --force --key-file {dir}/key {dir}/state"),
+        ),
+        true,
+        "is restored",
+    );
+    lab.cluster[1].note_cluster();
+    let until = |line: &str| wait::until(line, || run(&lab.cluster[1], line));
+    let added = until(&format!(
+        "backup-store add nas {dir}/store --password-file {dir}/store/password"
+    ));
+    assert!(added.contains("--replace-original nas"), "{added}");
+    until(&format!("node rm --force {}", lab.cluster[0].node_id()));
+    until("volume restore db");
+    says(
+        run(&lab.cluster[1], "volume backup --keep last=1 db"),
+        false,
+        "removes nothing from store nas",
+    );
+    assert_eq!(files(&Path::new(&dir).join("store")), before);
 }

@@ -75,6 +75,7 @@ fn a_backup_is_verified_without_network_and_without_touching_the_cluster() {
     );
     lab.until_shown("status --format {{.Kind}}", "verification-failed");
     until_clean(&lab, "db\nlogs");
+    fails(&lab, "volume verify db", "repeat it with --command");
     for _ in 0..2 {
         lab.muster("volume backup db");
     }

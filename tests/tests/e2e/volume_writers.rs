@@ -115,4 +115,21 @@ fn a_task_waits_while_a_container_of_compose_writes_to_its_volume() {
         &format!("volume move db --to {}", lab.cluster[1].node_id()),
         "container late",
     );
+    lab.until_shown("status", "docker rm --force late");
+
+    let path = lab.hosts.dir().join("data");
+    std::fs::create_dir(&path).expect("a directory");
+    start("shop-files-1", &format!("{}:/v", path.display()));
+    lab.create(
+        "files",
+        &format!(
+            "--detach HOST0 --mount type=bind,source={},target=/v IMAGE",
+            path.display()
+        ),
+    );
+    lab.until_shown("service ps --no-trunc files", "container shop-files-1");
+    for name in ["late", "shop-files-1"] {
+        block_on(client().kill_container(name, None::<KillContainerOptions>)).expect("it stops");
+    }
+    lab.until_shown("status", "all is well");
 }

@@ -5,10 +5,10 @@
 //! place (moby `daemon/volume/service/store.go`, `create`). Such a task is rejected here.
 
 use super::Docker;
-use crate::executor::volumes::{NamedVolume, VolumeStore};
+use crate::executor::volumes::{ForeignMount, NamedVolume, VolumeStore};
 use async_trait::async_trait;
 use bollard::{
-    models::{MountPoint, VolumeCreateRequest},
+    models::VolumeCreateRequest,
     query_parameters::{ListContainersOptions, ListVolumesOptions, RemoveVolumeOptions},
 };
 use std::{collections::HashMap, path::Path};
@@ -71,41 +71,38 @@ impl VolumeStore for Docker {
             .map_err(failure::of_engine)
     }
 
-    async fn foreign_writer(&self, name: &str, path: Option<&str>) -> Result<Option<String>> {
-        // Without `all`, the list has the containers that run, are paused or restart. No filter matches a bind mount's source.
-        let filters = HashMap::from([("volume".to_owned(), vec![name.to_owned()])]);
-        let options = ListContainersOptions {
-            filters: path.is_none().then_some(filters),
-            ..ListContainersOptions::default()
-        };
-        let is_volume = |mount: &MountPoint| {
-            let source = mount.source.as_deref().map(Path::new);
-            mount.name.as_deref() == Some(name)
-                || path.is_some_and(|path| source == Some(Path::new(path)))
-        };
-        let listed = self.client().await?.list_containers(Some(options)).await;
-        let writer = listed
-            .map_err(failure::of_engine)?
-            .into_iter()
-            .find(|container| {
-                let mut mounts = container.mounts.iter().flatten();
-                mounts.any(|mount| is_volume(mount) && mount.rw == Some(true))
-                    && !ownership::is_listed_as_task(container)
-                    && !container
-                        .id
-                        .as_ref()
-                        .is_some_and(|id| self.own_containers.contains(id))
-            });
-        Ok(writer.map(|container| {
+    async fn foreign_mounts(&self) -> Result<Vec<ForeignMount>> {
+        // Without `all`, the list has the containers that run, are paused or restart.
+        let listed = self
+            .client()
+            .await?
+            .list_containers(None::<ListContainersOptions>)
+            .await;
+        let mut found = Vec::new();
+        for container in listed.map_err(failure::of_engine)? {
+            let id = container.id.clone().unwrap_or_default();
+            if ownership::is_listed_as_task(&container) || self.own_containers.contains(&id) {
+                continue;
+            }
             // The names of links have a further slash.
             let mut names = container
                 .names
                 .iter()
                 .flatten()
                 .filter_map(|name| name.strip_prefix('/'));
-            let name = names.find(|name| !name.contains('/')).map(str::to_owned);
-            name.or(container.id).unwrap_or_default()
-        }))
+            let name = names.find(|name| !name.contains('/')).unwrap_or(&id);
+            let written = container
+                .mounts
+                .iter()
+                .flatten()
+                .filter(|mount| mount.rw == Some(true));
+            found.extend(written.map(|mount| ForeignMount {
+                container: name.to_owned(),
+                volume: mount.name.clone(),
+                source: mount.source.clone().unwrap_or_default().into(),
+            }));
+        }
+        Ok(found)
     }
 
     /// The daemon's unit has `PrivateTmp=`.

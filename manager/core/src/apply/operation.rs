@@ -69,6 +69,7 @@ pub(super) fn apply(
         }
         OperationCommand::PutStore { store, is_update } => stores::put(state, store, *is_update)?,
         OperationCommand::RemoveStore { name } => stores::remove(state, name)?,
+        OperationCommand::SetBackups(changes) => stores::set_backups(state, changes)?,
         OperationCommand::SetCursor {
             subject,
             before,
@@ -150,6 +151,7 @@ fn begin(
         {
             state.volumes_mut().put(Volume {
                 provisional_for: None,
+                unsearched: None,
                 ..volume
             });
         }

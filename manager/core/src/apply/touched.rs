@@ -41,6 +41,8 @@ pub struct TouchedObjects {
     pub orders: bool,
     /// The revisions or the deployment of a stack changed.
     pub stacks: bool,
+    /// Labels may now say something else about the backups of a volume. Like `events`, it does not leave `apply`.
+    pub backup_labels: bool,
     /// Events for users. [`super::apply_with_events`] takes them out so that nobody else finds any.
     pub events: Vec<Event>,
 }
@@ -52,6 +54,12 @@ impl TouchedObjects {
             self.dirty.add_service(service.id);
         }
         events::of_service(before, after, &mut self.events);
+        let [old, new] = [before, after].map(|service| {
+            let spec = &service?.spec;
+            let mounts = &spec.task.container.mounts;
+            (!mounts.is_empty()).then_some((mounts, &spec.labels, spec.mode))
+        });
+        self.backup_labels |= old != new;
         let ports = |service: Option<&Service>| {
             service
                 .filter(|service| assign::has_ingress_ports(service))

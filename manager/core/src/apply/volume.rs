@@ -124,6 +124,8 @@ fn new(stamp: EntryStamp, id: VolumeId, name: &str) -> Volume {
         provisional_for: None,
         storage: None,
         services: BTreeSet::new(),
+        unsearched: None,
+        backup: None,
     }
 }
 
@@ -169,6 +171,7 @@ fn next_generation(state: &State, volume: &Volume) -> u64 {
 fn put(state: &mut State, volume: Volume, touched: &mut TouchedObjects) {
     let before = state.volumes().get(&volume.name);
     events::of_volume(state, before, Some(&volume), &mut touched.events);
+    touched.backup_labels |= before.is_none_or(|before| before.node != volume.node);
     touched.nodes.extend(
         volume
             .node
@@ -211,6 +214,7 @@ pub(super) fn replace(
         since: stamp.version(),
         node_hostname: None,
         provisional_for: None,
+        unsearched: None,
         ..volume
     };
     put(state, volume, touched);
@@ -388,6 +392,7 @@ pub(super) fn bind(
             .filter(|one| !volume.services.contains(*one))
         {
             volume.services.insert(service.clone());
+            touched.backup_labels = true;
             // Other services with the path now know whether they share this volume.
             touched.every_service(state.services.keys().copied());
             if volume.node == Some(node) {
@@ -402,6 +407,7 @@ pub(super) fn bind(
             volume.content = ExpectedContent::Existing;
         }
         volume.provisional_for = binding.is_provisional.then(|| service.to_owned());
+        volume.unsearched.clone_from(&binding.unsearched);
         put(
             state,
             Volume {

@@ -1,6 +1,7 @@
 //! Commands about moves, backups and restores.
 
 use muster_types::{
+    backup::BackupSettings,
     id::{NodeId, OperationId},
     node::NodeSpec,
     schedule::ScheduleCursor,
@@ -48,6 +49,8 @@ pub enum OperationCommand {
     RemoveStore {
         name: String,
     },
+    /// Replaces or removes the backup settings of these volumes. Rejected if labels set those of one.
+    SetBackups(Vec<(String, Option<BackupSettings>)>),
     /// Follows a new, changed or removed schedule. Void unless the record still has the cursor `before`.
     SetCursor {
         subject: BackupSubject,
@@ -74,7 +77,7 @@ impl OperationCommand {
             Self::SetCursor { subject, .. } => matches!(subject, BackupSubject::Verification(_)),
             Self::ForgetCopy(copy) => copy.is_latest,
             Self::PutStore { store, .. } => store.is_read_only || store.is_inherited,
-            Self::Return(_) => true,
+            Self::Return(_) | Self::SetBackups(_) => true,
             Self::Progress { .. }
             | Self::Fail { .. }
             | Self::Drain { .. }

@@ -6,19 +6,16 @@ use std::{
 };
 
 use muster_types::{
-    backup::{BackupMethod, BackupPolicy, LABEL_PREFIX, Retention},
+    backup::{BackupMethod, BackupPolicy, Retention, SettingsSource},
     id::{NodeId, OperationId},
     node::NodeState,
     schedule::{DueRun, ScheduleCursor},
-    service::Service,
-    stack::owner,
     time::Timestamp,
-    volume::Pinning,
 };
 
 use super::{
     BackupPart, BackupReason, Maintenance, OperationFailure, OperationKind, OperationSpec,
-    VolumeOperation, groups, moves,
+    VolumeOperation, groups, moves, settings,
     verification::{self, VerificationRequest},
 };
 use crate::{
@@ -26,7 +23,6 @@ use crate::{
     plan::IdSource,
     stack::ClusterView,
     state::{BackupRecord, BackupSubject, State},
-    volumes,
 };
 
 /// Minimum time between two checks of a repository. It is below a day, so each nightly backup has one.
@@ -45,90 +41,32 @@ const RETRY_WINDOW_OF_STOP: Duration = Duration::from_hours(1);
 /// A clock that was set back by less repeats no run. After a larger step, the schedule follows it.
 const CLOCK_STEP_MAX: Duration = Duration::from_hours(3);
 
-/// A policy, and the service that has it.
-pub type Policies<'a> = BTreeMap<BackupSubject, (BackupPolicy, Option<&'a Service>)>;
+/// The policies that are in effect.
+pub type Policies = BTreeMap<BackupSubject, (BackupPolicy, SettingsSource)>;
 
-fn labels(service: &Service) -> impl Iterator<Item = (&String, &String)> {
-    service
-        .spec
-        .labels
-        .iter()
-        .filter(|(key, _)| key.starts_with(LABEL_PREFIX))
-}
-
-pub(crate) fn user_of_store<'a>(state: &'a State, store: &str) -> Option<&'a Service> {
-    state.services().find(|service| {
-        labels(service).any(|(key, value)| key.ends_with(".store") && value == store)
-    })
-}
-
-/// The backup settings that a service has for one volume.
-#[derive(Debug)]
-pub struct BackupSetting<'a> {
-    pub volume: String,
-    pub policy: BackupPolicy,
-    pub service: &'a Service,
-    pub writes: bool,
-}
-
-/// Returns the valid settings in the service's labels.
+/// Returns the policies of all writable stores, and of the volumes with data.
 #[must_use]
-pub fn settings<'a>(state: &'a State, service: &'a Service) -> Vec<BackupSetting<'a>> {
-    if labels(service).next().is_none() {
-        return Vec::new();
-    }
-    let mounted =
-        volumes::of_service(state, service).filter(|mounted| mounted.pinning != Pinning::Never);
-    let found = mounted.filter_map(|mounted| {
-        let name = mounted.mount.data_source()?;
-        Some(BackupSetting {
-            policy: BackupPolicy::from_labels(&service.spec.labels, name).ok()??,
-            writes: !mounted.mount.read_only,
-            volume: mounted.name.into_owned(),
-            service,
-        })
-    });
-    found.collect()
-}
-
-/// Returns the policies of all writable stores and pinned volumes. If several services have one for a volume, those of the
-/// volume's stack come first, and among them one that writes to it and is no job.
-#[must_use]
-pub fn policies(state: &State) -> Policies<'_> {
-    let ranked = state
-        .services()
-        .flat_map(|service| settings(state, service))
-        .filter_map(|setting| {
-            let (volume, service) = (state.volumes().get(&setting.volume)?, setting.service);
-            let rank = (
-                owner(&volume.labels) != owner(&service.spec.labels),
-                service.run.is_some(),
-                !setting.writes,
-                &service.spec.name,
-            );
-            volume.content.has_data().then_some((rank, setting))
-        });
-    let mut found = Vec::from_iter(ranked);
-    found.sort_by_key(|(rank, _)| *rank);
+pub fn policies(state: &State) -> Policies {
     let mut policies = Policies::new();
-    for (
-        _,
-        BackupSetting {
-            volume,
-            mut policy,
-            service,
-            ..
-        },
-    ) in found
-    {
-        if state.operations().is_read_only(&policy.store) {
+    for (name, settings) in settings::all(state) {
+        let mut policy = settings.policy;
+        if settings.is_paused {
+            policy = BackupPolicy {
+                store: policy.store,
+                ..BackupPolicy::default()
+            };
+        } else if state.operations().is_read_only(&policy.store) {
             policy.schedule = None;
         }
-        policies
-            .entry(BackupSubject::Volume(volume))
-            .or_insert((policy, Some(service)));
+        if state
+            .volumes()
+            .get(&name)
+            .is_some_and(|volume| volume.content.has_data())
+        {
+            policies.insert(BackupSubject::Volume(name), (policy, settings.source));
+        }
     }
-    let verifications = policies.iter().filter_map(|(subject, (policy, service))| {
+    let verifications = policies.iter().filter_map(|(subject, (policy, source))| {
         let (BackupSubject::Volume(name), Some(schedule)) =
             (subject, &policy.verification.schedule)
         else {
@@ -140,7 +78,7 @@ pub fn policies(state: &State) -> Policies<'_> {
         };
         Some((
             BackupSubject::Verification(name.clone()),
-            (policy, *service),
+            (policy, source.clone()),
         ))
     });
     // No command about them could be proposed before.
@@ -159,7 +97,10 @@ pub fn policies(state: &State) -> Policies<'_> {
             keep: store.keep.clone(),
             ..BackupPolicy::default()
         };
-        policies.insert(BackupSubject::State(store.name.clone()), (policy, None));
+        policies.insert(
+            BackupSubject::State(store.name.clone()),
+            (policy, SettingsSource::Request { service: None }),
+        );
     }
     policies
 }
@@ -267,7 +208,7 @@ pub fn spec(
 /// Returns `None` for a verification that cannot begin yet.
 fn scheduled(
     view: ClusterView<'_>,
-    policies: &Policies<'_>,
+    policies: &Policies,
     id: OperationId,
     subject: &BackupSubject,
 ) -> Option<OperationSpec> {

@@ -52,6 +52,10 @@ pub enum OperationError {
         "backup store {0} is read-only; choose another with --store, or run `muster backup-store update --read-only=false {0}`"
     )]
     ReadOnly(String),
+    #[error(
+        "the labels of service {service} set the backups of volume {name}; change them there, or in its Compose file"
+    )]
+    SetByLabels { name: String, service: String },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]

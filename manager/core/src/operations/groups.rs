@@ -21,7 +21,7 @@ pub fn written_with(state: &State, name: &str) -> Vec<String> {
 
 /// Returns those of them that have data, and that are backed up at the same times to the same store.
 #[must_use]
-pub fn backed_up_with(state: &State, policies: &Policies<'_>, name: &str) -> Vec<String> {
+pub fn backed_up_with(state: &State, policies: &Policies, name: &str) -> Vec<String> {
     let known = state.volumes();
     let policy = |name: &str| -> Option<&BackupPolicy> {
         Some(&policies.get(&BackupSubject::Volume(name.to_owned()))?.0)
@@ -44,9 +44,16 @@ pub fn backed_up_with(state: &State, policies: &Policies<'_>, name: &str) -> Vec
 }
 
 fn connected(state: &State, name: &str, accepts: impl Fn(&str) -> bool) -> Vec<String> {
-    let place = |name: &str| {
-        let volume = state.volumes().get(name);
-        volume.map(|volume| (volume.node, owner(&volume.labels)))
+    // A volume that was reset has no node.
+    let is_beside = |other: &str| {
+        let rows = state.volumes().get(other).zip(state.volumes().get(name));
+        rows.is_none_or(|(other, own)| {
+            owner(&other.labels) == owner(&own.labels)
+                && other
+                    .node
+                    .zip(own.node)
+                    .is_none_or(|(other, own)| other == own)
+        })
     };
     let services = state
         .services()
@@ -68,12 +75,7 @@ fn connected(state: &State, name: &str, accepts: impl Fn(&str) -> bool) -> Vec<S
         .position(|names| names.iter().any(|one| group.contains(one)))
     {
         for other in slots.swap_remove(at) {
-            if !group.contains(&other)
-                && place(&other)
-                    .zip(place(name))
-                    .is_none_or(|(other, own)| other == own)
-                && accepts(&other)
-            {
+            if !group.contains(&other) && is_beside(&other) && accepts(&other) {
                 group.push(other);
             }
         }

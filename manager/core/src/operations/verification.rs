@@ -6,7 +6,7 @@
 use std::{path::Path, time::Duration};
 
 use muster_types::{
-    backup::VERIFICATION_LABEL,
+    backup::{SettingsSource, VERIFICATION_LABEL},
     id::{NodeId, OperationId, ServiceId},
     mount::{Mount, MountSource, VolumeOptions},
     node::{Availability, NodeState},
@@ -49,7 +49,7 @@ pub struct VerificationRequest {
 
 pub fn spec(
     view: ClusterView<'_>,
-    policies: &Policies<'_>,
+    policies: &Policies,
     id: OperationId,
     name: &str,
     request: VerificationRequest,
@@ -71,7 +71,7 @@ pub fn spec(
         state,
         name,
         request.service.as_deref(),
-        own.and_then(|(_, service)| *service),
+        own.map(|(_, source)| source),
     )?;
     let command = request
         .command
@@ -92,18 +92,24 @@ pub fn spec(
     })
 }
 
-/// `of_policy` has the volume's settings.
 fn service<'a>(
     state: &'a State,
     name: &str,
     named: Option<&str>,
-    of_policy: Option<&Service>,
+    source: Option<&SettingsSource>,
 ) -> Result<&'a Service, OperationError> {
-    // The volume's stack chooses the command, so it must not get the secrets of another.
-    let stack = state
-        .volumes()
-        .get(name)
-        .map(|volume| owner(&volume.labels));
+    let of_settings = source.and_then(SettingsSource::service);
+    // A stack that chooses the command must not get the secrets of another.
+    let (stack, named) = match source {
+        Some(SettingsSource::Labels { stack, .. }) => (Some(stack.as_deref()), named),
+        Some(SettingsSource::Request { .. }) | None => {
+            let volume = state.volumes().get(name);
+            (
+                volume.map(|volume| owner(&volume.labels)),
+                named.or(of_settings),
+            )
+        }
+    };
     let running = state.services().filter(|service| {
         !service.spec.mode.is_job()
             && (named.is_some() || stack == Some(owner(&service.spec.labels)))
@@ -120,7 +126,7 @@ fn service<'a>(
         users.retain(|(service, _)| service.spec.name == named);
     } else if let Some(at) = users
         .iter()
-        .position(|(service, _)| of_policy.is_some_and(|own| own.id == service.id))
+        .position(|(service, _)| of_settings == Some(&service.spec.name))
     {
         return Ok(users[at].0);
     } else if users.iter().any(|(_, writes)| *writes) {
@@ -291,7 +297,19 @@ fn scratch_volume(name: &str) -> MountSource {
 }
 
 fn looks_like_file(mount: &Mount) -> bool {
-    Path::new(&mount.target).extension().is_some()
+    let target = Path::new(&mount.target);
+    // Not `php8.2`, `.s.PGSQL.5432` or `app.sock`.
+    let ending = target.extension().and_then(|ending| ending.to_str());
+    ending.is_some_and(|ending| {
+        !ending.starts_with(|first: char| first.is_ascii_digit()) && !is_socket(target)
+    }) && !["/run", "/var/run"]
+        .iter()
+        .any(|above| target.starts_with(above))
+}
+
+fn is_socket(path: &Path) -> bool {
+    path.extension()
+        .is_some_and(|ending| ending == "sock" || ending == "socket")
 }
 
 /// Returns what takes the place of a mount whose data is not restored. A socket would lead out of the run, even through a
@@ -301,7 +319,12 @@ fn harmless(state: &State, mount: Mount) -> Option<Mount> {
         let mut all = state
             .services()
             .flat_map(|service| &service.spec.task.container.mounts);
-        all.any(|other| other.is_exclusive() && other.data_source() == Some(source))
+        all.any(|other| {
+            other.is_exclusive()
+                && other
+                    .data_source()
+                    .is_some_and(|written| Path::new(source).starts_with(written))
+        })
     };
     let is_bind = matches!(mount.source, MountSource::Bind { .. });
     match (&mount.source, mount.data_source()) {
@@ -309,11 +332,12 @@ fn harmless(state: &State, mount: Mount) -> Option<Mount> {
             let is_plain = ["/etc", "/lib", "/usr"]
                 .iter()
                 .any(|above| Path::new(path).starts_with(above));
-            is_plain.then_some(Mount {
+            (is_plain && !is_socket(path.as_ref())).then_some(Mount {
                 read_only: true,
                 ..mount
             })
         }
+        (_, Some(_)) if is_bind && is_socket(mount.target.as_ref()) => None,
         (_, Some(_)) if is_bind && looks_like_file(&mount) => Some(Mount {
             read_only: true,
             ..mount
@@ -359,4 +383,42 @@ pub(super) fn failure(view: ClusterView<'_>, row: &VolumeOperation) -> Option<Op
     Some(OperationFailure::Job(format!(
         "the service does not run on the restored data: {why}; look at the data with `muster volume restore VOLUME --as COPY`"
     )))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::plan::schedule::fixture;
+
+    #[test]
+    fn a_run_keeps_only_mounts_that_lead_to_no_other_task() {
+        let bind = |text: &str| parse::mount(&format!("type=bind,source={text}")).expect("valid");
+        let (mut state, mut service) = (State::default(), fixture::service(1));
+        service.spec.task.container.mounts = vec![bind("/srv/db,target=/data")];
+        state.put_service(service);
+        for (mount, expected) in [
+            ("/etc/localtime,target=/etc/localtime", "read-only"),
+            ("/srv/db.cnf,target=/etc/db.cnf", "read-only"),
+            ("/srv/site,target=/site,ro", "read-only"),
+            ("/srv/db/run,target=/sockets,ro", "empty"),
+            ("/srv/php,target=/sockets/php8.2", "empty"),
+            ("/srv/php,target=/run/php.d", "empty"),
+            ("/usr/local/var/db.sock,target=/db", "none"),
+            ("/srv/socket,target=/db.sock,ro", "none"),
+            ("/run/docker.sock,target=/docker", "none"),
+        ] {
+            let found = match harmless(&state, bind(mount)) {
+                None => "none",
+                Some(kept) if kept.source == MountSource::volume("") => "empty",
+                Some(kept) => {
+                    if kept.read_only {
+                        "read-only"
+                    } else {
+                        "writable"
+                    }
+                }
+            };
+            assert_eq!(found, expected, "{mount}");
+        }
+    }
 }

@@ -85,7 +85,7 @@ impl<'a> Draft<'a> {
     }
 
     pub(super) fn knowing(mut self, liveness: &crate::liveness::Liveness) -> Self {
-        self.pins.has_absent_node = liveness.all_down().next().is_some();
+        self.pins.down = liveness.all_down().map(|(node, _)| node).collect();
         self
     }
 

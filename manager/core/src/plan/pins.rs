@@ -39,8 +39,8 @@ pub struct Pins<'a> {
     groups: OnceCell<Groups>,
     /// A binding may change which volume a path stands for in other services.
     pub(super) has_bound_path: bool,
-    /// Such a node has not looked for the files of a new path.
-    pub(super) has_absent_node: bool,
+    /// They have not looked for the files of a new path.
+    pub(super) down: Vec<NodeId>,
 }
 
 /// What one volume means for the node of a task.
@@ -68,7 +68,7 @@ impl<'a> Pins<'a> {
             has_silent_node: OnceCell::new(),
             groups: OnceCell::new(),
             has_bound_path: false,
-            has_absent_node: false,
+            down: Vec::new(),
         }
     }
 
@@ -257,6 +257,7 @@ impl<'a> Pins<'a> {
                         is_existing: data == Some(node)
                             || matches!(found, Some(VolumeCopy::Found(_))),
                         is_provisional,
+                        unsearched: self.unsearched(service, task.slot, &mounted, found),
                         ..first
                     });
                 }
@@ -358,6 +359,7 @@ impl<'a> Pins<'a> {
             is_provisional: false,
             storage: mounted.storage.clone(),
             service: self.user(service, mounted).cloned(),
+            unsearched: None,
         }
     }
 

@@ -94,6 +94,9 @@ pub struct BackupRecord {
     /// Of the latest verification that succeeded, by store.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub verified: BTreeMap<String, VerifiedBackup>,
+    /// Id of a backup on which the command of a verification has failed since.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rejected: Option<String>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

@@ -4,6 +4,7 @@ use muster_types::version::Version;
 use std::collections::{BTreeMap, BTreeSet};
 
 use muster_types::{
+    backup::BackupSettings,
     host_storage::HostStorage,
     id::NodeId,
     time::Timestamp,
@@ -167,7 +168,10 @@ impl Volumes {
     #[must_use]
     pub fn is_contested(&self, volume: &Volume) -> bool {
         let is_other = |(node, copy): (_, VolumeCopy)| {
-            Some(node) != volume.node
+            let mut unsearched = volume.unsearched.iter();
+            (volume.provisional_for.is_some()
+                || unsearched.any(|all| all.has_other_files(node, copy)))
+                && Some(node) != volume.node
                 && copy != VolumeCopy::Marked(volume.marker())
                 && volume.storage.as_ref().is_none_or(|storage| {
                     copy.is_data()
@@ -176,8 +180,7 @@ impl Volumes {
                             .all(|other| other.node != Some(node))
                 })
         };
-        volume.provisional_for.is_some() && self.copies(&volume.name).any(is_other)
-            || self.has_rival(volume)
+        self.copies(&volume.name).any(is_other) || self.has_rival(volume)
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -197,6 +200,12 @@ impl Volumes {
         self.rows.insert(volume.name.clone(), volume);
     }
 
+    pub(crate) fn set_backup(&mut self, name: &str, backup: Option<BackupSettings>) {
+        if let Some(volume) = self.rows.get_mut(name) {
+            volume.backup = backup;
+        }
+    }
+
     pub(crate) fn remove(&mut self, name: &str) -> Option<Volume> {
         let volume = self.rows.remove(name)?;
         if let Some(node) = volume.node {
@@ -208,6 +217,9 @@ impl Volumes {
     pub(crate) fn note(&mut self, node: NodeId, changes: &[(String, Option<VolumeCopy>)]) {
         self.surveyed.insert(node);
         for (name, copy) in changes {
+            if let Some(volume) = self.rows.get_mut(name) {
+                volume.note_search(node, *copy);
+            }
             let copies = self.copies.entry(name.clone()).or_default();
             match copy {
                 Some(copy) => copies.insert(node, *copy),
@@ -223,6 +235,9 @@ impl Volumes {
     pub(crate) fn forget_node(&mut self, node: NodeId, hostname: Option<&str>) {
         self.surveyed.remove(&node);
         self.earlier_agents.remove(&node);
+        self.rows
+            .values_mut()
+            .for_each(|volume| volume.note_search(node, None));
         self.copies.retain(|_, copies| {
             copies.remove(&node);
             !copies.is_empty()

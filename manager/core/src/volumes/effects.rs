@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use muster_types::{
+    backup::BackupSettings,
     host_storage::is_path,
     service::{Service, ServiceSpec},
     stack::owner,
@@ -10,7 +11,7 @@ use muster_types::{
 };
 
 use super::{MountedVolume, drafted, is_of_a_slot, node_name, of_service};
-use crate::{operations::backups, state::State};
+use crate::{operations::settings, state::State};
 
 /// Maximum number of effects of one change.
 const EFFECTS_MAX: usize = 20;
@@ -47,6 +48,8 @@ pub enum DataEffect {
     Unpinned(String),
     #[error("volume {0} loses its scheduled backups; the earlier ones stay in the store")]
     LosesBackups(String),
+    #[error("volume {volume} keeps fewer backups: its next one removes all but {keep}")]
+    KeepsFewerBackups { volume: String, keep: String },
     #[error("volume {volume} is not backed up, because store {store} is read-only")]
     ReadOnlyStore { volume: String, store: String },
 }
@@ -67,16 +70,6 @@ fn mounts<'a>(state: &'a State, services: &'a [Service]) -> BTreeMap<String, &'a
         .collect()
 }
 
-fn scheduled<'a>(
-    state: &'a State,
-    services: impl Iterator<Item = &'a Service>,
-) -> BTreeMap<String, String> {
-    let settings = services
-        .flat_map(|service| backups::settings(state, service))
-        .filter(|one| one.policy.schedule.is_some());
-    settings.map(|one| (one.volume, one.policy.store)).collect()
-}
-
 /// Returns the node of a bind mount's volume.
 fn node_of_path(state: &State, name: &str) -> Option<String> {
     let volume = state.volumes().get(name).filter(|_| is_path(name))?;
@@ -91,6 +84,46 @@ fn has_data(state: &State, name: &str) -> bool {
             .copies(name)
             .any(|(_, copy)| copy != VolumeCopy::Empty),
     }
+}
+
+/// Returns what happens to the backups of some volumes if `new` and `others` are all services.
+fn on_backups<'a>(
+    state: &State,
+    new: &'a [Service],
+    others: impl Iterator<Item = &'a Service>,
+    is_concerned: impl Fn(&str) -> bool,
+) -> Vec<DataEffect> {
+    let next = settings::with_services(state, &Vec::from_iter(new.iter().chain(others)));
+    let present = settings::all(state)
+        .into_iter()
+        .filter(|(name, _)| is_concerned(name) && has_data(state, name));
+    let changes = present.filter_map(|(volume, BackupSettings { policy: own, .. })| {
+        let next = next
+            .get(&volume)
+            .filter(|next| !next.is_paused)
+            .map(|next| &next.policy);
+        if own.schedule.is_some() && next.is_none_or(|next| next.schedule.is_none()) {
+            return Some(DataEffect::LosesBackups(volume));
+        }
+        let fewer =
+            next.filter(|next| next.store == own.store && next.keep.may_remove_from(&own.keep))?;
+        Some(DataEffect::KeepsFewerBackups {
+            volume,
+            keep: fewer.keep.to_string(),
+        })
+    });
+    let labelled = new
+        .iter()
+        .flat_map(|service| settings::in_labels(state, service));
+    let unwritten = labelled
+        .filter(|one| {
+            one.policy.schedule.is_some() && state.operations().is_read_only(&one.policy.store)
+        })
+        .map(|one| (one.volume, one.policy.store));
+    let unwritten = BTreeMap::from_iter(unwritten).into_iter();
+    changes
+        .chain(unwritten.map(|(volume, store)| DataEffect::ReadOnlyStore { volume, store }))
+        .collect()
 }
 
 /// Returns the effects of a change in which `after` takes the place of `before`.
@@ -139,16 +172,23 @@ pub fn of_change(
             .iter()
             .position(|(_, former)| *former == target)
             .map(|at| left.remove(at).0.as_str());
-        // The same key in another stack, or in a project of Compose.
-        let ending = stack
-            .and_then(|stack| name.strip_prefix(stack))
-            .filter(|rest| rest.starts_with('_'));
+        // The same key in another stack or in a project of Compose, or the same directory of another checkout.
+        let ending = match name.rfind('/') {
+            Some(at) => Some(&name[at..]),
+            None => stack
+                .and_then(|stack| name.strip_prefix(stack))
+                .filter(|rest| rest.starts_with('_')),
+        };
         let former = renamed.or_else(|| {
             let ending = ending?;
             state
                 .volumes()
                 .reported_names()
-                .find(|other| other.ends_with(ending) && is_unused(other))
+                .filter(|other| !is_path(other))
+                .chain(state.volumes().pinned().map(|volume| volume.name.as_str()))
+                .find(|other| {
+                    other.ends_with(ending) && is_path(other) == is_path(name) && is_unused(other)
+                })
         });
         let is_reset = state
             .volumes()
@@ -192,15 +232,8 @@ pub fn of_change(
             .filter(|name| state.volumes().get(name).is_some())
             .map(DataEffect::Unpinned),
     );
-    let kept = scheduled(state, new.iter().chain(others()));
-    let lost = scheduled(state, old.iter())
-        .into_keys()
-        .filter(|name| !kept.contains_key(name) && has_data(state, name));
-    effects.extend(lost.map(DataEffect::LosesBackups));
-    let unwritten = scheduled(state, new.iter())
-        .into_iter()
-        .filter(|(_, store)| state.operations().is_read_only(store));
-    effects.extend(unwritten.map(|(volume, store)| DataEffect::ReadOnlyStore { volume, store }));
+    let is_concerned = |name: &str| old_mounts.contains_key(name) || new_mounts.contains_key(name);
+    effects.extend(on_backups(state, &new, others(), is_concerned));
     effects.truncate(EFFECTS_MAX);
     effects
 }

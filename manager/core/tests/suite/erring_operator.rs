@@ -10,6 +10,7 @@ use muster_core::{
     operations::{
         BackupDemand, BackupReason, OperationKind, OperationSpec, OperationStep, StoredBackup,
         backups,
+        moves::VolumeGroup,
         origins::{self, ListedBackup},
     },
     plan::IdSource,
@@ -20,6 +21,7 @@ use muster_core::{
 use muster_types::{
     backup::{BackupPolicy, Retention},
     file::SealedContent,
+    host_storage::is_path,
     id::{NodeId, OperationId, ServiceId, UploadId, VolumeId},
     node::{Availability, NodeSpec},
     schedule::Schedule,
@@ -32,9 +34,11 @@ use proptest::{
 };
 
 use self::site::{HOSTS, Site, Writes};
-use crate::{properties::config, spec, world::node_id};
+use crate::{properties::config, spec};
 
-const VOLUMES: [&str; 2] = ["db", "renamed"];
+/// The first name of the service's volume, the other one, and a volume that it mounts beside them.
+const VOLUMES: [&str; 3] = ["db", "renamed", "log"];
+const PATHS: [&str; 3] = ["/srv/db", "/srv/renamed", "/srv/log"];
 const STORE: &str = "offsite";
 const FOREIGN_WRITE: u32 = 0;
 
@@ -46,6 +50,18 @@ enum Rules {
     DisksKnowNoSuccessor,
     PruneUnconfirmed,
 }
+
+/// What the service mounts.
+#[derive(Clone, Copy, Debug)]
+struct Layout {
+    names: [&'static str; 3],
+    has_log: bool,
+}
+
+const ONE_VOLUME: Layout = Layout {
+    names: VOLUMES,
+    has_log: false,
+};
 
 #[derive(Clone, Copy, Debug)]
 enum Step {
@@ -65,6 +81,8 @@ enum Step {
     SaveState,
     RestoreState,
     LoseHost(u32),
+    RemoveNode(u32),
+    /// Those that the cluster does not know join it, with their disks.
     StartHosts,
     BackUpInStaging,
     BackUpInRehearsal,
@@ -94,6 +112,7 @@ fn step() -> impl Strategy<Value = Step> {
             RestoreState,
             LoseHost(host),
             LoseHost(host),
+            RemoveNode(host),
             StartHosts,
             StartHosts,
             BackUpInStaging,
@@ -113,21 +132,28 @@ struct Backup {
 struct Operator {
     site: Site,
     rules: Rules,
+    layout: Layout,
     saved: State,
     store: Vec<Backup>,
     writes: u32,
 }
 
-fn spec_with(volume: &str) -> ServiceSpec {
-    let mut spec = spec::base("db");
-    spec::set(&mut spec, &format!("pinned={volume}"));
-    "/data".clone_into(&mut spec.task.container.mounts[0].target);
-    spec
+impl Layout {
+    fn spec_with(self, volume: &str) -> ServiceSpec {
+        let mut spec = spec::base("db");
+        let log = self.has_log.then_some((self.names[2], "/log"));
+        for (at, (name, target)) in [(volume, "/data")].into_iter().chain(log).enumerate() {
+            let key = if is_path(name) { "bind" } else { "pinned" };
+            spec::set(&mut spec, &format!("{key}={name}"));
+            target.clone_into(&mut spec.task.container.mounts[at].target);
+        }
+        spec
+    }
 }
 
 impl Operator {
-    fn new(rules: Rules) -> Self {
-        let mut site = Site::new(rules);
+    fn new(rules: Rules, layout: Layout) -> Self {
+        let mut site = Site::new(rules, layout.names);
         let store = BackupStore {
             name: STORE.to_owned(),
             url: "/mnt".to_owned(),
@@ -146,11 +172,12 @@ impl Operator {
             saved: site.state.clone(),
             site,
             rules,
+            layout,
             store: Vec::new(),
             writes: FOREIGN_WRITE,
         };
         operator.take(Step::Deploy);
-        assert_eq!(operator.site.containers.len(), 1);
+        assert!(!operator.site.containers.is_empty());
         operator.take(Step::SaveState);
         operator
     }
@@ -164,14 +191,15 @@ impl Operator {
         let service = self.site.state.service_named("db");
         let mounted =
             service.and_then(|service| volumes::of_service(&self.site.state, service).next());
-        mounted.map_or(VOLUMES[0].to_owned(), |one| one.name.into_owned())
+        mounted.map_or(self.layout.names[0].to_owned(), |one| one.name.into_owned())
     }
 
     fn take(&mut self, step: Step) {
-        let name = self.volume();
+        let (name, names, hosts) = (self.volume(), self.layout.names, self.site.hosts.clone());
+        let node_id = |host: u32| hosts[&host];
         match step {
             Step::Deploy => self.deploy(&name),
-            Step::Rename => self.deploy(VOLUMES[usize::from(name == VOLUMES[0])]),
+            Step::Rename => self.deploy(names[usize::from(name == names[0])]),
             Step::Rollback => self.roll_back(),
             Step::Remove => {
                 let id = self
@@ -190,18 +218,21 @@ impl Operator {
             Step::Drain(host) => self.drain(node_id(host)),
             Step::Move(host) => {
                 let (to, is_drain) = (node_id(host), false);
-                self.begin(&name, OperationKind::Move { to, is_drain });
+                let group = VolumeGroup::of(&self.site.state, &name).names;
+                self.begin(
+                    group.into_iter().collect(),
+                    OperationKind::Move { to, is_drain },
+                );
             }
             Step::Adopt(host) => self.replace(&name, Some(node_id(host))),
             Step::Reset => self.replace(&name, None),
             Step::BackUp => self.back_up(&name),
             Step::RestoreVolume(host) => self.restore(&name, node_id(host)),
             Step::SaveState => self.saved = self.site.state.clone(),
-            Step::RestoreState => {
-                self.site.state = site::restored(self.saved.clone(), self.site.now)
-            }
+            Step::RestoreState => self.site.restore(self.saved.clone()),
             Step::LoseHost(host) => self.site.power_off(node_id(host)),
-            Step::StartHosts => self.site.off.clear(),
+            Step::RemoveNode(host) => self.site.remove_node(node_id(host)),
+            Step::StartHosts => self.site.start_hosts(),
             Step::BackUpInStaging => self.store.push(Backup {
                 volume: name,
                 owner: "a volume of staging".to_owned(),
@@ -211,13 +242,13 @@ impl Operator {
             Step::BackUpInRehearsal => self.rehearse(&name),
         }
         self.site.settle();
-        for place in self.site.containers.values() {
-            if let Some(disk) = self.site.disks.get_mut(place) {
+        for ((_, name), node) in &self.site.containers {
+            if let Some(disk) = self.site.disks.get_mut(&(*node, name.clone())) {
                 self.writes += 1;
                 disk.writes.insert(self.writes);
                 self.site
                     .owed
-                    .entry(place.1.clone())
+                    .entry(name.clone())
                     .or_default()
                     .insert(self.writes);
             }
@@ -225,7 +256,7 @@ impl Operator {
     }
 
     fn deploy(&mut self, volume: &str) {
-        let mut spec = Box::new(spec_with(volume));
+        let mut spec = Box::new(self.layout.spec_with(volume));
         let Some(service) = self.site.state.service_named("db").cloned() else {
             let id = ServiceId::from_bits(self.id());
             self.site.commit(Command::CreateService { id, spec });
@@ -253,7 +284,7 @@ impl Operator {
         let is_running = self
             .site
             .containers
-            .values()
+            .keys()
             .any(|(_, name)| *name == self.volume());
         if is_running
             && before.task.container.mounts != after.task.container.mounts
@@ -265,7 +296,9 @@ impl Operator {
     }
 
     fn drain(&mut self, id: NodeId) {
-        let node = self.site.state.node(id).expect("a node");
+        let Some(node) = self.site.state.node(id) else {
+            return;
+        };
         let is_active = node.spec.availability == Availability::Active;
         let spec = NodeSpec {
             availability: if is_active {
@@ -284,9 +317,8 @@ impl Operator {
         });
     }
 
-    fn begin(&mut self, name: &str, kind: OperationKind) -> OperationId {
+    fn begin(&mut self, volumes: Vec<String>, kind: OperationKind) -> OperationId {
         let id = OperationId::from_bits(self.id());
-        let volumes = vec![name.to_owned()];
         self.site.commit(OperationCommand::Begin(OperationSpec {
             id,
             volumes,
@@ -306,6 +338,17 @@ impl Operator {
             (Some(_), _) => return,
             (None, _) => (ExpectedContent::Reset, Writes::new()),
         };
+        // A path starts empty where it is.
+        let own = self
+            .site
+            .state
+            .volumes()
+            .get(name)
+            .and_then(|volume| volume.node);
+        let node = node.or(own.filter(|own| is_path(name) && !self.site.off.contains(own)));
+        if is_path(name) && node.is_none() {
+            return;
+        }
         let (id, name) = (VolumeId::from_bits(self.id()), name.to_owned());
         self.site.owed.insert(name.clone(), writes);
         self.site.commit(Command::Volumes(VolumeCommand::Replace {
@@ -317,7 +360,7 @@ impl Operator {
     }
 
     fn prune(&mut self) {
-        for name in VOLUMES {
+        for name in self.layout.names {
             let (state, down) = (self.site.state.clone(), self.site.down());
             let Some(volume) = state.volumes().get(name) else {
                 continue;
@@ -334,9 +377,9 @@ impl Operator {
                 {
                     // The prompt names the volume.
                     self.site.owed.remove(name);
-                    self.site
-                        .disks
-                        .retain(|(node, own), _| own != name || !holders.contains(node));
+                    holders
+                        .iter()
+                        .for_each(|node| self.site.remove_volume(*node, name));
                     self.site.commit(Command::Volumes(VolumeCommand::Remove {
                         name: name.to_owned(),
                     }));
@@ -405,8 +448,15 @@ impl Operator {
     }
 
     fn back_up(&mut self, name: &str) {
-        let mut used = self.site.containers.values().filter(|(_, own)| own == name);
-        if let Some(disk) = used.next().and_then(|place| self.site.disks.get(place)) {
+        let mut used = self
+            .site
+            .containers
+            .iter()
+            .filter(|((_, own), _)| own == name);
+        if let Some(disk) = used
+            .next()
+            .and_then(|(_, node)| self.site.disks.get(&(*node, name.to_owned())))
+        {
             self.store_backup(&self.site.state.clone(), name, disk.writes.clone());
         }
     }
@@ -414,7 +464,7 @@ impl Operator {
     fn rehearse(&mut self, name: &str) {
         let before = self.store.len();
         self.store_backup(
-            &site::restored(self.saved.clone(), self.site.now),
+            &self.site.restored(self.saved.clone()),
             name,
             [FOREIGN_WRITE].into(),
         );
@@ -449,10 +499,11 @@ impl Operator {
             backup: StoredBackup::default(),
             key: SealedContent::new(Vec::new()),
         };
-        let id = self.begin(name, kind);
-        self.site
-            .uploads
-            .insert(UploadId::from_bits(id.bits()), writes.clone());
+        let id = self.begin(vec![name.to_owned()], kind);
+        self.site.uploads.insert(
+            (UploadId::from_bits(id.bits()), name.to_owned()),
+            writes.clone(),
+        );
         let owed = self.site.owed.insert(name.to_owned(), writes);
         self.site.settle();
         if self
@@ -470,9 +521,17 @@ impl Operator {
 }
 
 /// Returns the shortest history with a violation that the operator finds.
-fn search(rules: Rules, runner: &mut TestRunner) -> Result<(), TestError<Vec<Step>>> {
-    runner.run(&prop::collection::vec(step(), 1..24), |steps| {
-        let mut operator = Operator::new(rules);
+fn search(
+    rules: Rules,
+    layouts: Vec<Layout>,
+    runner: &mut TestRunner,
+) -> Result<(), TestError<(Layout, Vec<Step>)>> {
+    let histories = (
+        prop::sample::select(layouts),
+        prop::collection::vec(step(), 1..24),
+    );
+    runner.run(&histories, |(layout, steps)| {
+        let mut operator = Operator::new(rules, layout);
         steps.into_iter().for_each(|step| operator.take(step));
         operator
             .site
@@ -487,7 +546,13 @@ fn no_mistake_loses_data_that_its_command_did_not_name() {
         failure_persistence: None,
         ..config(400)
     };
-    if let Err(found) = search(Rules::Present, &mut TestRunner::new(settings)) {
+    let layouts =
+        [VOLUMES, PATHS].map(|names| [false, true].map(|has_log| Layout { names, has_log }));
+    if let Err(found) = search(
+        Rules::Present,
+        layouts.concat(),
+        &mut TestRunner::new(settings),
+    ) {
         panic!("{found}");
     }
 }
@@ -506,8 +571,12 @@ fn the_operator_finds_each_rule_that_is_left_out() {
             ..ProptestConfig::default()
         };
         let seeded = TestRng::deterministic_rng(settings.rng_algorithm);
-        let found = search(rules, &mut TestRunner::new_with_rng(settings, seeded))
-            .expect_err("a violation");
+        let found = search(
+            rules,
+            vec![ONE_VOLUME],
+            &mut TestRunner::new_with_rng(settings, seeded),
+        )
+        .expect_err("a violation");
         assert!(found.to_string().contains(expected), "{rules:?}: {found}");
     }
 }

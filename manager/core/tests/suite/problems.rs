@@ -67,6 +67,7 @@ impl TestCluster {
         let facts = LeaderFacts {
             routes: &Default::default(),
             nodes_without_routes: &[],
+            foreign_writers: &Default::default(),
             now: world.now,
             liveness: world.liveness(),
             voters: &self.voters,

@@ -159,6 +159,14 @@ pub(crate) fn set(spec: &mut ServiceSpec, word: &str) {
                 SCOPE_NODE.to_owned(),
             );
         }
+        // As in `backup=db.store=nas`.
+        "backup" => {
+            let (key, value) = value.split_once('=').expect("a key and a value");
+            spec.labels.insert(
+                format!("{}{key}", muster_types::backup::LABEL_PREFIX),
+                value.to_owned(),
+            );
+        }
         "port" => spec.endpoint.ports.push(port(value, PublishMode::Ingress)),
         "host-port" => spec.endpoint.ports.push(port(value, PublishMode::Host)),
         "bind" | "reads" => spec.task.container.mounts.push(Mount {

@@ -261,6 +261,7 @@ fn each_method_lists_its_allowed_callers() {
         Volumes/PutBackupStore: manager, local
         Volumes/ReplaceVolume: manager, local
         Volumes/RestoreVolume: manager, local
+        Volumes/UpdateVolumes: manager, local
         Volumes/VerifyVolume: manager, local
         Whereabouts/Tell: new manager, demoted, manager
         muster-relay: new worker, new manager, worker, demoted, manager

@@ -8,6 +8,7 @@ mod operations;
 mod removal;
 mod replacement;
 mod restore;
+mod settings;
 mod stores;
 mod verification;
 
@@ -121,6 +122,17 @@ impl Volumes for Control {
                 .await?;
         }
         Ok(Response::new(v1::CreateClusterVolumeResponse {}))
+    }
+
+    async fn update_volumes(
+        &self,
+        request: Request<v1::UpdateVolumesRequest>,
+    ) -> RpcResult<v1::UpdateVolumesResponse> {
+        self.up_to_date().await?;
+        let warnings = self
+            .set_backups(self.context(&request)?, request.into_inner())
+            .await?;
+        Ok(Response::new(v1::UpdateVolumesResponse { warnings }))
     }
 
     async fn delete_volume(

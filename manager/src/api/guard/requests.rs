@@ -229,6 +229,9 @@ fn dispatch(check: &mut RequestCheck<'_>, message: &mut Bytes) -> Verdict {
         }
         "Routes/UpdateRoutingSettings" => check.name("routes")?,
         "Volumes/ReplaceVolume" => with!(|it: ReplaceVolumeRequest| check.volume(&it.name)),
+        "Volumes/UpdateVolumes" => {
+            with!(|it: UpdateVolumesRequest| check.name(&it.names.join(",")))
+        }
         "Volumes/MoveVolume" => with!(|it: MoveVolumeRequest| check.volume(&it.name)),
         "Volumes/RestoreVolume" => with!(|it: RestoreVolumeRequest| check.volume(&it.name)),
         "Volumes/VerifyVolume" => with!(|it: VerifyVolumeRequest| verification(check, it)),

@@ -136,6 +136,33 @@ impl<'a> Listing<'a> {
         Ok((backup, warnings))
     }
 
+    /// Returns the last backup of the whole group, if this one was made alone.
+    pub(crate) fn of_group_instead(
+        &self,
+        backup: &v1::StoredBackup,
+    ) -> Option<&'a v1::StoredBackup> {
+        let mut all = self
+            .found
+            .backups
+            .iter()
+            .filter(|_| backup.others.is_empty());
+        all.rfind(|one| {
+            one.origin == backup.origin
+                && one.others.iter().any(|other| self.volumes.contains(other))
+        })
+    }
+
+    /// Like [`Self::latest`], for a volume that has its data.
+    fn latest_to_verify(&self, state: &State) -> Result<&'a v1::StoredBackup, Status> {
+        let (store, volume) = (self.store, &self.volumes[0]);
+        if self.found.backups.is_empty() && self.found.error.is_empty() {
+            return Err(Status::not_found(format!(
+                "store {store} has no backup of volume {volume}, which the service needs; make one with `muster volume backup {volume}`"
+            )));
+        }
+        Ok(self.latest(state, true)?.0)
+    }
+
     pub(crate) fn check_complete(&self, backup: &v1::StoredBackup) -> Result<(), Status> {
         self.lacking(backup).map_or(Ok(()), |other| {
             Err(Status::failed_precondition(format!(
@@ -206,7 +233,10 @@ pub(super) fn for_verification(
         volumes,
         found,
     };
-    let (first, _) = listing.latest(state, true)?;
+    let first = listing.latest_to_verify(state)?;
+    let record = state
+        .operations()
+        .record(&BackupSubject::Verification(volumes[0].clone()));
     let newest = found
         .backups
         .iter()
@@ -220,6 +250,12 @@ pub(super) fn for_verification(
         Some(_) if first.is_dump && command.is_empty() => Some(
             "its backup is a dump, which the service does not read by itself; add a command that checks it at /verify/dump".to_owned(),
         ),
+        Some(_) if command.is_empty() && record.is_some_and(|record| record.rejected.as_ref() == Some(&first.id)) => Some(
+            "the command of an earlier verification has failed on this backup; repeat it with --command, or make another backup".to_owned(),
+        ),
+        Some(_) if first.method != BackupMethod::Live.name() && listing.of_group_instead(first).is_some() => {
+            Some("its latest backup was made alone; make one of its whole group first".to_owned())
+        }
         Some(_) => None,
     };
     doubt.map_or(Ok(()), |doubt| Err(Status::failed_precondition(doubt)))?;
@@ -230,7 +266,7 @@ pub(super) fn for_verification(
             found,
         };
         own.map_or_else(
-            || Ok(alone.latest(state, true)?.0.clone()),
+            || alone.latest_to_verify(state).cloned(),
             |own| Ok(own.clone()),
         )
     });

@@ -21,7 +21,7 @@ use muster_proto::v1::{
     volume_request::{Expire, Remove, Request},
 };
 use muster_types::{
-    backup::{BackupMethod, BackupPolicy},
+    backup::{BackupMethod, BackupPolicy, SettingsSource},
     id::NodeId,
     schedule::TIME_ZONE_DEFAULT,
     task::Task,
@@ -281,8 +281,8 @@ fn add_policy(
             let of_policy = backups::policies(state)
                 .remove(&BackupSubject::Volume(name.clone()))
                 .filter(|(own, _)| matches!(own.method, BackupMethod::Command(_)))
-                .and_then(|(_, service)| service);
-            let service = service.or(of_policy.map(|service| service.spec.name.as_str()));
+                .map(|(_, source)| source);
+            let service = service.or(of_policy.as_ref().and_then(SettingsSource::service));
             tasks.retain(|task| {
                 task.status.state == TaskState::Running
                     && service.is_none_or(|service| service == task.service_name)

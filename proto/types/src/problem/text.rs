@@ -155,6 +155,10 @@ impl Problem {
                 format!("its data on node {node} was superseded after the cluster's state was saved"),
                 VolumeObstacle::after_supersession(name, node),
             ),
+            Cause::VolumeForeignWriter { node, detail } => (
+                format!("container {detail} on node {node}, which Muster did not start, writes to it beside a task"),
+                format!("remove that container there with `docker rm --force {detail}`, or mount the volume read-only in it"),
+            ),
             Cause::VolumeConflict { .. } => (
                 format!("it has data on several nodes: {affected}"),
                 format!("compare them with `muster volume inspect --pretty {name}`, and choose one with `muster volume adopt {name} --node NODE`"),

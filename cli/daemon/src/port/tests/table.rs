@@ -267,6 +267,7 @@ async fn every_rpc_by_every_caller() {
         Volumes/MoveVolume: manager, local
         Volumes/BackUpVolume: manager, local
         Volumes/RestoreVolume: manager, local
+        Volumes/UpdateVolumes: manager, local
         Volumes/VerifyVolume: manager, local
         Volumes/GetVolumeOperation: manager, local
         Volumes/CancelVolumeOperation: manager, local

@@ -1,13 +1,17 @@
-//! Backup stores, and the records of their schedules and results.
+//! Backup stores, the settings that use them, and the records of their schedules and results.
 
-use muster_types::{backup::BackupPolicy, schedule::ScheduleCursor, time::Timestamp};
+use muster_types::{
+    backup::{BackupPolicy, BackupSettings},
+    schedule::ScheduleCursor,
+    time::Timestamp,
+};
 
 use crate::{
     apply::TouchedObjects,
     events,
     operations::{
         BackupPart, Maintenance, OperationError, OperationFailure, OperationKind, OperationSpec,
-        VolumeOperation, backups,
+        OperationStep, VolumeOperation, backups, settings,
     },
     state::{BackupRecord, BackupStore, BackupSubject, State, VerifiedBackup},
 };
@@ -40,11 +44,51 @@ pub(super) fn remove(state: &mut State, name: &str) -> Result<(), OperationError
     if !state.operations().stores.contains_key(name) {
         return Err(OperationError::NoStore(store));
     }
-    if let Some(service) = backups::user_of_store(state, name) {
+    if let Some(service) = settings::service_with_store(state, name) {
         let user = format!("the backup settings of service {}", service.spec.name);
         return Err(OperationError::StoreInUse { store, user });
     }
+    let mut users = settings::all(state);
+    users.retain(|_, settings| settings.policy.store == name);
+    if let Some((volume, _)) = users.iter().find(|(_, settings)| !settings.is_paused) {
+        let user = format!(
+            "the backup settings of volume {volume} (`muster volume update --backup-rm {volume}`)"
+        );
+        return Err(OperationError::StoreInUse { store, user });
+    }
+    for volume in users.keys() {
+        state.volumes_mut().set_backup(volume, None);
+    }
     state.operations_mut().forget_store(name);
+    Ok(())
+}
+
+pub(super) fn set_backups(
+    state: &mut State,
+    changes: &[(String, Option<BackupSettings>)],
+) -> Result<(), OperationError> {
+    let labelled = Vec::from_iter(
+        state
+            .services()
+            .flat_map(|service| settings::in_labels(state, service)),
+    );
+    for (name, backup) in changes {
+        if state.volumes().get(name).is_none() {
+            return Err(OperationError::NotPinned(name.clone()));
+        }
+        if let Some(one) = labelled.iter().find(|one| one.volume == *name) {
+            let (name, service) = (name.clone(), one.service.spec.name.clone());
+            return Err(OperationError::SetByLabels { name, service });
+        }
+        if let Some(BackupSettings { policy, .. }) = backup
+            && !state.operations().stores.contains_key(&policy.store)
+        {
+            return Err(OperationError::NoStore(policy.store.clone()));
+        }
+    }
+    for (name, backup) in changes {
+        state.volumes_mut().set_backup(name, backup.clone());
+    }
     Ok(())
 }
 
@@ -162,6 +206,7 @@ pub(super) fn note_beginning(
 
 /// The row has its last step.
 pub(super) fn note_result(state: &mut State, row: &VolumeOperation) {
+    let uses_provenance = state.uses_provenance();
     for (subject, part) in parts(&row.spec) {
         if !exists(state, &subject) || !state.operations().stores.contains_key(&part.policy.store) {
             continue;
@@ -169,16 +214,56 @@ pub(super) fn note_result(state: &mut State, row: &VolumeOperation) {
         let record = state.operations_mut().record_mut(&subject);
         if row.spec.is_verification() || counts(record, &part.policy) {
             note_outcome(record, row, &part);
+            // The check is due again until its prune works. It reads the next part meanwhile.
+            if uses_provenance
+                && row.failure.is_none()
+                && record.failure.is_some()
+                && matches!(part.maintenance, Maintenance::Part(_))
+            {
+                record.checks_passed = record.checks_passed.wrapping_add(1);
+            }
         }
-        if let (true, None, Some(backup)) =
-            (row.spec.is_verification(), &row.failure, &row.output.backup)
-        {
-            let verified = VerifiedBackup {
-                id: backup.id.clone(),
-                duration: row.step_at.since(row.started_at),
-            };
-            record.verified.insert(part.policy.store, verified);
+        let (OperationKind::Verification { command, .. }, Some(backup)) =
+            (&row.spec.kind, &row.output.backup)
+        else {
+            continue;
+        };
+        match &row.failure {
+            None => {
+                let verified = VerifiedBackup {
+                    id: backup.id.clone(),
+                    duration: row.step_at.since(row.started_at),
+                };
+                record.verified.insert(part.policy.store, verified);
+                record.rejected = None;
+            }
+            Some(OperationFailure::Job(_))
+                if row.step == OperationStep::Check && !command.is_empty() =>
+            {
+                record.rejected = Some(backup.id.clone());
+            }
+            Some(_) => {}
         }
+    }
+    note_restored(state, row);
+}
+
+/// A restored state is older than the backups that were made with it, and learns of them from a restore.
+fn note_restored(state: &mut State, row: &VolumeOperation) {
+    let (OperationKind::Restore { store, of, .. }, None) = (&row.spec.kind, &row.failure) else {
+        return;
+    };
+    if !state.operations().is_inherited(store) || row.spec.volumes.first() != Some(of) {
+        return;
+    }
+    for (name, access) in row.spec.volumes.iter().zip(row.repositories()) {
+        let made = access
+            .backup
+            .map(|backup| (Timestamp::from_millis(backup.created_at), store.clone()));
+        let record = state
+            .operations_mut()
+            .record_mut(&BackupSubject::Volume(name.clone()));
+        record.success = record.success.take().max(made);
     }
 }
 

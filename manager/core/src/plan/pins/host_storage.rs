@@ -8,7 +8,7 @@ use muster_types::{
     mount::MountSource,
     service::Service,
     task::{Slot, Template},
-    volume::VolumeCopy,
+    volume::{ExpectedContent, UnsearchedNodes, VolumeCopy},
     waiting::VolumeObstacle,
 };
 
@@ -40,11 +40,7 @@ impl Pins<'_> {
         }
         let holders = self.holders(service, &mounted.name);
         match holders.as_slice() {
-            [] => Ok(VolumeLocation::Unbound {
-                data: None,
-                is_provisional: self.has_absent_node
-                    || !self.state.volumes().earlier_agents.is_empty(),
-            }),
+            [] => Ok(at(None)),
             [(node, VolumeCopy::Superseded(_)), ..] => Err(VolumeObstacle::Superseded {
                 node: volumes::node_name(self.state, *node),
             }),
@@ -58,6 +54,30 @@ impl Pins<'_> {
                 Err(self.choice_between(&Vec::from_iter(several.iter().map(|(node, _)| *node))))
             }
         }
+    }
+
+    /// Returns the nodes whose files could have changed the choice. `found` is what the chosen node has.
+    pub(super) fn unsearched(
+        &self,
+        service: &Service,
+        slot: Slot,
+        mounted: &MountedVolume<'_>,
+        found: Option<VolumeCopy>,
+    ) -> Option<UnsearchedNodes> {
+        mounted.storage.as_ref()?;
+        let (known, name) = (self.state.volumes(), &*mounted.name);
+        let is_reset = known
+            .get(name)
+            .is_some_and(|volume| volume.content == ExpectedContent::Reset);
+        let absent = self.down.iter().chain(&known.earlier_agents).copied();
+        let nodes = BTreeSet::from_iter(absent.filter(|node| self.suits(service, *node)));
+        let digest = if let Some(VolumeCopy::Found(digest)) = found {
+            digest
+        } else {
+            None
+        };
+        (!nodes.is_empty() && !is_reset && self.last_node(service, slot, name).is_none())
+            .then_some(UnsearchedNodes { nodes, digest })
     }
 
     /// Returns whether the mount pins nothing, because it is on shared storage. A slot that has files on the disk of its

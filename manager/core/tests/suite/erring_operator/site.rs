@@ -3,6 +3,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    hash::{BuildHasher, BuildHasherDefault, DefaultHasher},
     time::Duration,
 };
 
@@ -10,7 +11,8 @@ use muster_core::{
     apply::apply,
     assign,
     command::{
-        Command, CommandEntry, CommandOutcome, LogPosition, OperationCommand, VolumeCommand,
+        Command, CommandEntry, CommandOutcome, Departure, LogPosition, OperationCommand,
+        VolumeCommand,
     },
     liveness::Liveness,
     operations::{
@@ -26,8 +28,9 @@ use muster_core::{
 use muster_types::{
     assignment::{Assignment, TaskReport},
     cluster::ClusterSpec,
+    host_storage::is_path,
     id::{NodeId, TaskId, UploadId},
-    node::NodeState,
+    node::{NodeSpec, NodeState},
     task::TaskStatus,
     task_state::{DesiredState, TaskState},
     time::Timestamp,
@@ -48,10 +51,33 @@ pub(super) type Writes = BTreeSet<u32>;
 #[derive(Clone, Debug)]
 pub(super) struct Disk {
     pub(super) writes: Writes,
-    marker: Marker,
+    /// `None` for the files that stay at a path after the removal of their volume.
+    marker: Option<Marker>,
     is_superseded: bool,
     /// The host was up while the managers knew of a later generation.
     could_know: bool,
+}
+
+impl Disk {
+    fn new(writes: Writes, marker: Option<Marker>) -> Self {
+        Self {
+            writes,
+            marker,
+            is_superseded: false,
+            could_know: false,
+        }
+    }
+
+    fn copy(&self) -> VolumeCopy {
+        match self.marker {
+            Some(marker) if self.is_superseded => VolumeCopy::Superseded(marker),
+            Some(marker) => VolumeCopy::Marked(marker),
+            None if self.writes.is_empty() => VolumeCopy::Empty,
+            None => VolumeCopy::Found(Some(
+                BuildHasherDefault::<DefaultHasher>::default().hash_one(&self.writes),
+            )),
+        }
+    }
 }
 
 #[derive(Debug)]
@@ -69,41 +95,33 @@ pub(super) struct Site {
     pub(super) state: State,
     pub(super) now: Timestamp,
     pub(super) ids: Ids,
+    /// The node that each host is, or was last.
+    pub(super) hosts: BTreeMap<u32, NodeId>,
+    /// Includes all nodes whose hosts have left.
     pub(super) off: BTreeSet<NodeId>,
     pub(super) disks: BTreeMap<(NodeId, String), Disk>,
     /// What moves and restores have written at their targets.
-    pub(super) uploads: BTreeMap<UploadId, Writes>,
+    pub(super) uploads: BTreeMap<(UploadId, String), Writes>,
     /// The writes to each volume that no command has given up.
     pub(super) owed: BTreeMap<String, Writes>,
-    /// The node and the volume of each container.
-    pub(super) containers: BTreeMap<TaskId, (NodeId, String)>,
+    /// The node of each container, for each of its volumes.
+    pub(super) containers: BTreeMap<(TaskId, String), NodeId>,
     pub(super) violation: Option<String>,
     liveness: Liveness,
     rules: Rules,
-}
-
-/// Returns what `muster restore` makes of a saved state.
-pub(super) fn restored(mut saved: State, now: Timestamp) -> State {
-    let survivor = Survivor {
-        id: node_id(1),
-        address: "10.0.0.1:7377".to_owned(),
-        certificate: None,
-    };
-    recovery::inherit_stores(&mut saved);
-    let term = Term(saved.applied().term.0 + 1);
-    recovery::recovered(saved, &survivor, now, term)
-        .expect("a cluster")
-        .0
+    names: [&'static str; 3],
+    nodes_made: u32,
 }
 
 impl Site {
-    pub(super) fn new(rules: Rules) -> Self {
+    pub(super) fn new(rules: Rules, names: [&'static str; 3]) -> Self {
         let world = World::new(ClusterSpec::default(), HOSTS);
         let mut site = Self {
             liveness: world.liveness().clone(),
             state: world.state,
             now: Timestamp::from_millis(1_700_000_000_000),
             ids: Ids(0),
+            hosts: (1..=HOSTS).map(|host| (host, node_id(host))).collect(),
             off: BTreeSet::new(),
             disks: BTreeMap::new(),
             uploads: BTreeMap::new(),
@@ -111,6 +129,8 @@ impl Site {
             containers: BTreeMap::new(),
             violation: None,
             rules,
+            names,
+            nodes_made: HOSTS,
         };
         site.commit(Command::Volumes(VolumeCommand::Confirm));
         site.settle();
@@ -149,14 +169,82 @@ impl Site {
     /// The managers notice it in the next round.
     pub(super) fn power_off(&mut self, node: NodeId) {
         self.off.insert(node);
-        self.containers.retain(|_, (own, _)| *own != node);
+        self.containers.retain(|_, own| *own != node);
     }
 
-    pub(super) fn hosts_that_are_on(&self) -> Vec<NodeId> {
-        (1..=HOSTS)
-            .map(node_id)
-            .filter(|node| !self.off.contains(node))
-            .collect()
+    /// Returns what `muster restore` on the first host makes of a saved state.
+    pub(super) fn restored(&self, mut saved: State) -> State {
+        let survivor = Survivor {
+            id: node_id(1),
+            address: "10.0.0.1:7377".to_owned(),
+            certificate: None,
+        };
+        recovery::inherit_stores(&mut saved);
+        let term = Term(saved.applied().term.0 + 1);
+        recovery::recovered(saved, &survivor, self.now, term)
+            .expect("a cluster")
+            .0
+    }
+
+    /// A host that has joined since cannot reach the restored cluster.
+    pub(super) fn restore(&mut self, saved: State) {
+        self.state = self.restored(saved);
+        for node in self.hosts_that_are_on() {
+            if self.state.node(node).is_none() {
+                self.power_off(node);
+            }
+        }
+    }
+
+    /// The first host is the manager.
+    pub(super) fn remove_node(&mut self, id: NodeId) {
+        let departure = Departure::TakenOut;
+        if id != node_id(1) && self.commit(Command::RemoveNode { id, departure }) {
+            self.power_off(id);
+        }
+    }
+
+    pub(super) fn start_hosts(&mut self) {
+        for (host, former) in self.hosts.clone() {
+            if self.state.node(former).is_some() {
+                self.off.remove(&former);
+                continue;
+            }
+            self.nodes_made += 1;
+            let (id, address) = (
+                node_id(self.nodes_made),
+                format!("10.0.0.{}:7377", self.nodes_made),
+            );
+            let description = self.state.nodes().find_map(|node| node.description.clone());
+            assert!(self.commit(muster_fixtures::admission(
+                &self.state,
+                id,
+                NodeSpec::default(),
+                &address
+            )));
+            self.commit(Command::DescribeNode {
+                id,
+                description: Box::new(description.expect("described")),
+                address,
+            });
+            self.hosts.insert(host, id);
+            for name in self.names.map(str::to_owned) {
+                let disk = self.disks.remove(&(former, name.clone()));
+                self.disks.extend(disk.map(|disk| ((id, name), disk)));
+            }
+        }
+    }
+
+    pub(super) fn remove_volume(&mut self, node: NodeId, name: &str) {
+        let place = (node, name.to_owned());
+        let files = self.disks.remove(&place).filter(|_| is_path(name));
+        self.disks
+            .extend(files.map(|disk| (place, Disk::new(disk.writes, None))));
+    }
+
+    fn hosts_that_are_on(&self) -> Vec<NodeId> {
+        let nodes = self.hosts.values().copied();
+        nodes.filter(|node| !self.off.contains(node)).collect()
     }
 
     /// Returns the writes to the volume that hosts have which are on.
@@ -169,7 +257,7 @@ impl Site {
     }
 
     pub(super) fn settle(&mut self) {
-        for node in (1..=HOSTS).map(node_id) {
+        for node in (1..=self.nodes_made).map(node_id) {
             if !self.off.contains(&node) {
                 self.liveness.ready(node);
             } else if self.liveness.of(node) != NodeState::Down {
@@ -201,11 +289,13 @@ impl Site {
         }
         for ((node, name), disk) in &mut self.disks {
             disk.could_know |= !self.off.contains(node)
-                && self.state.volumes().get(name).is_some_and(|volume| {
-                    volume.id == disk.marker.id
-                        && volume.generation > disk.marker.generation
-                        && !volume.is_unknown(disk.marker.generation)
-                });
+                && self.state.volumes().get(name).zip(disk.marker).is_some_and(
+                    |(volume, marker)| {
+                        volume.id == marker.id
+                            && volume.generation > marker.generation
+                            && !volume.is_unknown(marker.generation)
+                    },
+                );
         }
     }
 
@@ -219,17 +309,11 @@ impl Site {
             .filter(|_| self.rules != Rules::DisksKnowNoSuccessor)
         {
             if let Some(disk) = self.disks.get_mut(&(node, volume.name.clone())) {
-                disk.is_superseded |= disk.marker == marker;
+                disk.is_superseded |= disk.marker == Some(marker);
             }
         }
-        let found = super::VOLUMES.map(|name| {
-            let copy = self.disks.get(&(node, name.to_owned())).map(|disk| {
-                if disk.is_superseded {
-                    VolumeCopy::Superseded(disk.marker)
-                } else {
-                    VolumeCopy::Marked(disk.marker)
-                }
-            });
+        let found = self.names.map(|name| {
+            let copy = self.disks.get(&(node, name.to_owned())).map(Disk::copy);
             (name.to_owned(), copy)
         });
         let changes = Vec::from_iter(
@@ -247,24 +331,21 @@ impl Site {
         let place = (node, claim.name.clone());
         let found = self.disks.get(&place);
         if let Some(disk) = found.filter(|disk| {
-            disk.marker.id == claim.marker.id && disk.marker.generation >= claim.marker.generation
+            disk.marker.is_some_and(|own| {
+                own.id == claim.marker.id && own.generation >= claim.marker.generation
+            })
         }) {
-            return disk.marker == claim.marker && !disk.is_superseded;
+            return disk.marker == Some(claim.marker) && !disk.is_superseded;
         }
         let present = found.map(|disk| disk.writes.clone());
         let writes = match claim.content {
             ExpectedContent::New => Some(present.unwrap_or_default()),
             ExpectedContent::Reset => Some(Writes::new()),
             ExpectedContent::Existing => present,
-            ExpectedContent::Imported(upload) => self.uploads.remove(&upload),
+            ExpectedContent::Imported(upload) => self.uploads.remove(&(upload, claim.name.clone())),
             ExpectedContent::Marked => None,
         };
-        let disk = writes.map(|writes| Disk {
-            writes,
-            marker: claim.marker,
-            is_superseded: false,
-            could_know: false,
-        });
+        let disk = writes.map(|writes| Disk::new(writes, Some(claim.marker)));
         disk.map(|disk| self.disks.insert(place, disk)).is_some()
     }
 
@@ -283,18 +364,17 @@ impl Site {
                 ..JobReport::default()
             };
             if let (OperationStep::FinalCopy, Some(source)) = (row.step, row.source) {
-                let claim = self
-                    .state
-                    .volumes()
-                    .get(&row.spec.volumes[0])
-                    .map(|volume| volume.claim());
-                match claim.filter(|claim| self.claim(source, claim)) {
-                    Some(claim) => {
-                        let writes = self.disks[&(source, claim.name)].writes.clone();
-                        self.uploads
-                            .insert(UploadId::from_bits(row.spec.id.bits()), writes);
+                for name in &row.spec.volumes {
+                    let claim = self.state.volumes().get(name).map(|volume| volume.claim());
+                    if claim.is_some_and(|claim| self.claim(source, &claim)) {
+                        let writes = self.disks[&(source, name.clone())].writes.clone();
+                        self.uploads.insert(
+                            (UploadId::from_bits(row.spec.id.bits()), name.clone()),
+                            writes,
+                        );
+                    } else {
+                        report.failure = Some(OperationFailure::Changed);
                     }
-                    None => report.failure = Some(OperationFailure::Changed),
                 }
             }
             if let Some(command) = driver::next(self.view(), &row, &report, &report) {
@@ -305,7 +385,7 @@ impl Site {
 
     fn run_agent(&mut self, node: NodeId) {
         let assignments = assign::assignments(&self.state, node);
-        self.containers.retain(|task, (own, _)| {
+        self.containers.retain(|(task, _), own| {
             *own != node
                 || assignments
                     .get(task)
@@ -321,7 +401,9 @@ impl Site {
             let next = match assignment.desired {
                 _ if present.is_final() => present,
                 DesiredState::Ready => TaskState::Ready,
-                DesiredState::Running if self.containers.contains_key(&task_id) => {
+                DesiredState::Running
+                    if self.containers.keys().any(|(task, _)| *task == task_id) =>
+                {
                     TaskState::Running
                 }
                 DesiredState::Running if present == TaskState::Running => TaskState::Failed,
@@ -348,22 +430,32 @@ impl Site {
         }
     }
 
-    /// Returns false if the node rejects the task. A task may lack writes only if nothing that is on can know of them, or
-    /// beside a conflict that `status` shows.
+    /// Returns false if the node rejects the task.
     fn start(&mut self, node: NodeId, assignment: &Assignment) -> bool {
-        let Some(claim) = assignment
-            .volumes
-            .first()
-            .filter(|claim| self.claim(node, claim))
-        else {
+        let claims = &assignment.volumes;
+        if claims.len() < assignment.template.spec.container.mounts.len() {
+            self.violate("a task starts on a volume that is not pinned".to_owned());
+        }
+        if !claims.iter().all(|claim| self.claim(node, claim)) {
             return false;
-        };
-        let (name, known) = (&claim.name, self.state.volumes());
+        }
+        for Claim { name, .. } in claims {
+            self.check_data(node, name);
+            self.containers
+                .insert((assignment.task_id, name.clone()), node);
+        }
+        true
+    }
+
+    /// A task may lack writes only if nothing that is on can know of them, or beside a conflict that `status` shows.
+    fn check_data(&mut self, node: NodeId, name: &String) {
+        let known = self.state.volumes();
         let disk = &self.disks[&(node, name.clone())];
         let lacking = &self.owed.get(name).cloned().unwrap_or_default() - &disk.writes;
-        let is_provisional = known
-            .get(name)
-            .is_some_and(|volume| volume.provisional_for.is_some() && known.is_contested(volume));
+        let is_provisional = known.get(name).is_some_and(|volume| {
+            (volume.provisional_for.is_some() || volume.unsearched.is_some())
+                && known.is_contested(volume)
+        });
         if disk.writes.contains(&super::FOREIGN_WRITE) {
             self.violate(format!("a task starts on another cluster's data in {name}"));
         } else if !lacking.is_empty()
@@ -373,8 +465,5 @@ impl Site {
                 "a task starts on older data: {name} on {node} lacks the writes {lacking:?}"
             ));
         }
-        self.containers
-            .insert(assignment.task_id, (node, name.clone()));
-        true
     }
 }

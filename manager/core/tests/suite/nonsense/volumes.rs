@@ -22,6 +22,7 @@ pub(super) fn bindings() -> impl Strategy<Value = Vec<VolumeBinding>> {
         |(name, id, is_existing, is_provisional)| VolumeBinding {
             storage: None,
             service: None,
+            unsearched: None,
             name,
             id: VolumeId::from_bits(id),
             labels: Default::default(),

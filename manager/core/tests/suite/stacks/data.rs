@@ -1,6 +1,9 @@
 //! Where a deployment puts new volumes, and what its plan says about data.
 
-use muster_core::{stack::StackPlan, volumes::effects::DataEffect};
+use muster_core::{
+    command::Command, operations::backups, stack::StackPlan, state::BackupSubject,
+    volumes::effects::DataEffect,
+};
 use muster_types::stack::RevisionStatus;
 
 use super::harness::{StackFile, StackWorld};
@@ -51,4 +54,65 @@ fn a_volume_that_each_node_has_does_not_keep_replicas_together() {
         .pinned()
         .map(|volume| volume.node);
     assert_eq!(nodes.collect::<std::collections::BTreeSet<_>>().len(), 3);
+}
+
+const BACKED_UP: &str = "db pinned=data backup=data.store=nas backup=data.schedule=@daily";
+
+/// Returns a cluster in which the stack has deployed this service.
+fn with_backups(service: &str) -> StackWorld {
+    let mut world = StackWorld::new();
+    world
+        .world
+        .commit(Command::AdoptFormat(muster_core::command::PROVENANCE));
+    world.deploy(&StackFile::new(&[service]));
+    world
+}
+
+#[test]
+fn the_backup_settings_of_a_volume_outlive_their_service_until_its_stack_withdraws_them() {
+    let mut world = with_backups(BACKED_UP);
+    let is_scheduled = |world: &StackWorld| {
+        let policy =
+            backups::policies(&world.world.state).remove(&BackupSubject::Volume("data".to_owned()));
+        policy.map(|(policy, _)| policy.schedule.is_some())
+    };
+    let remove = |world: &mut StackWorld, name: &str| {
+        let id = world.service(name).id;
+        world.world.commit(Command::RemoveService { id });
+    };
+    world.create_by_hand("importer pinned=data", false);
+    remove(&mut world, "db");
+    assert_eq!(is_scheduled(&world), Some(true), "another service writes");
+    remove(&mut world, "importer");
+    assert_eq!(is_scheduled(&world), Some(false), "nothing changes");
+    let without = StackFile::new(&["renamed pinned=data"]);
+    assert_eq!(
+        world.plan(&without).expect("a plan").data_effects,
+        [DataEffect::LosesBackups("data".to_owned())]
+    );
+    world.deploy(&without);
+    assert_eq!(is_scheduled(&world), None);
+}
+
+#[test]
+fn a_plan_warns_of_a_retention_that_removes_backups() {
+    for (before, after, warns) in [
+        ("daily=30", "last=1", true),
+        ("daily=30", "daily=7,weekly=4", true),
+        ("all", "daily=7", true),
+        ("daily=7", "daily=7,weekly=4", false),
+        ("daily=7", "all", false),
+    ] {
+        let [before, after] =
+            [before, after].map(|keep| format!("{BACKED_UP} backup=data.keep={keep}"));
+        let effects = with_backups(&before)
+            .plan(&StackFile::new(&[&after]))
+            .expect("a plan")
+            .data_effects;
+        assert_eq!(
+            matches!(effects[..], [DataEffect::KeepsFewerBackups { .. }]),
+            warns,
+            "{before} to {after}"
+        );
+    }
 }

@@ -207,6 +207,13 @@ fn a_plan_names_the_data_of_a_project_that_has_moved() {
     assert!(
         matches!(&plan.data_effects[..], [DataEffect::PathStartsEmpty { former, .. }] if former == "/data")
     );
+    let id = world.service("db").id;
+    world.world.commit(Command::RemoveService { id });
+    let after_removal = world.plan(&StackFile::new(&["db bind=/release2/data"]));
+    assert_eq!(
+        after_removal.expect("a plan").data_effects,
+        plan.data_effects
+    );
 }
 
 #[test]
@@ -222,16 +229,32 @@ fn a_task_on_shared_storage_is_not_pinned_and_avoids_nodes_that_lack_it() {
 }
 
 #[test]
-fn files_on_a_node_that_was_down_at_the_first_start_are_a_conflict() {
-    let mut world = with_copies([None; 3]);
-    world.world.set_liveness(node_id(3), NodeState::Down);
-    deploy(&mut world, &["db bind=/data"]);
-    let (node, changes) = (node_id(3), vec![("/data".to_owned(), Some(Found(None)))]);
-    world
-        .world
-        .commit(Command::Volumes(VolumeCommand::Report { node, changes }));
-    let known = world.world.state.volumes();
-    assert!(known.is_contested(known.get("/data").expect("pinned")));
+fn other_files_on_a_node_that_was_down_at_the_first_start_are_a_conflict() {
+    let [clone, large] = [Some(1), None].map(|digest| Some(Found(digest)));
+    for (at_start, reports, is_conflict) in [
+        (None, vec![(3, large)], true),
+        (clone, vec![(3, large)], true),
+        (large, vec![(3, large)], true),
+        (clone, vec![(3, clone), (3, large)], false),
+        (clone, vec![(3, None), (3, large)], false),
+        (None, vec![(2, large)], false),
+    ] {
+        let mut world = with_copies([at_start, None, None]);
+        world.world.set_liveness(node_id(3), NodeState::Down);
+        deploy(&mut world, &["db bind=/data"]);
+        for (number, copy) in &reports {
+            let (node, changes) = (node_id(*number), vec![("/data".to_owned(), *copy)]);
+            world
+                .world
+                .commit(Command::Volumes(VolumeCommand::Report { node, changes }));
+        }
+        let known = world.world.state.volumes();
+        assert_eq!(
+            known.is_contested(known.get("/data").expect("pinned")),
+            is_conflict,
+            "{at_start:?} {reports:?}"
+        );
+    }
 }
 
 #[test]

@@ -9,10 +9,12 @@ use muster_core::{
     volumes::{self, host_storage},
 };
 use muster_types::{
-    id::ServiceId,
+    host_storage::is_path,
+    id::{NodeId, ServiceId},
     mount::MountSource,
+    parse::QuotedInput,
     service::{Mode, Service, ServiceSpec},
-    volume::{Pinning, SCOPE_CLUSTER, SCOPE_LABEL},
+    volume::{Pinning, SCOPE_CLUSTER, SCOPE_LABEL, scope_label},
     waiting::{VolumeObstacle, WaitingOn},
 };
 use tonic::Status;
@@ -38,15 +40,17 @@ impl Control {
                 .replica
                 .read(|state| super::labels::check(state, spec, current))?;
         }
-        let mounts = &spec.task.container.mounts;
+        let (mounts, mut warnings) = (
+            &spec.task.container.mounts,
+            Vec::from_iter(unused_scope(spec)),
+        );
         if mounts.iter().all(|mount| spec.pinning(mount).is_none()) {
-            return Ok(Vec::new());
+            return Ok(warnings);
         }
         check_scopes(spec)?;
         let replica = &self.handle.replica;
         let service = replica.read(|state| volumes::drafted(state, spec));
         let service = Service { id, ..service };
-        let mut warnings = Vec::new();
         if let Some(format) = volumes::format_to_pin(&service.template, spec) {
             let known = replica.read(State::log_format);
             if known < format {
@@ -65,13 +69,8 @@ impl Control {
             let unbound = replica.read(|state| unbound(state, &service));
             if !unbound.is_empty() {
                 self.survey(&unbound, false, SURVEY_WAIT).await;
-                warnings.extend(replica.read(|state| {
-    let node = volumes::node_name(state, volumes::silent_nodes(state).next()?);
-    Some(format!(
-        "node {node} is down or not upgraded, and has not reported its volumes; if it has data of volume {}, \
-         `muster volume ls` will show a conflict", unbound[0]
-    ))
-}));
+                let down = self.handle.leases.down_now();
+                warnings.extend(replica.read(|state| unreported(state, &down, &unbound)));
             }
         }
         replica.read(|state| {
@@ -125,6 +124,40 @@ fn check_scopes(spec: &ServiceSpec) -> Result<(), Status> {
         }
     }
     Ok(())
+}
+
+/// Warns of a label that sets the scope of a path which the service does not mount.
+fn unused_scope(spec: &ServiceSpec) -> Option<String> {
+    let is_used = |key: &str| {
+        spec.task.container.mounts.iter().any(|mount| {
+            matches!(&mount.source, MountSource::Bind { path, .. } if scope_label(path) == key)
+        })
+    };
+    let start = format!("{SCOPE_LABEL}.");
+    let key = spec
+        .labels
+        .keys()
+        .find(|key| key.starts_with(&start) && !is_used(key))?;
+    Some(format!(
+        "the label {} has no effect, because it names the source of no bind mount; correct or remove it",
+        QuotedInput(key)
+    ))
+}
+
+/// Warns of a node that may have data of a new volume. A node that is down has reported its named volumes, but no new path.
+fn unreported(state: &State, down: &BTreeSet<NodeId>, unbound: &[String]) -> Option<String> {
+    let (node, name) = match volumes::silent_nodes(state).next() {
+        Some(node) => (node, unbound.first()?),
+        None => (
+            *down.iter().find(|node| state.node(**node).is_some())?,
+            unbound.iter().find(|name| is_path(name))?,
+        ),
+    };
+    Some(format!(
+        "node {} is down or not upgraded, and has not reported its volumes; if it has data of volume {name}, \
+         `muster volume ls` will show a conflict",
+        volumes::node_name(state, node)
+    ))
 }
 
 fn unbound(state: &State, service: &Service) -> Vec<String> {

@@ -53,8 +53,9 @@ impl Control {
                 }
             };
             match (&subject, &method, request.service.as_deref()) {
+                (_, BackupMethod::Command(_), None) if has_own_command => {}
                 (BackupSubject::Volume(name), BackupMethod::Command(_), named) => {
-                    check_service(view.state, name, named, has_own_command)?
+                    command_service(view.state, name, named, "--service")?;
                 }
                 (_, _, Some(_)) => {
                     return Err(Status::invalid_argument("only a command runs in a service; add --command, or leave out --service"));
@@ -108,14 +109,13 @@ pub(super) fn check_command(command: Option<&str>) -> Result<(), Status> {
     Ok(())
 }
 
-/// Rejects a command for which several services, or none, come into question. `has_service` is true if the volume's
-/// settings choose one.
-fn check_service(
+/// Returns the service that runs a command: the named one, or else the only writer. `flag` names one.
+pub(super) fn command_service(
     state: &State,
     volume: &str,
     named: Option<&str>,
-    has_service: bool,
-) -> Result<(), Status> {
+    flag: &str,
+) -> Result<Option<String>, Status> {
     let users = state
         .services()
         .filter(|service| !service.spec.labels.contains_key(RUN_OF));
@@ -124,7 +124,7 @@ fn check_service(
     });
     let mut mounts = mounts.filter(|(_, mounted)| mounted.name == volume);
     if let Some(named) = named {
-        return mounts.any(|(service, _)| service.spec.name == named).then_some(()).ok_or_else(|| {
+        return mounts.any(|(service, _)| service.spec.name == named).then(|| Some(named.to_owned())).ok_or_else(|| {
             Status::failed_precondition(format!(
                 "no service {named} mounts volume {volume}; `muster volume ls` shows its services"
             ))
@@ -135,11 +135,11 @@ fn check_service(
     let mut writers = Vec::from_iter(writers.map(|(service, _)| service.spec.name.as_str()));
     writers.sort_unstable();
     writers.dedup();
-    if has_service || writers.len() <= 1 {
-        return Ok(());
+    if writers.len() <= 1 {
+        return Ok(writers.pop().map(str::to_owned));
     }
     Err(Status::failed_precondition(format!(
-        "several services write to volume {volume} ({}); choose the one that runs the command with --service",
+        "several services write to volume {volume} ({}); choose the one that runs the command with {flag}",
         writers.join(", ")
     )))
 }

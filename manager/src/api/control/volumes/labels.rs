@@ -3,7 +3,7 @@
 use muster_core::{
     operations::{
         OperationError,
-        backups::{self, BackupSetting},
+        settings::{LabelledPolicy, in_labels},
     },
     state::State,
     volumes,
@@ -66,7 +66,7 @@ fn label_error(state: &State, spec: &ServiceSpec) -> Option<String> {
         return Some(format!("volume {name} cannot be backed up: {error}"));
     }
     let service = volumes::drafted(state, spec);
-    let mut settings = backups::settings(state, &service).into_iter();
+    let mut settings = in_labels(state, &service).into_iter();
     if let Some(error) = settings.find_map(|setting| conflict(state, &setting)) {
         return Some(error);
     }
@@ -83,7 +83,7 @@ fn label_error(state: &State, spec: &ServiceSpec) -> Option<String> {
 
 /// Returns why the service may not set the volume's backups. The services of one stack get their settings from one file, and
 /// differ only during a deployment.
-fn conflict(state: &State, setting: &BackupSetting<'_>) -> Option<String> {
+fn conflict(state: &State, setting: &LabelledPolicy<'_>) -> Option<String> {
     let (name, spec) = (&setting.volume, &setting.service.spec);
     let stack = owner(&spec.labels);
     let of_volume = state
@@ -107,7 +107,7 @@ fn conflict(state: &State, setting: &BackupSetting<'_>) -> Option<String> {
     });
     let has_command = matches!(setting.policy.method, BackupMethod::Command(_));
     let other = others
-        .flat_map(|other| backups::settings(state, other))
+        .flat_map(|other| in_labels(state, other))
         .find(|other| other.volume == *name && (other.policy != setting.policy || has_command))?;
     Some(format!(
         "service {} has backup settings for volume {name} already; keep them on one service only",

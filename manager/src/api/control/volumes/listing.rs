@@ -85,7 +85,7 @@ pub(super) fn add_details(
 }
 
 struct Listing<'a> {
-    policies: Policies<'a>,
+    policies: Policies,
     state: &'a State,
     down: &'a BTreeSet<NodeId>,
     nodes: BTreeMap<NodeId, String>,

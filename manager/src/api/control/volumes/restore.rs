@@ -146,10 +146,7 @@ fn choose<'a>(
     }
     listing.check_complete(backup)?;
     let is_of_group = |other: &String| listing.volumes.contains(other);
-    let of_group = backups
-        .iter()
-        .rfind(|one| one.origin == backup.origin && one.others.iter().any(is_of_group));
-    if let Some(whole) = of_group.filter(|_| backup.others.is_empty()) {
+    if let Some(whole) = listing.of_group_instead(backup) {
         return Err(Status::failed_precondition(format!(
             "the latest backup of volume {name} was made alone; restore it with --only, or restore the last one of its group with \
              `--from {}`",

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use muster_core::{
-    command::{OPERATIONS, OperationCommand},
+    command::{OPERATIONS, OperationCommand, PROVENANCE},
     operations::{
         OperationError,
         backups::{self, Policies},
@@ -12,9 +12,11 @@ use muster_core::{
 };
 use muster_proto::v1::{self, volume_job::Action, volume_job_status::State as JobState};
 use muster_types::{
-    backup::{RESTORED, Retention, StoreLocation},
+    backup::{RESTORED, Retention, SettingsSource, StoreLocation},
     parse::QuotedInput,
+    pin::ImagePin,
     schedule::{Schedule, TIME_ZONE_DEFAULT},
+    service::{Service, ServiceSpec},
     validate,
 };
 use tokio::time::timeout;
@@ -44,9 +46,9 @@ impl Control {
         context: RequestContext,
         request: v1::PutBackupStoreRequest,
     ) -> Result<v1::PutBackupStoreResponse, Status> {
-        let is_update = request.is_update;
+        let (is_update, replaces_original) = (request.is_update, request.replaces_original);
         let mut warnings = Vec::new();
-        if let Repetition::New(store) = self.inspect(context.first(), |state| {
+        if let Repetition::New(mut store) = self.inspect(context.first(), |state| {
             self.requested_store(state, request)
         })? {
             let states = self.access(&store, &[], Action::List, "").await?.backups;
@@ -56,13 +58,15 @@ impl Control {
                     store.url
                 )));
             }
-            if !store.is_read_only {
-                warnings.extend(
-                    self.handle
-                        .replica
-                        .read(|state| of_other_cluster(state, &store, &states)),
-                );
-            }
+            self.handle.replica.read(|state| {
+                let before = state.operations().stores.get(&store.name);
+                let is_new = before.is_none_or(|before| before.url != store.url);
+                store.is_inherited |= is_new && !replaces_original && has_original(state, &states);
+                if !store.is_read_only {
+                    warnings.extend(of_other_cluster(state, &store, &states));
+                    warnings.extend(is_new.then(|| of_new_store(state, &store)).flatten());
+                }
+            });
             // Even the check for write access would write to the store of an original.
             if !store.is_read_only
                 && !store.is_inherited
@@ -165,6 +169,24 @@ impl Control {
             keep: Retention::parse(keep.as_deref().unwrap_or(KEEP_DEFAULT))
                 .map_err(|error| status::malformed(&error))?,
         })
+    }
+
+    /// Warns if a service gets an image that the stores will lack.
+    pub(in crate::api::control) fn admit_image(
+        &self,
+        spec: &ServiceSpec,
+        current: Option<&Service>,
+    ) -> Option<String> {
+        let has_store = |state: &State| {
+            state
+                .operations()
+                .stores
+                .values()
+                .any(|store| !store.is_read_only)
+        };
+        let is_new = current
+            .is_none_or(|current| current.spec.task.container.pin != spec.task.container.pin);
+        unsaved_image(spec).filter(|_| is_new && self.handle.replica.read(has_store))
     }
 
     pub(super) async fn remove_store(
@@ -313,6 +335,39 @@ impl Control {
     }
 }
 
+/// Returns whether this cluster was restored or recovered, and its original may have written these states.
+fn has_original(state: &State, states: &[v1::StoredBackup]) -> bool {
+    let cluster = state
+        .cluster()
+        .filter(|cluster| cluster.incarnation > 1 && state.log_format() >= PROVENANCE);
+    cluster.is_some_and(|cluster| states.iter().any(|one| one.owner == cluster.id.to_string()))
+}
+
+/// Warns of what the store will not get.
+fn of_new_store(state: &State, store: &BackupStore) -> Option<String> {
+    let name = &store.name;
+    if store.is_inherited {
+        return Some(format!(
+            "this cluster was restored, and store {name} has backups of its original; it gets no scheduled ones until you run \
+             `muster backup-store update --replace-original {name}`"
+        ));
+    }
+    state
+        .services()
+        .find_map(|service| unsaved_image(&service.spec))
+}
+
+/// Warns of an image that only the engines have.
+fn unsaved_image(spec: &ServiceSpec) -> Option<String> {
+    let container = &spec.task.container;
+    matches!(container.pin, Some(ImagePin::LocalId(_))).then(|| {
+        format!(
+            "image {0} is only on the hosts, so no backup has it; run `muster image push {0}` and deploy again, or keep its archive",
+            container.image
+        )
+    })
+}
+
 /// Warns if the latest state in the store is that of another cluster, which may still write there.
 fn of_other_cluster(
     state: &State,
@@ -356,10 +411,22 @@ pub(super) fn chosen<'a>(
 
 pub(super) fn status(
     state: &State,
-    policies: &Policies<'_>,
+    policies: &Policies,
     subject: &BackupSubject,
 ) -> Option<v1::BackupStatus> {
-    let policy = policies.get(subject).map(|(policy, _)| policy);
+    let stored = match subject {
+        BackupSubject::Volume(name) => state
+            .volumes()
+            .get(name)
+            .and_then(|volume| volume.backup.as_ref()),
+        BackupSubject::State(_) | BackupSubject::Verification(_) => None,
+    };
+    let (policy, source) = stored
+        .map(|own| (&own.policy, &own.source))
+        .or(policies
+            .get(subject)
+            .map(|(policy, source)| (policy, source)))
+        .unzip();
     let record = state
         .operations()
         .record(subject)
@@ -375,10 +442,17 @@ pub(super) fn status(
         .attempt
         .or(record.success.clone())
         .or(verified.and_then(|record| record.attempt.clone()));
+    let store = policy
+        .map(|policy| policy.store.clone())
+        .or(used.map(|(_, store)| store))?;
     Some(v1::BackupStatus {
-        store: policy
-            .map(|policy| policy.store.clone())
-            .or(used.map(|(_, store)| store))?,
+        is_paused: stored.is_some_and(|own| own.is_paused),
+        labels_of: match source {
+            Some(SettingsSource::Labels { service, .. }) => service.clone(),
+            Some(SettingsSource::Request { .. }) | None => String::new(),
+        },
+        is_store_inherited: state.operations().is_inherited(&store),
+        store,
         verification: verified.map(super::verification::status),
         schedule: policy
             .and_then(|policy| policy.schedule.as_ref())
