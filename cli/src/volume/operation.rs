@@ -216,6 +216,23 @@ pub async fn restore(args: RestoreArgs, context: &mut Context<'_>) -> Result<(),
     } else {
         daemon.list_volumes(args.names.clone(), false).await?
     };
+    // A mistyped name replaces nothing.
+    let is_known = |wanted: &String| {
+        known
+            .iter()
+            .any(|volume| [&volume.name, &volume.id].contains(&wanted))
+    };
+    for name in args
+        .names
+        .iter()
+        .filter(|name| !is_single && !is_known(name))
+    {
+        let (name, store) = (name.clone(), request.store.clone());
+        daemon
+            .volumes()
+            .list_backups(v1::ListBackupsRequest { name, store })
+            .await?;
+    }
     for wanted in args.names {
         let name = known
             .iter()

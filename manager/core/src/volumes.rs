@@ -330,22 +330,18 @@ pub fn users(state: &State) -> BTreeMap<Cow<'_, str>, VolumeUsers<'_>> {
     users
 }
 
-/// Returns the node of a volume. A volume without data is free again once its node has left the cluster, or if its path has
-/// appeared only on other nodes.
+/// Returns the node of a volume. A volume without data is free again once its node has left the cluster, or if its path or
+/// its files have appeared only on other nodes.
 #[must_use]
 pub fn node_of(state: &State, volume: &Volume) -> Option<NodeId> {
     let is_elsewhere = |node: NodeId| {
-        let has_path = |copy: VolumeCopy| copy != VolumeCopy::Remote;
-        let copies = || {
-            state
-                .volumes()
-                .copies(&volume.name)
-                .filter(|(_, copy)| has_path(*copy))
-        };
+        let rank = |copy: VolumeCopy| (copy != VolumeCopy::Remote).then(|| copy.is_data());
+        let (known, name) = (state.volumes(), &volume.name);
         volume.storage.is_some()
             && volume.content == ExpectedContent::New
-            && copies().next().is_some()
-            && copies().all(|(other, _)| other != node)
+            && known
+                .copies(name)
+                .any(|(_, other)| rank(other) > known.copy(name, node).and_then(rank))
             && !state.tasks_of_node(node).any(|task| {
                 task.holds_resources() && of_task(state, task).any(|one| one.name == volume.name)
             })

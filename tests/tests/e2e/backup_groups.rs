@@ -116,6 +116,7 @@ fn a_group_keeps_its_good_backups_whole_while_one_volume_has_shrunk() {
     ] {
         lab.muster(line);
     }
+    fails(&lab, "volume restore db typo", "no pinned volume typo");
     assert_eq!(lab.shell("db", "cat /redo/name"), "good");
     assert_eq!(
         lab.muster("volume restore db redo")

@@ -191,6 +191,10 @@ fn an_admin_sets_the_backups_of_a_volume_unless_labels_do() {
     lab.until_shown("volume backups db", "schedule");
     assert_eq!(lab.muster("service ps --quiet app"), task);
     fails(&lab, "backup-store rm nas", "--backup-rm db");
+    lab.until_shown(
+        "service update --dry-run --mount-rm /v --mount-add source=other,target=/v app",
+        "volume other gets none of the scheduled backups of db",
+    );
 
     lab.muster("service update --label-add muster.backup.db.store=nas --label-add muster.backup.db.schedule=@yearly app");
     fails(

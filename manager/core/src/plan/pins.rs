@@ -87,10 +87,7 @@ impl<'a> Pins<'a> {
         for mounted in self.mounted(service, template, slot) {
             let site = match self.site(service, slot, &mounted) {
                 Ok(site) => site,
-                Err(obstacle @ VolumeObstacle::Copies { .. })
-                    if mounted.storage.is_some()
-                        && self.state.volumes().get(&mounted.name).is_none() =>
-                {
+                Err(obstacle @ VolumeObstacle::Copies { .. }) if self.is_new_storage(&mounted) => {
                     undecided.push((mounted.name, obstacle));
                     continue;
                 }
@@ -239,7 +236,16 @@ impl<'a> Pins<'a> {
     ) -> Vec<VolumeBinding> {
         let mut bindings = Vec::new();
         for (index, mounted) in self.mounted(service, &task.template, task.slot).enumerate() {
-            match self.site(service, task.slot, &mounted) {
+            let site = match self.site(service, task.slot, &mounted) {
+                Err(VolumeObstacle::Copies { .. }) if self.is_new_storage(&mounted) => {
+                    Ok(VolumeLocation::Unbound {
+                        data: Some(node),
+                        is_provisional: false,
+                    })
+                }
+                site => site,
+            };
+            match site {
                 Ok(VolumeLocation::Free | VolumeLocation::OwnCopy(_)) | Err(_) => {}
                 Ok(VolumeLocation::Bound(_)) => bindings.push(VolumeBinding {
                     labels: BTreeMap::new(),

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use muster_types::{
-    backup::BackupSettings,
+    backup::{BackupSettings, SettingsSource},
     host_storage::is_path,
     service::{Service, ServiceSpec},
     stack::owner,
@@ -48,6 +48,10 @@ pub enum DataEffect {
     Unpinned(String),
     #[error("volume {0} loses its scheduled backups; the earlier ones stay in the store")]
     LosesBackups(String),
+    #[error(
+        "volume {volume} gets none of the scheduled backups of {former}; set them with `muster volume update` afterwards"
+    )]
+    LacksBackupsOf { volume: String, former: String },
     #[error("volume {volume} keeps fewer backups: its next one removes all but {keep}")]
     KeepsFewerBackups { volume: String, keep: String },
     #[error("volume {volume} is not backed up, because store {store} is read-only")]
@@ -79,7 +83,10 @@ fn node_of_path(state: &State, name: &str) -> Option<String> {
 fn has_data(state: &State, name: &str) -> bool {
     let known = state.volumes();
     match known.get(name) {
-        Some(volume) => volume.content.has_data(),
+        Some(volume) if volume.storage.is_none() || volume.content != ExpectedContent::New => {
+            volume.content.has_data()
+        }
+        Some(_) => known.copies(name).any(|(_, copy)| copy.is_data()),
         None => known
             .copies(name)
             .any(|(_, copy)| copy != VolumeCopy::Empty),
@@ -126,6 +133,34 @@ fn on_backups<'a>(
         .collect()
 }
 
+/// Finds the volumes that take the place of one whose schedule an admin has set. `left` has the former ones, with their targets.
+fn without_backups(
+    state: &State,
+    new: &[Service],
+    left: &[(&String, &&str)],
+    new_mounts: &BTreeMap<String, &str>,
+) -> Vec<DataEffect> {
+    let settings = |name: &str| state.volumes().get(name)?.backup.as_ref();
+    let is_labelled = |name: &str| {
+        new.iter()
+            .flat_map(|service| settings::in_labels(state, service))
+            .any(|one| one.volume == name)
+    };
+    let effects = left.iter().filter_map(|(former, target)| {
+        settings(former).filter(|own| {
+            own.policy.schedule.is_some() && matches!(own.source, SettingsSource::Request { .. })
+        })?;
+        let (volume, _) = new_mounts
+            .iter()
+            .find(|(name, own)| own == target && settings(name).is_none() && !is_labelled(name))?;
+        Some(DataEffect::LacksBackupsOf {
+            volume: volume.clone(),
+            former: (*former).clone(),
+        })
+    });
+    effects.collect()
+}
+
 /// Returns the effects of a change in which `after` takes the place of `before`.
 #[must_use]
 pub fn of_change(
@@ -163,7 +198,7 @@ pub fn of_change(
     let mut left = Vec::from_iter(old_mounts.iter().filter(|(name, _)| is_unused(name)));
     let stack = after.first().and_then(|spec| owner(&spec.labels));
 
-    let mut effects = Vec::new();
+    let mut effects = without_backups(state, &new, &left, &new_mounts);
     for (name, target) in new_mounts
         .iter()
         .filter(|(name, _)| !old_mounts.contains_key(*name) && !has_data(state, name))

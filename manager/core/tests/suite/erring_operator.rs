@@ -558,6 +558,22 @@ fn no_mistake_loses_data_that_its_command_did_not_name() {
 }
 
 #[test]
+fn a_path_whose_node_follows_from_other_data_is_pinned_before_its_task_starts() {
+    use Step::{Deploy, Drain, Prune, Remove, Rename};
+    let mut operator = Operator::new(
+        Rules::Present,
+        Layout {
+            names: PATHS,
+            has_log: true,
+        },
+    );
+    [Rename, Drain(1), Remove, Prune, Deploy]
+        .into_iter()
+        .for_each(|step| operator.take(step));
+    assert_eq!(operator.site.violation, None);
+}
+
+#[test]
 fn the_operator_finds_each_rule_that_is_left_out() {
     for (rules, expected) in [
         (Rules::LatestByName, "another cluster's data"),

@@ -56,6 +56,11 @@ impl Pins<'_> {
         }
     }
 
+    /// Returns whether the slot's other data may decide between nodes that have files here.
+    pub(super) fn is_new_storage(&self, mounted: &MountedVolume<'_>) -> bool {
+        mounted.storage.is_some() && self.state.volumes().get(&mounted.name).is_none()
+    }
+
     /// Returns the nodes whose files could have changed the choice. `found` is what the chosen node has.
     pub(super) fn unsearched(
         &self,

@@ -303,3 +303,27 @@ fn a_task_that_has_left_its_path_under_another_scope_waits_for_a_choice() {
             .contains("several nodes (n1, n2)")
     );
 }
+
+#[test]
+fn a_path_that_no_task_has_used_follows_files_that_appear_later() {
+    let mut world = with_copies([None; 3]);
+    let misplaced = crate::agents::ImageBehavior {
+        missing_on: Some(node_id(1)),
+        ..Default::default()
+    };
+    world
+        .world
+        .agents
+        .images
+        .insert("absent".to_owned(), misplaced);
+    world.create_by_hand("db bind=/data image=absent restart=none", true);
+    assert_eq!(pins(&world), ["/data n1"]);
+    for (number, copy) in [(1, Empty), (3, Found(None))] {
+        let (node, changes) = (node_id(number), vec![("/data".to_owned(), Some(copy))]);
+        world
+            .world
+            .commit(Command::Volumes(VolumeCommand::Report { node, changes }));
+    }
+    deploy(&mut world, &["db bind=/data"]);
+    assert_eq!(pins(&world), ["/data n3"]);
+}

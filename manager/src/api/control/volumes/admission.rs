@@ -14,7 +14,7 @@ use muster_types::{
     mount::MountSource,
     parse::QuotedInput,
     service::{Mode, Service, ServiceSpec},
-    volume::{Pinning, SCOPE_CLUSTER, SCOPE_LABEL, scope_label},
+    volume::{ExpectedContent, Pinning, SCOPE_CLUSTER, SCOPE_LABEL, scope_label},
     waiting::{VolumeObstacle, WaitingOn},
 };
 use tonic::Status;
@@ -163,10 +163,10 @@ fn unreported(state: &State, down: &BTreeSet<NodeId>, unbound: &[String]) -> Opt
 fn unbound(state: &State, service: &Service) -> Vec<String> {
     let unbound = volumes::of_service(state, service).filter(|mounted| {
         mounted.pinning == Pinning::Always
-            && state
-                .volumes()
-                .get(&mounted.name)
-                .is_none_or(|volume| volume.node.is_none())
+            && state.volumes().get(&mounted.name).is_none_or(|volume| {
+                volume.node.is_none()
+                    || volume.storage.is_some() && volume.content == ExpectedContent::New
+            })
     });
     unbound
         .map(|mounted| mounted.name.into_owned())

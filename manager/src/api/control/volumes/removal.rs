@@ -94,12 +94,12 @@ impl Control {
             };
             if !request.force || !request.node.is_empty() {
                 let or = if request.node.is_empty() {
-                    ", or forget the volume with --force"
+                    format!(", or leave that data there with `muster volume rm --force {name}`")
                 } else {
-                    ""
+                    String::new()
                 };
                 return Err(Status::failed_precondition(format!(
-                    "volume {name} is on node {node}, which {why}; {next}{or}"
+                    "volume {name} has data on node {node}, which {why}; {next}{or}"
                 )));
             }
             warnings.push(format!(
