@@ -17,7 +17,7 @@ pub struct Args {
     #[command(flatten)]
     pub backup: BackupFlags,
     /// Remove the backup settings; the backups stay in their store
-    #[arg(long, conflicts_with = "BackupFlags")]
+    #[arg(long)]
     pub backup_rm: bool,
     /// Names or ids of volumes
     #[arg(required = true, value_name = "VOLUME")]
@@ -74,9 +74,10 @@ pub async fn run(
         verify_command: backup.verify_command,
         service: backup.backup_service,
     };
-    if !backup_rm && change == v1::BackupSettingsChange::default() {
+    if backup_rm != (change == v1::BackupSettingsChange::default()) {
         return Err(Error::Failed(
-            "there is nothing to change; add a flag such as --backup-schedule".to_owned(),
+            "the flags change nothing, or contradict each other; give settings such as --backup-schedule, or --backup-rm alone"
+                .to_owned(),
         ));
     }
     let daemon = context.connect().await?;

@@ -262,12 +262,12 @@ async fn every_rpc_by_every_caller() {
         Routes/GetLocalRoot: manager, local
         Volumes/ListVolumes: manager, local
         Volumes/CreateVolume: manager, local
+        Volumes/UpdateVolumes: manager, local
         Volumes/DeleteVolume: manager, local
         Volumes/ReplaceVolume: manager, local
         Volumes/MoveVolume: manager, local
         Volumes/BackUpVolume: manager, local
         Volumes/RestoreVolume: manager, local
-        Volumes/UpdateVolumes: manager, local
         Volumes/VerifyVolume: manager, local
         Volumes/GetVolumeOperation: manager, local
         Volumes/CancelVolumeOperation: manager, local
