@@ -116,7 +116,8 @@ fn the_store_and_its_password_bring_back_the_cluster_and_its_data() {
             .env("PATH", &path);
         shell.env("MUSTER_HOST", new[usize::from(host == "2")].host());
         if line.trim() == "muster status" {
-            // The task and the missed backups follow the restore.
+            // Tasks fail until their image is back. The minute after which one counts as stable takes most of a wait.
+            new[0].wait_running("shop_db", 1);
             wait::until("all to be well", || {
                 let said = shell.output().expect("bash runs");
                 said.status.success().then_some(()).ok_or(said)
@@ -128,7 +129,6 @@ fn the_store_and_its_password_bring_back_the_cluster_and_its_data() {
     }
     new.iter_mut().for_each(Daemon::note_cluster);
     let new = Cluster::formed(new.into(), 2);
-    new[0].wait_running("shop_db", 1);
     assert_eq!(new[0].ok(&psql("select count(*) from orders")), "1000");
     new[0].ok(&[
         "volume",
