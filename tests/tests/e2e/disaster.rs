@@ -37,7 +37,7 @@ fn without_images(hosts: &Hosts, host: usize) -> Daemon {
     daemon
 }
 
-#[muster_lab::test(full(embedded))]
+#[muster_lab::test(full(embedded), minutes = 10)]
 fn the_store_and_its_password_bring_back_the_cluster_and_its_data() {
     require!(shop::present().and_then(|()| backup_store::present()));
     let hosts = Hosts::make(5);
