@@ -4,6 +4,7 @@
 //!
 //! [`supervise`] is for the time in which the container runs.
 
+mod covers;
 mod files;
 mod supervise;
 mod volumes;
@@ -170,6 +171,7 @@ impl Actor {
         let networks = &self.context.networks;
         let progress = |message| reporter.chat(message);
         let mut mounted = self.context.api_sockets.mounted_in(assignment);
+        covers::fit(&mut mounted);
         let mut permit = None;
         let prepared = async {
             executor::check(assignment)?;

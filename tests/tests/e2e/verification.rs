@@ -86,6 +86,38 @@ fn a_backup_is_verified_without_network_and_without_touching_the_cluster() {
     );
 }
 
+#[muster_lab::test(full(embedded, docker))]
+fn a_run_sees_no_data_of_production_through_a_directory_above_it() {
+    require!(busybox::present());
+    let lab = BusyboxCluster::make(binary(), 1);
+    add_directory(&lab);
+    let project = lab.hosts.dir().join("project");
+    std::fs::create_dir_all(project.join("data")).expect("a directory");
+    std::fs::create_dir_all(project.join("run")).expect("a directory");
+    for file in ["code", "run/socket"] {
+        std::fs::write(project.join(file), "code").expect("a file");
+    }
+    let project = project.display();
+    let flags = format!(
+        "--mount source=db,target=/v --mount type=bind,source={project},target=/app,readonly \
+         --mount type=bind,source={project}/data,target=/data IMAGE"
+    );
+    lab.create_with("app", &flags, &[]);
+    // Neither a file nor a missing path takes a cover, and a path needs no pin for one.
+    for (name, replicas) in [("code", 1), ("run", 2), ("absent", 0)] {
+        let mount = format!("--mount type=bind,source={project}/{name},target=/{name}");
+        lab.create(name, &format!("--replicas {replicas} {mount} IMAGE"));
+    }
+    lab.shell("app", "echo first | tee /v/rows /data/rows");
+    lab.muster("volume backup db");
+    verify(
+        &lab,
+        "grep code /app/code && test ! -e /app/data/rows && test ! -e /app/run/socket",
+    )
+    .expect("they are covered");
+    assert_eq!(lab.shell("app", "cat /app/data/rows"), "first");
+}
+
 #[muster_lab::test(full(embedded))]
 fn a_service_that_rejects_its_data_or_a_cancellation_leaves_nothing_behind() {
     require!(busybox::present());
@@ -133,6 +165,26 @@ fn a_service_that_rejects_its_data_or_a_cancellation_leaves_nothing_behind() {
     verify(&lab, "test -s /verify/dump && test -z \"$(ls /v)\"")
         .expect("a dump is beside an empty volume");
     lab.muster("status");
+}
+
+#[muster_lab::test(full(embedded))]
+fn a_backup_on_which_the_health_check_fails_is_not_verified() {
+    require!(busybox::present());
+    let lab = BusyboxCluster::make(binary(), 1);
+    add_directory(&lab);
+    lab.create_with(
+        "app",
+        "--mount source=db,target=/v --health-interval 200ms --health-retries 2",
+        &[
+            "--health-cmd",
+            "test ! -e /v/broken -o -e /tmp/spared",
+            &lab.image,
+        ],
+    );
+    lab.shell("app", "mkdir -p /tmp; touch /tmp/spared /v/broken");
+    lab.muster("volume backup db");
+    fails(&lab, "volume verify db", "unhealthy");
+    until_clean(&lab, "db");
 }
 
 #[muster_lab::test(full(embedded))]

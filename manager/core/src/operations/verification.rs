@@ -3,7 +3,11 @@
 //! The run has no network, and can write to no data of the cluster. The node's job owns the scratch volumes, so they are
 //! never pinned.
 
-use std::{path::Path, time::Duration};
+use std::{
+    collections::BTreeSet,
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
 use muster_types::{
     backup::{SettingsSource, VERIFICATION_LABEL},
@@ -279,6 +283,8 @@ pub(crate) fn run_spec(state: &State, row: &VolumeOperation) -> Option<ServiceSp
         };
         container.mounts.push(Mount { source, ..mount });
     }
+    let covers = covers(&container.mounts, &written_paths(state));
+    container.mounts.extend(covers);
     spec.labels.retain(|key, _| !key.starts_with(SCOPE_LABEL));
     spec.labels.extend(scopes);
     Some(spec)
@@ -300,11 +306,20 @@ fn looks_like_file(mount: &Mount) -> bool {
     let target = Path::new(&mount.target);
     // Not `php8.2`, `.s.PGSQL.5432` or `app.sock`.
     let ending = target.extension().and_then(|ending| ending.to_str());
-    ending.is_some_and(|ending| {
+    let has_ending = ending.is_some_and(|ending| {
         !ending.starts_with(|first: char| first.is_ascii_digit()) && !is_socket(target)
-    }) && !["/run", "/var/run"]
-        .iter()
-        .any(|above| target.starts_with(above))
+    });
+    // `Caddyfile`, but not `profile`.
+    let is_named_so = target
+        .file_name()
+        .and_then(|name| name.to_str())
+        .is_some_and(|name| {
+            name == ".env" || name.starts_with(char::is_uppercase) && name.ends_with("file")
+        });
+    (has_ending || is_named_so)
+        && !["/run", "/var/run"]
+            .iter()
+            .any(|above| target.starts_with(above))
 }
 
 fn is_socket(path: &Path) -> bool {
@@ -348,6 +363,45 @@ fn harmless(state: &State, mount: Mount) -> Option<Mount> {
         }),
         (_, _) => Some(mount),
     }
+}
+
+/// Returns the paths that a service writes to on any host.
+fn written_paths(state: &State) -> BTreeSet<PathBuf> {
+    let mounted = state
+        .services()
+        .flat_map(|service| volumes::of_service(state, service));
+    mounted
+        .filter(|one| one.mount.is_exclusive())
+        .filter_map(|one| Some(PathBuf::from(one.storage?.path())))
+        .collect()
+}
+
+/// Returns empty volumes for the written paths that the run would see inside a bind mount, such as `./data` in `.`. The node
+/// leaves out those for which it has no directory.
+fn covers(mounts: &[Mount], written: &BTreeSet<PathBuf>) -> Vec<Mount> {
+    let mut covers = Vec::new();
+    for outer in mounts {
+        let MountSource::Bind { path, .. } = &outer.source else {
+            continue;
+        };
+        // A directory comes before those inside it.
+        for inner in written.iter().filter_map(|one| one.strip_prefix(path).ok()) {
+            let target = Path::new(&outer.target).join(inner);
+            let is_covered = mounts.iter().chain(&covers).any(|other: &Mount| {
+                other != outer
+                    && target.starts_with(&other.target)
+                    && Path::new(&other.target).starts_with(&outer.target)
+            });
+            if !is_covered && !inner.as_os_str().is_empty() {
+                covers.push(Mount {
+                    source: MountSource::volume(""),
+                    target: target.display().to_string(),
+                    read_only: false,
+                });
+            }
+        }
+    }
+    covers
 }
 
 pub(super) fn has_started(view: ClusterView<'_>, row: &VolumeOperation) -> bool {
@@ -399,6 +453,7 @@ mod tests {
         for (mount, expected) in [
             ("/etc/localtime,target=/etc/localtime", "read-only"),
             ("/srv/db.cnf,target=/etc/db.cnf", "read-only"),
+            ("/srv/Caddyfile,target=/etc/Caddyfile", "read-only"),
             ("/srv/site,target=/site,ro", "read-only"),
             ("/srv/db/run,target=/sockets,ro", "empty"),
             ("/srv/php,target=/sockets/php8.2", "empty"),
@@ -419,6 +474,26 @@ mod tests {
                 }
             };
             assert_eq!(found, expected, "{mount}");
+        }
+    }
+
+    #[test]
+    fn written_directories_inside_a_bind_mount_are_covered() {
+        let written = ["/srv/app/data", "/srv/app/data/run", "/srv/other"].map(PathBuf::from);
+        for (binds, expected) in [
+            ("/srv/app:/app", "/app/data"),
+            ("/srv:/host", "/host/app/data /host/other"),
+            ("/srv/app:/app /scratch:/app/data", ""),
+            ("/srv/app:/opt/app /scratch:/opt", "/opt/app/data"),
+            ("/srv/application:/app", ""),
+        ] {
+            let mounts = Vec::from_iter(binds.split(' ').map(|bind| {
+                let text = format!("type=bind,source={},ro", bind.replace(':', ",target="));
+                parse::mount(&text).expect("valid")
+            }));
+            let found = covers(&mounts, &written.clone().into());
+            let targets = Vec::from_iter(found.iter().map(|one| one.target.as_str()));
+            assert_eq!(targets.join(" "), expected, "{binds}");
         }
     }
 }
