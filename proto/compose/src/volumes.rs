@@ -7,7 +7,7 @@ use std::{
 };
 
 use muster_types::{
-    backup::BackupPolicy,
+    backup,
     host_storage::HostStorage,
     mount::{Mount, MountSource, plain_path},
     parse,
@@ -124,7 +124,7 @@ pub fn warn(stack: &Stack, findings: &mut Findings) {
                 text,
             );
         }
-        if let Some(text) = backed_up_apart(spec) {
+        if let Some(text) = backup::group::warning(spec) {
             findings.warning(service.at, &path, text);
         }
         if let Some(text) =
@@ -133,33 +133,6 @@ pub fn warn(stack: &Stack, findings: &mut Findings) {
             findings.warning(service.at, &path, text);
         }
     }
-}
-
-/// Warns if a backup of files leaves out another volume that the service writes to.
-fn backed_up_apart(spec: &ServiceSpec) -> Option<String> {
-    let mounts = spec.task.container.mounts.iter();
-    let written =
-        mounts.filter(|mount| mount.is_exclusive() && spec.pinning(mount) == Some(Pinning::Always));
-    let policy = |name| BackupPolicy::from_labels(&spec.labels, name).ok().flatten();
-    let all = Vec::from_iter(
-        written
-            .filter_map(Mount::data_source)
-            .map(|name| (name, policy(name))),
-    );
-    let (name, own) = all.iter().find_map(|(name, own)| {
-        Some((name, own.as_ref().filter(|own| own.method.has_moment())?))
-    })?;
-    let (other, _) = all.iter().find(|(_, other)| {
-        other
-            .as_ref()
-            .is_none_or(|other| !other.is_in_step_with(own) || other.keep != own.keep)
-    })?;
-    (!spec.mode.is_job()).then(|| {
-        format!(
-            "volume {other} does not get the same backups as {name}; if their data belongs together, give both the same \
-             store, schedule, method and keep"
-        )
-    })
 }
 
 /// Returns the data directory if the service runs a known data store, and not a client from its image.

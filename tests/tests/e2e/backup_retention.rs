@@ -196,7 +196,18 @@ fn an_admin_sets_the_backups_of_a_volume_unless_labels_do() {
         "volume other gets none of the scheduled backups of db",
     );
 
+    lab.until_shown(
+        "service update --dry-run --mount-add source=log,target=/log --label-add muster.backup.db.store=nas app",
+        "volume log does not get the same backups as db",
+    );
+
     lab.muster("service update --label-add muster.backup.db.store=nas --label-add muster.backup.db.schedule=@yearly app");
+    let other = "--mount source=db,target=/v --label muster.backup.db.store=nas";
+    fails(
+        &lab,
+        &format!("service create --name other {other} {}", lab.image),
+        "one service only",
+    );
     fails(
         &lab,
         &update("--backup-rm"),

@@ -7,6 +7,8 @@ use muster_tests::{
     backup_store::data_of,
     binary,
     busybox::{self, BusyboxCluster},
+    daemon::Engine,
+    engine,
     released::{self, ReleasedBinary},
 };
 
@@ -113,7 +115,12 @@ fn a_volume_stays_or_returns_if_its_task_cannot_start_on_the_target() {
     fails(
         &lab,
         &format!("volume move db --to {}", lab.cluster[1].node_id()),
-        "db.cnf",
+        // With Docker Engine, the daemon does not judge a path below /tmp, so the target rejects the task.
+        if engine::real() == Engine::Embedded {
+            "db.cnf, which this host lacks"
+        } else {
+            "the data is back on node"
+        },
     );
     assert_eq!(lab.host_of_volume(0, "db"), 0);
     fs::write(&file, "").expect("a file");

@@ -1,16 +1,17 @@
 //! Volumes whose data may depend on each other, because one task writes to all of them. They are backed up at one moment,
 //! and restored together.
 
-use muster_types::{backup::BackupPolicy, stack::owner, volume::Pinning};
+use muster_types::{
+    backup::{BackupPolicy, group::VOLUMES_MAX},
+    stack::owner,
+    volume::Pinning,
+};
 
 use super::backups::Policies;
 use crate::{
     state::{BackupSubject, State},
     volumes,
 };
-
-/// Maximum number of volumes of a group. A process has the repositories of all open.
-const VOLUMES_MAX: usize = 16;
 
 /// Returns the volume and the others of its group that are on its node and of its stack. Jobs do not count, because one
 /// often prepares the volumes of unrelated services.

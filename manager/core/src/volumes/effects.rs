@@ -80,6 +80,16 @@ fn node_of_path(state: &State, name: &str) -> Option<String> {
     Some(node_name(state, volume.node?))
 }
 
+fn of_leaving(state: &State, name: &str) -> DataEffect {
+    match node_of_path(state, name) {
+        Some(node) => DataEffect::PathLeavesData {
+            path: name.to_owned(),
+            node,
+        },
+        None => DataEffect::LeavesData(name.to_owned()),
+    }
+}
+
 fn has_data(state: &State, name: &str) -> bool {
     let known = state.volumes();
     match known.get(name) {
@@ -138,7 +148,7 @@ fn without_backups(
     state: &State,
     new: &[Service],
     left: &[(&String, &&str)],
-    new_mounts: &BTreeMap<String, &str>,
+    added: &[(&String, &&str)],
 ) -> Vec<DataEffect> {
     let settings = |name: &str| state.volumes().get(name)?.backup.as_ref();
     let is_labelled = |name: &str| {
@@ -150,11 +160,11 @@ fn without_backups(
         settings(former).filter(|own| {
             own.policy.schedule.is_some() && matches!(own.source, SettingsSource::Request { .. })
         })?;
-        let (volume, _) = new_mounts
+        let (volume, _) = added
             .iter()
             .find(|(name, own)| own == target && settings(name).is_none() && !is_labelled(name))?;
         Some(DataEffect::LacksBackupsOf {
-            volume: volume.clone(),
+            volume: (*volume).clone(),
             former: (*former).clone(),
         })
     });
@@ -198,11 +208,13 @@ pub fn of_change(
     let mut left = Vec::from_iter(old_mounts.iter().filter(|(name, _)| is_unused(name)));
     let stack = after.first().and_then(|spec| owner(&spec.labels));
 
-    let mut effects = without_backups(state, &new, &left, &new_mounts);
-    for (name, target) in new_mounts
-        .iter()
-        .filter(|(name, _)| !old_mounts.contains_key(*name) && !has_data(state, name))
-    {
+    let added = Vec::from_iter(
+        new_mounts
+            .iter()
+            .filter(|(name, _)| !old_mounts.contains_key(*name)),
+    );
+    let mut effects = without_backups(state, &new, &left, &added);
+    for (name, target) in added.into_iter().filter(|(name, _)| !has_data(state, name)) {
         let renamed = left
             .iter()
             .position(|(_, former)| *former == target)
@@ -247,16 +259,7 @@ pub fn of_change(
             None => {}
         }
     }
-    effects.extend(
-        left.into_iter()
-            .map(|(name, _)| match node_of_path(state, name) {
-                Some(node) => DataEffect::PathLeavesData {
-                    path: name.clone(),
-                    node,
-                },
-                None => DataEffect::LeavesData(name.clone()),
-            }),
-    );
+    effects.extend(left.into_iter().map(|(name, _)| of_leaving(state, name)));
     let released = new.iter().flat_map(|service| of_service(state, service));
     let released =
         released.filter(|one| one.pinning == Pinning::Never && old_mounts.contains_key(&*one.name));

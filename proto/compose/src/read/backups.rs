@@ -76,7 +76,17 @@ pub(super) fn read(
 
 /// Gives each backup to the services that pin its volume, or else to those that would follow it.
 pub(super) fn attach(backups: &[VolumeBackup], stack: &mut Stack, findings: &mut Findings) {
+    let mut first = BTreeMap::new();
     for backup in backups {
+        let other: &VolumeBackup = first.entry(&backup.volume).or_insert(backup);
+        if (&other.labels, &other.service) != (&backup.labels, &backup.service) {
+            let text = format!(
+                "{} has other settings for the same volume; keep one of them",
+                other.path
+            );
+            findings.error(backup.at, &backup.path, text);
+            continue;
+        }
         let pinning = |key: &String, service: &StackService| {
             let mut mounts = service.spec.task.container.mounts.iter();
             let mount = mounts.find(|mount| is_of(mount, &backup.volume))?;

@@ -103,6 +103,52 @@ volumes: {{db: {{x-muster: {{backup: {{store: s, {keys}}}}}}}}}"
 }
 
 #[test]
+fn a_volume_has_one_setting_and_its_group_the_same() {
+    let findings = |mounts: &[(&str, &str)]| {
+        let mounts = mounts.iter().enumerate().map(|(at, (source, keys))| {
+            format!("{{type: bind, source: /{source}, target: /{at}, x-muster: {{backup: {{store: s, {keys}}}}}}}")
+        });
+        let mounts = Vec::from_iter(mounts).join(", ");
+        let file = format!("services: {{db: {{image: a, volumes: [{mounts}]}}}}");
+        let (stack, mut findings) = FakeInputs::of(&file).stack();
+        volumes::warn(&stack, &mut findings);
+        shown(&findings)
+    };
+    let (all, last) = ("method: stop", "method: stop, keep: {last: 1}");
+    assert_eq!(findings(&[("a", all), ("a", all), ("b", all)]), "");
+    let names = Vec::from_iter((0..17).map(|at| format!("v{at}")));
+    let many = Vec::from_iter(names.iter().map(|name| (name.as_str(), all)));
+    for (mounts, expected) in [
+        (
+            &[("a", all), ("a", last)][..],
+            "has other settings for the same volume",
+        ),
+        (
+            &[("a", all), ("b", last)],
+            "volume /b does not get the same backups as /a",
+        ),
+        (&many, "only 16 of its volumes"),
+    ] {
+        let said = findings(mounts);
+        assert!(said.contains(expected), "{said}");
+    }
+}
+
+#[test]
+fn the_keys_of_a_verification_become_labels() {
+    let file = "services: {db: {image: a, volumes: ['db:/v']}}
+volumes: {db: {x-muster: {backup: {store: s, verify: {schedule: '@weekly', command: [check, all]}}}}}";
+    let (stack, findings) = FakeInputs::of(file).stack();
+    assert_eq!(shown(&findings), "");
+    let labels = &stack.services["db"].spec.labels;
+    assert_eq!(labels["muster.backup.shop_db.verify_schedule"], "@weekly");
+    assert_eq!(
+        labels["muster.backup.shop_db.verify_command"],
+        r#"["check","all"]"#
+    );
+}
+
+#[test]
 fn settings_at_the_wrong_level_are_a_warning() {
     let file = "services: {db: {image: 'app:1', volumes: [{type: bind, source: /a, target: /a, bind: {x-muster: {scope: node}}}]}}";
     let shown = shown(&FakeInputs::of(file).stack().1);

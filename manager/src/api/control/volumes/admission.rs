@@ -9,11 +9,13 @@ use muster_core::{
     volumes::{self, host_storage},
 };
 use muster_types::{
+    backup::group,
     host_storage::is_path,
     id::{NodeId, ServiceId},
     mount::MountSource,
     parse::QuotedInput,
     service::{Mode, Service, ServiceSpec},
+    stack::owner,
     volume::{ExpectedContent, Pinning, SCOPE_CLUSTER, SCOPE_LABEL, scope_label},
     waiting::{VolumeObstacle, WaitingOn},
 };
@@ -48,6 +50,11 @@ impl Control {
             return Ok(warnings);
         }
         check_scopes(spec)?;
+        // The reader of a stack's file warns of this itself.
+        warnings.extend(group::warning(spec).filter(|new| {
+            owner(&spec.labels).is_none()
+                && current.is_none_or(|current| group::warning(&current.spec).as_ref() != Some(new))
+        }));
         let replica = &self.handle.replica;
         let service = replica.read(|state| volumes::drafted(state, spec));
         let service = Service { id, ..service };

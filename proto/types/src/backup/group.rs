@@ -1,0 +1,42 @@
+//! The volumes that one service writes to. Their data may belong together.
+
+use super::BackupPolicy;
+use crate::{mount::Mount, service::ServiceSpec, volume::Pinning};
+
+/// Maximum number of volumes that are backed up at one moment. A process has the repositories of all open.
+pub const VOLUMES_MAX: usize = 16;
+
+/// Warns if a backup of files leaves out another volume that the service writes to.
+#[must_use]
+pub fn warning(spec: &ServiceSpec) -> Option<String> {
+    let mounts = spec.task.container.mounts.iter();
+    let written = mounts.filter(|mount| {
+        !spec.mode.is_job() && mount.is_exclusive() && spec.pinning(mount) == Some(Pinning::Always)
+    });
+    let policy = |name| BackupPolicy::from_labels(&spec.labels, name).ok().flatten();
+    let all = Vec::from_iter(
+        written
+            .filter_map(Mount::data_source)
+            .map(|name| (name, policy(name))),
+    );
+    let (name, own) = all.iter().find_map(|(name, own)| {
+        Some((name, own.as_ref().filter(|own| own.method.has_moment())?))
+    })?;
+    let apart = all.iter().find(|(_, other)| {
+        other
+            .as_ref()
+            .is_none_or(|other| !other.is_in_step_with(own) || other.keep != own.keep)
+    });
+    match apart {
+        Some((other, _)) => Some(format!(
+            "volume {other} does not get the same backups as {name}; if their data belongs together, give both the same \
+             store, schedule, method and keep"
+        )),
+        None => (all.len() > VOLUMES_MAX).then(|| {
+            format!(
+                "only {VOLUMES_MAX} of its volumes are backed up at one moment; if the data of all belongs together, use \
+                 fewer volumes"
+            )
+        }),
+    }
+}
