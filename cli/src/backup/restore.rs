@@ -84,6 +84,7 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
         }
     };
     print_result(&response, context)?;
+    warn_of_later_data(response.pinned_volumes, context);
     // The cluster is restored, whatever happens now.
     let lock = daemon
         .change_lock(LockChange::Unspecified, context.out)
@@ -114,6 +115,17 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
         )]);
     }
     join_token::print_instructions(&daemon, Role::Manager, context).await
+}
+
+/// A host that was off when its copy was superseded has no record of that.
+pub(crate) fn warn_of_later_data(pinned_volumes: u32, context: &mut Context<'_>) {
+    if pinned_volumes > 0 {
+        context.out.warn(&[
+            "a volume that was restored or adopted on another host after this state can start with its earlier data while \
+             that host is off; start all hosts that you still have, and check `muster status` for a conflict"
+                .to_owned(),
+        ]);
+    }
 }
 
 async fn from_file(

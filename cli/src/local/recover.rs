@@ -53,6 +53,7 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
         counted(recovered.services as usize, "service"),
         recovered.incarnation
     ))?;
+    crate::backup::restore::warn_of_later_data(recovered.pinned_volumes, context);
     if !recovered.former_managers.is_empty() {
         context.out.line(format_args!(
             "\nthe former managers are workers from now on: {}\nonce one is back, `muster node promote` makes it a manager \

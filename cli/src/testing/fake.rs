@@ -1244,6 +1244,7 @@ impl Local for FakeDaemon {
             advertise_addr: "10.0.0.9:7377".to_owned(),
             services: 2,
             nodes: 3,
+            pinned_volumes: 0,
         }))
     }
 
@@ -1259,6 +1260,7 @@ impl Local for FakeDaemon {
             incarnation: 2,
             former_managers: vec!["host2".to_owned(), "host3".to_owned()],
             services: 1,
+            pinned_volumes: 0,
         }))
     }
 

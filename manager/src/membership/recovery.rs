@@ -65,6 +65,7 @@ pub struct RecoveredCluster {
     pub former_managers: Vec<String>,
     pub services: usize,
     pub nodes: usize,
+    pub pinned_volumes: usize,
 }
 
 /// Contents of a manager's directory, up to the end of its log.
@@ -245,6 +246,7 @@ async fn make(
         former_managers: former,
         services: state.services().count(),
         nodes: state.nodes().count(),
+        pinned_volumes: state.volumes().pinned().count(),
     };
     let last = LogId::new(CommittedLeaderId::new(term, raft_id.0), copy.index + 1);
     let voters = BTreeSet::from([raft_id.0]);
