@@ -103,6 +103,7 @@ causes! {
     StoreInherited { store }
     VerificationFailed { store, detail }
     VolumeSuperseded { node }
+    VolumeInaccessible { node }
     VolumeForeignWriter { node, detail }
     RouteClosed { route, detail }
     RoutePortClosed { port, nodes }

@@ -155,6 +155,10 @@ pub enum ProblemCause {
     VolumeSuperseded {
         node: String,
     },
+    /// The daemon cannot keep the volume's marker on the node's disk.
+    VolumeInaccessible {
+        node: String,
+    },
     /// A container that Muster did not start writes to the volume beside a task. `detail` is its name.
     VolumeForeignWriter {
         node: String,
@@ -282,6 +286,7 @@ impl ProblemCause {
             Self::VolumeNodeRemoved { .. } => "volume-node-removed",
             Self::VolumeMissing { .. } => "volume-missing",
             Self::VolumeSuperseded { .. } => "volume-superseded",
+            Self::VolumeInaccessible { .. } => "volume-inaccessible",
             Self::VolumeConflict { .. } => "volume-conflict",
             Self::VolumeForeignWriter { .. } => "volume-foreign-writer",
             Self::BackupFailed { .. } => "backup-failed",
@@ -320,6 +325,7 @@ impl ProblemCause {
             Self::VolumeNodeDown { node }
             | Self::VolumeNodeRemoved { node }
             | Self::VolumeSuperseded { node }
+            | Self::VolumeInaccessible { node }
             | Self::VolumeForeignWriter { node, .. }
             | Self::VolumeMissing { node } => std::slice::from_ref(node),
             Self::NoLeader { .. }

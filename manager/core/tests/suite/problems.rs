@@ -421,6 +421,26 @@ fn a_volume_needs_its_node() {
 }
 
 #[test]
+fn a_volume_that_its_node_cannot_mark_is_a_problem() {
+    for copy in [VolumeCopy::Unreadable, VolumeCopy::Unmarked] {
+        let mut cluster =
+            TestCluster::after("volume on data n2; service create db pinned=data; run 20s");
+        cluster
+            .world()
+            .commit(Command::Volumes(VolumeCommand::Report {
+                node: node_id(2),
+                changes: vec![("data".to_owned(), Some(copy))],
+            }));
+        let has_it = |cluster: &TestCluster| {
+            let mut problems = cluster.problems().into_iter();
+            problems.any(|one| one.cause.kind() == "volume-inaccessible")
+        };
+        assert!(!has_it(&cluster));
+        assert!(has_it(cluster.play("run 2m")));
+    }
+}
+
+#[test]
 fn an_unused_volume_on_a_drained_node_is_in_maintenance() {
     TestCluster::after("volume on data n2; service create db pinned=data; run 20s")
         .play("service scale db 0; run 20s; node 2 drain; node 2 down; run 20s")

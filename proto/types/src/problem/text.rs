@@ -155,6 +155,10 @@ impl Problem {
                 format!("its data on node {node} was superseded after the cluster's state was saved"),
                 VolumeObstacle::after_supersession(name, node),
             ),
+            Cause::VolumeInaccessible { node } => (
+                format!("the daemon on node {node} has no access to its directory, so it can neither back it up nor notice a replacement"),
+                "run the daemon as root with that directory in ReadWritePaths= of muster.service, or give the volume the scope node".to_owned(),
+            ),
             Cause::VolumeForeignWriter { node, detail } => (
                 format!("container {detail} on node {node}, which Muster did not start, writes to it beside a task"),
                 format!("remove that container there with `docker rm --force {detail}`, or mount the volume read-only in it"),
