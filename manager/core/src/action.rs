@@ -209,7 +209,10 @@ fn format_of_reason(waiting: &WaitingOn) -> u16 {
             return OPERATIONS;
         }
         WaitingOn::Volume { obstacle, .. }
-            if matches!(**obstacle, VolumeObstacle::Superseded { .. }) =>
+            if matches!(
+                **obstacle,
+                VolumeObstacle::Superseded { .. } | VolumeObstacle::OfOriginal { .. }
+            ) =>
         {
             return PROVENANCE;
         }

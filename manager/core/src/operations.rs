@@ -140,6 +140,9 @@ pub struct StoredBackup {
     /// Only a verification notes this.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_dump: bool,
+    /// It is not the volume's own. Only a restore from an inherited store notes this.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_foreign: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

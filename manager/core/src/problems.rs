@@ -7,7 +7,7 @@
 mod nodes;
 mod services;
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
 use muster_types::{
     endpoint::ClosedPort,
@@ -16,7 +16,9 @@ use muster_types::{
     problem::{Problem, ProblemCause, SubjectKind},
     service::STACK_LABEL,
     stack::{RevisionStatus, Stack},
+    task::Task,
     time::Timestamp,
+    volume::VolumeCopy,
     waiting::VolumeObstacle,
 };
 
@@ -29,6 +31,9 @@ use crate::{
 };
 
 pub use services::START_MAX;
+
+/// Time after the start of a task in which its node reports the marker of its volume.
+const MARKER_REPORT_MAX: Duration = Duration::from_mins(2);
 
 /// What the leader knows besides the replicated state.
 #[derive(Clone, Copy, Debug)]
@@ -63,6 +68,7 @@ pub fn list(state: &State, facts: &LeaderFacts<'_>) -> Vec<Problem> {
     problems.extend(state.stacks().filter_map(of_stack));
     problems.extend(of_volumes(state, facts, &down));
     problems.extend(of_foreign_writers(state, facts));
+    problems.extend(of_inaccessible_volumes(state, facts, &down));
     problems.extend(of_backups(state));
     problems.extend(of_stores(state));
     problems.extend(crate::images::problems(state, &down));
@@ -139,6 +145,7 @@ fn of_volumes(state: &State, facts: &LeaderFacts<'_>, down: &Down) -> Vec<Proble
             // These are obstacles of a task, not of the volume.
             VolumeObstacle::Split { .. }
             | VolumeObstacle::Writer { .. }
+            | VolumeObstacle::OfOriginal { .. }
             | VolumeObstacle::Held
             | VolumeObstacle::Unconfirmed => return None,
         };
@@ -182,6 +189,38 @@ fn of_foreign_writers(state: &State, facts: &LeaderFacts<'_>) -> Vec<Problem> {
         Some(Problem {
             stack: volume.labels.get(STACK_LABEL).cloned(),
             ..Problem::new(SubjectKind::Volume, name.clone(), cause)
+        })
+    });
+    problems.collect()
+}
+
+/// Without its marker, nothing shows that a volume was replaced or superseded.
+fn of_inaccessible_volumes(state: &State, facts: &LeaderFacts<'_>, down: &Down) -> Vec<Problem> {
+    let known = state.volumes();
+    let problems = known.pinned().filter_map(|volume| {
+        let node = volume.node.filter(|node| !down.contains(node))?;
+        let copy = known.copy(&volume.name, node)?;
+        // The node marks a volume before it starts a task that has got it.
+        let has_claimed = |task: &Task| {
+            task.fence.0 >= volume.since.0
+                && task
+                    .status
+                    .running_at
+                    .is_some_and(|at| at + MARKER_REPORT_MAX <= facts.now)
+                && volumes::pinned_at(state, task).any(|(own, _)| own.id == volume.id)
+        };
+        let is_inaccessible = matches!(copy, VolumeCopy::Unreadable | VolumeCopy::Unmarked)
+            && !known.is_missing(volume)
+            && !known.has_earlier_agent(node)
+            && state.tasks_of_node(node).any(has_claimed);
+        let node = is_inaccessible.then(|| facts.node_name(node))?;
+        Some(Problem {
+            stack: volume.labels.get(STACK_LABEL).cloned(),
+            ..Problem::new(
+                SubjectKind::Volume,
+                volume.name.clone(),
+                ProblemCause::VolumeInaccessible { node },
+            )
         })
     });
     problems.collect()

@@ -138,6 +138,7 @@ pub fn inherit_stores(state: &mut State) {
     for store in state.operations_mut().stores.values_mut() {
         store.is_inherited |= !store.is_read_only;
     }
+    state.operations_mut().original = crate::volumes::original::of_saved(state);
 }
 
 fn displace(state: &mut State, id: NodeId, at: Timestamp, version: Version) {

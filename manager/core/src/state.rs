@@ -20,7 +20,8 @@ mod volumes;
 pub use self::{
     access::{AccessCertificate, AccessState},
     operations::{
-        BackupRecord, BackupStore, BackupSubject, LeftCopy, Operations, VerifiedBackup, VolumeDrain,
+        BackupRecord, BackupStore, BackupSubject, LeftCopy, Operations, OriginalCluster,
+        VerifiedBackup, VolumeDrain,
     },
     routing::{
         AcmeAccount, AcmeOrder, CertificateIssuer, ManagedCertificate, Routing, StoredCertificate,

@@ -2,6 +2,7 @@
 
 pub mod effects;
 pub mod host_storage;
+pub(crate) mod original;
 pub mod removal;
 
 use std::{

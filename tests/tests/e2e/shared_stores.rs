@@ -5,6 +5,7 @@ use std::{path::Path, process::Command};
 use muster_lab::{require, wait};
 use muster_tests::{
     backup_store::{data_of, output},
+    binary,
     busybox::{self, BusyboxCluster},
     daemon::Daemon,
 };
@@ -169,6 +170,83 @@ fn a_rehearsal_leaves_the_store_alone_until_it_replaces_the_original() {
     until("status");
 }
 
+/// Returns two nodes and a store, with a service on the first that notes each of its tasks in a shared file.
+fn with_shared_writer() -> (BusyboxCluster, String, impl Fn() -> usize) {
+    let lab = BusyboxCluster::make(binary(), 2);
+    let (dir, other) = (
+        lab.hosts.dir().display().to_string(),
+        lab.cluster[1].node_id(),
+    );
+    std::fs::create_dir(format!("{dir}/share")).expect("a directory");
+    let flags = format!(
+        "--mount type=bind,source={dir}/share,target=/s --label muster.scope.{dir}/share=shared \
+         --constraint node.id!={other} IMAGE"
+    );
+    lab.create_with(
+        "nfs",
+        &flags,
+        &["sh", "-c", "echo task >>/s/writers; exec serve"],
+    );
+    lab.create("web", &format!("--constraint node.id!={other} IMAGE"));
+    add_directory(&lab);
+    lab.muster("backup-store backup nas");
+    let restore =
+        format!("restore --force --store {dir}/store --password-file {dir}/store/password");
+    let writers = move || {
+        let noted = std::fs::read_to_string(format!("{dir}/share/writers"));
+        noted.unwrap_or_default().lines().count()
+    };
+    (lab, restore, writers)
+}
+
+fn until_second(writers: impl Fn() -> usize) {
+    wait::until("the second writer", || {
+        (writers() == 2).then_some(()).ok_or_else(&writers)
+    });
+}
+
+#[muster_lab::test(full(embedded))]
+fn a_rehearsal_does_not_write_to_the_shared_storage_of_the_original() {
+    require!(busybox::present());
+    let (mut lab, restore, writers) = with_shared_writer();
+    lab.cluster[1].ok(&["leave"]);
+    lab.hosts.cut(1);
+    says(run(&lab.cluster[1], &restore), true, "is restored");
+    lab.cluster[1].note_cluster();
+    let until = |line: &str| wait::until(line, || run(&lab.cluster[1], line));
+    until(&format!("node rm --force {}", lab.cluster[0].node_id()));
+    until("backup-store update --read-only nas");
+    until("exec web true");
+    wait::until("the reason", || {
+        let said = until("service ps --no-trunc nfs");
+        said.contains("is shared storage").then_some(()).ok_or(said)
+    });
+    says(
+        run(&lab.cluster[1], "backup-store rm nas"),
+        false,
+        "service nfs waits",
+    );
+    assert_eq!(writers(), 1);
+
+    until("backup-store update --read-only=false nas");
+    until("backup-store update --replace-original nas");
+    until_second(writers);
+}
+
+#[muster_lab::test(full(embedded))]
+fn a_restored_cluster_writes_to_shared_storage_once_a_node_has_returned() {
+    require!(busybox::present());
+    let (mut lab, restore, writers) = with_shared_writer();
+    lab.muster("leave --force");
+    says(run(&lab.cluster[0], &restore), true, "is restored");
+    lab.cluster[0].note_cluster();
+    until_second(writers);
+    let other = lab.hosts.dir().join("other");
+    std::fs::create_dir(&other).expect("a directory");
+    let add = format!("backup-store add other {}", other.display());
+    says(run(&lab.cluster[0], &add), true, "is only on the hosts");
+}
+
 #[muster_lab::test(full(embedded))]
 fn a_store_that_a_rehearsal_adds_later_is_undecided_too() {
     require!(busybox::present());
@@ -203,4 +281,39 @@ fn a_store_that_a_rehearsal_adds_later_is_undecided_too() {
         "removes nothing from store nas",
     );
     assert_eq!(files(&Path::new(&dir).join("store")), before);
+}
+
+#[muster_lab::test(full(embedded))]
+fn the_backup_of_another_cluster_is_not_the_last_one_of_a_restored_volume() {
+    require!(busybox::present());
+    let (mut lab, store) = beside_production();
+    let password = format!("--password-file {store}/password");
+    let (state, own) = (
+        lab.hosts.dir().join("state").display().to_string(),
+        lab.muster("volume backups --quiet db"),
+    );
+    std::fs::write(format!("{state}.key"), [7; 32]).expect("a file");
+    lab.muster(&format!("backup --key-file {state}.key {state}"));
+    lab.cluster[1].init();
+    for line in [
+        format!("backup-store add nas {store} {password}"),
+        format!("volume restore db --from {own}"),
+        "volume backup db".to_owned(),
+    ] {
+        says(run(&lab.cluster[1], &line), true, "");
+    }
+    let listed = lab.muster("volume backups --quiet db");
+    let foreign = listed.lines().last().expect("two backups");
+    assert_ne!(foreign, own);
+    lab.cluster[1].ok(&["leave", "--force"]);
+    lab.hosts.cut(1);
+    let restore = format!("restore --force --key-file {state}.key {state}");
+    says(run(&lab.cluster[1], &restore), true, "earlier data");
+    lab.cluster[1].note_cluster();
+    let until = |line: &str| wait::until(line, || run(&lab.cluster[1], line));
+    until(&format!("node rm --force {}", lab.cluster[0].node_id()));
+    let last = || until("volume inspect --format {{.Backup.SucceededAt}} db");
+    let before = last();
+    until(&format!("volume restore db --from {foreign}"));
+    assert_eq!(last(), before);
 }

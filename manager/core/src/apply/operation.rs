@@ -13,6 +13,7 @@ use muster_types::{
     volume::{ExpectedContent, Volume},
 };
 
+pub(super) use self::stores::outdate_stored_states;
 use super::{EntryStamp, TouchedObjects, node, service, volume};
 use crate::{
     command::OperationCommand,
@@ -67,7 +68,11 @@ pub(super) fn apply(
         OperationCommand::ForgetCopy(copy) => {
             state.operations_mut().left_behind.retain(|own| own != copy)
         }
-        OperationCommand::PutStore { store, is_update } => stores::put(state, store, *is_update)?,
+        // Tasks may wait for the decision about a store.
+        OperationCommand::PutStore { store, is_update } => {
+            stores::put(state, store, *is_update)?;
+            touched.every_service(state.services.keys().copied());
+        }
         OperationCommand::RemoveStore { name } => stores::remove(state, name)?,
         OperationCommand::SetBackups(changes) => stores::set_backups(state, changes)?,
         OperationCommand::SetCursor {

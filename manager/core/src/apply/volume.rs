@@ -178,7 +178,13 @@ fn put(state: &mut State, volume: Volume, touched: &mut TouchedObjects) {
             .into_iter()
             .chain(before.and_then(|before| before.node)),
     );
+    // In a state from before that, the volume would start empty once its node is removed.
+    let gets_data =
+        volume.content.has_data() && before.is_some_and(|before| !before.content.has_data());
     state.volumes_mut().put(volume);
+    if gets_data && state.uses_provenance() {
+        super::operation::outdate_stored_states(state);
+    }
 }
 
 /// Gives the volume other data, and stops the tasks that have the former data.
@@ -248,6 +254,12 @@ fn report(
         .nodes
         .extend(names.filter_map(|name| known.get(name)?.node));
     state.volumes_mut().note(node, changes);
+    // A node of the original has changed over, so this cluster is no rehearsal.
+    let original = state.operations().original.as_ref();
+    if original.is_some_and(|original| original.nodes.contains(&node)) {
+        state.operations_mut().original = None;
+        touched.every_service(state.services.keys().copied());
+    }
     for (name, copy) in changes {
         // A running task has pinned the path before its node had looked at it.
         let is_unmarked = |volume: &Volume| {

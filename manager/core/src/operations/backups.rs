@@ -280,7 +280,7 @@ pub(super) fn lacks_state(state: &State, store: &str) -> bool {
     let mut active = state.operations().active.iter();
     active.any(|one| {
         one.reader().is_some() && one.spec.store() == Some(store) && one.started_at > *attempted_at
-    }) && (record.is_some_and(|record| record.failure.is_some() || record.was_deploying)
+    }) && (record.is_some_and(|record| record.failure.is_some() || record.is_outdated)
         || state
             .services()
             .any(|service| service.updated_at >= *attempted_at)

@@ -480,7 +480,7 @@ pub(super) fn may_lack_bindings(state: &State, service: &Service, task: &Task) -
 }
 
 /// Returns whether the nodes have reported that the mount's data is not on their own disks.
-fn is_remote(state: &State, mounted: &MountedVolume<'_>) -> bool {
+pub(crate) fn is_remote(state: &State, mounted: &MountedVolume<'_>) -> bool {
     let copies = || state.volumes().copies(&mounted.name).map(|(_, copy)| copy);
     match mounted.storage {
         None => copies().any(|copy| copy == VolumeCopy::Remote),

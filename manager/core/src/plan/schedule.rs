@@ -204,6 +204,9 @@ impl<'a> Placer<'a> {
         start: StartCondition,
     ) -> Result<NodeId, WaitingOn> {
         self.read_on(draft);
+        if let Some((name, obstacle)) = crate::volumes::original::obstacle(self.state, template) {
+            return Err(pins::waiting(name, obstacle));
+        }
         let Some((volume, node)) = draft.pins().locate(service, template, slot)? else {
             return self.place_unpinned(draft.pins(), service, template, slot, start);
         };

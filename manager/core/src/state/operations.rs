@@ -1,11 +1,15 @@
 //! Operations on volumes, backup stores, and what is known about the backups in them.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use muster_types::{
     backup::Retention,
     file::SealedContent,
     id::{NodeId, OperationId},
+    mount::MountSource,
     schedule::{Schedule, ScheduleCursor},
     time::Timestamp,
     volume::Marker,
@@ -28,6 +32,17 @@ pub struct Operations {
     state_backups: BTreeMap<String, BackupRecord>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     verifications: BTreeMap<String, BackupRecord>,
+    /// Set while a restored cluster keeps off the shared storage of its original.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub original: Option<OriginalCluster>,
+}
+
+/// The cluster from whose backup this one was restored.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct OriginalCluster {
+    pub nodes: BTreeSet<NodeId>,
+    /// The storage outside of its hosts that its services write to.
+    pub shared: Vec<MountSource>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
@@ -89,8 +104,10 @@ pub struct BackupRecord {
     pub checks_passed: u32,
     /// Damage was found, and no complete check has passed since.
     pub is_damaged: bool,
-    /// A deployment was running at the latest attempt. A restore of that state marks it as failed.
-    pub was_deploying: bool,
+    /// The state of the latest attempt does not suit a later backup of a volume: a deployment was running, which a restore
+    /// marks as failed, or a volume has got its first data or other settings since.
+    #[serde(rename = "was_deploying")]
+    pub is_outdated: bool,
     /// Of the latest verification that succeeded, by store.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub verified: BTreeMap<String, VerifiedBackup>,
@@ -140,6 +157,11 @@ impl Operations {
         self.stores
             .get(store)
             .is_some_and(|store| store.is_inherited)
+    }
+
+    #[must_use]
+    pub fn has_writable_store(&self) -> bool {
+        self.stores.values().any(|store| !store.is_read_only)
     }
 
     /// Returns whether the node is drained, and its volumes move to other nodes.

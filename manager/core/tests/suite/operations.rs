@@ -19,12 +19,12 @@ use muster_types::{
     backup::{self, Retention},
     cluster::ClusterSpec,
     file::SealedContent,
-    id::{NodeId, OperationId, TaskId},
+    id::{NodeId, OperationId, TaskId, VolumeId},
     node::{Availability, NodeSpec, NodeState},
     progress::ProgressState,
     schedule::Schedule,
     task_state::TaskState,
-    volume::VolumeCopy,
+    volume::{Volume, VolumeCopy},
 };
 
 use crate::{
@@ -518,4 +518,47 @@ fn an_inherited_store_gets_no_scheduled_backup_until_the_decision_and_then_the_m
     put(&mut lab, false);
     lab.run(1);
     assert_eq!(count(&lab), before + 1);
+}
+
+#[test]
+fn a_backup_stores_the_state_again_after_the_first_data_or_other_settings() {
+    let mut lab = Lab::new(&[], &[("store", "nas"), ("schedule", "* * * * *")]);
+    lab.add_store();
+    let states = |lab: &Lab| {
+        let all = lab.world.state.operations().newest_first();
+        all.filter(|row| row.spec.volumes.is_empty()).count()
+    };
+    let name = "late".to_owned();
+    lab.world.commit(Command::Volumes(VolumeCommand::Create {
+        id: VolumeId::from_bits(7),
+        name: name.clone(),
+        labels: [].into(),
+        node: Some(node_id(2)),
+    }));
+    lab.run(130);
+    let before = states(&lab);
+    lab.run(60);
+    assert_eq!(states(&lab), before, "nothing has changed");
+
+    let marker = lab.world.state.volumes().get(&name).map(Volume::marker);
+    let first_data = Command::Volumes(VolumeCommand::Report {
+        node: node_id(2),
+        changes: vec![(name.clone(), marker.map(VolumeCopy::Marked))],
+    });
+    let settings = OperationCommand::SetBackups(vec![(name, None)]).into();
+    for (count, change) in [(1, first_data), (2, settings)] {
+        lab.world.commit(change);
+        lab.run(130);
+        assert_eq!(states(&lab), before + count);
+    }
+}
+
+#[test]
+fn a_verification_that_cannot_begin_becomes_overdue() {
+    let mut lab = Lab::new(&[], &[("store", "nas"), ("verify_schedule", "* * * * *")]);
+    lab.add_store();
+    lab.run(180);
+    let subject = BackupSubject::Verification("data".to_owned());
+    let record = lab.world.state.operations().record(&subject);
+    assert!(record.is_some_and(|record| record.is_overdue), "{record:?}");
 }

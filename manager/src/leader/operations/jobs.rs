@@ -344,7 +344,7 @@ pub(crate) fn stored(backup: &v1::StoredBackup) -> StoredBackup {
         created_at: backup.created_at,
         size_bytes: backup.size_bytes,
         added_bytes: backup.added_bytes,
-        is_dump: false,
+        ..StoredBackup::default()
     }
 }
 

@@ -41,6 +41,10 @@ pub enum VolumeObstacle {
         node: String,
         task: String,
     },
+    /// The volume is shared storage, and the original of this restored cluster may still write to it.
+    OfOriginal {
+        store: String,
+    },
     /// After a restore or an upgrade, the nodes have not all reported their volumes yet.
     Unconfirmed,
     /// A move, a backup or a restore has stopped the tasks of the volume.
@@ -105,6 +109,10 @@ impl VolumeObstacle {
                     "volume {name} on node {node} is in use until task {task} of a removed service has stopped"
                 )
             }
+            Self::OfOriginal { store } => format!(
+                "volume {name} is shared storage, which the original of this restored cluster may still use; run `muster \
+                 backup-store update --replace-original {store}` if that is gone for good, or mount other storage"
+            ),
             Self::Held => format!("volume {name} is being moved, backed up or restored"),
             Self::Unconfirmed => {
                 format!("the nodes have not all reported their copies of volume {name} yet")

@@ -14,6 +14,7 @@ use crate::{
         OperationStep, VolumeOperation, backups, settings,
     },
     state::{BackupRecord, BackupStore, BackupSubject, State, VerifiedBackup},
+    volumes::original,
 };
 
 /// Maximum number of stores. Each gets the cluster's state.
@@ -25,6 +26,7 @@ pub(super) fn put(
     is_update: bool,
 ) -> Result<(), OperationError> {
     let (operations, name) = (state.operations_mut(), store.name.clone());
+    let replaces_original = operations.is_inherited(&name) && !store.is_inherited;
     match (operations.stores.get(&name), is_update) {
         (Some(_), false) => return Err(OperationError::StoreExists(name)),
         (None, true) => return Err(OperationError::NoStore(name)),
@@ -36,6 +38,7 @@ pub(super) fn put(
         (None, false) | (Some(_), true) => {}
     }
     operations.stores.insert(name, store.clone());
+    operations.original.take_if(|_| replaces_original);
     Ok(())
 }
 
@@ -47,6 +50,18 @@ pub(super) fn remove(state: &mut State, name: &str) -> Result<(), OperationError
     if let Some(service) = settings::service_with_store(state, name) {
         let user = format!("the backup settings of service {}", service.spec.name);
         return Err(OperationError::StoreInUse { store, user });
+    }
+    let others = state.operations().stores.values();
+    let is_last_inherited = others
+        .filter(|one| one.is_inherited)
+        .map(|one| &one.name)
+        .eq([&store]);
+    let waiting = state
+        .services()
+        .find(|service| original::obstacle(state, &service.template).is_some());
+    if let Some(service) = waiting.filter(|_| is_last_inherited) {
+        let service = service.spec.name.clone();
+        return Err(OperationError::StoreAwaited { store, service });
     }
     let mut users = settings::all(state);
     users.retain(|_, settings| settings.policy.store == name);
@@ -60,6 +75,10 @@ pub(super) fn remove(state: &mut State, name: &str) -> Result<(), OperationError
         state.volumes_mut().set_backup(volume, None);
     }
     state.operations_mut().forget_store(name);
+    state
+        .operations_mut()
+        .original
+        .take_if(|_| is_last_inherited);
     Ok(())
 }
 
@@ -89,7 +108,18 @@ pub(super) fn set_backups(
     for (name, backup) in changes {
         state.volumes_mut().set_backup(name, backup.clone());
     }
+    outdate_stored_states(state);
     Ok(())
+}
+
+/// Makes the next backup of a volume wait for one of the state.
+pub(in crate::apply) fn outdate_stored_states(state: &mut State) {
+    let operations = state.operations();
+    let subjects = operations.stores.keys().cloned().map(BackupSubject::State);
+    let stored = Vec::from_iter(subjects.filter(|one| operations.record(one).is_some()));
+    for subject in stored {
+        state.operations_mut().record_mut(&subject).is_outdated = true;
+    }
 }
 
 fn exists(state: &State, subject: &BackupSubject) -> bool {
@@ -194,7 +224,7 @@ pub(super) fn note_beginning(
         }
         if spec.is_verification() || counts(&record, &policy) {
             record.attempt = Some((at, policy.store));
-            record.was_deploying = state.stacks().any(muster_types::stack::Stack::is_active);
+            record.is_outdated = state.stacks().any(muster_types::stack::Stack::is_active);
         }
         records.extend(exists(state, &subject).then_some((subject, record)));
     }
@@ -259,6 +289,7 @@ fn note_restored(state: &mut State, row: &VolumeOperation) {
     for (name, access) in row.spec.volumes.iter().zip(row.repositories()) {
         let made = access
             .backup
+            .filter(|backup| !backup.is_foreign)
             .map(|backup| (Timestamp::from_millis(backup.created_at), store.clone()));
         let record = state
             .operations_mut()

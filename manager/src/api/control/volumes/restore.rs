@@ -1,11 +1,13 @@
 //! Requests that begin a restore.
 
 use muster_core::{
-    operations::{OperationKind, OperationSpec, RepositoryAccess, groups, moves::VolumeGroup},
+    operations::{
+        OperationKind, OperationSpec, RepositoryAccess, StoredBackup, groups, moves::VolumeGroup,
+    },
     stack::ClusterView,
-    state::State,
+    state::{BackupStore, State},
 };
-use muster_proto::v1;
+use muster_proto::v1::{self, stored_backup::Origin};
 use muster_types::{id::NodeId, mount::plain_path, node::NodeState, validate};
 use tonic::Status;
 
@@ -68,7 +70,7 @@ impl Control {
             volumes.push(other.clone());
             others.push(RepositoryAccess {
                 key: Some(seal(found)?),
-                backup: own.map(jobs::stored),
+                backup: own.map(|own| restored(&store, own)),
             });
         }
         if is_grouped {
@@ -101,7 +103,7 @@ impl Control {
                 to,
                 store: store.name.clone(),
                 of,
-                backup: jobs::stored(backup),
+                backup: restored(&store, backup),
                 key,
                 others,
             };
@@ -116,6 +118,13 @@ impl Control {
             warnings,
             ..begun.await?
         })
+    }
+}
+
+fn restored(store: &BackupStore, backup: &v1::StoredBackup) -> StoredBackup {
+    StoredBackup {
+        is_foreign: store.is_inherited && backup.origin() != Origin::Own,
+        ..jobs::stored(backup)
     }
 }
 
