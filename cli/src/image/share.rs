@@ -1,4 +1,4 @@
-//! Pushes the images that a service names, if this machine has built them and some node lacks them.
+//! Pushes the images that a service names, if this machine has built them and some node or a backup store lacks them.
 
 use std::collections::BTreeSet;
 
@@ -63,7 +63,11 @@ pub(crate) async fn local_images<'a>(
         }
         located => located?,
     };
-    for (name, known) in located {
+    for (name, mut known) in located {
+        // The copies in the nodes' engines are lost with the hosts.
+        if known.has_store {
+            known.common_id = None;
+        }
         // This host is a node, so it has the same image as the others.
         if known.configs.is_empty()
             && known

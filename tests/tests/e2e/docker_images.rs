@@ -10,8 +10,10 @@ use muster_tests::{
     laptop::Laptop,
 };
 
+/// The versions share no snapshot. containerd collects that of a replaced image, even while the next build is unpacked on
+/// top of it (moby/buildkit#6521).
 const DOCKERFILE: &str =
-    "FROM scratch\nADD root.tar /\nCOPY version /\nENV PATH=/bin\nCMD [\"serve\"]\n";
+    "FROM scratch\nCOPY version /\nADD root.tar /\nENV PATH=/bin\nCMD [\"serve\"]\n";
 const COMPOSE: &str = "services:
   web:
     build: app
@@ -20,8 +22,8 @@ const COMPOSE: &str = "services:
 /// The first node's engine builds.
 const DOCKER: &str = "export MUSTER_BUILDER=docker DOCKER_HOST=$DOCKER0; exec 2>&1";
 
-fn laptop() -> Laptop {
-    let laptop = Laptop::with_nodes(binary(), &engine::real(), 2, 1);
+fn laptop(nodes: usize) -> Laptop {
+    let laptop = Laptop::with_nodes(binary(), &engine::real(), nodes, 1);
     let image = ImageFiles::default().into_image("box:1", &serde_json::json!({}));
     laptop.ok("mkdir -p app .docker/cli-plugins
         ! command -v docker-buildx || ln -s $(command -v docker-buildx) .docker/cli-plugins");
@@ -33,7 +35,7 @@ fn laptop() -> Laptop {
 #[muster_lab::test(full(docker))]
 fn an_image_that_docker_has_built_is_shared_and_one_of_a_registry_is_not() {
     require!(busybox::present().and_then(|()| command(&["docker-registry", "--version"])));
-    let laptop = laptop();
+    let laptop = laptop(2);
     let run = |script: &str| laptop.ok(&format!("{DOCKER}; {script}"));
     let build = |version, name| {
         run(&format!(
@@ -100,10 +102,26 @@ fn an_image_that_docker_has_built_is_shared_and_one_of_a_registry_is_not() {
 }
 
 #[muster_lab::test(full(docker))]
+fn an_image_built_on_the_only_host_is_shared_once_the_cluster_has_a_store() {
+    require!(busybox::present());
+    let laptop = laptop(1);
+    let run = |script: &str| laptop.ok(&format!("{DOCKER}; {script}"));
+    run("echo 1 >app/version; docker build -q -t app:1 app");
+    run("admin service create -q --name web --update-monitor 1s app:1");
+    assert_eq!(run("admin image ls --cluster --quiet"), "");
+    run("mkdir store; admin backup-store add nas $PWD/store");
+
+    let said = run("admin service update -q --image app:1 web");
+    assert!(said.contains("sharing image app:1"), "{said}");
+    assert!(run("admin image ls --cluster").contains("web"));
+    assert_eq!(run("admin exec web cat /version"), "1");
+}
+
+#[muster_lab::test(full(docker))]
 fn a_builder_that_keeps_its_result_in_its_cache_deploys_that_result() {
     require!(busybox::present());
     require!(command(&["docker-buildx", "version"]).and_then(|()| command(&["socat", "-V"])));
-    let laptop = laptop();
+    let laptop = laptop(2);
     laptop.write("compose.yml", COMPOSE);
     let deploy = |version| {
         laptop.ok(&format!(

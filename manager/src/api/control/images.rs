@@ -277,6 +277,7 @@ impl ClusterImages for ImageService {
                     .map(|one| one.config.clone())
                     .collect(),
                 common_id: (ids.len() <= 1 && !ids.contains("")).then(|| ids.into_iter().collect()),
+                has_store: state.operations().has_writable_store(),
             }
         });
         Ok(Response::new(v1::LocateImagesResponse {

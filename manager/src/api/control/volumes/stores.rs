@@ -1,6 +1,6 @@
 //! Backup stores, and the backups in them. The leader's host reads a store itself.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use muster_core::{
     command::{OPERATIONS, OperationCommand, PROVENANCE},
@@ -64,7 +64,9 @@ impl Control {
                 store.is_inherited |= is_new && !replaces_original && has_original(state, &states);
                 if !store.is_read_only {
                     warnings.extend(of_other_cluster(state, &store, &states));
-                    warnings.extend(is_new.then(|| of_new_store(state, &store)).flatten());
+                    if is_new {
+                        warnings.extend(of_new_store(state, &store));
+                    }
                 }
             });
             // Even the check for write access would write to the store of an original.
@@ -177,13 +179,7 @@ impl Control {
         spec: &ServiceSpec,
         current: Option<&Service>,
     ) -> Option<String> {
-        let has_store = |state: &State| {
-            state
-                .operations()
-                .stores
-                .values()
-                .any(|store| !store.is_read_only)
-        };
+        let has_store = |state: &State| state.operations().has_writable_store();
         let is_new = current
             .is_none_or(|current| current.spec.task.container.pin != spec.task.container.pin);
         unsaved_image(spec).filter(|_| is_new && self.handle.replica.read(has_store))
@@ -344,17 +340,18 @@ fn has_original(state: &State, states: &[v1::StoredBackup]) -> bool {
 }
 
 /// Warns of what the store will not get.
-fn of_new_store(state: &State, store: &BackupStore) -> Option<String> {
+fn of_new_store(state: &State, store: &BackupStore) -> BTreeSet<String> {
     let name = &store.name;
     if store.is_inherited {
-        return Some(format!(
+        return BTreeSet::from([format!(
             "this cluster was restored, and store {name} has backups of its original; it gets no scheduled ones until you run \
              `muster backup-store update --replace-original {name}`"
-        ));
+        )]);
     }
     state
         .services()
-        .find_map(|service| unsaved_image(&service.spec))
+        .filter_map(|service| unsaved_image(&service.spec))
+        .collect()
 }
 
 /// Warns of an image that only the engines have.
