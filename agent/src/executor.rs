@@ -142,8 +142,8 @@ pub(crate) fn check(assignment: &Assignment) -> Result<()> {
     // The manager checks host names when a service is created, but does not know the values that
     // placeholders get on this node.
     Err(ExecutorError::Rejected(format!(
-        "the host name {hostname} is longer than {HOSTNAME_BYTES_MAX} characters; shorten it with `muster service update \
-         --hostname`"
+        "the host name {hostname} is longer than {HOSTNAME_BYTES_MAX} characters; shorten it with \
+         `muster service update --hostname`"
     )))
 }
 
@@ -315,12 +315,14 @@ impl<'a> RegistryAccess<'a> {
                 )
             }
             RegistryAccess::As(login) => format!(
-                "check the image's name and the rights of {}, or log in again with `muster registry login {registry}`",
+                "check the image's name and the rights of {}, or log in again with \
+                 `muster registry login {registry}`",
                 login.user()
             ),
             RegistryAccess::Unknown(why) => {
                 return ExecutorError::Failed(format!(
-                    "image {image} could not be pulled: {said}; the credentials for {registry} are unknown here, because {why}"
+                    "image {image} could not be pulled: {said}; the credentials for {registry} \
+                     are unknown here, because {why}"
                 ));
             }
         };

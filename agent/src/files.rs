@@ -178,8 +178,8 @@ impl Files {
         let mut session = self.0.manager.subscribe();
         let manager = session.borrow_and_update().clone();
         let mut manager = manager.ok_or(
-            "this host has it in memory only, and after a start of the host a manager has to send it again; none can \
-             be reached",
+            "this host has it in memory only, and after a start of the host a manager has to send \
+             it again; none can be reached",
         )?;
         let request = v1::FetchFileRequest {
             task_id: task.to_string(),

@@ -198,8 +198,10 @@ mod tests {
 
     use super::*;
 
-    const TRAFFIC: &str = "Inter-|   Receive                                                |  Transmit
- face |bytes    packets errs drop fifo frame compressed multicast|bytes    packets errs drop fifo colls carrier compressed
+    const TRAFFIC: &str = "Inter-|   Receive                                                |  \
+                           Transmit
+ face |bytes    packets errs drop fifo frame compressed multicast|bytes    packets errs drop fifo \
+                           colls carrier compressed
     lo: 900 1 0 0 0 0 0 0 900 1 0 0 0 0 0 0
   eth0: 1000 10 0 0 0 0 0 0 200 2 0 0 0 0 0 0
   eth1:50 1 0 0 0 0 0 0 5 1 0 0 0 0 0 0
@@ -241,7 +243,8 @@ mod tests {
         let (_dir, first) = host(&[
             (
                 "proc/7/cgroup",
-                "4:memory:/docker/c1a2b3\n3:cpu,cpuacct:/docker/c1a2b3\n2:pids:/docker/c1a2b3\n1:blkio:/docker/c1a2b3\n0::/\n",
+                "4:memory:/docker/c1a2b3\n3:cpu,cpuacct:/docker/c1a2b3\n2:pids:/docker/c1a2b3\n1:\
+                 blkio:/docker/c1a2b3\n0::/\n",
             ),
             (
                 "cgroup/memory/docker/c1a2b3/memory.usage_in_bytes",

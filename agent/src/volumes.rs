@@ -132,7 +132,8 @@ impl Volumes {
             let found = store.create(&claim.name, &options).await?.storage;
             if found.as_ref().map(HostStorage::path) != Some(storage.path()) {
                 return Err(ExecutorError::Rejected(format!(
-                    "volume {} exists on this node with other options, and is not on {}; give the new volume another name",
+                    "volume {} exists on this node with other options, and is not on {}; give the \
+                     new volume another name",
                     claim.name,
                     storage.path()
                 )));
@@ -296,8 +297,9 @@ impl Volumes {
                 .find(|mount| mount.is_of(name, storage.as_ref()))
             {
                 return Err(format!(
-                    "container {container}, which Muster did not start, writes to volume {name}; stop it on this node with \
-                     `docker stop {container}`, or mount the volume read-only there"
+                    "container {container}, which Muster did not start, writes to volume {name}; \
+                     stop it on this node with `docker stop {container}`, or mount the volume \
+                     read-only there"
                 ));
             }
         }
@@ -387,22 +389,25 @@ fn rejected(Claim { name, storage, .. }: &Claim, rejection: VolumeRejection) -> 
     let path = storage.as_ref().map_or(name.as_str(), HostStorage::path);
     ExecutorError::Rejected(match rejection {
         VolumeRejection::Missing if storage.is_some() => format!(
-            "the data in {path} is gone from this node; mount its disk, run `muster volume restore {name}`, or start empty with \
-             `muster volume reset {name}`"
+            "the data in {path} is gone from this node; mount its disk, run \
+             `muster volume restore {name}`, or start empty with `muster volume reset {name}`"
         ),
         VolumeRejection::Immovable(why) => why,
         VolumeRejection::Occupied => format!(
-            "this node has other files in {path}; move them away, or use them with `muster volume adopt {name}`"
+            "this node has other files in {path}; move them away, or use them with \
+             `muster volume adopt {name}`"
         ),
         VolumeRejection::Missing => format!(
-            "volume {name} was removed or replaced on this node; load a copy with `muster volume import {name}`, choose one \
-             with `muster volume adopt {name}`, or start empty with `muster volume reset {name}`"
+            "volume {name} was removed or replaced on this node; load a copy with \
+             `muster volume import {name}`, choose one with `muster volume adopt {name}`, or \
+             start empty with `muster volume reset {name}`"
         ),
         VolumeRejection::Newer => format!(
             "this node has a newer generation of volume {name}, which the next task will use"
         ),
         VolumeRejection::Superseded => format!(
-            "this node's copy of volume {name} was superseded; `muster volume inspect --pretty {name}` shows the next step"
+            "this node's copy of volume {name} was superseded; \
+             `muster volume inspect --pretty {name}` shows the next step"
         ),
         VolumeRejection::Disk(error) => {
             format!("volume {name} cannot be prepared: {}", of_disk(&error))
@@ -416,7 +421,8 @@ fn of_disk(error: &io::Error) -> ExecutorError {
         io::ErrorKind::PermissionDenied
         | io::ErrorKind::ReadOnlyFilesystem
         | io::ErrorKind::NotFound => {
-            "run the node's daemon as root, with write access to the engine's volumes (see docs/volumes.md)"
+            "run the node's daemon as root, with write access to the engine's volumes (see \
+             docs/volumes.md)"
         }
         _ => "check the node's disk",
     };

@@ -20,7 +20,8 @@ impl Svg {
     pub(crate) fn bar(&mut self, [x, y, width, height]: [f64; 4], colour: &str, title: &str) {
         let (width, title) = (width.max(1.0), escape(title));
         self.0 += &format!(
-            "<rect x='{x:.1}' y='{y:.1}' width='{width:.1}' height='{height:.1}' fill='{colour}'><title>{title}</title></rect>\n"
+            "<rect x='{x:.1}' y='{y:.1}' width='{width:.1}' height='{height:.1}' \
+             fill='{colour}'><title>{title}</title></rect>\n"
         );
     }
 
@@ -34,14 +35,16 @@ impl Svg {
         points.dedup();
         let (points, title) = (points.join(" "), escape(title));
         self.0 += &format!(
-            "<polyline points='{points}' fill='none' stroke='{colour}' stroke-width='1.3'><title>{title}</title></polyline>\n"
+            "<polyline points='{points}' fill='none' stroke='{colour}' \
+             stroke-width='1.3'><title>{title}</title></polyline>\n"
         );
     }
 
     pub(crate) fn finish(self, width: f64, height: f64) -> String {
         format!(
-            "<svg xmlns='http://www.w3.org/2000/svg' viewBox='0 0 {width} {height}' font-family='sans-serif' font-size='12'>\n\
-            <rect width='100%' height='100%' fill='white'/>\n{}</svg>\n",
+            "<svg xmlns='http://www.w3.org/2000/svg' viewBox='0 0 {width} {height}' \
+             font-family='sans-serif' font-size='12'>\n<rect width='100%' height='100%' \
+             fill='white'/>\n{}</svg>\n",
             self.0
         )
     }

@@ -88,7 +88,8 @@ pub fn run(options: &CompareOptions) -> Result<()> {
                     &fs::read(&path).unwrap_or_default(),
                 )) {
                     bail!(
-                        "the comparison is void, because {} shows a wait for something missing: {line}",
+                        "the comparison is void, because {} shows a wait for something missing: \
+                         {line}",
                         path.display()
                     );
                 }
@@ -145,6 +146,12 @@ mod tests {
             (Software::Embedded, 1.0),
         ];
         let table = report::table(&figures.map(figure));
-        assert!(table.ends_with("| start, s | 4.00 (2.00 to 9.00) | 8.00 (8.00 to 8.00) | 1.00 (1.00 to 1.00) | **0.50**, 4.00 |\n"), "{table}");
+        assert!(
+            table.ends_with(
+                "| start, s | 4.00 (2.00 to 9.00) | 8.00 (8.00 to 8.00) | 1.00 (1.00 to 1.00) | \
+                 **0.50**, 4.00 |\n"
+            ),
+            "{table}"
+        );
     }
 }

@@ -46,7 +46,13 @@ pub struct RunOptions {
     #[arg(long, value_enum, default_value_t = Engines::Both)]
     engine: Engines,
     /// Only these faults
-    #[arg(long, value_delimiter = ',', value_parser = names(faults::ALL.iter().map(|fault| fault.name).chain([faults::upgrade::NAME])))]
+    #[arg(
+        long,
+        value_delimiter = ',',
+        value_parser = names(
+            faults::ALL.iter().map(|fault| fault.name).chain([faults::upgrade::NAME])
+        )
+    )]
     faults: Vec<String>,
     /// Only these operations
     #[arg(long, value_delimiter = ',', value_parser = names(operations::ALL.iter().map(|operation| operation.name)))]

@@ -143,7 +143,8 @@ async fn rotate(
     context.out.line(&begun.root_digest)?;
     context.out.flush()?;
     context.out.note(
-        "all earlier join tokens are void; `muster join-token worker` and `muster join-token manager` print new ones",
+        "all earlier join tokens are void; `muster join-token worker` and \
+         `muster join-token manager` print new ones",
     );
     if args.detach {
         return Ok(());

@@ -100,7 +100,8 @@ pub fn run(command: Command, context: &mut Context<'_>) -> Result<(), Error> {
             ContextFile::change(environment, |file| {
                 if name == DEFAULT || file.contexts.insert(name.clone(), stored).is_some() {
                     return Err(Error::Failed(format!(
-                        "a context named {name} exists already; choose another name, or remove it with `muster context rm`"
+                        "a context named {name} exists already; choose another name, or remove it \
+                         with `muster context rm`"
                     )));
                 }
                 Ok(())
@@ -181,7 +182,11 @@ fn new_context(
         .filter_map(Host::socket)
         .any(|socket| hosts.len() > 1 || socket.is_relative())
     {
-        return Err(Error::Usage("an address has no scheme; write ssh://HOST or https://HOST:PORT, or the absolute path of one socket".to_owned()));
+        return Err(Error::Usage(
+            "an address has no scheme; write ssh://HOST or https://HOST:PORT, or the absolute \
+             path of one socket"
+                .to_owned(),
+        ));
     }
     if token_file.is_some() && !hosts.iter().any(Host::uses_token) {
         return Err(Error::Usage(

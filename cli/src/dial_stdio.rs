@@ -53,7 +53,11 @@ pub(crate) fn as_docker(
         )));
     }
     let Some(flags) = words[1..].strip_suffix(&["system".into(), "dial-stdio".into()]) else {
-        return Err(Error::Usage("this docker is a link to muster, and only serves DOCKER_HOST=ssh://; use `muster`, or install Docker's command line".to_owned()));
+        return Err(Error::Usage(
+            "this docker is a link to muster, and only serves DOCKER_HOST=ssh://; use `muster`, \
+             or install Docker's command line"
+                .to_owned(),
+        ));
     };
     let own = ["muster", "dial-stdio"]
         .into_iter()

@@ -88,20 +88,24 @@ fn sentence(status: &Status) -> String {
     }
     let text = status.message();
     match status.code() {
-        Code::Unimplemented => {
-            "the daemon does not know this command; it may have another version than this muster, compare with `muster \
-             version`"
+        Code::Unimplemented => "the daemon does not know this command; it may have another \
+                                version than this muster, compare with `muster version`"
+            .to_owned(),
+        Code::Cancelled | Code::DeadlineExceeded
+            if text.contains("Timeout expired") || text.is_empty() =>
+        {
+            "the daemon did not respond in time; check its log, and verify with `muster info` that \
+             there is a leader"
                 .to_owned()
         }
-        Code::Cancelled | Code::DeadlineExceeded if text.contains("Timeout expired") || text.is_empty() => {
-            "the daemon did not respond in time; check its log, and verify with `muster info` that there is a leader"
-                .to_owned()
-        }
-        _ if is_transport(status) => {
-            "lost the connection to the muster daemon; check that it still runs, then try again".to_owned()
-        }
+        _ if is_transport(status) => "lost the connection to the muster daemon; check that it \
+                                      still runs, then try again"
+            .to_owned(),
         _ if text.is_empty() => {
-            format!("the daemon rejected the request without a reason ({}); check its log", status.code())
+            format!(
+                "the daemon rejected the request without a reason ({}); check its log",
+                status.code()
+            )
         }
         _ => text.to_owned(),
     }

@@ -22,8 +22,9 @@ use crate::{
 pub enum Secret {
     #[command(
         about = "Store a secret",
-        long_about = "Store a secret\n\nPrints the id of the secret. Services that name it get its content as a file in memory, at \
-                      /run/secrets/NAME. No command shows the content again.",
+        long_about = "Store a secret\n\nPrints the id of the secret. Services that name it get \
+                      its content as a file in memory, at /run/secrets/NAME. No command shows the \
+                      content again.",
         after_help = "Examples:
   muster secret create db_password password.txt
   openssl rand -hex 32 | muster secret create session_key -
@@ -32,8 +33,8 @@ pub enum Secret {
     Create(create::Args),
     #[command(
         about = "Show detailed information about secrets",
-        long_about = "Show detailed information about secrets\n\nThis includes the services that use them, but never their \
-                      content.",
+        long_about = "Show detailed information about secrets\n\nThis includes the services that \
+                      use them, but never their content.",
         after_help = "Examples:
   muster secret inspect db_password
   muster secret inspect --pretty db_password"
@@ -56,10 +57,11 @@ pub enum Secret {
     Rm(rm::Args),
     #[command(
         about = "Replace the content of a secret, and update the services that use it",
-        long_about = "Replace the content of a secret, and update the services that use it\n\nTheir tasks are replaced slot by \
-                      slot, as in `muster service update`. If they fail, the service gets the earlier content back. \
-                      `muster service rollback` restores it later. The command shows the progress until the services run \
-                      with the new content.",
+        long_about = "Replace the content of a secret, and update the services that use \
+                      it\n\nTheir tasks are replaced slot by slot, as in `muster service update`. \
+                      If they fail, the service gets the earlier content back. `muster service \
+                      rollback` restores it later. The command shows the progress until the \
+                      services run with the new content.",
         after_help = "Examples:
   muster secret update db_password password.txt
   openssl rand -hex 32 | muster secret update session_key -
@@ -72,7 +74,8 @@ pub enum Secret {
 pub enum Config {
     #[command(
         about = "Store a config",
-        long_about = "Store a config\n\nPrints the id of the config. Services that name it get its content as a file, at /NAME.",
+        long_about = "Store a config\n\nPrints the id of the config. Services that name it get \
+                      its content as a file, at /NAME.",
         after_help = "Examples:
   muster config create site.conf nginx.conf
   muster service create --name web --config source=site.conf,target=/etc/nginx/nginx.conf nginx:1.29"
@@ -80,7 +83,8 @@ pub enum Config {
     Create(create::Args),
     #[command(
         about = "Show detailed information about configs",
-        long_about = "Show detailed information about configs\n\nThis includes their content, and the services that use them.",
+        long_about = "Show detailed information about configs\n\nThis includes their content, and \
+                      the services that use them.",
         after_help = "Examples:
   muster config inspect --pretty site.conf"
     )]
@@ -102,10 +106,11 @@ pub enum Config {
     Rm(rm::Args),
     #[command(
         about = "Replace the content of a config, and update the services that use it",
-        long_about = "Replace the content of a config, and update the services that use it\n\nTheir tasks are replaced slot by \
-                      slot, as in `muster service update`. If they fail, the service gets the earlier content back. \
-                      `muster service rollback` restores it later. The command shows the progress until the services run \
-                      with the new content.",
+        long_about = "Replace the content of a config, and update the services that use \
+                      it\n\nTheir tasks are replaced slot by slot, as in `muster service update`. \
+                      If they fail, the service gets the earlier content back. `muster service \
+                      rollback` restores it later. The command shows the progress until the \
+                      services run with the new content.",
         after_help = "Examples:
   muster config update site.conf nginx.conf"
     )]

@@ -90,7 +90,12 @@ pub async fn run(
             timeout,
             ..
         } => {
-            let journal = journal::SwitchJournal::find(&survey, stack)?.ok_or_else(|| Error::Failed(format!("{stack} was not switched; `muster import swarm --dry-run` shows the state of each stack")))?;
+            let journal = journal::SwitchJournal::find(&survey, stack)?.ok_or_else(|| {
+                Error::Failed(format!(
+                    "{stack} was not switched; `muster import swarm --dry-run` shows the state of \
+                     each stack"
+                ))
+            })?;
             undo::run(&survey, &journal, *timeout, flags.dry_run, context.out).await
         }
     }

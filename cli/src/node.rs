@@ -70,7 +70,9 @@ impl Daemon {
         };
         let requested = requested.ok_or_else(|| {
             Error::Failed(
-                "this host is in no cluster; start one with `muster init`, or join one with `muster join`".to_owned(),
+                "this host is in no cluster; start one with `muster init`, or join one with \
+                 `muster join`"
+                    .to_owned(),
             )
         })?;
         let response = self

@@ -28,7 +28,8 @@ pub fn print(response: &v1::PreviewResponse, out: &mut Out) -> Result<(), Error>
 pub fn error(status: Status) -> Error {
     if status.code() == Code::Unimplemented {
         Error::Failed(
-            "a manager runs a version of muster without --dry-run, and nothing was changed; upgrade the managers first"
+            "a manager runs a version of muster without --dry-run, and nothing was changed; \
+             upgrade the managers first"
                 .to_owned(),
         )
     } else {

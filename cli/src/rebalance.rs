@@ -226,8 +226,8 @@ async fn until_over(
             StreamEvent::Response(response) => response,
             StreamEvent::Gone | StreamEvent::Unsupported => {
                 return Err(Error::Failed(
-                    "the moves have begun, but the leading manager is older and does not report their progress; watch \
-                     them with `muster node ps`"
+                    "the moves have begun, but the leading manager is older and does not report \
+                     their progress; watch them with `muster node ps`"
                         .to_owned(),
                 ));
             }

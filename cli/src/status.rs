@@ -96,8 +96,8 @@ async fn report(daemon: &Daemon) -> Result<StatusReport, Error> {
     };
     outcome.map_err(|error| match error.code() {
         Some(Code::Unimplemented) => Error::Failed(
-            "the leader runs an older muster that does not list problems; upgrade all managers, and use `muster node ls` \
-             and `muster service ls` until then"
+            "the leader runs an older muster that does not list problems; upgrade all managers, \
+             and use `muster node ls` and `muster service ls` until then"
                 .to_owned(),
         ),
         _ => error,

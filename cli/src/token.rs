@@ -108,7 +108,11 @@ pub async fn run(command: Command, context: &mut Context<'_>) -> Result<(), Erro
                 .zip(created.certificate_digest.parse().ok())
                 .ok_or_else(|| object::missing("the token's id"))?;
             if settings.unwrap_or_default() == v1::AccessSettings::default() {
-                context.out.warn(&["the access port is closed; open it with `muster cluster update --access-port 7443`".to_owned()]);
+                context
+                    .out
+                    .warn(&["the access port is closed; open it with \
+                     `muster cluster update --access-port 7443`"
+                        .to_owned()]);
             }
             context.out.line(PrintedToken {
                 certificate,

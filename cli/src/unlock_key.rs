@@ -33,7 +33,8 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     let daemon = context.connect().await?;
     let Some(key) = daemon.change_lock(change, context.out).await? else {
         return Err(Error::Failed(
-            "the managers are not locked, so there is no key; lock them with `muster cluster update --autolock true`"
+            "the managers are not locked, so there is no key; lock them with \
+             `muster cluster update --autolock true`"
                 .to_owned(),
         ));
     };
@@ -46,8 +47,9 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
 /// Prints the key, and when it is needed.
 pub fn print_instructions(key: &str, context: &mut Context<'_>) -> Result<(), Error> {
     context.out.line(format_args!(
-        "after each start of its daemon, a manager is locked until somebody runs `muster unlock` there and types this \
-         key:\n\n    {key}\n\nkeep the key in a password manager: if all managers stop, the cluster cannot start without it"
+        "after each start of its daemon, a manager is locked until somebody runs `muster unlock` \
+         there and types this key:\n\n    {key}\n\nkeep the key in a password manager: if all \
+         managers stop, the cluster cannot start without it"
     ))
 }
 
@@ -64,7 +66,8 @@ impl Daemon {
         let response = self.control().get_unlock_key(request).await?.into_inner();
         if let Some(former) = response.former_key {
             out.note(format_args!(
-                "managers that are stopped or locked at present still need the former key: {former}"
+                "managers that are stopped or locked at present still need the former key: \
+                 {former}"
             ));
         }
         Ok(response.key)

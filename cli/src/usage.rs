@@ -43,8 +43,8 @@ pub(crate) fn check(root: &Command, line: &CommandLine<'_>) -> Result<Vec<String
         if let Some(name) = after_long_dash(word) {
             let dashes = if name.chars().count() == 1 { "-" } else { "--" };
             return Err(Error::Usage(format!(
-                "{word:?} begins with a long dash, which chats and word processors make of two short ones; write \
-                 {dashes}{}",
+                "{word:?} begins with a long dash, which chats and word processors make of two \
+                 short ones; write {dashes}{}",
                 one_line(name)
             )));
         }
@@ -86,8 +86,8 @@ fn misplaced(command: &Command, line: &CommandLine<'_>) -> Option<String> {
         others => (format!("{} and {last}", others.join(", ")), "come", "them"),
     };
     Some(format!(
-        "{flags} {verb} after the image, so the command in the container gets {them}; write {them} before the image if \
-         muster is meant, or `--` before the image if not"
+        "{flags} {verb} after the image, so the command in the container gets {them}; write \
+         {them} before the image if muster is meant, or `--` before the image if not"
     ))
 }
 
@@ -196,8 +196,9 @@ fn rejected_value(error: &clap::Error, root: &Command) -> StyledStr {
     // Writing to memory does not fail.
     let _ = write!(
         text,
-        "{bad}error:{bad:#} invalid value '{invalid}{value}{invalid:#}' for '{literal}{flag}{literal:#}': {}\n\nFor more \
-         information, try '{literal}--help{literal:#}'.\n",
+        "{bad}error:{bad:#} invalid value '{invalid}{value}{invalid:#}' for \
+         '{literal}{flag}{literal:#}': {}\n\nFor more information, try \
+         '{literal}--help{literal:#}'.\n",
         one_line(&why)
     );
     text

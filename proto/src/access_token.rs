@@ -125,7 +125,9 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_token_is_read_back_and_a_damaged_one_is_not(digest: [u8; 32], id: u128, secret: [u8; 32], at in 0..133_usize, other in "\\PC{0,3}") {
+        fn a_token_is_read_back_and_a_damaged_one_is_not(
+            digest: [u8; 32], id: u128, secret: [u8; 32], at in 0..133_usize, other in "\\PC{0,3}"
+        ) {
             let bearer = Bearer { id: TokenId::from_bits(id), secret: AccessSecret(secret) };
             let token = PrintedToken { certificate: Digest(digest), bearer };
             let mut text = token.to_string();

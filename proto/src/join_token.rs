@@ -78,16 +78,18 @@ pub struct JoinToken {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidToken {
     #[error(
-        "this is no join token: a token begins with {PREFIX}-{FORMAT}-; print one with `muster join-token worker` on a \
-         manager"
+        "this is no join token: a token begins with {PREFIX}-{FORMAT}-; print one with \
+         `muster join-token worker` on a manager"
     )]
     NoToken,
     #[error(
-        "the join token is of format {0:?} and this muster reads format {FORMAT}; run the version of muster that the managers run"
+        "the join token is of format {0:?} and this muster reads format {FORMAT}; run the version \
+         of muster that the managers run"
     )]
     Format(String),
     #[error(
-        "the join token is {found} characters long instead of {}; copy the whole token that `muster join-token` prints",
+        "the join token is {found} characters long instead of {}; copy the whole token that \
+         `muster join-token` prints",
         TEXT_LEN
     )]
     Length { found: usize },

@@ -1,7 +1,8 @@
 //! What the daemon and its volume process agree on.
 //!
 //! Standard input is a socket for messages, each after its length in four bytes. The daemon sends a `VolumeJob` and
-//! at most one `VolumeJobRelease` of each kind, and receives `VolumeJobStatus`. Standard output is a socket for bulk data.
+//! at most one `VolumeJobRelease` of each kind, and receives `VolumeJobStatus`. Standard output is
+//! a socket for bulk data.
 
 use std::time::Duration;
 

@@ -129,8 +129,10 @@ impl S3Server {
 
     /// Creates a bucket whose objects nobody can destroy for a day.
     pub fn create_locked_bucket(&self, name: &str) {
-        const RULE: &str = "<ObjectLockConfiguration><ObjectLockEnabled>Enabled</ObjectLockEnabled><Rule><DefaultRetention>\
-            <Mode>COMPLIANCE</Mode><Days>1</Days></DefaultRetention></Rule></ObjectLockConfiguration>";
+        const RULE: &str = "<ObjectLockConfiguration><ObjectLockEnabled>Enabled</\
+                            ObjectLockEnabled><Rule><DefaultRetention><Mode>COMPLIANCE</\
+                            Mode><Days>1</Days></DefaultRetention></Rule></\
+                            ObjectLockConfiguration>";
         output(
             self.put(name)
                 .args(["-H", "x-amz-bucket-object-lock-enabled: true"]),

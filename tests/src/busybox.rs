@@ -18,7 +18,8 @@ use crate::{
 
 const BUSYBOX: &str = "/bin/busybox";
 /// The default command. It serves the container's host name on port 80, and exits on SIGTERM.
-const SERVE: &str = "#!/bin/sh\ntrap 'exit 0' TERM\nhostname >/tmp/index.html\nhttpd -f -h /tmp &\nwhile :; do sleep 1000 & wait $!; done\n";
+const SERVE: &str = "#!/bin/sh\ntrap 'exit 0' TERM\nhostname >/tmp/index.html\nhttpd -f -h /tmp \
+                     &\nwhile :; do sleep 1000 & wait $!; done\n";
 
 pub fn present() -> Result<(), String> {
     site::present()?;

@@ -97,9 +97,9 @@ impl Laptop {
         fs::write(self.home().join(name), content).expect("a file");
     }
 
-    /// A script has each node's address, socket and process in `$HOST0`, `$SOCKET0` and `$PID0`, its data in `$DATA0`, and its
-    /// Docker Engine in `$DOCKER0`. Its command
-    /// `admin` uses the first socket.
+    /// A script has each node's address, socket and process in `$HOST0`, `$SOCKET0` and `$PID0`,
+    /// its data in `$DATA0`, and its Docker Engine in `$DOCKER0`. Its command `admin` uses the
+    /// first socket.
     #[must_use]
     pub fn shell(&self, host: usize, script: &str) -> Command {
         let mut shell = self.hosts.command(host, "bash");
@@ -191,7 +191,11 @@ impl Laptop {
         self.ok(&format!(
             "muster context add --token-file {name} {name} https://{{$HOST0,$HOST1,$HOST2}}:7443"
         ));
-        self.until(&format!("for host in $(echo $HOST0 $HOST1 $HOST2 | cut -d' ' -f-$(admin node ls -q --filter role=manager | wc -l)); do MUSTER_TOKEN=$(<{name}) muster -H https://$host:7443 node ls; done"));
+        self.until(&format!(
+            "for host in $(echo $HOST0 $HOST1 $HOST2 | cut -d' ' -f-$(admin node \
+                             ls -q --filter role=manager | wc -l)); do MUSTER_TOKEN=$(<{name}) \
+                             muster -H https://$host:7443 node ls; done"
+        ));
         self.ok(&format!("cat {name}"))
     }
 

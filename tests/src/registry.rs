@@ -140,12 +140,20 @@ impl Registry {
         let image =
             Image::new(&self.name(&format!("{path}:{version}"))).expect("an image of the demo app");
         let id = image.id();
-        let describe = |kind: &str, blob: &[u8]| json!({"mediaType": format!("application/vnd.oci.image.{kind}"), "digest": digest_of(blob), "size": blob.len()});
+        let describe = |kind: &str, blob: &[u8]| {
+            json!({
+                "mediaType": format!("application/vnd.oci.image.{kind}"),
+                "digest": digest_of(blob),
+                "size": blob.len()
+            })
+        };
         let manifest = json!({
-    "schemaVersion": 2, "mediaType": MANIFEST,
-    "config": describe("config.v1+json", &image.config), "layers": [describe("layer.v1.tar", &image.layer)],
-})
-.to_string();
+            "schemaVersion": 2,
+            "mediaType": MANIFEST,
+            "config": describe("config.v1+json", &image.config),
+            "layers": [describe("layer.v1.tar", &image.layer)],
+        })
+        .to_string();
         let digest = digest_of(manifest.as_bytes());
         let client = Client::builder().no_proxy().build().expect("a client");
         let send = async |request: RequestBuilder| {

@@ -57,7 +57,8 @@ impl HttpsClient {
             .map_err(|error| format!("{error:?}"))
     }
 
-    /// Repeats a request until `is_done` is set, and a few times more, because tasks stop after their command has returned.
+    /// Repeats a request until `is_done` is set, and a few times more, because tasks stop after
+    /// their command has returned.
     pub fn send_until(
         &self,
         method: &str,
@@ -108,12 +109,14 @@ pub fn connect(
     ))
 }
 
-/// Writes a self-signed certificate to `NAME.crt` and `NAME.key`, and returns both paths. `names` is like `DNS:a,IP:::1`.
+/// Writes a self-signed certificate to `NAME.crt` and `NAME.key`, and returns both paths. `names`
+/// is like `DNS:a,IP:::1`.
 #[must_use]
 pub fn self_signed(directory: &Path, name: &str, names: &str) -> [String; 2] {
     let words = format!(
-        "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN={name} -addext basicConstraints=CA:FALSE \
-         -addext subjectAltName={names} -keyout {name}.key -out {name}.crt"
+        "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN={name} -addext \
+         basicConstraints=CA:FALSE -addext subjectAltName={names} -keyout {name}.key -out \
+         {name}.crt"
     );
     output(
         Command::new("openssl")

@@ -118,7 +118,8 @@ impl Shop {
     }
 
     pub fn write_certificate(&self) {
-        let words = "req -x509 -newkey rsa:2048 -nodes -subj /CN=shop.test -keyout secrets/tls.key -out secrets/tls.crt";
+        let words = "req -x509 -newkey rsa:2048 -nodes -subj /CN=shop.test -keyout \
+                     secrets/tls.key -out secrets/tls.crt";
         let made = Command::new("openssl")
             .args(words.split(' '))
             .current_dir(&self.directory)

@@ -11,6 +11,9 @@ use std::{
 /// Longer files hold more than one concept. Clippy limits the length of functions.
 const FILE_LINES_MAX: usize = 600;
 
+/// rustfmt silently skips an expression with a line that it cannot shorten, and the inside of most macros.
+const LINE_CHARS_MAX: usize = 120;
+
 /// Everyday words that are banned from comments and documents outside of code spans, and the field's
 /// term for each.
 const EVERYDAY_WORDS: &[(&str, &str)] = &[
@@ -348,6 +351,56 @@ fn files_hold_one_concept() {
                 "{path} has {lines} lines before its tests, {FILE_LINES_MAX} are allowed"
             ));
         }
+    }
+    verdict(problems);
+}
+
+/// Returns the numbers of the lines that are too long. Those with a raw string are not, because it cannot be wrapped.
+fn long_lines(text: &str) -> Vec<usize> {
+    let (mut closing, mut found) = (None::<String>, Vec::new());
+    for (number, line) in (1..).zip(text.lines()) {
+        let (mut rest, mut is_raw) = (line, closing.is_some());
+        loop {
+            if let Some(end) = &closing {
+                let Some((_, after)) = rest.split_once(end) else {
+                    break;
+                };
+                (closing, rest) = (None, after);
+            }
+            let opening = rest.match_indices('r').find_map(|(at, _)| {
+                let after = rest[at + 1..].trim_start_matches('#');
+                let hashes = &rest[at + 1..rest.len() - after.len()];
+                let before = rest[..at].strip_suffix('b').unwrap_or(&rest[..at]);
+                let is_token = before.is_empty() || before.ends_with([' ', '(', '[', '&']);
+                Some((
+                    format!("\"{hashes}"),
+                    after.strip_prefix('"').filter(|_| is_token)?,
+                ))
+            });
+            let Some((end, after)) = opening else { break };
+            (closing, rest, is_raw) = (Some(end), after, true);
+        }
+        if !is_raw && line.chars().count() > LINE_CHARS_MAX {
+            found.push(number);
+        }
+    }
+    found
+}
+
+#[test]
+fn only_a_raw_string_excuses_a_long_line() {
+    let long = "x".repeat(LINE_CHARS_MAX + 1);
+    let text = format!("f(r#\"a\"\n{long}\n\"#);\n{long}\ng(r\"{long}\");\n\"manager\" {long}");
+    assert_eq!(long_lines(&text), [4, 6]);
+}
+
+#[test]
+fn lines_are_short_enough_for_rustfmt() {
+    let mut problems = Vec::new();
+    for (path, text) in files(".rs") {
+        problems.extend(long_lines(&text).into_iter().map(|number| {
+            format!("{path}:{number}: over {LINE_CHARS_MAX} characters; wrap a string with `\\`, or name a part")
+        }));
     }
     verdict(problems);
 }

@@ -121,8 +121,8 @@ pub(crate) fn mount(place: &Path, kind: &str, device: &str, options: &[String]) 
     });
     mounted.map_err(|error| {
         Error::Failed(format!(
-            "a volume cannot be mounted: {device}: {error}; check the options of its driver, and that this node reaches the \
-             storage"
+            "a volume cannot be mounted: {device}: {error}; check the options of its driver, and \
+             that this node reaches the storage"
         ))
     })
 }

@@ -39,15 +39,15 @@ fn has_mount_setattr() -> bool {
 fn judge_kernel(release: &str, has_mount_setattr: bool, has_seccomp: bool) -> Result<(), String> {
     if !has_mount_setattr {
         return Err(format!(
-            "Linux {release} lacks the system call mount_setattr, which the embedded engine needs; boot Linux \
-             5.12 or newer (`apt install linux-generic-hwe-20.04` on Ubuntu 20.04, `apt install \
-             linux-image-6.1-amd64` on Debian 11), or use Docker Engine"
+            "Linux {release} lacks the system call mount_setattr, which the embedded engine \
+             needs; boot Linux 5.12 or newer (`apt install linux-generic-hwe-20.04` on Ubuntu \
+             20.04, `apt install linux-image-6.1-amd64` on Debian 11), or use Docker Engine"
         ));
     }
     if !has_seccomp {
         return Err(format!(
-            "Linux {release} cannot filter system calls, which the embedded engine needs; boot a kernel with \
-             CONFIG_SECCOMP_FILTER"
+            "Linux {release} cannot filter system calls, which the embedded engine needs; boot a \
+             kernel with CONFIG_SECCOMP_FILTER"
         ));
     }
     Ok(())
@@ -61,7 +61,8 @@ pub(crate) fn check_cgroups() -> Result<(), String> {
     let (root, is_unified) = (Path::new(cgroup::ROOT), cgroup::is_unified());
     if !is_unified && !root.join("devices/devices.list").exists() {
         return Err(format!(
-            "{0} has neither cgroup v2 nor the devices controller of cgroup v1; run `mount -t cgroup2 none {0}`",
+            "{0} has neither cgroup v2 nor the devices controller of cgroup v1; run \
+             `mount -t cgroup2 none {0}`",
             cgroup::ROOT
         ));
     }
@@ -84,7 +85,10 @@ pub(crate) fn check_cgroups() -> Result<(), String> {
     };
     let _ = fs::remove_dir(trial);
     restricted.map_err(|error| {
-        format!("cannot set the device rules of a cgroup ({error}); boot a kernel with CONFIG_CGROUP_BPF")
+        format!(
+            "cannot set the device rules of a cgroup ({error}); boot a kernel with \
+             CONFIG_CGROUP_BPF"
+        )
     })
 }
 
@@ -140,9 +144,10 @@ impl Controllers {
         let missing = all.into_iter().filter(|(is_present, ..)| !is_present);
         let sentence = |(_, name, limits)| {
             format!(
-                "the cgroup controller {name} is missing, so containers run without {limits} limits; add \
-                 `cgroup_enable={name}` to the kernel's command line (/boot/firmware/cmdline.txt on a Raspberry \
-                 Pi), remove any `cgroup_disable={name}` from it, and run `reboot`"
+                "the cgroup controller {name} is missing, so containers run without {limits} \
+                 limits; add `cgroup_enable={name}` to the kernel's command line \
+                 (/boot/firmware/cmdline.txt on a Raspberry Pi), remove any \
+                 `cgroup_disable={name}` from it, and run `reboot`"
             )
         };
         missing.map(sentence).collect()

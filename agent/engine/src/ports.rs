@@ -27,9 +27,13 @@ pub(crate) fn reserve(wanted: &[PortReservation]) -> Result<(Vec<OwnedFd>, Vec<P
         }
         .map_err(|error| match error.kind() {
             io::ErrorKind::AddrInUse => Error::Failed(format!(
-                "port {address} of this host is in use by another process; stop it, or publish another port"
+                "port {address} of this host is in use by another process; stop it, or publish \
+                 another port"
             )),
-            _ => Error::failed(format_args!("cannot reserve port {address} of this host"), error),
+            _ => Error::failed(
+                format_args!("cannot reserve port {address} of this host"),
+                error,
+            ),
         })?;
         sockets.push(socket);
         reserved.push(PortReservation {

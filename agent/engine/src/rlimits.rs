@@ -46,7 +46,8 @@ pub(crate) fn check(limits: &[Rlimit]) -> Result<()> {
         own.maximum = wanted;
         setrlimit(resource, own).map_err(|_rejected| {
             Error::Rejected(format!(
-                "this host allows at most {} for the ulimit {}; lower it, or raise the limit of `muster daemon`",
+                "this host allows at most {} for the ulimit {}; lower it, or raise the limit of \
+                 `muster daemon`",
                 allowed, limit.name
             ))
         })?;

@@ -106,8 +106,9 @@ pub(crate) fn mount_layers(definition: &Definition, dir: &Path) -> Result<PathBu
     env::set_current_dir("/").map_err(failed)?;
     mounted.map_err(|error| {
         Error::Failed(format!(
-            "cannot mount the image's layers ({error}); the data directory must be on a file system that overlayfs can write \
-             to, such as ext4 or xfs, and `modprobe overlay` must succeed"
+            "cannot mount the image's layers ({error}); the data directory must be on a file \
+             system that overlayfs can write to, such as ext4 or xfs, and `modprobe overlay` must \
+             succeed"
         ))
     })?;
     Ok(root)

@@ -14,7 +14,8 @@ const ARCHITECTURE: u32 = 0xC000_003E;
 const ARCHITECTURE: u32 = 0xC000_00B7;
 #[cfg(not(any(target_arch = "x86_64", target_arch = "aarch64")))]
 compile_error!(
-    "the daemon runs on x86-64 and aarch64 only; build the command line alone with `cargo build --package muster-client`"
+    "the daemon runs on x86-64 and aarch64 only; build the command line alone with \
+     `cargo build --package muster-client`"
 );
 
 /// The crate `libc` lacks this number for aarch64 with musl.

@@ -338,7 +338,12 @@ fn mounts(late: &[LateMount]) -> Vec<Value> {
     mounts.extend(late.iter().map(|mount| {
         let access = if mount.read_only { "rro" } else { "rw" };
         let options = ["rbind", &mount.propagation, access];
-        json!({ "destination": mount.target, "type": "bind", "source": mount.source, "options": options })
+        json!({
+            "destination": mount.target,
+            "type": "bind",
+            "source": mount.source,
+            "options": options,
+        })
     }));
     mounts
 }

@@ -170,8 +170,10 @@ fn wait_for_line(engine: &Engine, id: &str, wanted: &str) {
 #[muster_lab::test(gate)]
 fn a_container_is_isolated() {
     let mut engine = require!(Engine::new());
-    let script = "echo pid $$; hostname; id -u; pwd; ls /; ip link; grep -E 'CapBnd|Seccomp:|NoNewPrivs' /proc/self/status
-        cat /proc/kcore | head -c 1; touch /proc/sys/kernel/hostname; unshare -U true; mount -t tmpfs none /tmp; exit 3";
+    let script = "echo pid $$; hostname; id -u; pwd; ls /; ip link; grep -E \
+                  'CapBnd|Seccomp:|NoNewPrivs' /proc/self/status
+        cat /proc/kcore | head -c 1; touch /proc/sys/kernel/hostname; unshare -U true; mount -t \
+                  tmpfs none /tmp; exit 3";
     let definition = engine.define(script);
     let (code, log) = engine.run(&definition);
     assert_eq!(code, 3, "{log}");
@@ -216,14 +218,16 @@ fn settings_reach_the_process() {
             Mount {
                 source: MountSource::Tmpfs {
                     size_bytes: 1 << 20,
-                    mode: None, options: Vec::new(),
+                    mode: None,
+                    options: Vec::new(),
                 },
                 target: "/tmp".to_owned(),
                 read_only: false,
             },
         ],
         ..engine.define(
-            "exec 2>&1; id -u; id -g; pwd; echo $COLOUR; ulimit -n; cat /srv/data/file; echo; cat /etc/hosts; touch /new; touch /tmp/new && echo wrote; echo pid $$",
+            "exec 2>&1; id -u; id -g; pwd; echo $COLOUR; ulimit -n; cat /srv/data/file; echo; cat \
+             /etc/hosts; touch /new; touch /tmp/new && echo wrote; echo pid $$",
         )
     };
     let (code, log) = engine.run(&definition);
@@ -248,9 +252,12 @@ fn containers_have_the_usual_environment() {
         user: "web".to_owned(),
         resolv_conf: "nameserver 10.0.0.1\n".to_owned(),
         ..engine.define(
-            "echo named >/dev/stdout; (while true; do echo x; done) | head -n 1; cat /etc/resolv.conf
-             grep SigIgn /proc/self/status | grep -c 0000000$; ls /sys/fs/cgroup | head -n 1 | grep -c .
-             (touch /sys/fs/cgroup/memory/x || touch /sys/fs/cgroup/x) 2>&1; cat /proc/sys/net/ipv6/conf/default/disable_ipv6",
+            "echo named >/dev/stdout; (while true; do echo x; done) | head -n 1; cat \
+             /etc/resolv.conf
+             grep SigIgn /proc/self/status | grep -c 0000000$; ls /sys/fs/cgroup | head -n 1 | \
+             grep -c .
+             (touch /sys/fs/cgroup/memory/x || touch /sys/fs/cgroup/x) 2>&1; cat \
+             /proc/sys/net/ipv6/conf/default/disable_ipv6",
         )
     };
     let (code, log) = engine.run(&definition);
@@ -422,7 +429,8 @@ fn a_running_container_takes_input_and_signals() {
     // Terminals end lines with both.
     for (terminal, line) in [(false, "got hello"), (true, "got hello\r")] {
         let mut engine = require!(Engine::new());
-        let script = "trap 'echo told; exit 5' USR1; read line; echo got $line; while :; do sleep 0.01; done";
+        let script = "trap 'echo told; exit 5' USR1; read line; echo got $line; while :; do sleep \
+                      0.01; done";
         let definition = Definition {
             stdin_open: true,
             terminal,

@@ -15,17 +15,20 @@ pub enum RegistryError {
     #[error("its registry cannot be reached ({0}); check its name and this host's network")]
     Unreachable(String),
     #[error(
-        "no TLS connection to its registry can be made ({0}); check the certificates in /etc/docker/certs.d/HOST:PORT: \
-     ca.crt for the registry, client.cert and client.key for this host"
+        "no TLS connection to its registry can be made ({0}); check the certificates in \
+         /etc/docker/certs.d/HOST:PORT: ca.crt for the registry, client.cert and client.key for \
+         this host"
     )]
     Tls(String),
     #[error(
-        "its registry's certificate cannot be verified, because this host has no CA certificates; install the package \
-         ca-certificates, or put the registry's CA into /etc/docker/certs.d/HOST:PORT/ca.crt"
+        "its registry's certificate cannot be verified, because this host has no CA certificates; \
+         install the package ca-certificates, or put the registry's CA into \
+         /etc/docker/certs.d/HOST:PORT/ca.crt"
     )]
     NoHostRoots,
     #[error(
-        "its registry limits the rate of requests ({0}); log in with `muster registry login` for a higher limit, or wait"
+        "its registry limits the rate of requests ({0}); log in with `muster registry login` for \
+         a higher limit, or wait"
     )]
     Limited(String),
     #[error("its registry gave no usable response ({0}); try again later")]

@@ -8,7 +8,7 @@
 //! | `configs` | The configuration of each image, named by its digest, which is the image's id. It lists the layers. |
 //! | `names` | A small file for each tag and digest, with the id of the image. |
 //! | `layers` | The content of each layer, named by the digest of the layer and everything below it. |
-//! | `tmp` | Work in progress. Its directories are locked, so a store that is opened later removes only those of dead processes. |
+//! | `tmp` | Work in progress, in locked directories. A store that opens removes those of dead processes. |
 //!
 //! An image exists as soon as its configuration and all of its layers do. There is no other index that
 //! could disagree with them. Layers get their names after they were synced to the disk.

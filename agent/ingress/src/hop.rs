@@ -2,11 +2,11 @@
 //! task, and the response accepts or rejects the connection. The bytes of the connection follow a
 //! positive response.
 //!
-//! A header consists of a version, which also identifies the protocol, the length of the rest (at most 255 bytes), the task's id, the
-//! port inside the task's container, and the client's address and port. Agents skip fields that a
-//! later version appends. The version therefore increases only if an older agent would do something
-//! wrong. Agents of the first release send no client, and reject version 2. After a header of version 2,
-//! the stream carries datagrams.
+//! A header consists of a version, which also identifies the protocol, the length of the rest (at
+//! most 255 bytes), the task's id, the port inside the task's container, and the client's address
+//! and port. Agents skip fields that a later version appends. The version therefore increases only
+//! if an older agent would do something wrong. Agents of the first release send no client, and
+//! reject version 2. After a header of version 2, the stream carries datagrams.
 
 use std::{
     io,

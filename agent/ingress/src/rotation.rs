@@ -413,7 +413,9 @@ impl Rotation {
         let destination = destination.into();
         let Some(route) = self.routes.get_mut(&destination) else {
             // A route arrives before the list with its service.
-            let is_routed = matches!(destination, Destination::Routed(id, target) if self.routed.contains(&(id, target)));
+            let is_routed = matches!(
+                destination, Destination::Routed(id, target) if self.routed.contains(&(id, target))
+            );
             return if is_routed {
                 PickResult::NoBackend
             } else {

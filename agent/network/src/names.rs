@@ -223,7 +223,8 @@ fn problem(zone: &Zone, port: u16, error: &io::Error) -> String {
     } = zone;
     let cause = match error.kind() {
         io::ErrorKind::AddrInUse => format!(
-            "another process on this host holds port {port} there; let it listen only on the addresses that it needs, or stop it"
+            "another process on this host holds port {port} there; let it listen only on the \
+             addresses that it needs, or stop it"
         ),
         io::ErrorKind::PermissionDenied => {
             format!("port {port} may not be opened; run Muster as root")

@@ -2,8 +2,8 @@
 //!
 //! The agent calls this module, which connects only to the engine's socket. It sees only containers
 //! with the labels of this cluster and this node, so several daemons can share an engine. Between
-//! calls it keeps only the last description and the ids of its containers. The next call therefore reaches an engine that has
-//! restarted or has just come up.
+//! calls it keeps only the last description and the ids of its containers. The next call therefore
+//! reaches an engine that has restarted or has just come up.
 
 mod attach;
 mod auth;

@@ -220,8 +220,8 @@ fn exit_of(exit: muster_engine::Exit) -> Exit {
 
 fn no_foreign() -> ExecutorError {
     ExecutorError::Rejected(
-        "this host has no containers but those of services; with Docker Engine (`muster daemon --engine docker`), it can \
-         connect others"
+        "this host has no containers but those of services; with Docker Engine \
+         (`muster daemon --engine docker`), it can connect others"
             .to_owned(),
     )
 }

@@ -16,7 +16,8 @@ pub(super) async fn get(address: SocketAddr, path: &str) -> Result<(), String> {
     let at = |error: std::io::Error| format!("GET http://{address}{path}: {error}");
     let mut stream = TcpStream::connect(address).await.map_err(at)?;
     let request = format!(
-        "GET {path} HTTP/1.1\r\nhost: {address}\r\nuser-agent: muster-health\r\naccept: */*\r\nconnection: close\r\n\r\n"
+        "GET {path} HTTP/1.1\r\nhost: {address}\r\nuser-agent: muster-health\r\naccept: \
+         */*\r\nconnection: close\r\n\r\n"
     );
     stream.write_all(request.as_bytes()).await.map_err(at)?;
     let mut head = Vec::with_capacity(1024);

@@ -186,7 +186,11 @@ mod tests {
         /// period and, for each retry, one interval and one probe.
         #[test]
         fn frequent_probes_take_no_time_from_a_task(
-            interval in 1u64..10, retries in 1u32..5, start in 0u64..10, step_ms in 1u64..2_000, probe_ms in 0u64..20_000,
+            interval in 1u64..10,
+            retries in 1u32..5,
+            start in 0u64..10,
+            step_ms in 1u64..2_000,
+            probe_ms in 0u64..20_000,
         ) {
             let (check, probe) = (check(interval, retries, start), Duration::from_millis(probe_ms));
             let mut judge = HealthEvaluator::new(&check);

@@ -193,8 +193,8 @@ impl VolumeDirectory {
         }
     }
 
-    /// Returns false if the data is gone. A user may replace the files at a path, but an empty directory in their place is
-    /// a mistake, like a disk that is not mounted.
+    /// Returns false if the data is gone. A user may replace the files at a path, but an empty
+    /// directory in their place is a mistake, like a disk that is not mounted.
     fn is_intact(&self) -> bool {
         let file = self.marker_file().ok().flatten();
         let (recorded, file_system) =

@@ -181,7 +181,8 @@ pub(super) fn is_empty(path: &Path) -> io::Result<bool> {
     }
 }
 
-/// Returns the digest of each entry at and below the path, in a fixed order. `None` if they are too many or cannot be read.
+/// Returns the digest of each entry at and below the path, in a fixed order. `None` if they are too
+/// many or cannot be read.
 fn digests(root: &Path) -> Option<Vec<(PathBuf, Vec<u8>)>> {
     let (mut pending, mut found, mut bytes) = (vec![PathBuf::new()], Vec::new(), 0);
     while let Some(below) = pending.pop() {

@@ -37,7 +37,8 @@ pub(super) enum Unusable {
     #[error("is a socket, a device or on a shared file system; give its mount the scope shared")]
     Shared,
     #[error(
-        "is hidden from the daemon by PrivateTmp= of its unit; use a path outside of /tmp and /var/tmp"
+        "is hidden from the daemon by PrivateTmp= of its unit; use a path outside of /tmp and \
+         /var/tmp"
     )]
     Hidden,
 }
@@ -111,7 +112,10 @@ impl HostVolumes {
             None => mount_detached(&self.dir, path, kind, options),
         };
         let root = root.map_err(|error| {
-            format!("the daemon cannot mount {path} ({error}); check the device, or mount it on the host and name its path")
+            format!(
+                "the daemon cannot mount {path} ({error}); check the device, or mount it on the \
+                 host and name its path"
+            )
         })?;
         Ok(VolumeDirectory::of_device(
             records,

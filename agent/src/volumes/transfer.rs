@@ -52,7 +52,8 @@ impl NodeVolumeData for VolumeData {
         let found = self.volumes.open(self.store(&name)?, &name).await;
         let found = found.map_err(|error| rejected(&error))?.ok_or_else(|| {
             Status::not_found(format!(
-                "the node has no volume {name}, or one with a driver or options; `muster volume inspect --pretty {name}` shows where it is"
+                "the node has no volume {name}, or one with a driver or options; \
+                 `muster volume inspect --pretty {name}` shows where it is"
             ))
         })?;
         if found.data().is_file() {
@@ -172,7 +173,8 @@ impl VolumeData {
                 "the archive ends early; check the file, or export it again".to_owned()
             }
             ErrorKind::InvalidData => format!(
-                "the archive is not usable: {error}; make one with `muster volume export`, or with `tar -c -C DIRECTORY .`"
+                "the archive is not usable: {error}; make one with `muster volume export`, or \
+                 with `tar -c -C DIRECTORY .`"
             ),
             _ => format!("the archive cannot be unpacked: {}", of_disk(&error)),
         };

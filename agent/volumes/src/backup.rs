@@ -1,8 +1,9 @@
-//! Makes a backup: takes the files of one moment aside, uploads them, and checks that the store has them. Each volume of a
-//! job has a repository of its own, and none loses an older backup before all have the new one.
+//! Makes a backup: takes the files of one moment aside, uploads them, and checks that the store has
+//! them. Each volume of a job has a repository of its own, and none loses an older backup before
+//! all have the new one.
 //!
-//! The library reads no volume by itself. It gets the entries of a [source](crate::source), and takes the content of a file
-//! from the previous backup if size, times and inode are the same.
+//! The library reads no volume by itself. It gets the entries of a [source](crate::source), and
+//! takes the content of a file from the previous backup if size, times and inode are the same.
 
 mod capture;
 pub(crate) mod entries;
@@ -92,8 +93,9 @@ pub(crate) fn run(job: &v1::VolumeJob, control: &Control) -> Result<()> {
         let doubt = named.find_map(|(name, backup)| {
             let [before, now] = [backup.shrunk_from_bytes?, backup.size_bytes].map(show::bytes);
             Some(format!(
-                "the backup has only {now} after {before}, so no older one was removed; check the data, and if {name} has \
-                 shrunk on purpose, run `muster volume backup --accept-size {name}`"
+                "the backup has only {now} after {before}, so no older one was removed; check the \
+                 data, and if {name} has shrunk on purpose, run \
+                 `muster volume backup --accept-size {name}`"
             ))
         });
         if let Some(doubt) = doubt.or(lacking) {

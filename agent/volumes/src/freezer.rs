@@ -42,8 +42,9 @@ pub(crate) fn while_frozen(
     thread::spawn(move || {
         if timer.recv_timeout(FREEZE_MAX) == Err(mpsc::RecvTimeoutError::Timeout) {
             watchdog.finish(Err(JobError::Other(format!(
-                "the last changes were not copied within the {} s for which tasks may be frozen; use the method command or \
-                 stop, or a file system that can clone files, such as XFS",
+                "the last changes were not copied within the {} s for which tasks may be frozen; \
+                 use the method command or stop, or a file system that can clone files, such as \
+                 XFS",
                 FREEZE_MAX.as_secs()
             ))));
         }

@@ -457,7 +457,8 @@ impl<M: Mirror> Pass<'_, M> {
             let changed_at = ctime(&handle.metadata()?);
             if self.began < changed_at && changed_at <= now_minus(Duration::ZERO) {
                 return Err(io::Error::other(format!(
-                    "{:?} has changed while the volume's tasks were frozen or stopped; stop whatever else writes to it, and try again",
+                    "{:?} has changed while the volume's tasks were frozen or stopped; stop \
+                     whatever else writes to it, and try again",
                     Path::new("/").join(path).as_os_str()
                 )));
             }

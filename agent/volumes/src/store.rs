@@ -152,7 +152,8 @@ impl Store {
             StoreLocation::S3 { .. } => "check the URL",
         };
         Err(JobError::Other(format!(
-            "there is no backup store at {}; {next}, or begin a new one there with `muster backup-store update`",
+            "there is no backup store at {}; {next}, or begin a new one there with \
+             `muster backup-store update`",
             self.location.for_restic("")
         )))
     }
@@ -180,7 +181,8 @@ impl Store {
     pub(crate) fn damaged(&self, detail: &str) -> JobError {
         let repository = self.location();
         JobError::Damaged(format!(
-            "the repository is damaged ({detail}); run `restic -r {repository} check --read-data`, and follow its advice"
+            "the repository is damaged ({detail}); run \
+             `restic -r {repository} check --read-data`, and follow its advice"
         ))
     }
 
@@ -191,7 +193,8 @@ impl Store {
         }
         if error.is_incorrect_password() {
             return JobError::WrongPassword(format!(
-                "the password does not open {}; give the one that `muster backup-store add` has printed",
+                "the password does not open {}; give the one that `muster backup-store add` has \
+                 printed",
                 self.location()
             ));
         }

@@ -102,7 +102,9 @@ fn edit(path: &Path, other: &Path, kind: u8, number: u64) -> io::Result<()> {
 proptest! {
     #[test]
     fn the_copy_equals_its_source_whatever_changes_between_passes(
-        rounds in prop::collection::vec(prop::collection::vec((0..6usize, 0..6usize, 0..11u8, 0..600_000u64), 0..14), 1..5),
+        rounds in prop::collection::vec(
+            prop::collection::vec((0..6usize, 0..6usize, 0..11u8, 0..600_000u64), 0..14), 1..5
+        ),
     ) {
         let (from, to, control) = (directory(), directory(), Control::default());
         let ((mut sender, receiver), mut source) = (connect(to.path()), Source::open(from.path(), Entry::default())?);

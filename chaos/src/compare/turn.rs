@@ -199,8 +199,10 @@ impl Turn<'_> {
 
     /// Counts the tasks that a worker's outage replaces. The shorter one hits a host with busy CPUs and disk.
     fn outages(&mut self) -> Result<()> {
-        const LOAD: &str = "for core in $(seq $(nproc)); do timeout 5 sh -c 'while :; do :; done' & done
-            timeout 5 sh -c 'while :; do dd if=/dev/zero of=/var/lib/load bs=1M count=16 conv=fsync; done' || true; wait";
+        const LOAD: &str = "for core in $(seq $(nproc)); do timeout 5 sh -c 'while :; do :; done' \
+                            & done
+            timeout 5 sh -c 'while :; do dd if=/dev/zero of=/var/lib/load bs=1M count=16 \
+                            conv=fsync; done' || true; wait";
         let lab = self.lab;
         for (work, seconds, script) in [
             ("a busy worker is cut off for 2 s, replaced", 2, LOAD),

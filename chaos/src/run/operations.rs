@@ -209,7 +209,10 @@ fn job(operator: &Operator<'_>) -> Result<()> {
         "muster service ls --format '{{.Name}} {{.Replicas}}'",
         witness::job(operator.run, &name),
     );
-    operator.command(&format!("muster service inspect {name} || muster service create -d --mode replicated-job --replicas {JOB_SLOTS} {job}"))?;
+    operator.command(&format!(
+        "muster service inspect {name} || muster service create -d --mode replicated-job \
+         --replicas {JOB_SLOTS} {job}"
+    ))?;
     let line = || -> Result<_> {
         Ok(operator
             .command(list)?

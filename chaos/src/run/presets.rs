@@ -148,7 +148,8 @@ impl Preset {
         } else {
             let (clients, binary) = (options.clients, binary.display());
             println!(
-                "FAILED; once more: muster-chaos {name} --rounds {rounds} --clients {clients} --seed {seed} --muster {binary}"
+                "FAILED; once more: muster-chaos {name} --rounds {rounds} --clients {clients} \
+                 --seed {seed} --muster {binary}"
             );
         }
         Ok(passed)

@@ -45,7 +45,8 @@ impl Run {
 /// Creates the services that the released version can run too.
 pub(super) fn create(run: &Run) -> Result<()> {
     // An update that a fault disturbs continues, so its result is known.
-    const UPDATES: &str = "--update-failure-action continue --rollback-failure-action continue --update-monitor 0s --rollback-monitor 0s --update-parallelism 2";
+    const UPDATES: &str = "--update-failure-action continue --rollback-failure-action continue \
+                           --update-monitor 0s --rollback-monitor 0s --update-parallelism 2";
     const NGINX: &str = "--health-http 80/ --stop-signal SIGQUIT";
     let manager = &run.lab.machines[0];
     run.lab.registry.push(1)?;
@@ -69,7 +70,10 @@ pub(super) fn create(run: &Run) -> Result<()> {
             (NGINX, "web")
         };
         let image = Registry::image(1);
-        manager.sh(&format!("muster service create -d --name {name} {UPDATES} {health} {flags} {image} {program} {name}"))?;
+        manager.sh(&format!(
+            "muster service create -d --name {name} {UPDATES} {health} {flags} {image} {program} \
+             {name}"
+        ))?;
         run.expect(name, replicas, 1);
     }
     crate::lab::until(250, || checks::convergence::reality(run))

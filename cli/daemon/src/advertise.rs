@@ -54,8 +54,8 @@ pub(super) fn choose(
     match outward() {
         Some(ip) => Ok(SocketAddr::new(ip, listen.port()).to_string()),
         None => bail!(
-            "cannot determine which address of this host other nodes reach; name it with --advertise-addr, or use \
-             --advertise-addr 127.0.0.1 for a cluster of this host alone"
+            "cannot determine which address of this host other nodes reach; name it with \
+             --advertise-addr, or use --advertise-addr 127.0.0.1 for a cluster of this host alone"
         ),
     }
 }
@@ -96,8 +96,8 @@ pub(super) async fn check_patiently(address: &str, listener: &TcpListener) -> an
 /// Returns the error for an address that leads to another host or to none.
 pub(super) fn elsewhere(address: &str, why: &str) -> anyhow::Error {
     anyhow!(
-        "{address} does not lead to this host ({why}), so no node would reach it there; name an address of this host with \
-         --advertise-addr"
+        "{address} does not lead to this host ({why}), so no node would reach it there; name an \
+         address of this host with --advertise-addr"
     )
 }
 

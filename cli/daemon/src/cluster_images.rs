@@ -170,7 +170,8 @@ impl NodeImageStore {
             sources.rotate_left(1);
         }
         Err(io::Error::other(
-            "no holder that responds has an intact copy of a layer; wait while the leader fetches it from a backup store, start the holders, or push the image again",
+            "no holder that responds has an intact copy of a layer; wait while the leader fetches \
+             it from a backup store, start the holders, or push the image again",
         ))
     }
 }

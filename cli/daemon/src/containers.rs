@@ -151,8 +151,8 @@ impl Containers {
         let place = place(&self.agent.networks().borrow().view.networks, &network, &id);
         let Some(place) = place else {
             bail!(
-                "container {container} was not connected to network {network} on this host; `muster network inspect --pretty \
-                 {network}` lists the containers there"
+                "container {container} was not connected to network {network} on this host; \
+                 `muster network inspect --pretty {network}` lists the containers there"
             );
         };
         self.free(&place).await
@@ -227,7 +227,11 @@ impl Containers {
             process, addresses, ..
         } = match self.executor.foreign(id).await {
             Err(ExecutorError::Gone) => {
-                tracing::info!(container = %other.container.name, network = %network.name, "a connected container is gone");
+                tracing::info!(
+                    container = %other.container.name,
+                    network = %network.name,
+                    "a connected container is gone"
+                );
                 return self.detach(&(network.id, id.clone())).await;
             }
             found => found?,
@@ -348,7 +352,8 @@ fn place(networks: &[NodeNetwork], network: &str, container: &str) -> Option<Att
 fn unknown(container: &str, error: ExecutorError) -> anyhow::Error {
     match error {
         ExecutorError::Gone => anyhow!(
-            "this host has no container {container}; `docker ps` lists those that run, and the command works only on their host"
+            "this host has no container {container}; `docker ps` lists those that run, and the \
+             command works only on their host"
         ),
         error => error.into(),
     }

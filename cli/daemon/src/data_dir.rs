@@ -53,7 +53,8 @@ impl DataDir {
             Ok(()) => {}
             Err(TryLockError::WouldBlock) => {
                 bail!(
-                    "another daemon uses the data directory {shown}; stop it, or name another directory with --data-dir"
+                    "another daemon uses the data directory {shown}; stop it, or name another \
+                     directory with --data-dir"
                 )
             }
             Err(TryLockError::Error(error)) => return Err(unwritable(error)),
@@ -112,8 +113,9 @@ fn unwritable_text(path: &Path, error: &io::Error, under_systemd: bool) -> Strin
     let read_only = error.kind() == io::ErrorKind::ReadOnlyFilesystem;
     if read_only && under_systemd && !path.starts_with(STATE_DIRECTORY) {
         return format!(
-            "the systemd unit does not allow writes to the data directory {shown}; create the directory, run `systemctl edit \
-             muster`, add the lines \"[Service]\" and \"ReadWritePaths={shown}\", then restart the daemon"
+            "the systemd unit does not allow writes to the data directory {shown}; create the \
+             directory, run `systemctl edit muster`, add the lines \"[Service]\" and \
+             \"ReadWritePaths={shown}\", then restart the daemon"
         );
     }
     format!(
@@ -126,8 +128,8 @@ fn check_format(path: &Path) -> anyhow::Result<()> {
     match fs::read_to_string(path.join(FORMAT_FILE)) {
         Ok(format) if format == FORMAT => Ok(()),
         Ok(format) => bail!(
-            "the data directory {shown} says it is {:?}, and this muster reads {:?}; run the version that wrote it, or name \
-             another directory with --data-dir",
+            "the data directory {shown} says it is {:?}, and this muster reads {:?}; run the \
+             version that wrote it, or name another directory with --data-dir",
             format.trim_end(),
             FORMAT.trim_end()
         ),
@@ -139,8 +141,8 @@ fn check_format(path: &Path) -> anyhow::Result<()> {
             match foreign {
                 None => Ok(()),
                 Some(entry) => bail!(
-                    "the directory {shown} is not a data directory of muster and is not empty (it holds {:?}); name an empty \
-                     or a new one with --data-dir",
+                    "the directory {shown} is not a data directory of muster and is not empty (it \
+                     holds {:?}); name an empty or a new one with --data-dir",
                     entry.file_name()
                 ),
             }

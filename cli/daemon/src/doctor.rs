@@ -164,7 +164,8 @@ pub async fn examine_without_daemon(options: Options, request: v1::ExamineReques
     let daemon = match (subject.has_rights, subject.is_member) {
         (false, _) => Some("most checks need root or a daemon; run `sudo muster doctor`"),
         (true, true) => Some(
-            "this host is in a cluster, but its daemon does not respond; run `systemctl restart muster`",
+            "this host is in a cluster, but its daemon does not respond; run \
+             `systemctl restart muster`",
         ),
         (true, false) => None,
     };
@@ -344,8 +345,8 @@ impl ExaminedHost {
         }
         let problem = TcpListener::bind(address).err().map(|error| {
             format!(
-                "cannot listen on {address} ({error}); stop the process that `ss -ltnp sport = :{}` shows, or \
-                 give the daemon another --listen-addr",
+                "cannot listen on {address} ({error}); stop the process that \
+                 `ss -ltnp sport = :{}` shows, or give the daemon another --listen-addr",
                 address.port()
             )
         });

@@ -81,7 +81,8 @@ pub(super) fn open(
             };
             let engine = opened.with_context(|| {
                 format!(
-                    "cannot open the embedded engine in {}; run muster as root, on a disk that is not full",
+                    "cannot open the embedded engine in {}; run muster as root, on a disk that is \
+                     not full",
                     place.engine_dir.display()
                 )
             })?;

@@ -110,8 +110,8 @@ impl Host {
         match Record::read(&host.data_dir.member())? {
             Some(record) => host.resume(record).await?,
             None if host.data_dir.manager().exists() => bail!(
-                "{} is missing, but {} holds the state of a cluster; restore the directory `member` from a copy, or move \
-                 the data directory away to start anew",
+                "{} is missing, but {} holds the state of a cluster; restore the directory \
+                 `member` from a copy, or move the data directory away to start anew",
                 host.data_dir.member().join("node.json").display(),
                 host.data_dir.manager().display()
             ),
@@ -139,13 +139,15 @@ impl Host {
             Phase::Leaving => {
                 tracing::warn!("an earlier `leave` did not finish; finishing it");
                 let executor = self.executor(&record).await?;
-                leave::remove_containers(executor, record.node_id).await.with_context(|| {
-                    format!(
-                        "an earlier `muster leave` has not removed all containers of cluster {}; make sure that the engine \
-                         runs and start the daemon again",
-                        record.cluster_id
-                    )
-                })?;
+                leave::remove_containers(executor, record.node_id)
+                    .await
+                    .with_context(|| {
+                        format!(
+                            "an earlier `muster leave` has not removed all containers of cluster \
+                             {}; make sure that the engine runs and start the daemon again",
+                            record.cluster_id
+                        )
+                    })?;
                 self.erase().await?;
             }
         }
@@ -291,7 +293,8 @@ impl Host {
         let granted = requested.granted(grant)?;
         if granted.cluster_id != requested.cluster_id {
             bail!(
-                "the managers granted membership of another cluster, {}; check which hosts respond at their addresses",
+                "the managers granted membership of another cluster, {}; check which hosts \
+                 respond at their addresses",
                 granted.cluster_id
             );
         }
@@ -356,8 +359,8 @@ impl Host {
             .start(granted.clone(), Beginning::Again, listener)
             .await;
         let member = started.context(
-            "this host has joined the cluster, but its node could not start; fix the cause and start its daemon again, \
-             or leave the cluster with `muster leave`",
+            "this host has joined the cluster, but its node could not start; fix the cause and \
+             start its daemon again, or leave the cluster with `muster leave`",
         )?;
         let (manager, mut orders) = (member.manager().cloned(), member.agent().orders());
         self.announce(Some(&member));
@@ -409,7 +412,8 @@ impl Host {
         let mut slot = self.member.lock().await;
         let Some(member) = slot.as_mut() else {
             bail!(
-                "this host is in no cluster; restore one from a backup with `muster restore`, or start one with `muster init`"
+                "this host is in no cluster; restore one from a backup with `muster restore`, or \
+                 start one with `muster init`"
             );
         };
         let address = match advertise_addr {

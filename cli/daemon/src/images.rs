@@ -44,7 +44,8 @@ impl Engine {
     fn images(&self) -> Result<&dyn ImageStore, Status> {
         self.executor.images().ok_or_else(|| {
             Status::failed_precondition(
-                "this host simulates its containers and has no images; start its daemon with another --engine",
+                "this host simulates its containers and has no images; start its daemon with \
+                 another --engine",
             )
         })
     }
@@ -205,10 +206,12 @@ impl Images for Service {
                 .pull(&request.image, credentials.as_ref(), &progress)
                 .await;
             let id = id.map_err(|error| match error {
-                ExecutorError::Rejected(why) if lacks_credentials => Status::failed_precondition(format!(
-                    "{why}; this node is a worker and pulls here without the cluster's credentials, so add \
-                     --with-registry-auth if the image is private"
-                )),
+                ExecutorError::Rejected(why) if lacks_credentials => {
+                    Status::failed_precondition(format!(
+                        "{why}; this node is a worker and pulls here without the cluster's \
+                         credentials, so add --with-registry-auth if the image is private"
+                    ))
+                }
                 error => rejected(&request.image, error),
             })?;
             Ok(response(Message::Id(id)))

@@ -163,7 +163,11 @@ pub(super) async fn request_admission(
     let granted = tokio::select! {
         granted = call => granted?.into_inner(),
         Err(error) = probe::respond(listener, &nonce) => {
-            return Err(JoinFailure::NoResponse(anyhow::Error::new(error).context("cannot listen for the managers' check")));
+            return Err(
+                JoinFailure::NoResponse(
+                    anyhow::Error::new(error).context("cannot listen for the managers' check")
+                )
+            );
         }
     };
     record.granted(granted).map_err(JoinFailure::NoResponse)
@@ -193,17 +197,20 @@ fn rejected(address: &str, status: &Status) -> JoinFailure {
         return JoinFailure::Definite(error);
     }
     match status.code() {
-        Code::Unavailable | Code::DeadlineExceeded | Code::Unknown | Code::Cancelled | Code::Internal => {
-            JoinFailure::NoResponse(error.context(format!(
-                "the response from {address} was lost; repeat the command, which continues where this one stopped"
-            )))
-        }
+        Code::Unavailable
+        | Code::DeadlineExceeded
+        | Code::Unknown
+        | Code::Cancelled
+        | Code::Internal => JoinFailure::NoResponse(error.context(format!(
+            "the response from {address} was lost; repeat the command, which continues where this \
+             one stopped"
+        ))),
         _ => JoinFailure::Definite(error),
     }
 }
 
-/// Maximum wait for a port that is in use, and the delay between attempts. A child process that has not reached `execve`
-/// keeps a listener open that this daemon has just closed.
+/// Maximum wait for a port that is in use, and the delay between attempts. A child process that has
+/// not reached `execve` keeps a listener open that this daemon has just closed.
 const IN_USE_MAX: Duration = Duration::from_secs(3);
 const IN_USE_RETRY_DELAY: Duration = Duration::from_millis(20);
 
@@ -220,8 +227,8 @@ pub(super) async fn listen(address: SocketAddr) -> anyhow::Result<TcpListener> {
     };
     bound.with_context(|| {
         format!(
-            "cannot listen on {address}; stop the process that uses it, or name another address with `muster daemon \
-             --listen-addr`"
+            "cannot listen on {address}; stop the process that uses it, or name another address \
+             with `muster daemon --listen-addr`"
         )
     })
 }

@@ -62,11 +62,12 @@ pub(super) async fn part_as(
 pub(super) fn part_locked(id: NodeId, force: Force) -> anyhow::Result<Vec<String>> {
     match force {
         Force::No => bail!(
-            "this manager is locked, so it cannot notify the cluster that it leaves; unlock it first with `muster unlock`, or \
-             leave with --force"
+            "this manager is locked, so it cannot notify the cluster that it leaves; unlock it \
+             first with `muster unlock`, or leave with --force"
         ),
         Force::Yes => Ok(vec![format!(
-            "the cluster does not know that this node has left; take it out with `muster node rm --force {id}` on a manager"
+            "the cluster does not know that this node has left; take it out with \
+             `muster node rm --force {id}` on a manager"
         )]),
     }
 }
@@ -111,19 +112,20 @@ fn rejection(why: &ManagerCallError, id: NodeId, role: Role) -> String {
     }
     match (why, role) {
         (ManagerCallError::Rejected { .. }, Role::Manager) => format!(
-            "the cluster refused to remove this node: {why}; if that is impossible, leave with --force, but the remaining \
-             managers may then have no quorum"
+            "the cluster refused to remove this node: {why}; if that is impossible, leave with \
+             --force, but the remaining managers may then have no quorum"
         ),
         (ManagerCallError::Rejected { .. }, Role::Worker) => format!(
-            "the cluster refused to remove this node: {why}; with --force it leaves anyway, and stays in the cluster's list \
-             until `muster node rm --force {id}`"
+            "the cluster refused to remove this node: {why}; with --force it leaves anyway, and \
+             stays in the cluster's list until `muster node rm --force {id}`"
         ),
         (
             ManagerCallError::NoResponse(_) | ManagerCallError::Nobody,
             Role::Manager | Role::Worker,
         ) => format!(
-            "the cluster was not notified that this node leaves: {why}; repeat the command once a manager can be reached, or \
-             leave with --force, and take the node out with `muster node rm --force {id}` on a manager later"
+            "the cluster was not notified that this node leaves: {why}; repeat the command once a \
+             manager can be reached, or leave with --force, and take the node out with \
+             `muster node rm --force {id}` on a manager later"
         ),
     }
 }
@@ -143,15 +145,15 @@ fn consequences(
     };
     if let (ManagerCallError::Rejected { .. }, Role::Manager) = (why_not, role) {
         warnings.push(format!(
-            "{}; if the remaining managers have no leader now, start the others again, or run `muster recover` on one of \
-             them",
+            "{}; if the remaining managers have no leader now, start the others again, or run \
+             `muster recover` on one of them",
             why_not.happened()
         ));
     }
     warnings.extend(unreported.map(|why| {
         format!(
-            "the cluster does not know that this node has left: {}; take it out with `muster node rm --force {id}` on a \
-             manager",
+            "the cluster does not know that this node has left: {}; take it out with \
+             `muster node rm --force {id}` on a manager",
             why.happened()
         )
     }));
@@ -195,12 +197,13 @@ fn dissolves_the_cluster(member: &Member) -> String {
     };
     match others {
         0 => format!(
-            "this node is the cluster's only manager: leaving dissolves the cluster and stops {services} with {tasks}; repeat \
-             with --force to do that"
+            "this node is the cluster's only manager: leaving dissolves the cluster and stops \
+             {services} with {tasks}; repeat with --force to do that"
         ),
         _ => format!(
-            "this node is the cluster's only manager; promote another node first with `muster node promote`, or dissolve \
-             the cluster, with {services} and {tasks}, by repeating the command with --force"
+            "this node is the cluster's only manager; promote another node first with \
+             `muster node promote`, or dissolve the cluster, with {services} and {tasks}, by \
+             repeating the command with --force"
         ),
     }
 }
@@ -235,7 +238,8 @@ pub(super) async fn remove_traces(executor: &dyn Executor, node: NodeId) -> Opti
     let of_engine = executor.leave().await.err().map(|error| error.to_string());
     let error = of_engine.or(of_networks)?;
     let warning = format!(
-        "a bridge or nftables rules of this node remain on the host: {error}; restart the host to remove them"
+        "a bridge or nftables rules of this node remain on the host: {error}; restart the host to \
+         remove them"
     );
     warn!("{warning}");
     Some(warning)
@@ -416,7 +420,8 @@ mod tests {
 
     #[test]
     fn a_forced_leave_returns_warnings_about_the_remaining_cluster() {
-        let quorum = "without it only 1 of 2 managers would be up; if the remaining managers have no leader now";
+        let quorum = "without it only 1 of 2 managers would be up; if the remaining managers have \
+                      no leader now";
         let said = consequences(&few_left(), None, ID, Role::Manager);
         assert!(
             said.len() == 1 && said[0].starts_with(quorum) && said[0].contains("`muster recover`"),

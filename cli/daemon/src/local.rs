@@ -57,7 +57,9 @@ impl Service {
         self.changes.spawn(async move {
             let done = tokio::select! {
                 biased;
-                () = shutdown.cancelled() => Err(anyhow!("this host's daemon is stopping; repeat the command once it runs again")),
+                () = shutdown.cancelled() => Err(anyhow!(
+                    "this host's daemon is stopping; repeat the command once it runs again"
+                )),
                 done = change => done,
             };
             if let Err(Err(error)) = sender.send(done) {

@@ -15,7 +15,8 @@ pub(super) fn init(settings: &Settings) -> anyhow::Result<()> {
     };
     let filter = EnvFilter::try_new(&filter).with_context(|| {
         format!(
-            "invalid log level {filter:?}; use error, warn, info, debug, trace or a filter such as muster_agent=debug"
+            "invalid log level {filter:?}; use error, warn, info, debug, trace or a filter such \
+             as muster_agent=debug"
         )
     })?;
     // A line that cannot be written (for example to a file on a full disk) is lost. Reporting the

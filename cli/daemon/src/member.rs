@@ -153,7 +153,12 @@ impl Member {
             .push(Component::run("agent", &failures, |shutdown| async move {
                 Ok(agent.run(shutdown).await?)
             }));
-        tracing::info!(cluster = %member.record.cluster_id, node = %member.record.node_id, role = %member.record.role, "in the cluster");
+        tracing::info!(
+            cluster = %member.record.cluster_id,
+            node = %member.record.node_id,
+            role = %member.record.role,
+            "in the cluster"
+        );
         Ok(member)
     }
 

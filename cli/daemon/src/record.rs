@@ -141,7 +141,8 @@ impl Record {
         match fs::read(&path) {
             Ok(bytes) => serde_json::from_slice(&bytes).map(Some).with_context(|| {
                 format!(
-                    "{} is damaged; restore it from a copy, or move the data directory away to start anew",
+                    "{} is damaged; restore it from a copy, or move the data directory away to \
+                     start anew",
                     path.display()
                 )
             }),

@@ -131,9 +131,9 @@ async fn reject_beside_managers(
     .await;
     if !running.is_empty() {
         bail!(
-            "managers of this cluster still run and know more than the backup ({}); if they have lost their quorum, run \
-             `muster recover` on one of them, else stop their daemons first; --force shuts them out, and changes made since \
-             the backup are lost",
+            "managers of this cluster still run and know more than the backup ({}); if they have \
+             lost their quorum, run `muster recover` on one of them, else stop their daemons \
+             first; --force shuts them out, and changes made since the backup are lost",
             running.join(", ")
         );
     }
@@ -148,8 +148,8 @@ async fn reject_beside_managers(
         return Ok(());
     }
     bail!(
-        "cannot determine whether managers of this cluster still run ({}); stop the processes that listen there, or repeat \
-         with --force if they are not managers of this cluster",
+        "cannot determine whether managers of this cluster still run ({}); stop the processes \
+         that listen there, or repeat with --force if they are not managers of this cluster",
         undetermined.join(", ")
     )
 }

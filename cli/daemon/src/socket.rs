@@ -52,7 +52,8 @@ pub(super) fn group(named: Option<&str>) -> anyhow::Result<Option<Gid>> {
         (None, Some(name)) => match group_from_getent(name) {
             Some(gid) => Ok(Some(gid)),
             None => bail!(
-                "there is no group {name}; create it with `groupadd --system {name}`, or name another with --socket-group"
+                "there is no group {name}; create it with `groupadd --system {name}`, or name \
+                 another with --socket-group"
             ),
         },
     }
@@ -124,7 +125,8 @@ pub(super) fn bind(path: &Path, group: Option<Gid>) -> anyhow::Result<Listener> 
         .unwrap_or(Path::new("."));
     let unusable = || {
         format!(
-            "cannot use the directory of the socket {shown}; run as root, or name another with --socket"
+            "cannot use the directory of the socket {shown}; run as root, or name another with \
+             --socket"
         )
     };
     if !dir.exists() {

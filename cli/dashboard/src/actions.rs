@@ -60,13 +60,15 @@ pub(crate) fn button(view: &View<'_>, kind: ActionKind, name: &str, number: u64)
             "Stacks/DeployStack",
             "Roll back",
             format!("stack rollback {word} {number}"),
-            "Services, secrets and configs return to this revision, and later ones are removed. The data in volumes stays as it is.",
+            "Services, secrets and configs return to this revision, and later ones are removed. \
+             The data in volumes stays as it is.",
         ),
         ActionKind::Drain => (
             "Control/UpdateNode",
             "Drain",
             format!("node update --availability drain {word}"),
-            "Its tasks and their volumes move to other nodes. A task with a volume stops for the last part of the copy.",
+            "Its tasks and their volumes move to other nodes. A task with a volume stops for the \
+             last part of the copy.",
         ),
         ActionKind::Activate => (
             "Control/UpdateNode",
@@ -78,7 +80,8 @@ pub(crate) fn button(view: &View<'_>, kind: ActionKind, name: &str, number: u64)
             "Volumes/BackUpVolume",
             "Back up",
             format!("volume backup {word}"),
-            "The volume is copied to its store. Its backup method may pause or stop the task meanwhile.",
+            "The volume is copied to its store. Its backup method may pause or stop the task \
+             meanwhile.",
         ),
     };
     let context = view
@@ -103,7 +106,10 @@ pub(crate) fn button(view: &View<'_>, kind: ActionKind, name: &str, number: u64)
         number
     });
     html! { @if view.may(rpc) {
-        button.primary[kind == ActionKind::Promote] data-action=(request) data-consequence=(consequence) data-command={ "muster " (context) (command) } { (label) }
+        button.primary[kind == ActionKind::Promote] data-action=(request)
+            data-consequence=(consequence) data-command={ "muster " (context) (command) } {
+            (label)
+        }
     } }
 }
 

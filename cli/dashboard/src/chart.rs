@@ -214,19 +214,32 @@ fn chart(
             (title) strong { (latest.map_or("–".to_owned(), |last| quantity.format(last.values()[series]))) }
         }
         small { @if points.is_empty() { "No data yet" } @else { (quantity.format(top)) } }
-        svg viewBox={ "0 0 " (WIDTH) " " (HEIGHT) } preserveAspectRatio="none" role="img" aria-label={ (title) ", at most " (quantity.format(peak(points))) } {
+        svg viewBox={ "0 0 " (WIDTH) " " (HEIGHT) } preserveAspectRatio="none" role="img"
+            aria-label={ (title) ", at most " (quantity.format(peak(points))) } {
             path.area d=(area) {}
             path.line d=(line) {}
-            @if quantity == Quantity::Rate && points.iter().any(|point| point.errors > 0.0) { path.line.errors d=(paths(series + 1).0) {} }
+            @if quantity == Quantity::Rate && points.iter().any(|point| point.errors > 0.0) {
+                path.line.errors d=(paths(series + 1).0) {}
+            }
             @for (at, _) in marks.values() { path.mark d={ "M" (axis.x(*at)) ",0V" (HEIGHT) } {} }
             @for column in points.chunk_by(|one, next| axis.column(one.at) == axis.column(next.at)) {
                 @let number = axis.column(column[0].at);
                 rect x=(f32::from(number) * width) width=(width) height=(HEIGHT) { title {
-                    "up to " (quantity.format(peak(column))) ", " (show::age(axis.age(column[0].at)).to_lowercase()) " ago"
+                    "up to " (quantity.format(peak(column))) ", " (
+                        show::age(axis.age(column[0].at)).to_lowercase()
+                    ) " ago"
                     @if let Some((_, name)) = marks.get(&number) { "; deployment of " (name) }
                 } }
             }
         }
-        small { span { @match axis.span.as_secs() / 60 { minutes @ ..60 => { (minutes) " min ago" } minutes => { (minutes / 60) " h ago" } } } span { "now" } }
+        small {
+            span {
+                @match axis.span.as_secs() / 60 {
+                    minutes @ ..60 => { (minutes) " min ago" }
+                    minutes => { (minutes / 60) " h ago" }
+                }
+            }
+            span { "now" }
+        }
     } }
 }

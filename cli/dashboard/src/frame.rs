@@ -42,7 +42,10 @@ pub(crate) fn document() -> Markup {
                     form {
                         h2 #question {}
                         p #consequence {}
-                        label #amount { "Replicas" input type="number" min="0" max=(muster_types::service::REPLICAS_MAX) required; }
+                        label #amount {
+                            "Replicas" input type="number" min="0"
+                                max=(muster_types::service::REPLICAS_MAX) required;
+                        }
                         p.muted { "The same from a shell:" }
                         pre #command {}
                         p #failure .bad role="alert" {}
@@ -63,14 +66,19 @@ pub(crate) fn around(view: &View<'_>, page: &Markup) -> Markup {
             a.brand href="/" {
                 img src="/assets/icon.svg" alt="" width="24" height="24";
                 "Muster"
-                @if let Some(context) = view.session.context.as_ref().filter(|name| !name.contains("://")) { span.tag { (context) } }
+                @if let Some(context) =
+                    view.session.context.as_ref().filter(|name| !name.contains("://")) {
+                    span.tag { (context) }
+                }
             }
             nav aria-label="Sections" {
                 @for (segment, title) in SECTIONS {
                     @if segment != "audit" || view.may("Audit/ListAudit") {
                         a href=(path(&[segment])) aria-current=[(segment == current).then_some("page")] {
                             (title)
-                            @if segment.is_empty() && !view.problems.is_empty() { span #alarm { (view.problems.len()) } }
+                            @if segment.is_empty() && !view.problems.is_empty() {
+                                span #alarm { (view.problems.len()) }
+                            }
                         }
                     }
                 }

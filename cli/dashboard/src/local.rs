@@ -153,9 +153,18 @@ async fn serve(daemon: Daemon, args: &Args, context: &mut Context<'_>) -> Result
                     continue;
                 };
                 let service = service.clone();
-                let service = service_fn(move |request: http::Request<Incoming>| service.clone().oneshot(request.map(Body::new)));
+                let service = service_fn(
+                    move |request: http::Request<Incoming>| service
+                        .clone()
+                        .oneshot(request.map(Body::new))
+                );
                 let mut builder = http1::Builder::new();
-                connections.spawn(builder.timer(TokioTimer::new()).serve_connection(TokioIo::new(stream), service).with_upgrades());
+                connections.spawn(
+                    builder
+                        .timer(TokioTimer::new())
+                        .serve_connection(TokioIo::new(stream), service)
+                        .with_upgrades()
+                );
             }
         }
     }

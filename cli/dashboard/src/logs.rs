@@ -50,7 +50,8 @@ pub(crate) fn panel(view: &View<'_>, scope: v1::ServiceLogsRequest, is_summary: 
     };
     view.job::<()>(key.clone(), |daemon, _| reader.run(daemon).boxed());
     let tools = html! { @if !is_summary {
-        input type="search" data-parameter="search" value=(search) placeholder="Search" maxlength="200" aria-label="Search the logs";
+        input type="search" data-parameter="search" value=(search) placeholder="Search"
+            maxlength="200" aria-label="Search the logs";
         button #pause data-keep data-key=(key) aria-pressed="false" { "Pause" }
         button #download { "Download" }
     } };
@@ -58,7 +59,8 @@ pub(crate) fn panel(view: &View<'_>, scope: v1::ServiceLogsRequest, is_summary: 
         if is_summary { "Last log lines" } else { "Logs" },
         tools,
         html! {
-            div #log .console.tall[!is_summary] data-keep data-key=(key) data-lines=[is_summary.then_some(shown)] tabindex="0" aria-label="Log lines"
+            div #log .console.tall[!is_summary] data-keep data-key=(key)
+                data-lines=[is_summary.then_some(shown)] tabindex="0" aria-label="Log lines"
                 data-empty=(if search.is_empty() { "No lines yet." } else { "No matching lines yet." }) {}
         },
     )
@@ -144,7 +146,9 @@ impl LogReader {
                 }
             }
             let lines = html! {
-                @if skipped > 0 && !self.is_summary { p.notice { (skipped) " lines are left out; the search finds them" } }
+                @if skipped > 0 && !self.is_summary {
+                    p.notice { (skipped) " lines are left out; the search finds them" }
+                }
                 @for one in &batch { (line(one, &self.search)) }
             };
             if !batch.is_empty() {
@@ -202,8 +206,16 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_line_stays_text(text in "(\x1b\\[|38;|5;|[0-9]{1,3}|m|<img|\"|É|İ|\r|\x1b){0,30}", search in "[éi<m]{0,2}") {
-            let html = line(&v1::LogLine { task_name: "<img".to_owned(), text: text.into_bytes(), ..Default::default() }, &search).0;
+        fn any_line_stays_text(
+            text in "(\x1b\\[|38;|5;|[0-9]{1,3}|m|<img|\"|É|İ|\r|\x1b){0,30}",
+            search in "[éi<m]{0,2}"
+        ) {
+            let html = line(
+                &v1::LogLine {
+                    task_name: "<img".to_owned(), text: text.into_bytes(), ..Default::default()
+                },
+                &search
+            ).0;
             prop_assert!(!html.contains("<img") && !html.contains('\x1b'), "{}", html);
         }
     }

@@ -63,7 +63,9 @@ fn overview(view: &View<'_>) -> Markup {
             div {
                 h1 { (title) }
                 p.muted {
-                    (counted(view.cluster.nodes.len(), "node")) " · " (counted(services.len(), "service")) " · " (running) " of " (desired) " tasks running"
+                    (counted(view.cluster.nodes.len(), "node")) " · "
+                        (counted(services.len(), "service")) " · " (running) " of " (desired)
+                        " tasks running"
                     @if updating > 0 { " · " (counted(updating, "rollout")) " in progress" }
                 }
             }

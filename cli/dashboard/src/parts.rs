@@ -66,7 +66,11 @@ pub(crate) fn time(millis: u64) -> Markup {
 pub(crate) fn ago(view: &View<'_>, millis: u64) -> Markup {
     let at = Timestamp::from_millis(millis);
     let age = view.now.since(at);
-    html! { span.age title=(at) { @if age.as_secs() < 60 { "just now" } @else { (show::age(age).to_lowercase()) " ago" } } }
+    html! {
+        span.age title=(at) {
+            @if age.as_secs() < 60 { "just now" } @else { (show::age(age).to_lowercase()) " ago" }
+        }
+    }
 }
 
 pub(crate) fn header(
@@ -133,7 +137,9 @@ pub(crate) fn problems(view: &View<'_>, concerns: impl Fn(&Problem) -> bool) -> 
                 header {
                     strong {
                         (sentence(subject.kind.as_str())) " "
-                        @if subject.kind != SubjectKind::Cluster { (link(&format!("{}s", subject.kind.as_str()), &subject.name)) }
+                        @if subject.kind != SubjectKind::Cluster {
+                            (link(&format!("{}s", subject.kind.as_str()), &subject.name))
+                        }
                     }
                     (status((Tone::Bad, problem.cause.kind().replace('-', " "))))
                     @if let Some(since) = problem.since { (ago(view, since.millis())) }
@@ -142,7 +148,13 @@ pub(crate) fn problems(view: &View<'_>, concerns: impl Fn(&Problem) -> bool) -> 
                 p.muted { "Next: " (message(&next_step)) }
             }
         }
-        @if all.len() > shown { li { a href=(view.location.with("problems", "all")) { "Show all " (all.len()) " problems" } } }
+        @if all.len() > shown {
+            li {
+                a href=(view.location.with("problems", "all")) {
+                    "Show all " (all.len()) " problems"
+                }
+            }
+        }
     } }
 }
 

@@ -92,7 +92,10 @@ pub(crate) async fn serve(
                     }
                     Ok(BrowserMessage::Terminal { input }) => {
                         if terminal.take_if(|terminal| !terminal.send(input)).is_some() {
-                            let exit = json!({"type": "exit", "html": "The shell does not read its input; start another"});
+                            let exit = json!({
+                                "type": "exit",
+                                "html": "The shell does not read its input; start another"
+                            });
                             drop(timeout(SILENCE_MAX, socket.send(Message::text(exit.to_string()))).await);
                         }
                     }

@@ -143,7 +143,8 @@ pub(crate) fn table<'a>(
     );
     let tools = html! {
         span.muted { (rows.len()) }
-        input type="search" data-parameter=(id) value=(location.get(&id)) placeholder="Filter" maxlength="200" aria-label={ "Filter " (id) };
+        input type="search" data-parameter=(id) value=(location.get(&id)) placeholder="Filter"
+            maxlength="200" aria-label={ "Filter " (id) };
     };
     let Some(sample) = shown.first() else {
         return parts::section(title, tools, parts::empty("Nothing matches this filter."));
@@ -154,7 +155,11 @@ pub(crate) fn table<'a>(
         html! {
             div.card.scroll { table {
                 thead { tr { @for (at, column) in columns.iter().enumerate() {
-                    @let direction = if is_reversed == sample[at].key().0.is_sign_negative() { "ascending" } else { "descending" };
+                    @let direction = if is_reversed == sample[at].key().0.is_sign_negative() {
+                        "ascending"
+                    } else {
+                        "descending"
+                    };
                     @let next = if order == *column { format!("-{column}") } else { (*column).to_owned() };
                     th.(sample[at].class()) aria-sort=[(sorted == Some(at)).then_some(direction)] {
                         @if !column.is_empty() { a href=(location.with(&sort_key, &next)) { (column) } }
@@ -166,7 +171,13 @@ pub(crate) fn table<'a>(
                 nav.pager aria-label={ "Pages of " (id) } {
                     span.muted { (first) "–" (first + shown.len() - 1) " of " (rows.len()) }
                     @for (label, other) in [("Previous", page - 1), ("Next", page + 1)] {
-                        a href=[(1..=pages).contains(&other).then(|| location.with(&page_key, &other.to_string()))] { (label) }
+                        a href=[
+                            (1..=pages).contains(&other).then(
+                                || location.with(&page_key, &other.to_string())
+                            )
+                        ] {
+                            (label)
+                        }
                     }
                 }
             }

@@ -227,5 +227,10 @@ fn row(screen: &vt100::Screen, row: u16) -> String {
         })
         .collect();
     let runs = cells.chunk_by(|one, next| one.0 == next.0);
-    html! { @for run in runs { (run[0].0.span(run.iter().map(|(_, text)| *text).collect::<String>())) } }.0.trim_end().to_owned()
+    html! {
+        @for run in runs { (run[0].0.span(run.iter().map(|(_, text)| *text).collect::<String>())) }
+    }
+    .0
+    .trim_end()
+    .to_owned()
 }

@@ -132,7 +132,12 @@ impl LiveView {
                 .overview
                 .as_ref()
                 .map(|cluster| self.render(cluster, &state.access).0);
-            let page = json!({"type": "page", "url": self.location.url, "html": html, "error": state.error.map(|error| sentence(&error).0)});
+            let page = json!({
+                "type": "page",
+                "url": self.location.url,
+                "html": html,
+                "error": state.error.map(|error| sentence(&error).0)
+            });
             if page != self.sent {
                 self.sent = page.clone();
                 return Some(page);

@@ -92,7 +92,8 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
         file = NewFile::create(&args.file, existing)?;
     };
     context.out.line(format_args!(
-        "the backup is in {} ({}); restore it with `muster restore {}` on a host that is in no cluster",
+        "the backup is in {} ({}); restore it with `muster restore {}` on a host that is in no \
+         cluster",
         args.file.display(),
         show::bytes(length),
         words::join(&args.restore())
@@ -168,8 +169,9 @@ async fn take(daemon: &Daemon, secret: &Secret, mut file: NewFile) -> Result<u64
     }
 }
 
-const BROKEN: &str = "every attempt lost the connection to the daemon or the leader, and no file was written; check \
-                      with `muster info` that there is a leader, then run the command again";
+const BROKEN: &str = "every attempt lost the connection to the daemon or the leader, and no file \
+                      was written; check with `muster info` that there is a leader, then run the \
+                      command again";
 
 /// Reason why an open stream closed early.
 enum StreamError {

@@ -121,8 +121,9 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
 pub(crate) fn warn_of_later_data(pinned_volumes: u32, context: &mut Context<'_>) {
     if pinned_volumes > 0 {
         context.out.warn(&[
-            "a volume that was restored or adopted on another host after this state can start with its earlier data while \
-             that host is off; start all hosts that you still have, and check `muster status` for a conflict"
+            "a volume that was restored or adopted on another host after this state can start \
+             with its earlier data while that host is off; start all hosts that you still have, \
+             and check `muster status` for a conflict"
                 .to_owned(),
         ]);
     }
@@ -173,7 +174,8 @@ async fn from_file(
 
 fn print_result(response: &v1::RestoreResponse, context: &mut Context<'_>) -> Result<(), Error> {
     context.out.line(format_args!(
-        "cluster {} is restored from the backup, with {} and {}: this node ({}) is its only manager, at {}",
+        "cluster {} is restored from the backup, with {} and {}: this node ({}) is its only \
+         manager, at {}",
         response.cluster_id,
         counted(response.services as usize, "service"),
         counted(response.nodes as usize, "node"),

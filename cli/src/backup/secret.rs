@@ -94,7 +94,8 @@ impl SecretFlags {
 fn long_enough(passphrase: &str) -> Result<(), Error> {
     if passphrase.chars().count() < PASSPHRASE_CHARS_MIN {
         return Err(Error::Failed(format!(
-            "the passphrase is too short and could be guessed; use at least {PASSPHRASE_CHARS_MIN} characters"
+            "the passphrase is too short and could be guessed; use at least \
+             {PASSPHRASE_CHARS_MIN} characters"
         )));
     }
     Ok(())
@@ -104,8 +105,8 @@ fn prompt_for(question: &str, environment: &dyn CommandEnvironment) -> Result<St
     match environment.prompt(question, Echo::Hidden) {
         Ok(Some(typed)) => Ok(typed),
         Ok(None) => Err(Error::Failed(format!(
-            "there is no terminal to prompt for the passphrase; give it with --passphrase-file or {VARIABLE}, or use \
-             --key-file"
+            "there is no terminal to prompt for the passphrase; give it with --passphrase-file or \
+             {VARIABLE}, or use --key-file"
         ))),
         Err(error) if error.kind() == std::io::ErrorKind::Interrupted => {
             Err(Error::AlreadyReported)
@@ -137,12 +138,12 @@ fn key_file(
         KEY_FILE_BYTES_MIN..=KEY_FILE_BYTES_MAX => Ok(Secret::KeyFile(key)),
         0..KEY_FILE_BYTES_MIN => Err(Error::Failed(match to {
             KeyFileUse::Seal => format!(
-                "the key file {shown} has fewer than {KEY_FILE_BYTES_MIN} bytes; make one with `head -c 32 /dev/urandom \
-                 > {shown}`"
+                "the key file {shown} has fewer than {KEY_FILE_BYTES_MIN} bytes; make one with \
+                 `head -c 32 /dev/urandom > {shown}`"
             ),
             KeyFileUse::Open => format!(
-                "the key file {shown} has fewer than {KEY_FILE_BYTES_MIN} bytes, so it cannot be the complete key of \
-                 this backup; name the right file or an intact copy"
+                "the key file {shown} has fewer than {KEY_FILE_BYTES_MIN} bytes, so it cannot be \
+                 the complete key of this backup; name the right file or an intact copy"
             ),
         })),
         _ => Err(Error::Failed(format!(

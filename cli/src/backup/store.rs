@@ -296,7 +296,10 @@ async fn put(
     }
     context.out.warn(&response?.into_inner().warnings);
     if generated.is_some() {
-        context.out.note(format_args!("store {name} is added; keep its password outside of the cluster, because it is shown only once:"));
+        context.out.note(format_args!(
+            "store {name} is added; keep its password outside of the cluster, because it is shown \
+             only once:"
+        ));
     }
     context.out.line(generated.unwrap_or(name))
 }

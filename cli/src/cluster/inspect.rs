@@ -39,7 +39,11 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
             ) => {}
         response => {
             let settings = response?.into_inner().settings.unwrap_or_default();
-            shown["Spec"]["Access"] = serde_json::json!({"Port": settings.port(), "Host": settings.host(), "Privileges": settings.privileges()});
+            shown["Spec"]["Access"] = serde_json::json!({
+                "Port": settings.port(),
+                "Host": settings.host(),
+                "Privileges": settings.privileges()
+            });
             lines
                 .heading("Access")
                 .under(

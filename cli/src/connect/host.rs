@@ -94,13 +94,25 @@ impl FromStr for Host {
             .is_some_and(|(host, port)| !host.contains('/') && port.parse::<u16>().is_ok());
         match text.split_once("://") {
             Some(("ssh" | "https", _)) => {
-                let remotes = text.split(',').map(RemoteHost::parse).collect::<Option<_>>();
-                Ok(Self { remotes: remotes.ok_or_else(|| format!("it is not a valid address; {FORMS}"))?, ..Self::default() })
+                let remotes = text
+                    .split(',')
+                    .map(RemoteHost::parse)
+                    .collect::<Option<_>>();
+                Ok(Self {
+                    remotes: remotes
+                        .ok_or_else(|| format!("it is not a valid address; {FORMS}"))?,
+                    ..Self::default()
+                })
             }
-            Some((scheme, _)) if scheme != "unix" => Err(format!("{scheme}:// is not supported; {FORMS}")),
+            Some((scheme, _)) if scheme != "unix" => {
+                Err(format!("{scheme}:// is not supported; {FORMS}"))
+            }
             // Docker's `--host` of `service create` adds such a name to /etc/hosts.
-            _ if parse::host_entry(text).is_ok() => Err("--host is the daemon's socket here; add names to /etc/hosts with `muster service create --add-host` or \
-                 `muster service update --host-add`".to_owned()),
+            _ if parse::host_entry(text).is_ok() => Err("--host is the daemon's socket here; add \
+                                                         names to /etc/hosts with \
+                                                         `muster service create --add-host` or \
+                                                         `muster service update --host-add`"
+                .to_owned()),
             _ if is_port => Err(format!("the address has no scheme; {FORMS}")),
             _ => Ok(Self::at(socket(text)?)),
         }
@@ -194,7 +206,8 @@ impl Host {
     pub(crate) fn explicit(self, is_context_typed: bool) -> Result<Self, Error> {
         match self.context.as_ref().filter(|_| !is_context_typed) {
             Some(name) => Err(Error::Usage(format!(
-                "this command changes a single host, and context {name} is in use; add `--context default` for this host, or `--context {name}`"
+                "this command changes a single host, and context {name} is in use; add \
+                 `--context default` for this host, or `--context {name}`"
             ))),
             None => Ok(self),
         }
@@ -204,7 +217,8 @@ impl Host {
     pub(crate) fn single(self) -> Result<Self, Error> {
         if self.remotes.len() > 1 {
             return Err(Error::Usage(format!(
-                "this command concerns a single host, and {self} are several; name one with `-H ssh://HOST`"
+                "this command concerns a single host, and {self} are several; name one with \
+                 `-H ssh://HOST`"
             )));
         }
         Ok(self)

@@ -131,12 +131,25 @@ async fn ssh(
             tokio::spawn(async move { tokio::io::copy(&mut stderr, &mut tokio::io::sink()).await });
             return Ok(Box::new(stream));
         }
-        Ok(Ok([_, ..])) => "the remote shell prints something at its start; keep its startup files silent for commands".to_owned(),
-        Err(_) => "the daemon does not respond; check it with `muster info` on that host".to_owned(),
+        Ok(Ok([_, ..])) => "the remote shell prints something at its start; keep its startup \
+                            files silent for commands"
+            .to_owned(),
+        Err(_) => {
+            "the daemon does not respond; check it with `muster info` on that host".to_owned()
+        }
         Ok(Ok([]) | Err(_)) => {
             let mut said = Vec::new();
-            drop(timeout(CONNECT_TIMEOUT, (&mut stderr).take(STDERR_BYTES_MAX).read_to_end(&mut said)).await);
-            let code = timeout(CONNECT_TIMEOUT, child.wait()).await.ok().and_then(|status| status.ok()?.code());
+            drop(
+                timeout(
+                    CONNECT_TIMEOUT,
+                    (&mut stderr).take(STDERR_BYTES_MAX).read_to_end(&mut said),
+                )
+                .await,
+            );
+            let code = timeout(CONNECT_TIMEOUT, child.wait())
+                .await
+                .ok()
+                .and_then(|status| status.ok()?.code());
             explain(remote, code, &String::from_utf8_lossy(&said))
         }
     };

@@ -72,14 +72,26 @@ pub(super) async fn dial(
         Ok(Err(error)) => error,
         Err(_) => io::ErrorKind::TimedOut.into(),
     };
-    Err(match error.get_ref().and_then(|cause| cause.downcast_ref()) {
-        Some(Error::InvalidCertificate(_)) if may_be_routed(remote) => {
-            "its certificate is not trusted; check the name, or set SSL_CERT_FILE to a file from `muster cert root`".to_owned()
-        }
-        Some(Error::AlertReceived(_)) if needs_leader => "it has no leader, or is not of the token's cluster; run `muster status` there".to_owned(),
-        Some(_) => "this is not the access port of the token's cluster, so the token was not sent; check the address and the token".to_owned(),
-        None => format!("cannot connect: {error}; check that the manager runs, and that `muster cluster update --access-port` has opened this port"),
-    })
+    Err(
+        match error.get_ref().and_then(|cause| cause.downcast_ref()) {
+            Some(Error::InvalidCertificate(_)) if may_be_routed(remote) => {
+                "its certificate is not trusted; check the name, or set SSL_CERT_FILE to a file \
+                 from `muster cert root`"
+                    .to_owned()
+            }
+            Some(Error::AlertReceived(_)) if needs_leader => {
+                "it has no leader, or is not of the token's cluster; run `muster status` there"
+                    .to_owned()
+            }
+            Some(_) => "this is not the access port of the token's cluster, so the token was not \
+                        sent; check the address and the token"
+                .to_owned(),
+            None => format!(
+                "cannot connect: {error}; check that the manager runs, and that \
+                 `muster cluster update --access-port` has opened this port"
+            ),
+        },
+    )
 }
 
 impl ServerCertVerifier for PinVerifier {

@@ -28,7 +28,12 @@ pub struct Args {
     /// The content can have {{.Service.Name}}, {{.Node.Hostname}}, {{.Task.Slot}} and the other
     /// placeholders of `service create`, and {{env "NAME"}}, {{secret "TARGET"}} and {{config
     /// "TARGET"}}. Other expressions of Go templates are rejected.
-    #[arg(long, value_name = "DRIVER", value_parser = PossibleValuesParser::new(["golang"]), hide_possible_values = true)]
+    #[arg(
+        long,
+        value_name = "DRIVER",
+        value_parser = PossibleValuesParser::new(["golang"]),
+        hide_possible_values = true
+    )]
     pub template_driver: Option<String>,
     /// Name by which services refer to it
     #[arg(value_name = "NAME")]

@@ -36,12 +36,13 @@ pub fn warnings(closed: &[ClosedOn]) -> Vec<String> {
         let hosts = listed(&hosts, HOSTS_SHOWN_MAX);
         match error {
             None => format!(
-                "port {port} is closed on {hosts}: another process uses it there and gets the requests; stop that process, \
-                 or publish another port"
+                "port {port} is closed on {hosts}: another process uses it there and gets the \
+                 requests; stop that process, or publish another port"
             ),
             Some(error) => {
                 format!(
-                    "port {port} is closed on {hosts}: {error}; fix the cause there, or publish another port"
+                    "port {port} is closed on {hosts}: {error}; fix the cause there, or publish \
+                     another port"
                 )
             }
         }
@@ -105,9 +106,10 @@ mod tests {
         assert_eq!(
             warnings(&[taken("host1"), denied.clone(), taken("host2")]),
             [
-                "port 80 is closed on host1 and host2: another process uses it there and gets the requests; stop that \
-                 process, or publish another port",
-                "port 81 is closed on host2: permission [2J denied; fix the cause there, or publish another port",
+                "port 80 is closed on host1 and host2: another process uses it there and gets the \
+                 requests; stop that process, or publish another port",
+                "port 81 is closed on host2: permission [2J denied; fix the cause there, or \
+                 publish another port",
             ]
         );
         assert_eq!(short(&[taken("host1")]), "port 80 closed on host1");

@@ -58,7 +58,10 @@ fn action(inside: &str) -> Result<TemplatePart, String> {
         None => path(inside).map(TemplatePart::Field),
     }
     .ok_or_else(|| {
-        format!("'{{{{{inside}}}}}' is not understood; a template has {{{{.Field}}}}, {{{{json .}}}} and {{{{json .Field}}}}")
+        format!(
+            "'{{{{{inside}}}}}' is not understood; a template has {{{{.Field}}}}, {{{{json .}}}} \
+             and {{{{json .Field}}}}"
+        )
     })
 }
 
@@ -181,7 +184,8 @@ mod tests {
         check(
             "{{range .Ports}}",
             Err(
-                "'{{range .Ports}}' is not understood; a template has {{.Field}}, {{json .}} and {{json .Field}}",
+                "'{{range .Ports}}' is not understood; a template has {{.Field}}, {{json .}} and \
+                 {{json .Field}}",
             ),
         );
         check("{{.ID", Err("{{ without }} after ''"));

@@ -45,8 +45,8 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
         .map_err(|error| unreadable(&file, &error))?;
     if source.is_terminal {
         return Err(Error::Usage(
-            "standard input is a terminal; name a file, or pipe an archive like `docker save myapp:1.0.0 | muster image \
-             load -`"
+            "standard input is a terminal; name a file, or pipe an archive like \
+             `docker save myapp:1.0.0 | muster image load -`"
                 .to_owned(),
         ));
     }

@@ -62,14 +62,21 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
             .await
             .map_err(io::Error::from)
             .flatten();
-        image = added.map_err(|error| Error::Failed(format!("cannot read {}: {error}; write an archive with `docker save --output FILE NAME:TAG`", path.display())))?;
+        image = added.map_err(|error| {
+            Error::Failed(format!(
+                "cannot read {}: {error}; write an archive with \
+                 `docker save --output FILE NAME:TAG`",
+                path.display()
+            ))
+        })?;
     }
     for builder in ImageBuilder::installed(context.environment) {
         if image.variants.is_empty() && builder.id(&name).await.is_some() {
             // A builder also finds an image by the beginning of its id, but not with a tag after it.
             if reference.tag.is_none() && builder.id(&format!("{name}:latest")).await.is_none() {
                 return Err(Error::Usage(format!(
-                    "{name} is the id of an image; name it with `{} tag {name} NAME:TAG`, and push that name",
+                    "{name} is the id of an image; name it with `{} tag {name} NAME:TAG`, and \
+                     push that name",
                     builder.name
                 )));
             }
@@ -81,7 +88,8 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     }
     if image.variants.is_empty() {
         return Err(Error::Failed(format!(
-            "no docker, podman or buildah on this machine has the image {name}; build it, or name a file with --archive"
+            "no docker, podman or buildah on this machine has the image {name}; build it, or name \
+             a file with --archive"
         )));
     }
     let digest = send(&name, &image, &daemon, context.out).await?;

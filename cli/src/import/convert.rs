@@ -135,7 +135,10 @@ impl SwarmService {
                 if name != "host" {
                     self.links.insert(format!("network {name}"));
                     if network["Driver"] != "overlay" {
-                        self.obstacles.push(format!("its network {name} is no overlay network; move it to one, or to the host's network"));
+                        self.obstacles.push(format!(
+                            "its network {name} is no overlay network; move it to one, or to the \
+                             host's network"
+                        ));
                     }
                 }
                 attachment["Target"] = name.into();
@@ -167,7 +170,10 @@ impl SwarmService {
                 resource["Value"]
             ))
             .map_err(|error| error.to_string())?;
-            self.differences.push(format!("its generic resource {class} needs a CDI file on the nodes, and `muster cluster update --allow-privileges`"));
+            self.differences.push(format!(
+                "its generic resource {class} needs a CDI file on the nodes, and \
+                 `muster cluster update --allow-privileges`"
+            ));
             self.spec
                 .task
                 .container
@@ -197,7 +203,11 @@ impl SwarmService {
             ));
         }
         if runs::adopt_swarm_cronjob(&mut self.spec).map_err(|error| error.to_string())? {
-            self.differences.push("it becomes a job with the schedule of its swarm.cronjob labels, in UTC unless they name a zone".to_owned());
+            self.differences.push(
+                "it becomes a job with the schedule of its swarm.cronjob labels, in UTC unless \
+                 they name a zone"
+                    .to_owned(),
+            );
         }
         validate::service_spec(&self.spec, 0).map_err(|error| error.to_string())
     }
@@ -225,7 +235,10 @@ impl SwarmService {
         {
             let host = survey.hostname(node);
             if !survey.is_ready(node) {
-                self.obstacles.push(format!("host {host} is down, so Swarm cannot stop the task there; start it, or run `docker node rm`"));
+                self.obstacles.push(format!(
+                    "host {host} is down, so Swarm cannot stop the task there; start it, or run \
+                     `docker node rm`"
+                ));
             }
         }
     }
@@ -283,7 +296,8 @@ impl SwarmService {
             }
             (MountSource::Volume { name, .. }, Some(_)) => {
                 return self.differences.push(format!(
-                    "each host keeps its own volume {name}, and tasks may start on other hosts than now"
+                    "each host keeps its own volume {name}, and tasks may start on other hosts \
+                     than now"
                 ));
             }
             (source @ MountSource::Bind { path, .. }, _) if source.api_socket().is_some() => {
@@ -292,12 +306,14 @@ impl SwarmService {
             }
             (MountSource::Bind { path, .. }, Some(Pinning::Always)) if unconstrained => {
                 return self.differences.push(format!(
-                    "it will stay on the host that has the files of {path}, and waits for `muster volume adopt` if several have some"
+                    "it will stay on the host that has the files of {path}, and waits for \
+                     `muster volume adopt` if several have some"
                 ));
             }
             (MountSource::Bind { path, .. }, _) if unconstrained => {
                 return self.differences.push(format!(
-                    "it mounts {path} and has no constraint, so it may start on a host with other files"
+                    "it mounts {path} and has no constraint, so it may start on a host with other \
+                     files"
                 ));
             }
             (_, _) => return,
@@ -335,9 +351,16 @@ impl SwarmService {
                         .is_some_and(|own| own.engine == "docker")
             });
             if name.contains("{{") {
-                self.obstacles.push(format!("the volume {name} could get another name here; write its name without that placeholder"));
+                self.obstacles.push(format!(
+                    "the volume {name} could get another name here; write its name without that \
+                     placeholder"
+                ));
             } else if !shares_engine {
-                self.obstacles.push(format!("its volume {name} is on host {}, which is not a node of Muster with Docker Engine; join it", survey.hostname(node)));
+                self.obstacles.push(format!(
+                    "its volume {name} is on host {}, which is not a node of Muster with Docker \
+                     Engine; join it",
+                    survey.hostname(node)
+                ));
             }
             if name == source
                 && let Some(other) = started.iter().find(|task| task["NodeID"] != node)

@@ -1,4 +1,5 @@
-//! A client of Docker Engine on a Swarm manager. Objects stay JSON, so Swarm gets back the fields that Muster does not know.
+//! A client of Docker Engine on a Swarm manager. Objects stay JSON, so Swarm gets back the fields
+//! that Muster does not know.
 
 use std::{
     collections::BTreeMap,
@@ -122,7 +123,8 @@ impl SwarmEngine {
                 ))
             ))),
             Err(error) => Err(Error::Failed(format!(
-                "cannot reach Docker Engine at {}: {error}; run this as root on a Swarm manager, or use --docker-socket",
+                "cannot reach Docker Engine at {}: {error}; run this as root on a Swarm manager, \
+                 or use --docker-socket",
                 self.socket.display()
             ))),
         }

@@ -66,7 +66,10 @@ impl SwitchJournal {
             .map(|service| json!({"ID": service["ID"], "Spec": service["Spec"]}))
             .collect();
         std::io::Write::write_all(&mut packed, saved.to_string().as_bytes())?;
-        let config = json!({"Name": format!("{OWN_PREFIX}{}", string(&saved[0]["ID"])), "Data": BASE64_STANDARD.encode(packed.finish()?)});
+        let config = json!({
+            "Name": format!("{OWN_PREFIX}{}", string(&saved[0]["ID"])),
+            "Data": BASE64_STANDARD.encode(packed.finish()?)
+        });
         Ok(Self {
             id: string(&survey.engine.post("/configs/create", &config).await?["ID"]).to_owned(),
             services,

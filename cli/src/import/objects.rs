@@ -53,7 +53,10 @@ pub(super) async fn run(
         .partition(|service| service.obstacles.is_empty());
     let mut each = BatchOutcome::default();
     if is_dry_run {
-        out.note("nothing was changed; run `muster import swarm`, then `muster import switch STACK` for each group, and `docker swarm leave` last");
+        out.note(
+            "nothing was changed; run `muster import swarm`, then `muster import switch STACK` \
+             for each group, and `docker swarm leave` last",
+        );
     } else {
         copy_labels(survey, out).await?;
         copy_networks(survey, out).await?;
@@ -178,7 +181,10 @@ async fn notes(
         .iter()
         .map(|service| Registry::of_image(&service.spec.task.container.image))
     {
-        notes.insert(format!("Swarm's credentials cannot be read; for private images, run `muster registry login {registry}`"));
+        notes.insert(format!(
+            "Swarm's credentials cannot be read; for private images, run \
+             `muster registry login {registry}`"
+        ));
     }
     for task in survey
         .tasks
@@ -188,7 +194,12 @@ async fn notes(
         .filter(|task| may_run(task))
     {
         for attachment in items(&task["NetworksAttachments"]) {
-            notes.insert(format!("a container on host {} is attached to network {}; connect it with `muster network connect` after the switch", survey.hostname(string(&task["NodeID"])), name_of(&attachment["Network"])));
+            notes.insert(format!(
+                "a container on host {} is attached to network {}; connect it with \
+                 `muster network connect` after the switch",
+                survey.hostname(string(&task["NodeID"])),
+                name_of(&attachment["Network"])
+            ));
         }
     }
     for (_, file) in survey
@@ -202,7 +213,11 @@ async fn notes(
         ));
     }
     if overlay_networks(survey).next().is_some() {
-        notes.insert("networks get new subnets and are encrypted; replace addresses in your settings with names".to_owned());
+        notes.insert(
+            "networks get new subnets and are encrypted; replace addresses in your settings with \
+             names"
+                .to_owned(),
+        );
     }
     Ok(notes)
 }
@@ -356,8 +371,8 @@ async fn copy_files(
     Ok(())
 }
 
-/// Creates the service in place of a held one, and returns warnings. Managers reject every update of a held service, so no
-/// deployment or rollback starts it beside Swarm's.
+/// Creates the service in place of a held one, and returns warnings. Managers reject every update
+/// of a held service, so no deployment or rollback starts it beside Swarm's.
 pub(super) async fn replace_held(
     survey: &SwarmSurvey,
     spec: &ServiceSpec,

@@ -63,16 +63,35 @@ async fn from_task(
         String::new(),
     );
     wait(START_TIMEOUT, async || {
-let tasks = engine.list("/tasks").await?;
-let status = tasks.iter().filter(|task| task["ServiceID"] == service["ID"]).map(|task| &task["Status"]).max_by_key(|status| (status["State"] == "running", string(&status["Err"]))).unwrap_or(&Value::Null);
-string(&status["ContainerStatus"]["ContainerID"]).clone_into(&mut container);
-Ok((status["State"] != "running").then(|| format!("Swarm does not start the task that reads the secrets ({}); run this on a manager that is not drained", string(&status["Err"]))))
-}).await?;
+        let tasks = engine.list("/tasks").await?;
+        let status = tasks
+            .iter()
+            .filter(|task| task["ServiceID"] == service["ID"])
+            .map(|task| &task["Status"])
+            .max_by_key(|status| (status["State"] == "running", string(&status["Err"])))
+            .unwrap_or(&Value::Null);
+        string(&status["ContainerStatus"]["ContainerID"]).clone_into(&mut container);
+        Ok((status["State"] != "running").then(|| {
+            format!(
+                "Swarm does not start the task that reads the secrets ({}); run this on a manager \
+                 that is not drained",
+                string(&status["Err"])
+            )
+        }))
+    })
+    .await?;
     let mut values = BTreeMap::new();
     for secret in secrets {
         let id = string(&secret["ID"]);
         // `docker cp` returns nothing for a secret, without an error.
-        let exec = engine.post(&format!("/containers/{container}/exec"), &json!({"AttachStdout": true, "Cmd": ["/demo-app", "cat", format!("/run/secrets/{id}")]})).await?;
+        let exec = engine
+            .post(
+                &format!("/containers/{container}/exec"),
+                &json!({
+                    "AttachStdout": true, "Cmd": ["/demo-app", "cat", format!("/run/secrets/{id}")]
+                }),
+            )
+            .await?;
         let (exec, failure) = (
             string(&exec["Id"]),
             format!("cannot read secret {}; repeat the command", name_of(secret)),

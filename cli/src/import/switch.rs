@@ -53,8 +53,25 @@ pub(super) async fn run(
     });
     let mut groups = survey.groups();
     let mut group = match &journal {
-Some(journal) => journal.services.iter().map(|saved| SwarmService::new(survey, in_swarm(name_of(saved)).unwrap_or(saved))).collect(),
-None => groups.extract_if(.., |group| group.iter().any(|service| service.stack == stack && !service.is_finished)).next().ok_or_else(|| unchanged(format!("Swarm runs no stack or service {stack}; `muster import swarm --dry-run` lists them")))?, };
+        Some(journal) => journal
+            .services
+            .iter()
+            .map(|saved| SwarmService::new(survey, in_swarm(name_of(saved)).unwrap_or(saved)))
+            .collect(),
+        None => groups
+            .extract_if(.., |group| {
+                group
+                    .iter()
+                    .any(|service| service.stack == stack && !service.is_finished)
+            })
+            .next()
+            .ok_or_else(|| {
+                unchanged(format!(
+                    "Swarm runs no stack or service {stack}; `muster import swarm --dry-run` \
+                     lists them"
+                ))
+            })?,
+    };
     group.retain(|service| !service.is_finished);
     let names = stacks(group.iter().map(|service| &service.object));
     if group
@@ -73,7 +90,8 @@ None => groups.extract_if(.., |group| group.iter().any(|service| service.stack =
         })
     {
         return Err(unchanged(format!(
-            "service {} was added in Swarm meanwhile; begin again after `muster import switch --undo {stack}`",
+            "service {} was added in Swarm meanwhile; begin again after \
+             `muster import switch --undo {stack}`",
             new.spec.name
         )));
     }
@@ -110,28 +128,57 @@ None => groups.extract_if(.., |group| group.iter().any(|service| service.stack =
             .await?
         }
     };
+    hand_over(survey, stack, &journal, &group, &live, timeout, context.out).await
+}
+
+/// Stops the services of the group that are `live` in Swarm, and starts all in Muster. A failure undoes both.
+async fn hand_over(
+    survey: &SwarmSurvey,
+    stack: &str,
+    journal: &SwitchJournal,
+    group: &[SwarmService],
+    live: &[&SwarmService],
+    timeout: Duration,
+    out: &mut Out,
+) -> Result<(), Error> {
     // A task that Swarm cannot stop would also prevent the undo.
-    stopped(survey, &journal).await?;
-    let (out, began) = (&mut *context.out, Instant::now());
+    stopped(survey, journal).await?;
+    let names = stacks(group.iter().map(|service| &service.object));
+    let began = Instant::now();
     out.note(format_args!("stopping {names} in Swarm"));
     let switched = async {
-        for service in &live {
+        for service in live {
             survey
                 .engine
                 .delete("services", string(&service.object["ID"]))
                 .await?;
         }
-        stopped(survey, &journal).await?;
+        stopped(survey, journal).await?;
         out.note(format_args!("starting {names} in Muster"));
-        start(survey, &group, timeout, out).await
+        start(survey, group, timeout, out).await
     };
     match switched.await {
-Ok(ready_at) => out.line(format_args!("Muster runs {names} after a pause of {:.1} s; `muster import switch --undo {stack}` gives it back", (ready_at - began).as_secs_f64())),
-Err(error) => {
-out.note(format_args!("the switch has failed: {error}"));
-undo::run(survey, &journal, timeout.max(journal.stop_timeout()), false, out).await?;
-Err(Error::Failed("the switch was undone; fix the cause above, or allow more time with --timeout".to_owned()))
-}}
+        Ok(ready_at) => out.line(format_args!(
+            "Muster runs {names} after a pause of {:.1} s; `muster import switch --undo {stack}` \
+             gives it back",
+            (ready_at - began).as_secs_f64()
+        )),
+        Err(error) => {
+            out.note(format_args!("the switch has failed: {error}"));
+            undo::run(
+                survey,
+                journal,
+                timeout.max(journal.stop_timeout()),
+                false,
+                out,
+            )
+            .await?;
+            Err(Error::Failed(
+                "the switch was undone; fix the cause above, or allow more time with --timeout"
+                    .to_owned(),
+            ))
+        }
+    }
 }
 
 fn check(
@@ -151,7 +198,13 @@ fn check(
         .values()
         .filter(|other| !is_held(other) && group.iter().all(|own| own.spec.name != other.spec.name))
     {
-        let has_volume = other.spec.task.container.mounts.iter().any(|mount| matches!(&mount.source, MountSource::Volume { name, .. } if service.links.contains(&format!("volume {name}"))));
+        let has_volume = other.spec.task.container.mounts.iter().any(|mount| {
+            matches!(
+                &mount.source,
+                MountSource::Volume { name, .. }
+                    if service.links.contains(&format!("volume {name}"))
+            )
+        });
         let has_port = other.ports.iter().any(|port| {
             service
                 .spec
@@ -174,7 +227,8 @@ fn check(
         })
     {
         return Err(unchanged(format!(
-            "service {name} or one of its secrets or configs is not imported; run `muster import swarm`"
+            "service {name} or one of its secrets or configs is not imported; run \
+             `muster import swarm`"
         )));
     }
     Ok(())

@@ -26,7 +26,12 @@ async fn late_service(
             && one["ServiceStatus"]["RunningTasks"].as_u64()
                 < one["ServiceStatus"]["DesiredTasks"].as_u64()
     });
-    Ok(late.map(name_of).map(|name| { format!("Swarm has the services again, but some tasks do not run; read `docker service ps {name}`") }))
+    Ok(late.map(name_of).map(|name| {
+        format!(
+            "Swarm has the services again, but some tasks do not run; read \
+             `docker service ps {name}`"
+        )
+    }))
 }
 
 pub(super) async fn run(
@@ -161,7 +166,11 @@ async fn check(
                 .iter()
                 .any(|one| !survey.networks.contains_key(string(&one["Target"])))
         {
-            return fail("Swarm no longer has all networks, secrets and configs; remove the stack here, and deploy it there from its files".to_owned());
+            return fail(
+                "Swarm no longer has all networks, secrets and configs; remove the stack here, \
+                 and deploy it there from its files"
+                    .to_owned(),
+            );
         }
     }
     let tasks = survey.daemon.tasks(v1::ListTasksRequest::default()).await?;
@@ -207,7 +216,8 @@ async fn check(
                 .is_some_and(crate::volume::progress::is_active)
         }) else {
             return fail(format!(
-                "volume {name} is being copied, or Swarm does not reach it on node {}; wait, or use `muster volume move`",
+                "volume {name} is being copied, or Swarm does not reach it on node {}; wait, or \
+                 use `muster volume move`",
                 volume.node_name
             ));
         };
@@ -217,7 +227,8 @@ async fn check(
                 .is_some_and(|other| other != *node)
             {
                 return fail(format!(
-                    "Swarm cannot place the tasks of {user} at volumes on several nodes; bring them to one with `muster volume move`"
+                    "Swarm cannot place the tasks of {user} at volumes on several nodes; bring \
+                     them to one with `muster volume move`"
                 ));
             }
         }

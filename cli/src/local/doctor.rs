@@ -86,8 +86,8 @@ pub async fn run(
     let (daemon, mut findings) = match context.connect().await {
         Ok(_) if args.daemon != DaemonOptions::default() => {
             return Err(Error::Usage(
-                "the daemon runs, and is checked with its own options; leave out --data-dir, --listen-addr, \
-                 --engine and --docker-socket"
+                "the daemon runs, and is checked with its own options; leave out --data-dir, \
+                 --listen-addr, --engine and --docker-socket"
                     .to_owned(),
             ));
         }

@@ -164,7 +164,14 @@ fn view(host: &v1::InfoResponse, cluster: &ClusterInfo) -> Value {
 }
 
 fn cluster_view(cluster: &v1::GetClusterResponse, nodes: &[Node]) -> Value {
-    let manager = |node: &Node| json!({"ID": node.id, "Hostname": node.hostname(), "Addr": node.address, "Status": node.manager_status().to_string()});
+    let manager = |node: &Node| {
+        json!({
+            "ID": node.id,
+            "Hostname": node.hostname(),
+            "Addr": node.address,
+            "Status": node.manager_status().to_string()
+        })
+    };
     json!({
         "ID": cluster.id,
         "CreatedAt": Timestamp::from_millis(cluster.created_at).to_string(),

@@ -49,7 +49,8 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     doctor::warn(&daemon, &[], context).await;
     join_token::print_instructions(&daemon, Role::Worker, context).await?;
     context.out.line(
-        "to add a manager, run `muster join-token manager` here and follow its instructions\n\nstart a service \
-         with:\n\n    muster service create --name web --replicas 3 -p 8000:8000 IMAGE",
+        "to add a manager, run `muster join-token manager` here and follow its \
+         instructions\n\nstart a service with:\n\n    muster service create --name web --replicas \
+         3 -p 8000:8000 IMAGE",
     )
 }

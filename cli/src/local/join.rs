@@ -48,10 +48,10 @@ fn token(text: &str) -> Result<String, InvalidToken> {
 /// Returns the address as typed. The daemon adds the default port if there is none.
 pub(super) fn address(text: &str) -> Result<String, String> {
     match parse::address(text) {
-        Ok(address) if address.port == Some(0) => {
-            Err("no daemon listens on port 0; write the port of the manager's daemon, which is 7377 by default"
-                .to_owned())
-        }
+        Ok(address) if address.port == Some(0) => Err("no daemon listens on port 0; write the \
+                                                       port of the manager's daemon, which is \
+                                                       7377 by default"
+            .to_owned()),
         Ok(_) => Ok(text.to_owned()),
         Err(error) => Err(reason(&error)),
     }
@@ -94,7 +94,10 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
         Role::Worker => {}
         Role::Manager => {
             if !joined.voter {
-                context.out.note("it has no vote until it has caught up; `muster node ls` shows when it is Reachable");
+                context.out.note(
+                    "it has no vote until it has caught up; `muster node ls` shows when it is \
+                     Reachable",
+                );
             }
             let advice = muster_types::quorum::advice(joined.managers as usize);
             context.out.warn(&advice.into_iter().collect::<Vec<_>>());

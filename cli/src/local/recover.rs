@@ -56,8 +56,8 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     crate::backup::restore::warn_of_later_data(recovered.pinned_volumes, context);
     if !recovered.former_managers.is_empty() {
         context.out.line(format_args!(
-            "\nthe former managers are workers from now on: {}\nonce one is back, `muster node promote` makes it a manager \
-             again",
+            "\nthe former managers are workers from now on: {}\nonce one is back, `muster node \
+             promote` makes it a manager again",
             recovered.former_managers.join(", ")
         ))?;
     }
@@ -65,13 +65,20 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
 }
 
 fn confirm(environment: &dyn CommandEnvironment) -> Result<(), Error> {
-    let question = "This node becomes the only manager. Changes that only the lost managers had are gone. Continue? [y/N] ";
+    let question = "This node becomes the only manager. Changes that only the lost managers had \
+                    are gone. Continue? [y/N] ";
     match environment.prompt(question, Echo::Shown) {
         Ok(Some(reply)) if ["y", "yes"].contains(&reply.trim().to_lowercase().as_str()) => Ok(()),
-        Ok(Some(_)) => Err(Error::Failed("not confirmed, nothing was changed".to_owned())),
-        Ok(None) => Err(Error::Usage(
-            "there is no terminal to confirm on; repeat with --yes if this node may become the only manager".to_owned(),
+        Ok(Some(_)) => Err(Error::Failed(
+            "not confirmed, nothing was changed".to_owned(),
         )),
-        Err(error) => Err(Error::Failed(format!("cannot read the reply: {error}; use --yes instead"))),
+        Ok(None) => Err(Error::Usage(
+            "there is no terminal to confirm on; repeat with --yes if this node may become the \
+             only manager"
+                .to_owned(),
+        )),
+        Err(error) => Err(Error::Failed(format!(
+            "cannot read the reply: {error}; use --yes instead"
+        ))),
     }
 }

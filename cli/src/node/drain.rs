@@ -64,7 +64,8 @@ pub(super) async fn until_empty(
     match outcome? {
         Some(text) => out.note(text),
         None => out.note(format_args!(
-            "node {node}: the drain continues in the background; watch it with `muster node ps {node}`",
+            "node {node}: the drain continues in the background; watch it with \
+             `muster node ps {node}`",
             node = wait.node
         )),
     }
@@ -137,7 +138,8 @@ fn drained(wait: &DrainWait<'_>, node: &Node) -> String {
         NodeState::Ready | NodeState::Unknown => format!("node {} is drained", wait.node),
         NodeState::Down => {
             format!(
-                "node {} is drained, but it is down; if it comes back, tasks that still run there are stopped",
+                "node {} is drained, but it is down; if it comes back, tasks that still run there \
+                 are stopped",
                 wait.node
             )
         }
@@ -146,8 +148,8 @@ fn drained(wait: &DrainWait<'_>, node: &Node) -> String {
 
 fn cancelled(wait: &DrainWait<'_>, node: &Node) -> String {
     format!(
-        "the drain of node {name} has stopped, because the node's availability was changed to {now}; check it with \
-         `muster node ps {name}`",
+        "the drain of node {name} has stopped, because the node's availability was changed to \
+         {now}; check it with `muster node ps {name}`",
         name = wait.node,
         now = node.availability.to_string().to_lowercase()
     )
@@ -159,8 +161,8 @@ fn removed(node: &str) -> String {
 
 fn unsupported(node: &str) -> String {
     format!(
-        "the drain of node {node} has begun, but the leading manager is older and does not report its progress; watch it \
-         with `muster node ps {node}`"
+        "the drain of node {node} has begun, but the leading manager is older and does not report \
+         its progress; watch it with `muster node ps {node}`"
     )
 }
 
@@ -177,8 +179,9 @@ fn reasons(tasks: &[v1::TaskProgress]) -> String {
 
 fn stuck(wait: &DrainWait<'_>, tasks: &[v1::TaskProgress]) -> String {
     format!(
-        "node {node} is not drained: {} on it{}\nrunning tasks stay until they are replaced; remove the cause, \
-         and the drain continues, or cancel it with `muster node update --availability active {node}`",
+        "node {node} is not drained: {} on it{}\nrunning tasks stay until they are replaced; \
+         remove the cause, and the drain continues, or cancel it with `muster node update \
+         --availability active {node}`",
         counted_are(tasks.len()),
         reasons(tasks),
         node = wait.node,
@@ -191,13 +194,14 @@ fn late(wait: &DrainWait<'_>, tasks: &[v1::TaskProgress]) -> String {
     });
     if tasks.is_empty() {
         return format!(
-            "node {node} is not drained{timeout}: the managers have not responded; the drain continues, watch it with \
-             `muster node ps {node}`",
+            "node {node} is not drained{timeout}: the managers have not responded; the drain \
+             continues, watch it with `muster node ps {node}`",
             node = wait.node
         );
     }
     format!(
-        "node {node} is not drained{timeout}: {} on it{}\nthe drain continues; watch it with `muster node ps {node}`",
+        "node {node} is not drained{timeout}: {} on it{}\nthe drain continues; watch it with \
+         `muster node ps {node}`",
         counted_are(tasks.len()),
         reasons(tasks),
         node = wait.node,

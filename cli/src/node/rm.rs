@@ -82,7 +82,8 @@ async fn remove(daemon: &Daemon, node: &str, force: bool) -> Result<Vec<String>,
             {
                 if Instant::now() >= end {
                     return Err(Error::Failed(format!(
-                        "{}, and it is not known yet which of the two; check on another manager with `muster node ls`",
+                        "{}, and it is not known yet which of the two; check on another manager \
+                         with `muster node ls`",
                         status.message()
                     )));
                 }
@@ -98,7 +99,8 @@ async fn remove(daemon: &Daemon, node: &str, force: bool) -> Result<Vec<String>,
     };
     if is_own {
         warnings.push(
-            "this host has left the cluster; run `muster leave --force` to remove its containers before it joins again"
+            "this host has left the cluster; run `muster leave --force` to remove its containers \
+             before it joins again"
                 .to_owned(),
         );
     }

@@ -26,8 +26,8 @@ pub(crate) fn docker_credentials(
     let login = config.login(registry, context.environment)?;
     let login = login.ok_or_else(|| {
         Error::Failed(format!(
-            "docker has no credentials for {registry} ({}); run `docker login {registry}` first, or leave --with-registry-auth \
-             out",
+            "docker has no credentials for {registry} ({}); run `docker login {registry}` first, \
+             or leave --with-registry-auth out",
             config.place()
         ))
     })?;
@@ -104,8 +104,8 @@ impl AuthFlag {
             let Some(login) = config.login(&registry, context.environment)? else {
                 let place = config.place();
                 context.out.warn(&[format!(
-                    "docker has no credentials for {registry} ({place}); nodes pull with the credentials that `muster registry ls` \
-                     shows, or without any"
+                    "docker has no credentials for {registry} ({place}); nodes pull with the \
+                     credentials that `muster registry ls` shows, or without any"
                 )]);
                 continue;
             };

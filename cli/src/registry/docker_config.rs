@@ -91,7 +91,8 @@ impl DockerConfig {
         let path = dir.join("config.json");
         let unreadable = |why: String| {
             Error::Failed(format!(
-                "cannot read docker's configuration {}: {why}; repair it, or log in with `muster registry login`",
+                "cannot read docker's configuration {}: {why}; repair it, or log in with \
+                 `muster registry login`",
                 path.display()
             ))
         };
@@ -213,8 +214,8 @@ fn query_helper(
     let helper = format!("docker-credential-{name}");
     let failed = |why: &str| {
         Error::Failed(format!(
-            "docker's credential helper {helper} returned no credentials for {registry}: {why}; repair it, or log in with `muster \
-             registry login {registry}`"
+            "docker's credential helper {helper} returned no credentials for {registry}: {why}; \
+             repair it, or log in with `muster registry login {registry}`"
         ))
     };
     let output = environment

@@ -65,8 +65,8 @@ fn read(
     }
     if args.password.is_some() {
         out.warn(&[
-            "--password stays in the shell's history, and other users of this host can see it; use --password-stdin or \
-             the prompt"
+            "--password stays in the shell's history, and other users of this host can see it; \
+             use --password-stdin or the prompt"
                 .to_owned(),
         ]);
     }
@@ -95,7 +95,8 @@ fn read(
 fn typed_in(environment: &dyn CommandEnvironment) -> Result<String, Error> {
     let unreadable = |why: String| {
         Error::Failed(format!(
-            "cannot read the password from standard input: {why}; pass it like `login … --password-stdin < FILE`"
+            "cannot read the password from standard input: {why}; pass it like \
+             `login … --password-stdin < FILE`"
         ))
     };
     let input = environment

@@ -25,14 +25,19 @@ use crate::{
   muster service create --name web --replicas 3 -p 8000:8000 myapp:1.0.0
   muster service create --name db --mount type=volume,source=db,target=/var/lib/postgresql/data \\
       --constraint node.labels.disk==ssd -e POSTGRES_PASSWORD postgres:17
-  muster service create --name web --health-http 8000/healthz --update-parallelism 2 -p 80:8000 myapp:1.0.0
+  muster service create --name web --health-http 8000/healthz --update-parallelism 2 -p 80:8000 \
+                  myapp:1.0.0
   muster service create --name db --network name=app,alias=database postgres:17
-  muster service create --name web --secret db_password --config source=site.conf,target=/etc/site.conf myapp:1.0.0
+  muster service create --name web --secret db_password --config \
+                  source=site.conf,target=/etc/site.conf myapp:1.0.0
   muster service create --name agent --mode global --limit-memory 64m agent:2 --verbose
-  muster service create --name import --mode replicated-job --replicas 10 --max-concurrent 3 importer:2
+  muster service create --name import --mode replicated-job --replicas 10 --max-concurrent 3 \
+                  importer:2
 
-A port published in ingress mode (the default) is open on every node, and connections go to ready tasks anywhere in the
-cluster; in host mode it is bound on the task's own node. Durations are written like 500ms, 10s, 1m30s; memory like 64m, 2g."
+A port published in ingress mode (the default) is open on every node, and connections go to ready \
+                  tasks anywhere in the
+cluster; in host mode it is bound on the task's own node. Durations are written like 500ms, 10s, \
+                  1m30s; memory like 64m, 2g."
 )]
 pub struct Args {
     #[command(flatten)]

@@ -1,6 +1,6 @@
 //! Notes below the table of `service ps`: errors and reasons that the table cuts, output of
-//! failed tasks, and warnings about running ones. The notes cover the last failure and the present task of each slot, and the
-//! failures of a rollout, whose rows may be gone. Pure functions.
+//! failed tasks, and warnings about running ones. The notes cover the last failure and the present
+//! task of each slot, and the failures of a rollout, whose rows may be gone. Pure functions.
 
 use std::{
     cmp::Reverse,

@@ -71,7 +71,9 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
         (true, true) => return rollback::roll_back(&args.service, &args.wait, context).await,
         (true, false) => {
             return Err(Error::Usage(
-                "--rollback cannot be combined with other changes; roll back first, then update again".to_owned(),
+                "--rollback cannot be combined with other changes; roll back first, then update \
+                 again"
+                    .to_owned(),
             ));
         }
         // An update without any flag is valid, because it resumes a paused rollout.

@@ -260,8 +260,8 @@ fn reject_number_as_image(
     });
     port.or(variable).map_or(Ok(()), |meant| {
         Err(Error::Usage(format!(
-            "the image would be {image}, and {next} its command; write {meant} if the number belongs to the flag, or \
-             {image}:latest for an image of that name"
+            "the image would be {image}, and {next} its command; write {meant} if the number \
+             belongs to the flag, or {image}:latest for an image of that name"
         )))
     })
 }

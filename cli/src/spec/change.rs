@@ -29,7 +29,13 @@ pub struct ChangeFlags {
     #[arg(long, value_name = "IMAGE")]
     pub image: Option<String>,
     /// Arguments that replace the image's CMD, split into words like in a shell
-    #[arg(long, value_name = "ARGS", value_parser = CommandWords::parse, allow_hyphen_values = true, help_heading = "Container")]
+    #[arg(
+        long,
+        value_name = "ARGS",
+        value_parser = CommandWords::parse,
+        allow_hyphen_values = true,
+        help_heading = "Container"
+    )]
     pub args: Option<CommandWords>,
     /// Number of tasks of a replicated service or job
     #[arg(long, value_name = "N", value_parser = parse::replicas)]
@@ -163,10 +169,10 @@ pub fn apply(
     flags.files.apply(&mut spec.task.container, &mut warnings);
     if flags.common.container.has_empty_entrypoint() && spec.task.container.entrypoint.is_empty() {
         warnings.push(
-        "--entrypoint '' returns to the image's entrypoint, which the service has already; write --entrypoint '\"\"' to \
-         run without one"
-            .to_owned(),
-    );
+            "--entrypoint '' returns to the image's entrypoint, which the service has already; \
+             write --entrypoint '\"\"' to run without one"
+                .to_owned(),
+        );
     }
     warnings.extend(flags.common.apply(spec)?);
     check(spec)?;
@@ -201,8 +207,8 @@ pub fn scaled(spec: &ServiceSpec, replicas: u32) -> Result<Mode, Error> {
             max_concurrent,
         }),
         Mode::Global | Mode::GlobalJob => Err(Error::Usage(format!(
-            "service {} is global: it has one task on each node, so its number of replicas cannot be set; leave that \
-             out",
+            "service {} is global: it has one task on each node, so its number of replicas cannot \
+             be set; leave that out",
             spec.name
         ))),
     }
@@ -293,8 +299,8 @@ fn variables(
         let is_here = |known: &String| known.contains('=') && env::key(known) == variable;
         if container.env.iter().any(is_here) {
             warnings.push(format!(
-                "{variable} is not set in your environment, so the service keeps its value; write {variable}=value to change \
-                 it, or --env-rm {variable} to remove it"
+                "{variable} is not set in your environment, so the service keeps its value; write \
+                 {variable}=value to change it, or --env-rm {variable} to remove it"
             ));
             continue;
         }

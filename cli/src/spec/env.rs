@@ -60,8 +60,8 @@ pub fn collect(
 #[must_use]
 pub fn taken_away(key: &str) -> String {
     format!(
-        "{key} is not set in your environment, so the containers run without it, even if the image sets it; write \
-         {key}=value to set it"
+        "{key} is not set in your environment, so the containers run without it, even if the \
+         image sets it; write {key}=value to set it"
     )
 }
 
@@ -88,7 +88,8 @@ fn without_value(path: &Path, lines: &[usize]) -> Option<String> {
         ),
     };
     Some(format!(
-        "in the env file {}, {which} {verb} nothing that is set in your environment, so {they} left out; write KEY=value",
+        "in the env file {}, {which} {verb} nothing that is set in your environment, so {they} \
+         left out; write KEY=value",
         path.display()
     ))
 }
@@ -250,7 +251,12 @@ mod tests {
                 )
             })
             .collect();
-        expect!["in the env file many.env, quotes around a value reach the application as part of it: V1 (line 1), V2 (line 2), V3 (line 3), V4 (line 4), V5 (line 5) and 4 more; take them off unless the application expects them"].assert_eq(&oddity_warnings(Path::new("many.env"), &many).join("\n"));
+        expect![
+            "in the env file many.env, quotes around a value reach the application as part of it: \
+             V1 (line 1), V2 (line 2), V3 (line 3), V4 (line 4), V5 (line 5) and 4 more; take \
+             them off unless the application expects them"
+        ]
+        .assert_eq(&oddity_warnings(Path::new("many.env"), &many).join("\n"));
     }
 
     #[test]

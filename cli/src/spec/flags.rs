@@ -447,8 +447,8 @@ impl RestartFlags {
                 .find(|(_, is_requested)| *is_requested),
         ) {
             (RestartCondition::None, Some((flag, _))) => Err(Error::Usage(format!(
-                "--restart-condition none never replaces a finished task, so {flag} has no effect; leave one of the two \
-                 out, or give another condition"
+                "--restart-condition none never replaces a finished task, so {flag} has no \
+                 effect; leave one of the two out, or give another condition"
             ))),
             (RestartCondition::None, None) => Ok(Vec::new()),
             (RestartCondition::OnFailure | RestartCondition::Any, _) => {
@@ -461,8 +461,8 @@ impl RestartFlags {
 /// Warns about a window without a limit on attempts. Docker accepts this, so it is no error.
 fn idle_window(policy: &RestartPolicy) -> Option<String> {
     (!policy.window.is_zero() && policy.max_attempts.is_none()).then(|| {
-        "--restart-window has no effect without a maximum number of attempts; give --restart-max-attempts too, or \
-         reset the window with --restart-window 0s"
+        "--restart-window has no effect without a maximum number of attempts; give \
+         --restart-max-attempts too, or reset the window with --restart-window 0s"
             .to_owned()
     })
 }

@@ -41,7 +41,10 @@ fn words_of(array: &str) -> Result<Command, String> {
     let argv: Vec<String> = serde_json::from_str(array)
         .ok()
         .filter(|argv: &Vec<String>| !argv.is_empty())
-        .ok_or("it begins like a JSON array but is not a valid one; write it like [\"/app\", \"check\"]")?;
+        .ok_or(
+            "it begins like a JSON array but is not a valid one; write it like [\"/app\", \
+             \"check\"]",
+        )?;
     match argv[0].as_str() {
         "NONE" => Ok(Command::Disabled),
         kind @ ("CMD" | "CMD-SHELL") => match Probe::from_test(&argv) {
@@ -147,8 +150,9 @@ impl HealthFlags {
             HealthPolicy::Disabled if timing.is_empty() => {}
             HealthPolicy::Disabled => {
                 return Err(Error::Usage(
-                    "the service has its health check turned off, so there is nothing to time; give --health-cmd, \
-                     --health-http or --health-tcp too, or use --no-healthcheck=false first"
+                    "the service has its health check turned off, so there is nothing to time; \
+                     give --health-cmd, --health-http or --health-tcp too, or use \
+                     --no-healthcheck=false first"
                         .to_owned(),
                 ));
             }

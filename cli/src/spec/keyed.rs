@@ -14,7 +14,8 @@ pub fn reject_both<K: PartialEq + Display>(
 ) -> Result<(), Error> {
     match add.iter().find(|key| remove.contains(key)) {
         Some(key) => Err(Error::Usage(format!(
-            "--{what}-add and --{what}-rm both name {key}; keep the one you mean (adding replaces what is there)"
+            "--{what}-add and --{what}-rm both name {key}; keep the one you mean (adding replaces \
+             what is there)"
         ))),
         None => Ok(()),
     }
@@ -95,7 +96,8 @@ pub fn typographic(flag: &str, pairs: &[(String, String)]) -> Vec<String> {
         .filter(|(_, value)| parse::without_typographic_quotes(value).is_some());
     let warning = |(key, _): &(String, String)| {
         format!(
-            "--{flag} {key}: the typographic quotes are part of the value; use ' or \" for quotes that a shell takes off"
+            "--{flag} {key}: the typographic quotes are part of the value; use ' or \" for quotes \
+             that a shell takes off"
         )
     };
     quoted.map(warning).collect()

@@ -31,7 +31,9 @@ pub async fn check_settings(daemon: &Daemon, settings: SettingsLevel) -> Result<
         return Ok(());
     }
     Err(Error::Failed(
-        "the leader runs a version of muster that does not know all of these settings; upgrade the managers first".to_owned(),
+        "the leader runs a version of muster that does not know all of these settings; upgrade \
+         the managers first"
+            .to_owned(),
     ))
 }
 

@@ -22,8 +22,8 @@ pub fn absolute(mount: &Mount, environment: &dyn CommandEnvironment) -> Result<M
         .and_then(|dir| plain(dir.join(path)).into_os_string().into_string().ok());
     let path = dir.ok_or_else(|| {
         Error::Failed(format!(
-            "cannot find the current directory, which the mount's source {path} is relative to; write the source as an \
-             absolute path"
+            "cannot find the current directory, which the mount's source {path} is relative to; \
+             write the source as an absolute path"
         ))
     })?;
     Ok(Mount {
@@ -40,7 +40,8 @@ pub fn nameless(mounts: &[Mount]) -> impl Iterator<Item = String> {
     let is_nameless = |mount: &&Mount| matches!(&mount.source, MountSource::Volume { name, .. } if name.is_empty());
     mounts.iter().filter(is_nameless).map(|mount| {
         format!(
-            "the volume at {} is anonymous, so its data is deleted with each task; name it with source=NAME to keep the data",
+            "the volume at {} is anonymous, so its data is deleted with each task; name it with \
+             source=NAME to keep the data",
             mount.target
         )
     })

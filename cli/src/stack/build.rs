@@ -89,7 +89,16 @@ pub(super) async fn build_and_push(
     if builds.is_empty() {
         return Ok(());
     }
-    let builder = ImageBuilder::installed(context.environment).into_iter().next().ok_or_else(|| Error::Failed("nothing was changed: there is no builder on this machine; install docker, podman or buildah, and check MUSTER_BUILDER".to_owned()))?;
+    let builder = ImageBuilder::installed(context.environment)
+        .into_iter()
+        .next()
+        .ok_or_else(|| {
+            Error::Failed(
+                "nothing was changed: there is no builder on this machine; install docker, podman \
+                 or buildah, and check MUSTER_BUILDER"
+                    .to_owned(),
+            )
+        })?;
     let nodes = daemon
         .nodes()
         .await?
@@ -125,17 +134,20 @@ pub(super) async fn build_and_push(
                     (platforms.len() > 1 || *platform != own).then_some(platform),
                 )
                 .await;
-            let id = built.map_err(|error| Error::Failed(format!(
-                "nothing was changed: the build of {name} did not succeed, because {error}; read its output above"
-            )))?;
+            let id = built.map_err(|error| {
+                Error::Failed(format!(
+                    "nothing was changed: the build of {name} did not succeed, because {error}; \
+                     read its output above"
+                ))
+            })?;
             if platforms.len() == 1 && known.configs == std::slice::from_ref(&id) {
                 break;
             }
             builder.save(&name, &mut image).await?;
             if !image.ids.contains(&id) {
                 return Err(Error::Failed(format!(
-                    "nothing was changed: the image {name} that {} has is not the one that was just built; repeat the \
-                     command while nothing else builds that name",
+                    "nothing was changed: the image {name} that {} has is not the one that was \
+                     just built; repeat the command while nothing else builds that name",
                     builder.name
                 )));
             }
@@ -154,8 +166,8 @@ pub(super) async fn build_and_push(
     Ok(())
 }
 
-/// Shares the images that were not built now. One that only a build names must be in the cluster, because a stranger could
-/// have that name in a registry.
+/// Shares the images that were not built now. One that only a build names must be in the cluster,
+/// because a stranger could have that name in a registry.
 pub(super) async fn provide_others(
     stack: &Stack,
     builds: &Builds,

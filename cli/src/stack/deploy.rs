@@ -108,8 +108,8 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
         let [size, max] =
             [request.encoded_len(), REQUEST_BYTES_MAX].map(|bytes| show::bytes(bytes as u64));
         return Err(Error::Failed(format!(
-            "the stack has {size} with its secrets and configs, and {max} are allowed; create large ones separately, and \
-             mark them as external"
+            "the stack has {size} with its secrets and configs, and {max} are allowed; create \
+             large ones separately, and mark them as external"
         )));
     }
     super::build::build_and_push(&builds, &daemon, context).await?;
@@ -188,7 +188,8 @@ pub(super) fn check_context(stack: &Stack, context: &Context<'_>) -> Result<(), 
     let used = crate::contexts::name_of(&context.host);
     if let Some(wanted) = stack.context.as_ref().filter(|wanted| **wanted != used) {
         return Err(Error::Failed(format!(
-            "nothing was changed: the file is for the context {}, and this command goes to {used}; name that one with --context, or create it with `muster context add`",
+            "nothing was changed: the file is for the context {}, and this command goes to \
+             {used}; name that one with --context, or create it with `muster context add`",
             QuotedInput(wanted)
         )));
     }
@@ -201,7 +202,8 @@ pub(super) fn check_name(name: &str) -> Result<(), Error> {
         return Ok(());
     }
     Err(Error::Usage(format!(
-        "a stack cannot be called {}; use letters, digits, - and _, with a letter or digit at the start",
+        "a stack cannot be called {}; use letters, digits, - and _, with a letter or digit at the \
+         start",
         QuotedInput(name)
     )))
 }

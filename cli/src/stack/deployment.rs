@@ -79,8 +79,9 @@ impl Deployment {
             context.out.leave_live(&[]);
             let last = last.map_err(|error| {
                 Error::Failed(format!(
-                    "{error}\nthe managers continue with revision {revision} of stack {stack}; `muster stack history \
-                     {stack}` shows its outcome, and `muster stack rollback {stack}` undoes it"
+                    "{error}\nthe managers continue with revision {revision} of stack {stack}; \
+                     `muster stack history {stack}` shows its outcome, and `muster stack rollback \
+                     {stack}` undoes it"
                 ))
             })?;
             is_finished = progress::outcome(stack, &last).map_err(Error::Failed)?;
@@ -135,7 +136,8 @@ impl Deployment {
                 other => return other,
             }
             context.out.note(format_args!(
-                "waiting for another deployment of stack {stack}; `muster stack rollback {stack}` cancels that one"
+                "waiting for another deployment of stack {stack}; `muster stack rollback {stack}` \
+                 cancels that one"
             ));
             watch(stack, 0, context, |_, _| false).await?;
         }
@@ -263,8 +265,9 @@ fn rejected(status: Status) -> Error {
 
 fn older_leader() -> Error {
     Error::Failed(
-        "nothing was changed: the leader runs an older muster, which does not know the deployments of this version; \
-         upgrade all managers, or run the command on the leader's host"
+        "nothing was changed: the leader runs an older muster, which does not know the \
+         deployments of this version; upgrade all managers, or run the command on the leader's \
+         host"
             .to_owned(),
     )
 }

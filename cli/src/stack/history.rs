@@ -64,8 +64,8 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
             return Err(super::missing(name));
         }
         context.out.note(format_args!(
-            "stack {name} has no revisions yet, because another client or an earlier version deployed it; the next \
-             `muster stack deploy` takes it over"
+            "stack {name} has no revisions yet, because another client or an earlier version \
+             deployed it; the next `muster stack deploy` takes it over"
         ));
     }
     let now = context.environment.now();

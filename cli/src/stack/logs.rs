@@ -65,7 +65,8 @@ fn explain_older_leader(error: Error) -> Error {
         return error;
     }
     Error::Failed(
-        "the leader's version cannot merge the logs of a stack; upgrade the managers, or use `muster service logs`"
+        "the leader's version cannot merge the logs of a stack; upgrade the managers, or use \
+         `muster service logs`"
             .to_owned(),
     )
 }

@@ -195,7 +195,8 @@ pub fn plan(stack: &Stack, cluster: &Cluster, wishes: PlanOptions) -> Result<Pla
         {
             let name = &spec.name;
             notes.push(format!(
-                "the last update of service {name} is paused; `muster service resume {name}` continues it"
+                "the last update of service {name} is paused; `muster service resume {name}` \
+                 continues it"
             ));
         }
         services.push(Step {
@@ -212,7 +213,10 @@ pub fn plan(stack: &Stack, cluster: &Cluster, wishes: PlanOptions) -> Result<Pla
             if let Removal::Service { name, .. } = removal
                 && let Some(volume) = shared_volume(name)
             {
-                notes.push(format!("service {name} goes on writing to volume {volume} beside the services of the file; --prune removes it first"));
+                notes.push(format!(
+                    "service {name} goes on writing to volume {volume} beside the services of the \
+                     file; --prune removes it first"
+                ));
             }
         }
         let names: Vec<String> = removed
@@ -225,7 +229,12 @@ pub fn plan(stack: &Stack, cluster: &Cluster, wishes: PlanOptions) -> Result<Pla
         ));
     }
     let (removed_first, removed) = removed.into_iter().partition(|removal| {
-        matches!(removal, Removal::Service { name, .. } if order.removed_first.contains(name.as_str()) || shared_volume(name).is_some())
+        matches!(
+            removal,
+            Removal::Service { name, .. }
+                if order.removed_first.contains(name.as_str())
+                || shared_volume(name).is_some()
+        )
     });
     Ok(Plan {
         stack: stack.name.clone(),
@@ -266,8 +275,8 @@ fn networks(stack: &Stack, cluster: &Cluster, notes: &mut Vec<String>) -> Vec<Ne
                 let fields = difference::networks(&existing.spec, spec);
                 if !fields.is_empty() {
                     notes.push(format!(
-                        "network {} keeps its settings, because networks cannot be changed ({}); remove the stack and deploy it again \
-                         for new ones",
+                        "network {} keeps its settings, because networks cannot be changed ({}); \
+                         remove the stack and deploy it again for new ones",
                         spec.name,
                         fields.join(", ")
                     ));

@@ -13,8 +13,8 @@ use crate::{
 
 /// Remove stacks: their services, networks, secrets and configs
 ///
-/// Volumes are kept, and revisions are deleted. The command waits until networks, secrets and configs are free, which takes as long as the
-/// tasks need to stop.
+/// Volumes are kept, and revisions are deleted. The command waits until networks, secrets and
+/// configs are free, which takes as long as the tasks need to stop.
 #[derive(clap::Args, Clone, Debug)]
 #[command(after_help = "Examples:
   muster stack rm shop

@@ -25,13 +25,19 @@ pub enum Engine {
   muster demo                          run the whole demo, in about half a minute
   muster demo --keep                   leave the cluster running afterwards
   muster demo --image myapp:1.0.0 --image myapp:2.0.0
-                                       only make images of the demo app, to follow the README by hand
+                                       only make images of the demo app, to follow the README by \
+                        hand
 
-The demo starts three daemons at loopback addresses of this machine, in a temporary directory, and forms a cluster of them:
-three managers that also run services. It makes its own image (no registry, no network), creates a service with 3
-replicas and a published port that reaches a second service by name, sends requests to that port of every node, scales it to 5 and updates it to a second
-version under continuous requests. Then it kills the leader's daemon, prints how long no write was accepted, and starts
-it again, with the same containers. It needs root or Docker Engine. It exits with 1 if a request failed, except for requests
+The demo starts three daemons at loopback addresses of this machine, in a temporary directory, and \
+                        forms a cluster of them:
+three managers that also run services. It makes its own image (no registry, no network), creates a \
+                        service with 3
+replicas and a published port that reaches a second service by name, sends requests to that port \
+                        of every node, scales it to 5 and updates it to a second
+version under continuous requests. Then it kills the leader's daemon, prints how long no write was \
+                        accepted, and starts
+it again, with the same containers. It needs root or Docker Engine. It exits with 1 if a request \
+                        failed, except for requests
 in flight through the node that died.")]
 pub struct Args {
     /// Leave the cluster running, and print how to use and remove it

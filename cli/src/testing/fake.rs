@@ -566,7 +566,8 @@ impl Control for FakeDaemon {
         _: Request<v1::RollbackServiceRequest>,
     ) -> RpcResult<v1::UpdateServiceResponse> {
         Err(Status::failed_precondition(
-            "service web has no previous spec to roll back to: it was never updated; change it with `muster service update web`",
+            "service web has no previous spec to roll back to: it was never updated; change it \
+             with `muster service update web`",
         ))
     }
 

@@ -16,10 +16,12 @@ pub(super) enum Equivalent {
 }
 
 const ENGINE: Equivalent = Missing(
-    "containers belong to services; use `muster service ps`, `logs` and `update`, or `muster exec` for a command in a container",
+    "containers belong to services; use `muster service ps`, `logs` and `update`, or \
+     `muster exec` for a command in a container",
 );
 const COPY: Equivalent = Missing(
-    "copy with `muster exec SERVICE tar -C DIRECTORY -c . | tar -x`, or `tar -c . | muster exec -i SERVICE tar -C DIRECTORY -x`",
+    "copy with `muster exec SERVICE tar -C DIRECTORY -c . | tar -x`, or \
+     `tar -c . | muster exec -i SERVICE tar -C DIRECTORY -x`",
 );
 const IMAGES: Equivalent =
     Missing("use docker for this; `muster image push` sends an image to the cluster");
@@ -99,7 +101,8 @@ pub(super) const COMMANDS: &[(&str, Equivalent)] = &[
     (
         "swarm",
         Missing(
-            "use `muster init`, `muster join`, `muster join-token`, `muster ca` and `muster cluster update`",
+            "use `muster init`, `muster join`, `muster join-token`, `muster ca` and \
+             `muster cluster update`",
         ),
     ),
     ("swarm ca", Command("ca")),
@@ -161,7 +164,8 @@ pub(super) const FLAGS: &[(&[&str], Flags)] = &[
             (
                 "force-new-cluster",
                 Missing(
-                    "see *Lose quorum* in the runbook for a cluster that has lost most of its managers for good",
+                    "see *Lose quorum* in the runbook for a cluster that has lost most of its \
+                     managers for good",
                 ),
             ),
             ("listen-addr", Command("daemon --listen-addr")),
@@ -283,13 +287,15 @@ const RUN: Flags = &[
     (
         "ip",
         Missing(
-            "managers choose the addresses of tasks; services of one network reach each other by name",
+            "managers choose the addresses of tasks; services of one network reach each other by \
+             name",
         ),
     ),
     (
         "link",
         Missing(
-            "services of one network reach each other by name; create it with `muster network create`",
+            "services of one network reach each other by name; create it with \
+             `muster network create`",
         ),
     ),
     ("m", Flag("limit-memory")),

@@ -163,7 +163,8 @@ mod tests {
             ),
             (
                 "service create -dp 80 --name=a --env X a:1 --name b",
-                "service create | -dp:Flag 80:Value --name=a:Flag --env:Flag X:Value a:1:Argument --name:Program b:Program",
+                "service create | -dp:Flag 80:Value --name=a:Flag --env:Flag X:Value a:1:Argument \
+                 --name:Program b:Program",
             ),
             (
                 "service create --detach a:1 b",

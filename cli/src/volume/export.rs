@@ -171,7 +171,10 @@ impl Export<'_> {
                     Err(status) => break Err(status.into()),
                 },
                 _ = progress_ticks.tick() => {
-                    let done = match (self.expected.and_then(|expected| (received * 100).checked_div(expected)), out.screen) {
+                    let done = match (
+                        self.expected.and_then(|expected| (received * 100).checked_div(expected)),
+                        out.screen
+                    ) {
                         (Some(percent), _) => format!(" ({} %)", percent.min(99)),
                         (None, Screen::Terminal) => format!(" ({})", show::bytes(received)),
                         (None, Screen::Lines) => String::new(),

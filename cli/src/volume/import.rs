@@ -103,10 +103,15 @@ async fn upload(
     let (mut progress, mut progress_ticks) = (Progress::default(), sending::progress_ticks());
     let outcome = loop {
         tokio::select! {
-            Ok((error, _queue)) = &mut sending.failed, if !sending.failed.is_terminated() => break Err(unreadable(file, &error)),
+            Ok((error, _queue)) = &mut sending.failed,
+                if !sending.failed.is_terminated() => break Err(unreadable(file, &error)),
             response = responses.message() => break match response {
                 Ok(Some(response)) => Ok(response.upload_id),
-                Ok(None) => Err(Error::Failed("the upload has broken off, and the volume is unchanged; try again".to_owned())),
+                Ok(None) => Err(
+                    Error::Failed(
+                        "the upload has broken off, and the volume is unchanged; try again".to_owned()
+                    )
+                ),
                 Err(status) => Err(status.into()),
             },
             _ = progress_ticks.tick() => sending.show(file, &mut progress, out),

@@ -94,7 +94,12 @@ pub struct BackupArgs {
   muster volume restore shop_db --from 4f2a91c0 --as shop_db2")]
 pub struct RestoreArgs {
     /// Id from `muster volume backups`, or latest for the volume's own latest backup
-    #[arg(long, value_name = "BACKUP", default_value = "latest", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    #[arg(
+        long,
+        value_name = "BACKUP",
+        default_value = "latest",
+        value_parser = clap::builder::NonEmptyStringValueParser::new()
+    )]
     pub from: String,
     /// Backup store (default: the volume's, or the only one)
     #[arg(long, value_name = "STORE")]

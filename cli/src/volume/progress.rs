@@ -122,15 +122,22 @@ fn warnings(finished: &v1::VolumeOperation) -> Vec<String> {
     let (store, node) = (&finished.store, &finished.node_name);
     let killed = finished.killed_tasks.iter().map(|task| {
         format!(
-            "task {task} did not stop in time and was killed, so the data is as after a crash; give its service a longer \
-             --stop-grace-period"
+            "task {task} did not stop in time and was killed, so the data is as after a crash; \
+             give its service a longer --stop-grace-period"
         )
     });
-    let direct = finished
-        .is_direct
-        .then(|| format!("node {node} has no room for a copy, so the tasks were stopped for the whole upload; make room there"));
-    let local = (finished.is_store_local && !finished.volumes.is_empty())
-        .then(|| format!("store {store} is on a disk of node {node}, so the backup is lost with the volume; add a store elsewhere"));
+    let direct = finished.is_direct.then(|| {
+        format!(
+            "node {node} has no room for a copy, so the tasks were stopped for the whole upload; \
+             make room there"
+        )
+    });
+    let local = (finished.is_store_local && !finished.volumes.is_empty()).then(|| {
+        format!(
+            "store {store} is on a disk of node {node}, so the backup is lost with the volume; \
+             add a store elsewhere"
+        )
+    });
     killed.chain(direct).chain(local).collect()
 }
 
@@ -144,7 +151,8 @@ pub(crate) async fn follow(
     context.out.warn(&begun.warnings);
     let next = match begun.volumes.first() {
         Some(name) => format!(
-            "watch it with `muster volume inspect --pretty {name}`, or stop it with `muster volume cancel {name}`"
+            "watch it with `muster volume inspect --pretty {name}`, or stop it with \
+             `muster volume cancel {name}`"
         ),
         None => "`muster backup-store ls` shows its result".to_owned(),
     };

@@ -22,7 +22,8 @@ use crate::{
   muster volume prune
   muster volume prune --force --filter label=com.docker.stack.namespace=test")]
 pub struct Args {
-    /// Also remove the volumes of slots that were scaled away, those that a rollback needs, and named volumes that are not pinned, even if Muster has not created them
+    /// Also remove the volumes of slots that were scaled away, those that a rollback needs, and
+    /// named volumes that are not pinned, even if Muster has not created them
     #[arg(short, long)]
     pub all: bool,
     /// Do not prompt for confirmation

@@ -76,7 +76,8 @@ pub async fn run(
     };
     if backup_rm != (change == v1::BackupSettingsChange::default()) {
         return Err(Error::Failed(
-            "the flags change nothing, or contradict each other; give settings such as --backup-schedule, or --backup-rm alone"
+            "the flags change nothing, or contradict each other; give settings such as \
+             --backup-schedule, or --backup-rm alone"
                 .to_owned(),
         ));
     }

@@ -54,7 +54,8 @@ pub async fn until_converged(wait: ServiceWait<'_>, out: &mut Out) -> Result<(),
         (Ok(WaitOutcome::Converged(text)), Verbosity::Progress) => out.note(text),
         (Ok(WaitOutcome::Converged(_)), Verbosity::Quiet) | (Err(_), _) => {}
         (Ok(WaitOutcome::Interrupted), _) => out.note(format_args!(
-            "service {name}: the operation continues in the background; watch it with `muster service ps {name}`"
+            "service {name}: the operation continues in the background; watch it with \
+             `muster service ps {name}`"
         )),
     }
     out.warn(&closed_ports::warnings(&closed));
@@ -108,8 +109,8 @@ async fn follow(
 /// The outcome is unknown, so scripts must not take the change for a success.
 fn unsupported(name: &str) -> Error {
     Error::Failed(format!(
-        "service {name}: the change was accepted, but the leading manager is older and does not report its progress; \
-         watch it with `muster service ps {name}`, or repeat with --detach"
+        "service {name}: the change was accepted, but the leading manager is older and does not \
+         report its progress; watch it with `muster service ps {name}`, or repeat with --detach"
     ))
 }
 
@@ -119,8 +120,8 @@ fn lost(wait: &ServiceWait<'_>, error: Error) -> Error {
         return error;
     }
     Error::Failed(format!(
-        "lost the connection while waiting for service {name}: {error}; the change was accepted, watch it with `muster \
-         service ps {name}` once the daemon is back",
+        "lost the connection while waiting for service {name}: {error}; the change was accepted, \
+         watch it with `muster service ps {name}` once the daemon is back",
         name = wait.name
     ))
 }

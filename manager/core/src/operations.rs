@@ -1,4 +1,5 @@
-//! Moves, backups, restores and verifications of volumes. Each is a row with a step and a deadline, so any leader continues it.
+//! Moves, backups, restores and verifications of volumes. Each is a row with a step and a deadline,
+//! so any leader continues it.
 //!
 //! | Operation | Steps |
 //! |---|---|

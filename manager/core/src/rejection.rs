@@ -19,13 +19,15 @@ pub enum Rejection {
     #[error("there is no cluster yet; run `muster init` first")]
     NoCluster,
     #[error(
-        "a service named {name} exists already (id {id}); choose another name, or change it with `muster service update {name}`"
+        "a service named {name} exists already (id {id}); choose another name, or change it with \
+         `muster service update {name}`"
     )]
     NameTaken { name: String, id: ServiceId },
     #[error("no service {0}; `muster service ls` lists them")]
     NoSuchService(ServiceId),
     #[error(
-        "the service has changed since it was read (version {read}, now {now}); read it again and repeat the change"
+        "the service has changed since it was read (version {read}, now {now}); read it again and \
+         repeat the change"
     )]
     ServiceChanged { read: Version, now: Version },
     #[error(
@@ -41,34 +43,38 @@ pub enum Rejection {
     #[error("a service cannot become a job, nor a job a service; remove it and create it anew")]
     NotAJob,
     #[error(
-        "{0} is a job, which has no rollouts; run it again with `muster service update --force {0}`, or stop it with \
-         `muster service rm {0}`"
+        "{0} is a job, which has no rollouts; run it again with \
+         `muster service update --force {0}`, or stop it with `muster service rm {0}`"
     )]
     NoRolloutsOfJobs(String),
     #[error("a service cannot be renamed (it is {0}); remove it and create it anew")]
     NameChanged(String),
     #[error(
-        "service {0} has no previous spec to roll back to: it was never updated since it was created or rolled back; change it with `muster service update {0}` and the flags that you want"
+        "service {0} has no previous spec to roll back to: it was never updated since it was \
+         created or rolled back; change it with `muster service update {0}` and the flags that \
+         you want"
     )]
     NoPreviousSpec(String),
     #[error(
-        "no rollout of service {0} is under way, so there is none to pause; `muster service update {0}` begins one"
+        "no rollout of service {0} is under way, so there is none to pause; \
+         `muster service update {0}` begins one"
     )]
     NothingToPause(String),
     #[error("the rollout of service {0} is paused already; go on with `muster service resume {0}`")]
     PausedAlready(String),
     #[error(
-        "no rollout of service {0} is paused; `muster service inspect --pretty {0}` shows how far the last one came"
+        "no rollout of service {0} is paused; `muster service inspect --pretty {0}` shows how far \
+         the last one came"
     )]
     NothingToResume(String),
     #[error(
-        "the update of service {0} waits for the promotion of its canaries; go on with `muster service promote {0}`, \
-         or back with `muster service rollback {0}`"
+        "the update of service {0} waits for the promotion of its canaries; go on with \
+         `muster service promote {0}`, or back with `muster service rollback {0}`"
     )]
     WaitsForPromotion(String),
     #[error(
-        "service {0} has no canary to promote; `muster service update --canary 1 --image IMAGE {0}` starts an update \
-         with one"
+        "service {0} has no canary to promote; \
+         `muster service update --canary 1 --image IMAGE {0}` starts an update with one"
     )]
     NoCanary(String),
     #[error(
@@ -83,16 +89,18 @@ pub enum Rejection {
     #[error("node {0} exists already")]
     NodeExists(NodeId),
     #[error(
-        "the node has changed since it was read (version {read}, now {now}); read it again and repeat the change"
+        "the node has changed since it was read (version {read}, now {now}); read it again and \
+         repeat the change"
     )]
     NodeChanged { read: Version, now: Version },
     #[error(
-        "node {node} uses the address {address} already; give the new node another with --advertise-addr, or remove \
-         the old one first with `muster node rm {node}`"
+        "node {node} uses the address {address} already; give the new node another with \
+         --advertise-addr, or remove the old one first with `muster node rm {node}`"
     )]
     AddressTaken { address: String, node: NodeId },
     #[error(
-        "node {0} was removed from this cluster; run `muster leave --force` there and join it again"
+        "node {0} was removed from this cluster; run `muster leave --force` there and join it \
+         again"
     )]
     NodeRemoved(NodeId),
     #[error(
@@ -100,13 +108,13 @@ pub enum Rejection {
     )]
     OtherKey(NodeId),
     #[error(
-        "the cluster's settings have changed since they were read (version {read}, now {now}); read them again and \
-         repeat the change"
+        "the cluster's settings have changed since they were read (version {read}, now {now}); \
+         read them again and repeat the change"
     )]
     ClusterChanged { read: Version, now: Version },
     #[error(
-        "the join token is not valid: it was mistyped, rotated, has expired or is used up; print a valid one with \
-         `muster join-token worker` or `muster join-token manager` on a manager"
+        "the join token is not valid: it was mistyped, rotated, has expired or is used up; print \
+         a valid one with `muster join-token worker` or `muster join-token manager` on a manager"
     )]
     TokenUnknown,
     #[error(
@@ -118,11 +126,13 @@ pub enum Rejection {
     )]
     TokenUsedUp { role: Role },
     #[error(
-        "{0} join tokens are in use already; void them with `muster join-token worker --rotate` or `manager --rotate`"
+        "{0} join tokens are in use already; void them with `muster join-token worker --rotate` \
+         or `manager --rotate`"
     )]
     TooManyTokens(usize),
     #[error(
-        "the host's muster reads log entries up to format {reads} and the cluster uses format {uses}; upgrade muster there first"
+        "the host's muster reads log entries up to format {reads} and the cluster uses format \
+         {uses}; upgrade muster there first"
     )]
     ReadsOlderLog { reads: u16, uses: u16 },
     #[error("node {0} is the only manager; promote another first with `muster node promote`")]
@@ -130,13 +140,15 @@ pub enum Rejection {
     #[error("node {0} is now a {1}; request its certificate again")]
     OtherRole(NodeId, Role),
     #[error(
-        "a rotation of the root certificate is under way; `muster ca rotate` shows what it waits for"
+        "a rotation of the root certificate is under way; `muster ca rotate` shows what it waits \
+         for"
     )]
     RotationUnderWay,
     #[error("node {0} has not shown a certificate of the new root yet")]
     NotCertified(NodeId),
     #[error(
-        "stack {0} is being deployed; wait until `muster stack history {0}` shows that it has finished, or cancel it with `muster stack rollback {0}`"
+        "stack {0} is being deployed; wait until `muster stack history {0}` shows that it has \
+         finished, or cancel it with `muster stack rollback {0}`"
     )]
     StackDeploying(String),
     #[error("stack {0} has changed since the plan was made; repeat the command")]
@@ -158,18 +170,20 @@ pub enum Rejection {
     #[error("the change does not move the task forward")]
     NotForward,
     #[error(
-        "a network named {name} exists already (id {id}); choose another name, or remove it with `muster network rm {name}`"
+        "a network named {name} exists already (id {id}); choose another name, or remove it with \
+         `muster network rm {name}`"
     )]
     NetworkNameTaken { name: String, id: NetworkId },
     #[error("no network {0}; `muster network ls` lists them")]
     NoSuchNetwork(NetworkId),
     #[error(
-        "there is no network named {0}; create it with `muster network create {0}`, or choose one that `muster network ls` \
-         lists"
+        "there is no network named {0}; create it with `muster network create {0}`, or choose one \
+         that `muster network ls` lists"
     )]
     NoNetworkNamed(String),
     #[error(
-        "subnet {subnet} overlaps with {taken} of network {by}; choose another with --subnet, or leave it out"
+        "subnet {subnet} overlaps with {taken} of network {by}; choose another with --subnet, or \
+         leave it out"
     )]
     SubnetTaken {
         subnet: Subnet,
@@ -177,8 +191,8 @@ pub enum Rejection {
         by: String,
     },
     #[error(
-        "subnet {subnet} overlaps with {taken}, which the host of node {node} uses itself; choose another with --subnet, or \
-         another pool with `muster cluster update --address-pool`"
+        "subnet {subnet} overlaps with {taken}, which the host of node {node} uses itself; choose \
+         another with --subnet, or another pool with `muster cluster update --address-pool`"
     )]
     SubnetOnHost {
         subnet: Subnet,
@@ -186,20 +200,24 @@ pub enum Rejection {
         node: String,
     },
     #[error(
-        "no free subnet is left in the address pool {pool}; remove a network, choose one with --subnet, or set a larger pool \
-         with `muster cluster update --address-pool`"
+        "no free subnet is left in the address pool {pool}; remove a network, choose one with \
+         --subnet, or set a larger pool with `muster cluster update --address-pool`"
     )]
     NoFreeSubnet { pool: Subnet },
     #[error(
-        "network {network} is used by service {service}; remove it there first with `muster service update --network-rm {network} {service}`, and wait for that update to complete"
+        "network {network} is used by service {service}; remove it there first with \
+         `muster service update --network-rm {network} {service}`, and wait for that update to \
+         complete"
     )]
     NetworkInUse { network: String, service: String },
     #[error(
-        "{tasks} tasks in network {network} have not stopped yet; try again in a moment, and see `muster node ls` if it lasts"
+        "{tasks} tasks in network {network} have not stopped yet; try again in a moment, and see \
+         `muster node ls` if it lasts"
     )]
     NetworkHasTasks { network: String, tasks: usize },
     #[error(
-        "the name {name} belongs to service {by} in network {network} already; choose another alias"
+        "the name {name} belongs to service {by} in network {network} already; choose another \
+         alias"
     )]
     AliasTaken {
         name: String,
@@ -207,8 +225,8 @@ pub enum Rejection {
         by: String,
     },
     #[error(
-        "network {network} is too small for the service: {subnet} has {capacity} addresses, and it needs {needs}; use fewer \
-         replicas, or a network with a larger subnet"
+        "network {network} is too small for the service: {subnet} has {capacity} addresses, and \
+         it needs {needs}; use fewer replicas, or a network with a larger subnet"
     )]
     NetworkTooSmall {
         network: String,
@@ -217,11 +235,13 @@ pub enum Rejection {
         needs: u64,
     },
     #[error(
-        "network {network} has no free address left in {subnet}; stop services there, or use a network with a larger subnet"
+        "network {network} has no free address left in {subnet}; stop services there, or use a \
+         network with a larger subnet"
     )]
     NoFreeAddress { network: String, subnet: Subnet },
     #[error(
-        "the address pool {pool} contains {address}, the address of node {node}; choose a range that no host uses"
+        "the address pool {pool} contains {address}, the address of node {node}; choose a range \
+         that no host uses"
     )]
     PoolHasNode {
         pool: Subnet,
@@ -229,13 +249,15 @@ pub enum Rejection {
         address: Ipv4Addr,
     },
     #[error(
-        "network {0} takes no containers that were started without muster; create one that does with `muster network create \
-         --attachable NAME`, and add it to the services with `muster service update --network-add NAME SERVICE`"
+        "network {0} takes no containers that were started without muster; create one that does \
+         with `muster network create --attachable NAME`, and add it to the services with \
+         `muster service update --network-add NAME SERVICE`"
     )]
     NotAttachable(String),
     #[error(
-        "the name {name} belongs to container {container} in network {network} already; choose another, or disconnect the \
-         container with `muster network disconnect {network} {container}` on its host"
+        "the name {name} belongs to container {container} in network {network} already; choose \
+         another, or disconnect the container with \
+         `muster network disconnect {network} {container}` on its host"
     )]
     AliasOfContainer {
         name: String,
@@ -243,8 +265,8 @@ pub enum Rejection {
         container: String,
     },
     #[error(
-        "container {container} on node {node} is in network {network}; run `muster network disconnect {network} {container}` \
-         there, or remove the container"
+        "container {container} on node {node} is in network {network}; run \
+         `muster network disconnect {network} {container}` there, or remove the container"
     )]
     NetworkHasContainer {
         network: String,
@@ -254,8 +276,8 @@ pub enum Rejection {
     #[error("an address of the plan belongs to somebody else by now")]
     AddressChanged,
     #[error(
-        "a {kind} named {name} exists already (id {id}); choose another name, or change its content with `muster {kind} update \
-         {name} FILE`"
+        "a {kind} named {name} exists already (id {id}); choose another name, or change its \
+         content with `muster {kind} update {name} FILE`"
     )]
     FileNameTaken {
         kind: FileKind,
@@ -265,12 +287,13 @@ pub enum Rejection {
     #[error("no secret or config {0}; `muster secret ls` and `muster config ls` list them")]
     NoSuchFile(FileId),
     #[error(
-        "there is no {kind} named {name}; create it with `muster {kind} create {name} FILE`, or choose one that `muster {kind} \
-         ls` lists"
+        "there is no {kind} named {name}; create it with `muster {kind} create {name} FILE`, or \
+         choose one that `muster {kind} ls` lists"
     )]
     NoFileNamed { kind: FileKind, name: String },
     #[error(
-        "{kind} {name} has changed since it was read (version {read}, now {now}); read it again and repeat the change"
+        "{kind} {name} has changed since it was read (version {read}, now {now}); read it again \
+         and repeat the change"
     )]
     FileChanged {
         kind: FileKind,
@@ -279,8 +302,9 @@ pub enum Rejection {
         now: Version,
     },
     #[error(
-        "{kind} {name} is used by service {service}; remove it there first with `muster service update --{kind}-rm {name} \
-         {service}`, and wait for that update to complete"
+        "{kind} {name} is used by service {service}; remove it there first with \
+         `muster service update --{kind}-rm {name} {service}`, and wait for that update to \
+         complete"
     )]
     FileInUse {
         kind: FileKind,
@@ -288,7 +312,8 @@ pub enum Rejection {
         service: String,
     },
     #[error(
-        "{kind} {name} is still used by task {task}; try again once `muster service ps` shows that it was replaced"
+        "{kind} {name} is still used by task {task}; try again once `muster service ps` shows \
+         that it was replaced"
     )]
     FileHasTask {
         kind: FileKind,
@@ -296,7 +321,8 @@ pub enum Rejection {
         task: String,
     },
     #[error(
-        "revision {revision} of {kind} {name} was removed; use the present one with `muster service update --{kind}-add {name}`"
+        "revision {revision} of {kind} {name} was removed; use the present one with \
+         `muster service update --{kind}-add {name}`"
     )]
     RevisionGone {
         kind: FileKind,
@@ -304,19 +330,22 @@ pub enum Rejection {
         revision: Revision,
     },
     #[error(
-        "the secrets and configs of a cluster can take {max_mib} MiB together; remove some that no service uses"
+        "the secrets and configs of a cluster can take {max_mib} MiB together; remove some that \
+         no service uses"
     )]
     NoRoomForFiles { max_mib: usize },
     #[error("the cluster has no credentials for {0}; `muster registry ls` lists those that it has")]
     #[serde(rename = "NoLogin")]
     NoCredentials(Registry),
     #[error(
-        "the cluster has credentials for {max} registries already; remove one with `muster registry logout SERVER`"
+        "the cluster has credentials for {max} registries already; remove one with \
+         `muster registry logout SERVER`"
     )]
     #[serde(rename = "TooManyLogins")]
     TooManyCredentials { max: usize },
     #[error(
-        "a volume named {0} exists already; choose another name, or see it with `muster volume inspect --pretty {0}`"
+        "a volume named {0} exists already; choose another name, or see it with \
+         `muster volume inspect --pretty {0}`"
     )]
     VolumeExists(String),
     #[error("volume {name} is used by service {service}; remove the service or its mount first")]

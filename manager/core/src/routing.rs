@@ -30,11 +30,14 @@ const ROUTES_MAX: usize = 10_000;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum RoutingError {
     #[error(
-        "the route {route} belongs to service {by}; choose another host or path, or run `muster service update --route-rm '{route}' {by}`"
+        "the route {route} belongs to service {by}; choose another host or path, or run \
+         `muster service update --route-rm '{route}' {by}`"
     )]
     RouteTaken { route: String, by: String },
     #[error(
-        "service {publisher} cannot publish port {port} while the routes of service {routed} use it; publish another port, or move the routes with `muster cluster update --http-port PORT --https-port PORT`"
+        "service {publisher} cannot publish port {port} while the routes of service {routed} use \
+         it; publish another port, or move the routes with \
+         `muster cluster update --http-port PORT --https-port PORT`"
     )]
     PortConflict {
         port: u16,
@@ -46,11 +49,13 @@ pub enum RoutingError {
     #[error("the added certificates take too much room; remove some with `muster cert rm`")]
     TooManyCertificates,
     #[error(
-        "no certificate named {0} was added; `muster cert ls` lists the added ones with the issuer own"
+        "no certificate named {0} was added; `muster cert ls` lists the added ones with the \
+         issuer own"
     )]
     NoOwnCertificate(String),
     #[error(
-        "secret {secret} protects a route of service {service}; change that route first with `muster service update --route-add ROUTE {service}`"
+        "secret {secret} protects a route of service {service}; change that route first with \
+         `muster service update --route-add ROUTE {service}`"
     )]
     SecretInUse { secret: String, service: String },
     #[error(

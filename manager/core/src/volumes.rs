@@ -331,8 +331,8 @@ pub fn users(state: &State) -> BTreeMap<Cow<'_, str>, VolumeUsers<'_>> {
     users
 }
 
-/// Returns the node of a volume. A volume without data is free again once its node has left the cluster, or if its path or
-/// its files have appeared only on other nodes.
+/// Returns the node of a volume. A volume without data is free again once its node has left the
+/// cluster, or if its path or its files have appeared only on other nodes.
 #[must_use]
 pub fn node_of(state: &State, volume: &Volume) -> Option<NodeId> {
     let is_elsewhere = |node: NodeId| {
@@ -370,8 +370,8 @@ pub fn unknown_generation(state: &State, volume: &Volume) -> Option<VolumeObstac
     })
 }
 
-/// Returns the conflict if the task has run with data of its own node under the volume's name, as it may while its mount has
-/// another scope.
+/// Returns the conflict if the task has run with data of its own node under the volume's name, as
+/// it may while its mount has another scope.
 pub(crate) fn diverged(state: &State, volume: &Volume, task: &Task) -> Option<VolumeObstacle> {
     let (own, other) = volume
         .node

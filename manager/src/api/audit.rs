@@ -206,7 +206,8 @@ impl Audit for Auditor {
             filters.filter(|filters| filters.len() <= FILTERS_MAX && request.limit <= RECORDS_MAX)
         else {
             return Err(Status::invalid_argument(format!(
-                "the query is invalid; send up to {FILTERS_MAX} filters as KEY=VALUE, for up to {RECORDS_MAX} records"
+                "the query is invalid; send up to {FILTERS_MAX} filters as KEY=VALUE, for up to \
+                 {RECORDS_MAX} records"
             )));
         };
         let limit = request.limit as usize;
@@ -246,7 +247,12 @@ impl Audit for Auditor {
             }
         });
         let (own, of_others) = tokio::join!(self.handle.audit.read(query), join_all(reads));
-        let own = own.map_err(|error| Status::internal(format!("cannot read the audit log: {error}; check this manager's disk, or use another manager")))?;
+        let own = own.map_err(|error| {
+            Status::internal(format!(
+                "cannot read the audit log: {error}; check this manager's disk, or use another \
+                 manager"
+            ))
+        })?;
         let mut records: Vec<_> = own
             .iter()
             .map(|record| v1::AuditRecord {

@@ -130,35 +130,40 @@ pub enum AccessDenied {
     #[error("this muster does not know the call; run the same version on all nodes")]
     Unknown,
     #[error(
-        "the call carries no certificate and is for members of the cluster; join this host with `muster join`"
+        "the call carries no certificate and is for members of the cluster; join this host with \
+         `muster join`"
     )]
     NoCertificate,
     #[error(
-        "the certificate that was shown is not of this cluster's CA; run `muster leave --force` on its node and join it \
-         again"
+        "the certificate that was shown is not of this cluster's CA; run `muster leave --force` \
+         on its node and join it again"
     )]
     OtherAuthority,
     #[error(
-        "the certificate that was shown expired too long ago to be renewed; run `muster leave --force` on its node and \
-         join it again"
+        "the certificate that was shown expired too long ago to be renewed; run \
+         `muster leave --force` on its node and join it again"
     )]
     LongExpired,
     #[error(
-        "the certificate that was shown is not valid yet by this manager's clock; set the clocks of both hosts"
+        "the certificate that was shown is not valid yet by this manager's clock; set the clocks \
+         of both hosts"
     )]
     NotYetValid,
     #[error(
-        "the certificate of node {0} has expired; its daemon renews it by itself, so try again in a moment"
+        "the certificate of node {0} has expired; its daemon renews it by itself, so try again in \
+         a moment"
     )]
     Expired(NodeId),
     #[error(
-        "node {0} was removed from this cluster; run `muster leave --force` there and join it again"
+        "node {0} was removed from this cluster; run `muster leave --force` there and join it \
+         again"
     )]
     Removed(NodeId),
     #[error("this manager does not know node {0} yet; try again in a moment")]
     Unlisted(NodeId),
     #[error(
-        "node {0} is a worker and this is for managers; run the command on a manager, or promote the node first"
+        "node {0} is a worker and this is for managers; run the command on a manager, or promote \
+         the node first"
     )]
     Worker(NodeId),
     #[error("node {0} is a member already; leave the cluster first with `muster leave`")]
@@ -166,11 +171,13 @@ pub enum AccessDenied {
     #[error("this is served on the host itself only; run the command there")]
     HostOnly,
     #[error(
-        "this command concerns a single host, which a token does not reach; run it there, or with `-H ssh://HOST`"
+        "this command concerns a single host, which a token does not reach; run it there, or with \
+         `-H ssh://HOST`"
     )]
     NotByToken,
     #[error(
-        "this is for nodes, through the port for nodes; run one of the commands that `muster --help` lists"
+        "this is for nodes, through the port for nodes; run one of the commands that \
+         `muster --help` lists"
     )]
     NodesOnly,
 }

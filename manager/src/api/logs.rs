@@ -196,7 +196,8 @@ impl LogRelay {
         let room = TASKS_MAX.saturating_sub(open);
         if scan.new.len() > room {
             self.notice(format!(
-                "more than {TASKS_MAX} tasks have logs, so {} are left out; name a service or a task to read them",
+                "more than {TASKS_MAX} tasks have logs, so {} are left out; name a service or a \
+                 task to read them",
                 scan.new.len() - room
             ));
         }

@@ -142,12 +142,21 @@ pub(super) fn url(handle: &Handle, webhook: &Webhook) -> Result<reqwest::Url, St
         )
         .ok()
     });
-    let content = content.ok_or("--url-secret does not name a secret; store the URL with `muster secret create NAME FILE`, and pass that name")?;
+    let content = content.ok_or(
+        "--url-secret does not name a secret; store the URL with \
+         `muster secret create NAME FILE`, and pass that name",
+    )?;
     let text = muster_types::parse::decode(&content).unwrap_or_default();
     let url = Some(text.trim())
         .filter(|text| !text.contains(char::is_whitespace))
         .and_then(|text| reqwest::Url::parse(text).ok());
-    url.filter(|url| matches!(url.scheme(), "http" | "https")).ok_or_else(|| format!("secret {name} does not hold one URL with http or https; store it with `muster secret update {name} FILE`"))
+    url.filter(|url| matches!(url.scheme(), "http" | "https"))
+        .ok_or_else(|| {
+            format!(
+                "secret {name} does not hold one URL with http or https; store it with \
+                 `muster secret update {name} FILE`"
+            )
+        })
 }
 
 /// Posts a test message if nothing is due.

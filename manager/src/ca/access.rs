@@ -1,4 +1,5 @@
-//! The self-signed certificate of the access port. Tokens pin it by its digest, so it has no host name and does not expire.
+//! The self-signed certificate of the access port. Tokens pin it by its digest, so it has no host
+//! name and does not expire.
 
 use muster_core::state::AccessCertificate;
 use rustls::{

@@ -69,7 +69,11 @@ pub(crate) fn certificates_in(text: &str) -> Result<Vec<CertificateDer<'static>>
             .iter()
             .any(|der| x509_parser::parse_x509_certificate(der).is_err())
     {
-        return Err("the certificate is damaged or not in PEM; name a file with the line -----BEGIN CERTIFICATE-----".into());
+        return Err(
+            "the certificate is damaged or not in PEM; name a file with the line -----BEGIN \
+             CERTIFICATE-----"
+                .into(),
+        );
     }
     Ok(all)
 }
@@ -88,16 +92,28 @@ pub(crate) fn read(
     issuer: CertificateIssuer,
     now: Timestamp,
 ) -> Result<StoredCertificate> {
-    const NO_KEY: &str = "there is no unencrypted private key in PEM; name its file, or convert it with `openssl pkey -in KEY -out PLAIN`";
+    const NO_KEY: &str = "there is no unencrypted private key in PEM; name its file, or convert \
+                          it with `openssl pkey -in KEY -out PLAIN`";
     if bundle.contains("Proc-Type: 4,ENCRYPTED") {
         return Err(NO_KEY.into());
     }
     let mut chain = certificates_in(bundle)?;
     let key = PrivateKeyDer::from_pem_slice(bundle.as_bytes()).map_err(|_| NO_KEY)?;
-    let signer = rustls::crypto::ring::sign::any_supported_type(&key)
-        .map_err(|_| "the kind of the key is not supported; use RSA with 2048 to 4096 bits, ECDSA with P-256 or P-384, or Ed25519")?;
-    let leaf = chain.iter().position(|der| CertifiedKey::new(vec![der.clone()], signer.clone()).keys_match().is_ok())
-        .ok_or("the key does not fit the certificate, or that is not of X.509 version 3; name the key with which it was requested")?;
+    let signer = rustls::crypto::ring::sign::any_supported_type(&key).map_err(|_| {
+        "the kind of the key is not supported; use RSA with 2048 to 4096 bits, ECDSA with P-256 or \
+         P-384, or Ed25519"
+    })?;
+    let leaf = chain
+        .iter()
+        .position(|der| {
+            CertifiedKey::new(vec![der.clone()], signer.clone())
+                .keys_match()
+                .is_ok()
+        })
+        .ok_or(
+            "the key does not fit the certificate, or that is not of X.509 version 3; name the \
+             key with which it was requested",
+        )?;
     chain[..=leaf].rotate_right(1);
     let (_, leaf) = x509_parser::parse_x509_certificate(&chain[0])?;
     let time = |time: ASN1Time| {

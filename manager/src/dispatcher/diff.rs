@@ -270,7 +270,9 @@ mod tests {
 
     proptest! {
         #[test]
-        fn an_agent_that_receives_everything_knows_what_it_should(before in view(), views in proptest::collection::vec(view(), 1..6)) {
+        fn an_agent_that_receives_everything_knows_what_it_should(
+            before in view(), views in proptest::collection::vec(view(), 1..6)
+        ) {
             let mut known = before;
             let mut sent = views[0].clone();
             receive(&mut known, sent.whole());

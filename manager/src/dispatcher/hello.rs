@@ -14,7 +14,8 @@ use crate::{ca::PeerIdentity, membership, status};
 pub(super) fn check(hello: &Hello, peer: &PeerIdentity, state: &State) -> Result<NodeId, Status> {
     if hello.protocol != SESSION_PROTOCOL {
         return Err(Status::failed_precondition(format!(
-            "the agent speaks session protocol {}, this manager {SESSION_PROTOCOL}; run the same version of muster on both",
+            "the agent speaks session protocol {}, this manager {SESSION_PROTOCOL}; run the same \
+             version of muster on both",
             hello.protocol,
         )));
     }
@@ -24,7 +25,8 @@ pub(super) fn check(hello: &Hello, peer: &PeerIdentity, state: &State) -> Result
         || Some(peer.cluster_id) != here
     {
         return Err(Status::permission_denied(
-            "the node belongs to another cluster; run `muster leave` there before it joins this one",
+            "the node belongs to another cluster; run `muster leave` there before it joins this \
+             one",
         ));
     }
     if let Some(here) = state
@@ -33,16 +35,17 @@ pub(super) fn check(hello: &Hello, peer: &PeerIdentity, state: &State) -> Result
         .filter(|here| *here < hello.incarnation)
     {
         return Err(Status::failed_precondition(format!(
-            "this manager was left behind when the cluster was recovered (its incarnation is {here}, the node has seen {}); \
-             run `muster leave --force` on the manager and join it again",
+            "this manager was left behind when the cluster was recovered (its incarnation is \
+             {here}, the node has seen {}); run `muster leave --force` on the manager and join it \
+             again",
             hello.incarnation,
         )));
     }
     if hello.node_id.parse::<NodeId>().ok() != Some(peer.node_id) {
         let said: String = hello.node_id.chars().take(ID_TEXT_LEN).collect();
         return Err(Status::permission_denied(format!(
-            "the agent says that it is node {said:?}, and its certificate is that of node {}; give each node its own data \
-             directory",
+            "the agent says that it is node {said:?}, and its certificate is that of node {}; \
+             give each node its own data directory",
             peer.node_id,
         )));
     }
@@ -82,7 +85,7 @@ pub(super) fn address(
 
 pub(super) fn not_a_member(node: NodeId) -> Status {
     Status::permission_denied(format!(
-        "node {node} is not a member of this cluster, or was removed from it; run `muster leave --force` there and \
-         join it again"
+        "node {node} is not a member of this cluster, or was removed from it; run \
+         `muster leave --force` there and join it again"
     ))
 }

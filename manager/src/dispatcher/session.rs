@@ -226,7 +226,11 @@ impl Session {
                 () = self.seated.replaced.cancelled() => Event::Replaced,
                 now = &mut leadership_lost => Event::LeadershipLost(now),
                 received = timeout_at(silent_at, inbound.next()), if self.may_listen() => {
-                    received.map_or(Event::Silent, |received| Event::Received(received.map(|received| received.map(Box::new))))
+                    received.map_or(
+                        Event::Silent, |received| Event::Received(
+                            received.map(|received| received.map(Box::new))
+                        )
+                    )
                 }
                 Some(settled) = self.unsettled.next() => Event::Settled(settled),
                 Some(sequence) = self.beats.next() => Event::Backed(sequence),

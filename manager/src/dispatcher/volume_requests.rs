@@ -101,7 +101,8 @@ impl LatestSurvey {
     }
 }
 
-/// Returns the paths that were bound while the node could not look at them. They need a report even if it has nothing there.
+/// Returns the paths that were bound while the node could not look at them. They need a report even
+/// if it has nothing there.
 fn awaited_from(state: &State, node: NodeId, names: &[String]) -> Vec<String> {
     let awaited = state.volumes().pinned().filter(|volume| {
         volume
@@ -349,8 +350,8 @@ impl NodeVolumes {
     }
 }
 
-/// Has the volume's node show its data now, before other data of the volume is removed. Passes if the volume is not pinned,
-/// or has no data.
+/// Has the volume's node show its data now, before other data of the volume is removed. Passes if
+/// the volume is not pinned, or has no data.
 pub(crate) async fn confirm_current(
     replica: &Replica,
     sessions: &Sessions,

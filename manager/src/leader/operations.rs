@@ -337,11 +337,23 @@ impl OperationRunner {
         let (replica, sessions, copy) = (self.replica.clone(), self.sessions.clone(), copy.clone());
         round.requests.spawn(platform::inherit(async move {
             let is_gone = match session {
-                Some(session) => confirm_current(&replica, &sessions, &copy.name).await.is_ok() && session.call(request).await.is_ok(),
+                Some(session) => {
+                    confirm_current(&replica, &sessions, &copy.name)
+                        .await
+                        .is_ok()
+                        && session.call(request).await.is_ok()
+                }
                 None => is_kept || !is_member,
             };
-            if is_gone && let Err(error) = replica.propose(OperationCommand::ForgetCopy(copy).into()).await {
-                tracing::debug!(%error, "the removal of a former copy could not be saved; trying again");
+            if is_gone
+                && let Err(error) = replica
+                    .propose(OperationCommand::ForgetCopy(copy).into())
+                    .await
+            {
+                tracing::debug!(
+                    %error,
+                    "the removal of a former copy could not be saved; trying again"
+                );
             }
             (None, Vec::new())
         }));

@@ -8,7 +8,8 @@
 //!   anew.
 //! - While the managers' hosts are starved, heartbeats are late as well. A node is then Down only some
 //!   time after its lease. The next leader may grant no such grace, so the agent relies on the lease alone.
-//!   An agent that was sent a grace waits longer before it gives up a silent session. Its grace therefore holds for that lease.
+//!   An agent that was sent a grace waits longer before it gives up a silent session. Its grace
+//!   therefore holds for that lease.
 //! - The monotonic clock stands still while the host is suspended, but the wall clock does not. A
 //!   jump of either clock counts as a gap, so a clock that is set forward costs one lease of
 //!   time and no more. The wall clock has no other use here.

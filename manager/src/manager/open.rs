@@ -55,7 +55,8 @@ pub enum OpenError {
     #[error(transparent)]
     Storage(#[from] storage::OpenError),
     #[error(
-        "the directory belongs to cluster {found}, this node to {expected}; choose another directory with --data-dir, or leave that cluster first"
+        "the directory belongs to cluster {found}, this node to {expected}; choose another \
+         directory with --data-dir, or leave that cluster first"
     )]
     OtherCluster {
         expected: ClusterId,

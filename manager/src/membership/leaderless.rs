@@ -34,8 +34,8 @@ impl fmt::Display for LeaderlessReport {
         if *managers == 0 {
             return write!(
                 out,
-                "this manager has not reached the others yet, so it cannot respond; check that their hosts reach \
-                 this one, or use another manager"
+                "this manager has not reached the others yet, so it cannot respond; check that \
+                 their hosts reach this one, or use another manager"
             );
         }
         write!(
@@ -55,8 +55,9 @@ impl fmt::Display for LeaderlessReport {
         };
         write!(
             out,
-            ": {} of {managers} {verb} not respond ({}); start their daemons again, or, if {them} lost for good, run \
-             `muster recover` on a manager that still runs, which gives up the changes that only the lost ones had",
+            ": {} of {managers} {verb} not respond ({}); start their daemons again, or, if {them} \
+             lost for good, run `muster recover` on a manager that still runs, which gives up the \
+             changes that only the lost ones had",
             silent.len(),
             silent.join(", "),
         )
@@ -78,7 +79,13 @@ mod tests {
     #[test]
     fn a_lost_quorum_names_the_managers_that_are_missed_and_the_way_out() {
         let lost = said(3, &["host2 at 10.0.0.2:7377", "host3 at 10.0.0.3:7377"]);
-        expect_test::expect!["the managers have no leader, so nothing can be read or changed: 2 of 3 do not respond (host2 at 10.0.0.2:7377, host3 at 10.0.0.3:7377); start their daemons again, or, if they are lost for good, run `muster recover` on a manager that still runs, which gives up the changes that only the lost ones had"].assert_eq(&lost);
+        expect_test::expect![
+            "the managers have no leader, so nothing can be read or changed: 2 of 3 do not \
+             respond (host2 at 10.0.0.2:7377, host3 at 10.0.0.3:7377); start their daemons again, \
+             or, if they are lost for good, run `muster recover` on a manager that still runs, \
+             which gives up the changes that only the lost ones had"
+        ]
+        .assert_eq(&lost);
         let one = said(2, &["host2 at 10.0.0.2:7377"]);
         assert!(
             one.contains("1 of 2 does not respond") && one.contains("`muster recover`"),

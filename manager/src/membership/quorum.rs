@@ -16,11 +16,14 @@ pub(crate) type Managers = BTreeMap<NodeId, ManagerNow>;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum QuorumLost {
     #[error(
-        "without node {node} no manager would have all of the cluster's state; wait until another has caught up (`muster node ls` shows it as reachable), then repeat the command"
+        "without node {node} no manager would have all of the cluster's state; wait until another \
+         has caught up (`muster node ls` shows it as reachable), then repeat the command"
     )]
     NobodyLeft { node: NodeId },
     #[error(
-        "without node {node} only {up} of {left} managers would be up, and the cluster needs {needed}; start the others again first, or promote a node that is up with `muster node promote`"
+        "without node {node} only {up} of {left} managers would be up, and the cluster needs \
+         {needed}; start the others again first, or promote a node that is up with \
+         `muster node promote`"
     )]
     TooFewUp {
         node: NodeId,

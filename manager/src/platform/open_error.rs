@@ -15,7 +15,8 @@ pub enum OpenError {
     )]
     Missing { path: PathBuf },
     #[error(
-        "the directory {} cannot be used ({source}); give the daemon's user the right to read and write it, or choose another with --data-dir",
+        "the directory {} cannot be used ({source}); give the daemon's user the right to read and \
+         write it, or choose another with --data-dir",
         path.display()
     )]
     Unusable {
@@ -29,7 +30,8 @@ pub enum OpenError {
     )]
     InUse { path: PathBuf },
     #[error(
-        "the store in {} was written by format {found}, this muster reads {known}; run the muster version that wrote it",
+        "the store in {} was written by format {found}, this muster reads {known}; run the muster \
+         version that wrote it",
         path.display()
     )]
     Format {
@@ -60,9 +62,10 @@ pub enum OpenError {
 fn go_on(store: &Path) -> String {
     let dir = store.parent().unwrap_or(store).display();
     format!(
-        "if the cluster has other managers, run `muster node rm --force` for this node on one of them, move the data \
-         directory {dir} away and join again with a token; if this was the only one, move the directory away and restore \
-         a backup with `muster restore`, or create a new cluster with `muster init`"
+        "if the cluster has other managers, run `muster node rm --force` for this node on one of \
+         them, move the data directory {dir} away and join again with a token; if this was the \
+         only one, move the directory away and restore a backup with `muster restore`, or create \
+         a new cluster with `muster init`"
     )
 }
 

@@ -108,13 +108,14 @@ impl Service {
                         (since, has_stood) = (last_seen, false);
                     }
                     sleep_until(since + self.random.duration(self.range(has_stood))).await;
+                    // The slowdown may have grown meanwhile.
+                    let has_waited = since.elapsed() >= self.range(has_stood).start;
                     if self.disk_space.is_full() {
                         // Without disk space this manager could not even begin to lead, but others
                         // may.
                         since = Instant::now();
                     } else if self.is_silent(since)
-                        // The slowdown may have grown meanwhile.
-                        && since.elapsed() >= self.range(has_stood).start
+                        && has_waited
                         && part(&metrics.borrow_and_update()) == ElectionRole::Voter
                     {
                         self.stand(since).await?;

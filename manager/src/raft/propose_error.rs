@@ -10,14 +10,14 @@ pub enum ProposeError {
     #[error("another manager leads ({leader}); send the request there")]
     NotLeader { leader: String },
     #[error(
-        "the managers have no leader, so nothing can be read or changed; make sure that a majority of them runs, then \
-         repeat the command"
+        "the managers have no leader, so nothing can be read or changed; make sure that a \
+         majority of them runs, then repeat the command"
     )]
     NoLeader,
     /// The change was not made.
     #[error(
-        "the disk of the manager that has to write the change is nearly full, so nothing can be changed; make room on \
-         it, and the manager continues by itself"
+        "the disk of the manager that has to write the change is nearly full, so nothing can be \
+         changed; make room on it, and the manager continues by itself"
     )]
     DiskFull,
     /// The change was not made.
@@ -25,7 +25,8 @@ pub enum ProposeError {
     Busy,
     /// The change was not made.
     #[error(
-        "manager {manager} reads log entries up to format {reads} and this needs format {needs}; upgrade muster there first"
+        "manager {manager} reads log entries up to format {reads} and this needs format {needs}; \
+         upgrade muster there first"
     )]
     OlderManager {
         manager: String,

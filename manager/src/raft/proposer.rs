@@ -97,7 +97,8 @@ impl Proposer {
             tokio::select! {
                 biased;
                 () = stop.cancelled() => break,
-                permit = self.in_flight.clone().acquire_owned(), if is_worth_an_entry(waiting.len(), commands_under_way) => {
+                permit = self.in_flight.clone().acquire_owned(),
+                    if is_worth_an_entry(waiting.len(), commands_under_way) => {
                     let batch = take_batch(&mut waiting);
                     let commands = batch.len();
                     let written = self.write(batch, stop.clone());

@@ -36,7 +36,8 @@ pub enum BackupError {
     #[error("this is no backup of a cluster; name the file that `muster backup` wrote")]
     NoBackup,
     #[error(
-        "the backup has format {0} and this muster reads {FORMAT}; restore it with the version that wrote it, or a newer one"
+        "the backup has format {0} and this muster reads {FORMAT}; restore it with the version \
+         that wrote it, or a newer one"
     )]
     Format(u32),
     #[error("the backup is damaged or cut short; take another copy of it")]

@@ -38,9 +38,10 @@ type Entry = openraft::Entry<TypeConfig>;
 const SEGMENT: &str = "log/00000000000000000001.log";
 
 /// Advice to the user about a lost store.
-const GO_ON: &str = "if the cluster has other managers, run `muster node rm --force` for this node on one of them, \
-    move the data directory DATA away and join again with a token; if this was the only one, move the directory away and \
-    restore a backup with `muster restore`, or create a new cluster with `muster init`";
+const GO_ON: &str = "if the cluster has other managers, run `muster node rm --force` for this \
+                     node on one of them, move the data directory DATA away and join again with a \
+                     token; if this was the only one, move the directory away and restore a \
+                     backup with `muster restore`, or create a new cluster with `muster init`";
 
 fn disk() -> Arc<dyn Disk> {
     Arc::new(HostDisk)
@@ -392,7 +393,8 @@ async fn an_entry_of_a_newer_format_is_rejected() {
     assert_eq!(
         dir.rejected(),
         format!(
-            "the log in DIR has an entry of format {}, this muster reads {LOG_FORMAT}; run the muster version that wrote it",
+            "the log in DIR has an entry of format {}, this muster reads {LOG_FORMAT}; run the \
+             muster version that wrote it",
             LOG_FORMAT + 1
         )
     );
@@ -404,7 +406,8 @@ async fn a_directory_of_another_format_is_rejected() {
     fs::write(dir.path().join(MARKER), "muster store\nformat 1\n").unwrap();
     assert_eq!(
         dir.rejected(),
-        "the store in DIR was written by format 1, this muster reads 2; run the muster version that wrote it"
+        "the store in DIR was written by format 1, this muster reads 2; run the muster version \
+         that wrote it"
     );
     fs::write(dir.path().join(MARKER), "something else\n").unwrap();
     assert!(

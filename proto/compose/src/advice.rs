@@ -105,7 +105,8 @@ fn read_only_socket(spec: &ServiceSpec) -> Option<String> {
     let mount = mounts.find(|mount| mount.source.api_socket() == Some(ApiSocket::Full))?;
     (name == Some("traefik")).then(|| {
         format!(
-            "Traefik only reads, but Docker's socket lets it change the whole cluster, even with :ro; mount {}:{} instead",
+            "Traefik only reads, but Docker's socket lets it change the whole cluster, even with \
+             :ro; mount {}:{} instead",
             ApiSocket::READ_ONLY,
             mount.target
         )
@@ -118,18 +119,21 @@ fn advice(breach: &PracticeViolation) -> Option<(&'static str, String)> {
         PracticeViolation::NoVersion { image } => (
             ".image",
             format!(
-                "{image} has no version tag, so deployments may get different images; add a version tag"
+                "{image} has no version tag, so deployments may get different images; add a \
+                 version tag"
             ),
         ),
         PracticeViolation::NoHealthCheck => (
             "",
-            "there is no health check, so connections go to a task as soon as it runs; add healthcheck, unless the image \
-             has one"
+            "there is no health check, so connections go to a task as soon as it runs; add \
+             healthcheck, unless the image has one"
                 .to_owned(),
         ),
         PracticeViolation::NoMemoryLimit => (
             "",
-            "there is no memory limit, so the cluster's default applies; set deploy.resources.limits.memory".to_owned(),
+            "there is no memory limit, so the cluster's default applies; set \
+             deploy.resources.limits.memory"
+                .to_owned(),
         ),
         PracticeViolation::Root { user } => (
             ".user",
@@ -139,8 +143,8 @@ fn advice(breach: &PracticeViolation) -> Option<(&'static str, String)> {
         PracticeViolation::PlainPasswords { variables } => (
             ".environment",
             format!(
-                "everyone who can inspect the service can read {}; put the values into secrets, and let the application read their \
-                 files",
+                "everyone who can inspect the service can read {}; put the values into secrets, \
+                 and let the application read their files",
                 variables.join(", ")
             ),
         ),

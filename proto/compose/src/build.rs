@@ -114,9 +114,17 @@ impl Build {
                             .or(item.text_of("source"))
                             .unwrap_or_default();
                         match stack.build_secrets.get(name) {
-Some(source) => flags.push(format!("--secret=id={},{source}", item.text_of("target").unwrap_or(name))),
-None => findings.error(item.at, &path, "there is no such secret with a file or an environment variable; add it below secrets: at the top level"),
-}
+                            Some(source) => flags.push(format!(
+                                "--secret=id={},{source}",
+                                item.text_of("target").unwrap_or(name)
+                            )),
+                            None => findings.error(
+                                item.at,
+                                &path,
+                                "there is no such secret with a file or an environment variable; \
+                                 add it below secrets: at the top level",
+                            ),
+                        }
                     }
                 }
                 (_, _) => findings.warning(
@@ -168,7 +176,15 @@ None => findings.error(item.at, &path, "there is no such secret with a file or a
             return findings.warning(at, path, text);
         };
         for image in unpinned_bases(&text, self.node.get("args")) {
-            findings.advice(at, None, path, format!("the base image {image} names no version, so two builds can differ; name one in FROM"));
+            findings.advice(
+                at,
+                None,
+                path,
+                format!(
+                    "the base image {image} names no version, so two builds can differ; name one \
+                     in FROM"
+                ),
+            );
         }
         let ignores = [
             ".dockerignore",
@@ -180,7 +196,13 @@ None => findings.error(item.at, &path, "there is no such secret with a file or a
                 .read(&context.join(name), DOCKERFILE_BYTES_MAX)
                 .is_err()
         }) {
-            findings.advice(at, None, path, "the context has no .dockerignore, so .git and secrets can get into the image; add one");
+            findings.advice(
+                at,
+                None,
+                path,
+                "the context has no .dockerignore, so .git and secrets can get into the image; \
+                 add one",
+            );
         }
     }
 }
@@ -262,7 +284,9 @@ impl PartialEq for Build {
 mod tests {
     #[test]
     fn only_base_images_without_a_version_are_found() {
-        let text = "ARG TAG=latest\r\nFROM --platform=x node:${TAG} AS Build\r\nfrom \\\r\n debian\nFROM build\nFROM scratch\nFROM a:1\nFROM $X\nfrom os import path\n# FROM b";
+        let text = "ARG TAG=latest\r\nFROM --platform=x node:${TAG} AS Build\r\nfrom \\\r\n \
+                    debian\nFROM build\nFROM scratch\nFROM a:1\nFROM $X\nfrom os import path\n# \
+                    FROM b";
         assert_eq!(
             Vec::from_iter(super::unpinned_bases(text, None)),
             ["debian", "node:latest"]

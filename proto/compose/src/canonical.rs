@@ -222,7 +222,8 @@ fn names(
     for item in list {
         let Some(name) = item.as_text() else {
             let text = format!(
-                "an entry is {}, but a list has only names; remove the dashes to give an entry settings",
+                "an entry is {}, but a list has only names; remove the dashes to give an entry \
+                 settings",
                 item.kind()
             );
             findings.error(item.at, &format!("{path}.{key}"), text);
@@ -263,8 +264,8 @@ fn mapping(map: &mut Map, key: &str, path: &str, findings: &mut Findings) {
             if key == "environment" && is_number {
                 // The value may be a password.
                 let text = format!(
-                    "the value of {name} stays as written; docker reads a number there and writes it in another way, so put it in \
-                     quotes"
+                    "the value of {name} stays as written; docker reads a number there and writes \
+                     it in another way, so put it in quotes"
                 );
                 findings.warning(at, &format!("{path}.{key}"), text);
             }

@@ -69,7 +69,8 @@ pub fn on_hosts(stack: &Stack) -> BTreeSet<String> {
 #[must_use]
 pub fn describe_on_host(name: &str) -> String {
     format!(
-        "volume {name} is pinned to the node that has its files, or else to that of its first task, unless it is on a shared file system"
+        "volume {name} is pinned to the node that has its files, or else to that of its first \
+         task, unless it is on a shared file system"
     )
 }
 
@@ -89,7 +90,11 @@ pub fn warn(stack: &Stack, findings: &mut Findings) {
     for (key, service) in &stack.services {
         let path = format!("services.{key}.volumes");
         let spec = &service.spec;
-        let is_anonymous = |mount: &&Mount| matches!(&mount.source, MountSource::Volume { name, .. } if name.is_empty());
+        let is_anonymous = |mount: &&Mount| {
+            matches!(
+                &mount.source, MountSource::Volume { name, .. } if name.is_empty()
+            )
+        };
         for mount in spec
             .task
             .container
@@ -99,7 +104,8 @@ pub fn warn(stack: &Stack, findings: &mut Findings) {
             .filter(|mount| !mount.read_only)
         {
             let text = format!(
-                "the data in {} is lost with each task, because its volume has no name; name one if the data matters",
+                "the data in {} is lost with each task, because its volume has no name; name one \
+                 if the data matters",
                 mount.target
             );
             findings.warning(service.at, &path, text);
@@ -115,7 +121,8 @@ pub fn warn(stack: &Stack, findings: &mut Findings) {
             .filter(|_| spec.update.order == UpdateOrder::StartFirst)
         {
             let text = format!(
-                "the old and the new task both write to {} during an update; remove start-first unless the application allows that",
+                "the old and the new task both write to {} during an update; remove start-first \
+                 unless the application allows that",
                 mount.target
             );
             findings.warning(
@@ -174,7 +181,8 @@ fn exposed(
     };
     let Some(mount) = spec.task.container.mounts.iter().find(covers) else {
         return Some(format!(
-            "the data in {directory} is in no volume, and is lost with each task; mount a named volume there"
+            "the data in {directory} is in no volume, and is lost with each task; mount a named \
+             volume there"
         ));
     };
     if spec.mode.is_global() || !spec.task.placement.constraints.is_empty() {
@@ -195,6 +203,7 @@ fn exposed(
         return None;
     }
     Some(format!(
-        "the data in {what} stays behind when a task moves to another node; use a named volume for each replica, or add a placement constraint"
+        "the data in {what} stays behind when a task moves to another node; use a named volume \
+         for each replica, or add a placement constraint"
     ))
 }

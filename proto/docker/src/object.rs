@@ -27,7 +27,10 @@ macro_rules! objects {
         #[serde(rename_all = "PascalCase", default)]
         pub struct $name {
             $(
-                #[serde(deserialize_with = "crate::object::or_default", skip_serializing_if = "crate::object::is_default")]
+                #[serde(
+                    deserialize_with = "crate::object::or_default",
+                    skip_serializing_if = "crate::object::is_default"
+                )]
                 $(#[$rule])*
                 pub $field: $kind,
             )*

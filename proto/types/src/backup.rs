@@ -1,7 +1,7 @@
 //! Settings of backups.
 //!
-//! They are a field of the volume. A service writes them as labels, because a change of labels replaces no container, is part
-//! of a stack's revision, and passes through Docker's API.
+//! They are a field of the volume. A service writes them as labels, because a change of labels
+//! replaces no container, is part of a stack's revision, and passes through Docker's API.
 
 pub mod group;
 mod location;

@@ -85,11 +85,13 @@ impl fmt::Display for ClosedPort {
         }
         match &self.reason {
             ClosedReason::InUse => out.write_str(
-                " is already in use by another process on this host; stop that process or publish another port",
+                " is already in use by another process on this host; stop that process or publish \
+                 another port",
             ),
             ClosedReason::Other(error) => write!(
                 out,
-                " cannot be opened on this host: {error}; fix the cause there or publish another port"
+                " cannot be opened on this host: {error}; fix the cause there or publish another \
+                 port"
             ),
         }
     }

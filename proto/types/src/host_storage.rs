@@ -103,11 +103,13 @@ fn is_bind(options: &BTreeMap<String, String>) -> bool {
 /// Returns false for the root, for sockets, and for the paths of the host's system.
 pub(crate) fn can_have_data(path: &str) -> bool {
     let path = Path::new(path);
+    let is_below = |system: &&str| path.starts_with(system);
+    // udisks mounts disks in /run/media.
+    let is_of_system = SYSTEM_PATHS.iter().any(is_below) && !path.starts_with("/run/media");
     path.is_absolute()
         && path.parent().is_some()
         && path.extension().is_none_or(|ending| ending != "sock")
-        // udisks mounts disks there.
-        && (path.starts_with("/run/media") || !SYSTEM_PATHS.iter().any(|system| path.starts_with(system)))
+        && !is_of_system
 }
 
 /// Returns whether the name of a volume is the source of a bind mount.

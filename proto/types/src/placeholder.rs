@@ -25,10 +25,11 @@ use crate::{
 };
 
 /// Advice for users whose placeholder does not exist.
-pub const ACCEPTED: &str = "use {{.Service.ID}}, {{.Service.Name}}, {{.Service.Labels}}, {{index .Service.Labels \"KEY\"}}, \
-                            {{.Node.ID}}, {{.Node.Hostname}}, {{.Node.Platform.OS}}, {{.Node.Platform.Architecture}}, \
-                            {{.Task.ID}}, {{.Task.Name}} or {{.Task.Slot}}, also with if … else … end, eq, ne, and, or, not, \
-                            printf and join; write {{\"{{\"}} for literal braces";
+pub const ACCEPTED: &str = "use {{.Service.ID}}, {{.Service.Name}}, {{.Service.Labels}}, {{index \
+                            .Service.Labels \"KEY\"}}, {{.Node.ID}}, {{.Node.Hostname}}, \
+                            {{.Node.Platform.OS}}, {{.Node.Platform.Architecture}}, {{.Task.ID}}, \
+                            {{.Task.Name}} or {{.Task.Slot}}, also with if … else … end, eq, ne, \
+                            and, or, not, printf and join; write {{\"{{\"}} for literal braces";
 
 /// Maximum size of a filled template. The kernel takes no longer environment variable.
 const FILLED_BYTES_MAX: usize = 128 << 10;
@@ -652,7 +653,22 @@ mod tests {
     proptest::proptest! {
         #[test]
         fn no_template_panics_or_grows_without_bound(parts in proptest::collection::vec(proptest::sample::select(&[
-            "{{", "}}", "if ", "else", "end", "(", ")", " | ", "printf ", "join ", "eq ", "not ", "index ", "\"%999999999d\"", "\"é\"", "\"",
+            "{{",
+            "}}",
+            "if ",
+            "else",
+            "end",
+            "(",
+            ")",
+            " | ",
+            "printf ",
+            "join ",
+            "eq ",
+            "not ",
+            "index ",
+            "\"%999999999d\"",
+            "\"é\"",
+            "\"",
             " 1", "-", " ", ".Task.Slot ", ".Service.Labels ", "`",
         ][..]), 0..24)) {
             let (template, labels) = (parts.concat(), labels());

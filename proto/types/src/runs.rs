@@ -191,16 +191,20 @@ pub(crate) fn check(spec: &ServiceSpec) -> Result<(), String> {
     {
         Schedule::new(&schedule.cron, &schedule.time_zone).map_err(|error| error.to_string())?;
         if !spec.mode.is_job() {
-            return Err("only a job has a schedule; remove the service, and create it again with the schedule".to_owned());
+            return Err(
+                "only a job has a schedule; remove the service, and create it again with the \
+                 schedule"
+                    .to_owned(),
+            );
         }
     }
     if duration(labels, HOOK_TIMEOUT).map_err(|error| error.to_string())? == Some(Duration::ZERO) {
         return Err("before_update has no time to run; give it a timeout like 5m".to_owned());
     }
     match (labels.contains_key(HOOK_COMMAND), hook_command(labels)) {
-        (true, None) => Err(
-            "before_update has no command; write one like [\"rails\", \"db:migrate\"]".to_owned(),
-        ),
+        (true, None) => Err("before_update has no command; write one like [\"rails\", \
+                             \"db:migrate\"]"
+            .to_owned()),
         (true, Some(_)) if spec.mode.is_job() => {
             Err("a job has no rollouts; remove before_update".to_owned())
         }

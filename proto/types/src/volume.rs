@@ -38,7 +38,8 @@ pub fn scope_label(path: &str) -> String {
 pub enum Pinning {
     /// The first task pins the volume.
     Always,
-    /// Several replicas use one name, or the mount only reads a path. They follow a volume that something else has pinned.
+    /// Several replicas use one name, or the mount only reads a path. They follow a volume that
+    /// something else has pinned.
     IfPinned,
     /// Each node has a volume of its own.
     Never,
@@ -251,7 +252,8 @@ pub enum VolumeCopy {
     Superseded(Marker),
     /// A volume on a path or a device, for which no service names the options.
     OnDevice,
-    /// The remaining ones are about [`HostStorage`] without a marker. This is a network file system, a socket or a device.
+    /// The remaining ones are about [`HostStorage`] without a marker. This is a network file
+    /// system, a socket or a device.
     Shared,
     Empty,
     /// Equal digests stand for equal files. Many files have none.

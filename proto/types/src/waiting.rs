@@ -236,7 +236,8 @@ impl FilterFailure {
                 format!("{has} too few free devices of the kind {class}")
             }
             FilterFailure::TooOld => format!(
-                "{has} a muster that does not know all settings of the task yet; update muster there if this lasts"
+                "{has} a muster that does not know all settings of the task yet; update muster \
+                 there if this lasts"
             ),
             FilterFailure::Platform(platforms) => {
                 let platforms: Vec<String> = platforms.iter().map(ToString::to_string).collect();
@@ -266,32 +267,47 @@ impl fmt::Display for WaitingOn {
                 out.write_str("no node fits: ")?;
                 for (place, (count, rejection)) in rejections.iter().enumerate() {
                     let separator = if place == 0 { "" } else { "; " };
-                    write!(out, "{separator}{} {}", subject(*count, *nodes), rejection.describe_for(*count))?;
+                    write!(
+                        out,
+                        "{separator}{} {}",
+                        subject(*count, *nodes),
+                        rejection.describe_for(*count)
+                    )?;
                 }
                 Ok(())
             }
             WaitingOn::Volume { name, obstacle } => out.write_str(&obstacle.describe(name)),
-WaitingOn::NoNodes => out.write_str("no node has joined with a working agent"),
+            WaitingOn::NoNodes => out.write_str("no node has joined with a working agent"),
             WaitingOn::RestartDelay { until } => write!(out, "restart delayed until {until}"),
             WaitingOn::Predecessor => out.write_str("the slot's previous task has not stopped"),
             WaitingOn::RestartsUsedUp { max_attempts } => {
-                write!(out, "all {max_attempts} restarts are used up; update the service, or use --force")
+                write!(
+                    out,
+                    "all {max_attempts} restarts are used up; update the service, or use --force"
+                )
             }
             WaitingOn::Isolation { until } => {
-                write!(out, "the slot's previous task is on a node that is cut off, which stops it by {until}")
+                write!(
+                    out,
+                    "the slot's previous task is on a node that is cut off, which stops it by \
+                     {until}"
+                )
             }
             WaitingOn::Turn => out.write_str("other tasks of this service move first"),
             WaitingOn::Outage { until: Some(until) } => {
-                write!(out, "many nodes went down at once; unless more follow it is replaced at {until}")
+                write!(
+                    out,
+                    "many nodes went down at once; unless more follow it is replaced at {until}"
+                )
             }
             WaitingOn::Outage { until: None } => out.write_str(
-                "most nodes went down at once, so it is not replaced until some return; drain or remove those that will \
-                 not",
+                "most nodes went down at once, so it is not replaced until some return; drain or \
+                 remove those that will not",
             ),
             WaitingOn::NoAddress { network, subnet } => write!(
                 out,
-                "network {network} has no free address left in {subnet}; use fewer replicas, or a network with a larger \
-                 subnet"
+                "network {network} has no free address left in {subnet}; use fewer replicas, or a \
+                 network with a larger subnet"
             ),
         }
     }
@@ -341,7 +357,8 @@ mod tests {
             ),
             (
                 5,
-                "no node fits: all 5 have too little memory (64GiB requested, 23.5GiB free at most)",
+                "no node fits: all 5 have too little memory (64GiB requested, 23.5GiB free at \
+                 most)",
             ),
         ];
         for (nodes, expected) in cases {

@@ -59,7 +59,12 @@ pub fn present() -> Result<(), String> {
 pub fn isolate() -> anyhow::Result<()> {
     unshare(CloneFlags::CLONE_NEWNET | CloneFlags::CLONE_NEWNS)
         .context("cannot create namespaces; run this command as root")?;
-    shell("mount --make-rprivate /; mkdir -p /run/netns; mount -t tmpfs netns /run/netns; ip link set lo up", &[]).map(drop)
+    shell(
+        "mount --make-rprivate /; mkdir -p /run/netns; mount -t tmpfs netns /run/netns; ip link \
+         set lo up",
+        &[],
+    )
+    .map(drop)
 }
 
 impl Hosts {
@@ -175,7 +180,8 @@ impl Hosts {
         NetworkNamespace::named(self.namespace(host)).command(executable)
     }
 
-    /// Removes the default routes, so no program on the hosts reaches a public server. `muster init` then needs an address.
+    /// Removes the default routes, so no program on the hosts reaches a public server. `muster
+    /// init` then needs an address.
     pub fn remove_routes_out(&self) {
         for host in 0..self.count() {
             let removed = self

@@ -3,7 +3,8 @@
 //! As root, that process also has its own network, firewall, mounts, cgroups and disk, and no route out. It cannot see
 //! the machine's Docker Engine. Everything that it leaves is removed, however it or the test harness exits.
 //!
-//! The test's executable runs twice: [`outside`] starts it again for this one test, and [`inside`] runs the test's body.
+//! The test's executable runs twice: [`outside`] starts it again for this one test, and [`inside`]
+//! runs the test's body.
 
 mod inside;
 mod outside;

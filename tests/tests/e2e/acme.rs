@@ -50,8 +50,14 @@ impl AcmeSite {
             &format!("IP:{address},IP:127.0.0.1"),
         );
         let config = serde_json::json!({"pebble": {
-            "listenAddress": "127.0.0.1:14001", "managementListenAddress": "127.0.0.1:15000", "certificate": certificate, "privateKey": key,
-            "httpPort": http_port, "tlsPort": 443, "certificateValidityPeriod": validity_seconds, "domainBlocklist": ["blocked.example.com"],
+            "listenAddress": "127.0.0.1:14001",
+            "managementListenAddress": "127.0.0.1:15000",
+            "certificate": certificate,
+            "privateKey": key,
+            "httpPort": http_port,
+            "tlsPort": 443,
+            "certificateValidityPeriod": validity_seconds,
+            "domainBlocklist": ["blocked.example.com"],
             "externalAccountBindingRequired": true, "externalAccountMACKeys": {"shop": BINDING_KEY},
         }});
         fs::write(site.file("pebble.json"), config.to_string()).unwrap();
@@ -80,7 +86,10 @@ impl AcmeSite {
         site.curl(&["https://127.0.0.1:14000/dir"]);
         site.resolve_to(&address.to_string());
         site.root = site.curl(&["https://127.0.0.1:15000/roots/0"]);
-        site.muster(&format!("cluster update --acme-directory https://{address}:14000/dir --acme-ca-file {certificate} --acme-eab shop:{BINDING_KEY}"));
+        site.muster(&format!(
+            "cluster update --acme-directory https://{address}:14000/dir --acme-ca-file \
+             {certificate} --acme-eab shop:{BINDING_KEY}"
+        ));
         site.muster("service create -d --name web --replicas 0 app:1");
         site
     }

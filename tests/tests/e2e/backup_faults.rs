@@ -78,7 +78,8 @@ fn a_store_that_is_full_read_only_or_damaged_fails_the_backup() {
     fails(&lab, "volume backup db", "packs are missing");
     shell(
         &store,
-        "cp -a intact/. volumes/db/data; echo rot | dd conv=notrunc seek=9 of=$(find volumes/db/data -type f -size +1000k)",
+        "cp -a intact/. volumes/db/data; echo rot | dd conv=notrunc seek=9 of=$(find \
+         volumes/db/data -type f -size +1000k)",
     );
     fails(&lab, "volume backup db", "does not read back");
     lab.shell("app", "echo second >/v/rows");

@@ -15,8 +15,9 @@ use crate::{
 };
 
 /// Like a database and its log, the two counters never differ by more than one.
-const WRITER: &str = "trap 'exit 0' TERM; n=0; [ ! -e /db/n ] || { echo $(($(cat /redo/n) - $(cat /db/n))) >/tmp/gap; n=$(cat /redo/n); }; \
-    while :; do n=$((n + 1)); for v in redo db; do echo $n >/$v/new; mv /$v/new /$v/n; done; sleep 0.02; done";
+const WRITER: &str = "trap 'exit 0' TERM; n=0; [ ! -e /db/n ] || { echo $(($(cat /redo/n) - $(cat \
+                      /db/n))) >/tmp/gap; n=$(cat /redo/n); }; while :; do n=$((n + 1)); for v in \
+                      redo db; do echo $n >/$v/new; mv /$v/new /$v/n; done; sleep 0.02; done";
 
 #[muster_lab::test(full(embedded, docker))]
 fn a_database_and_its_log_are_backed_up_at_one_moment_and_restored_together() {
@@ -144,7 +145,8 @@ fn volumes_with_one_schedule_share_their_runs_and_others_stay_apart() {
         }
     }
     arguments.push(lab.image.clone());
-    let mounts = "--mount source=db,target=/db --mount source=redo,target=/redo --mount source=cache,target=/cache";
+    let mounts = "--mount source=db,target=/db --mount source=redo,target=/redo --mount \
+                  source=cache,target=/cache";
     lab.create_with(
         "db",
         mounts,
@@ -175,7 +177,8 @@ fn the_holes_of_a_terabyte_are_not_read() {
     let write = |file: &str, block: u64| {
         format!("dd if=/v/large of=/v/{file} bs=4097 seek={block} conv=notrunc")
     };
-    let read = "for b in 0 100000000; do dd if=/v/sub/map bs=4097 skip=$b count=600; done | md5sum; stat -c %s /v/sub/map; md5sum /v/small";
+    let read = "for b in 0 100000000; do dd if=/v/sub/map bs=4097 skip=$b count=600; done | \
+                md5sum; stat -c %s /v/sub/map; md5sum /v/small";
     lab.shell(
         "app",
         &format!(

@@ -61,7 +61,11 @@ fn backups_on_demand_and_scheduled_ones_do_not_displace_each_other() {
     let made = lab.muster("volume inspect --format {{.Backup.SucceededAt}} db");
     set("schedule=* * * * *");
     // The due time alone can take most of one wait.
-    lab.until_shown("events --since 1h --until 0s --filter type=volume --filter event=start --format {{.Action}}", "start\nstart");
+    lab.until_shown(
+        "events --since 1h --until 0s --filter type=volume --filter event=start --format \
+         {{.Action}}",
+        "start\nstart",
+    );
     set("schedule=@yearly");
     wait::until("the scheduled backup", || {
         let latest = lab.muster("volume inspect --format {{.Backup.SucceededAt}} db");
@@ -197,11 +201,15 @@ fn an_admin_sets_the_backups_of_a_volume_unless_labels_do() {
     );
 
     lab.until_shown(
-        "service update --dry-run --mount-add source=log,target=/log --label-add muster.backup.db.store=nas app",
+        "service update --dry-run --mount-add source=log,target=/log --label-add \
+         muster.backup.db.store=nas app",
         "volume log does not get the same backups as db",
     );
 
-    lab.muster("service update --label-add muster.backup.db.store=nas --label-add muster.backup.db.schedule=@yearly app");
+    lab.muster(
+        "service update --label-add muster.backup.db.store=nas --label-add \
+         muster.backup.db.schedule=@yearly app",
+    );
     let other = "--mount source=db,target=/v --label muster.backup.db.store=nas";
     fails(
         &lab,

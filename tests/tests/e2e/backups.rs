@@ -20,8 +20,10 @@ use muster_tests::{
 };
 use rustix::fs::{XattrFlags, lsetxattr};
 
-const TREE: &str = "mkdir -p a/b empty && echo one >a/file && ln a/file a/b/link && ln -s /nowhere dangling && : >nothing &&
-    head -c 1500000 /dev/urandom >random && mkfifo fifo && mknod null c 1 3 && chown -h 1234:567 a/file dangling . &&
+const TREE: &str = "mkdir -p a/b empty && echo one >a/file && ln a/file a/b/link && ln -s \
+                    /nowhere dangling && : >nothing &&
+    head -c 1500000 /dev/urandom >random && mkfifo fifo && mknod null c 1 3 && chown -h 1234:567 \
+                    a/file dangling . &&
     chmod 4750 a/file && chmod 3770 a/b && chmod 710 . && touch -d '1969-07-20 20:17:40.5' nothing";
 
 fn fill(data: &Path) {
@@ -172,7 +174,8 @@ fn restic_reads_each_kind_of_backup_and_restores_and_moves_keep_every_file() {
 #[muster_lab::test(gate(embedded), full(docker))]
 fn rows_survive_an_update_a_move_and_a_restore_with_one_writer() {
     // Like a database, it writes its last row while it stops.
-    const WRITER: &str = "trap 'sleep 1; echo stop >>/v/rows; exit' TERM; echo start >>/v/rows; touch /tmp/up; sleep 1000 & wait";
+    const WRITER: &str = "trap 'sleep 1; echo stop >>/v/rows; exit' TERM; echo start >>/v/rows; \
+                          touch /tmp/up; sleep 1000 & wait";
     require!(busybox::present());
     let lab = BusyboxCluster::make(binary(), 2);
     let [first, second] = [0, 1].map(|host| lab.cluster[host].node_id());

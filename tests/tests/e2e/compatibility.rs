@@ -106,7 +106,13 @@ fn empty_volumes_get_the_files_and_the_owner_of_the_image() {
         "backup",
         "--health-cmd true --mount source=data,target=/backup IMAGE",
     );
-    lab.create("db", &format!("--health-cmd true --mount source=data,target=/data --mount source=bound,target=/bound,{options} {image}"));
+    lab.create(
+        "db",
+        &format!(
+            "--health-cmd true --mount source=data,target=/data --mount \
+                               source=bound,target=/bound,{options} {image}"
+        ),
+    );
     assert_eq!(
         lab.shell(
             "db",
@@ -134,7 +140,8 @@ fn mounts_follow_dangling_links_and_keep_their_options() {
         &format!("type=bind,source={directory}/zone,target=/etc/localtime"),
         "source=data,target=/data",
         &format!(
-            "source=fixed,target=/fixed,volume-nocopy,volume-opt=type=none,\"volume-opt=o=bind,ro\",volume-opt=device={directory}"
+            "source=fixed,target=/fixed,volume-nocopy,volume-opt=type=none,\
+             \"volume-opt=o=bind,ro\",volume-opt=device={directory}"
         ),
         "type=tmpfs,target=/run,tmpfs-exec,tmpfs-uid=1000",
         "type=bind,source=/dev,target=/devices,readonly",

@@ -33,7 +33,13 @@ fn a_port_in_host_mode_leads_to_the_present_container() {
         ("plain", 8000, ""),
         ("behind", 8001, "--network back --network front"),
     ] {
-        lab.create(name, &format!("{networks} --health-cmd true --update-monitor 0s -p published={port},target=80,mode=host IMAGE"));
+        lab.create(
+            name,
+            &format!(
+                "{networks} --health-cmd true --update-monitor 0s -p \
+                 published={port},target=80,mode=host IMAGE"
+            ),
+        );
         for _ in 0..3 {
             let own = lab.shell(name, "hostname");
             wait::until("the port to lead to the new container", || {
@@ -55,7 +61,8 @@ fn idle_connections_delay_no_stop_and_the_process_gets_its_grace_period() {
     lab.muster("network create app");
     let slow = |seconds: u32| {
         format!(
-            "trap 'sleep {seconds}; echo clean; exit' TERM; {ECHO} & while :; do sleep 1000 & wait $!; done"
+            "trap 'sleep {seconds}; echo clean; exit' TERM; {ECHO} & while :; do sleep 1000 & \
+             wait $!; done"
         )
     };
     for (name, port, grace, seconds) in [("patient", 7000, "10m", 0), ("slow", 7001, "12s", 6)] {
@@ -101,7 +108,8 @@ fn connections_to_a_task_on_a_lost_host_are_reset() {
     ];
     for (name, server, delay) in clients {
         let script = format!(
-            "mkfifo /tmp/in; while echo ping; do {delay}; done >/tmp/in & nc {server} 7 </tmp/in; echo closed; sleep 1000"
+            "mkfifo /tmp/in; while echo ping; do {delay}; done >/tmp/in & nc {server} 7 </tmp/in; \
+             echo closed; sleep 1000"
         );
         lab.create_with(
             name,

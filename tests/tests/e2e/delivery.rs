@@ -17,7 +17,8 @@ services:
     build: {context: app, args: [MESSAGE]}
     deploy: {mode: global, update_config: {monitor: 1s, parallelism: 0}, rollback_config: {monitor: 1s, parallelism: 0}}
 "#;
-const DOCKERFILE: &str = "FROM scratch\nADD root.tar /\nCOPY version /\nARG MESSAGE\nENV PATH=/bin MESSAGE=$MESSAGE\nCMD [\"serve\"]\n";
+const DOCKERFILE: &str = "FROM scratch\nADD root.tar /\nCOPY version /\nARG MESSAGE\nENV \
+                          PATH=/bin MESSAGE=$MESSAGE\nCMD [\"serve\"]\n";
 const BUILDAH: &str = r#"printf '[storage]\ndriver="vfs"\nrunroot="%s/run"\ngraphroot="%s/store"\n' $HOME $HOME >storage.conf
 export CONTAINERS_STORAGE_CONF=$HOME/storage.conf MUSTER_BUILDER=buildah"#;
 
@@ -54,7 +55,10 @@ fn images_get_from_a_dockerfile_to_every_node_and_outlive_a_holder() {
     let deploy =
         format!("{builder}; MESSAGE='a $b' muster stack deploy --build -c compose.yml shop 2>&1");
     laptop.add_token("ci", "--role deployer --stack shop");
-    laptop.ok("muster context use ci; mkdir app; cp root.tar app; echo 1 >app/version; muster -H $SOCKET2 leave");
+    laptop.ok(
+        "muster context use ci; mkdir app; cp root.tar app; echo 1 >app/version; muster -H \
+         $SOCKET2 leave",
+    );
     laptop.write("compose.yml", BUILD);
     laptop.write("app/Dockerfile", DOCKERFILE);
     laptop.ok("muster stack check -c compose.yml | grep 'no .dockerignore'");
@@ -81,7 +85,10 @@ fn images_get_from_a_dockerfile_to_every_node_and_outlive_a_holder() {
         "2\na $b"
     );
 
-    laptop.ok(&format!("{builder}; echo 3 >app/version; $MUSTER_BUILDER build -t tool:1 app; admin service create -q --name tool --mode global tool:1"));
+    laptop.ok(&format!(
+        "{builder}; echo 3 >app/version; $MUSTER_BUILDER build -t tool:1 app; admin service \
+         create -q --name tool --mode global tool:1"
+    ));
     laptop.fails(
         "muster image push --archive image.tar tool:1",
         "muster stack allow shop --image tool",
@@ -98,15 +105,24 @@ fn images_get_from_a_dockerfile_to_every_node_and_outlive_a_holder() {
         "admin image push --archive compose.yml box:1",
         "no tar file",
     );
-    laptop.ok("gzip <image.tar | admin image push --archive - --archive other.tar box:1; admin image ls --cluster | grep s390x");
+    laptop.ok(
+        "gzip <image.tar | admin image push --archive - --archive other.tar box:1; admin image ls \
+         --cluster | grep s390x",
+    );
 
     // A node joins while the copies of one holder are damaged.
     laptop.ok("for blob in $DATA0/agent/blobs/*; do echo x >>$blob; done
         muster -H $SOCKET2 join --advertise-addr $HOST2 --token $(admin join-token -q worker) $HOST0");
-    laptop.until("muster service ls | grep 3/3; admin image ls --cluster --format '{{.Holders}}' | grep -c ',.*,' | grep -x 4");
+    laptop.until(
+        "muster service ls | grep 3/3; admin image ls --cluster --format '{{.Holders}}' | grep -c \
+         ',.*,' | grep -x 4",
+    );
     let lost = laptop.cluster[1].node_id();
     laptop.cluster[1].stop();
-    laptop.ok(&format!("admin node rm --force {lost}; muster stack rollback shop; admin service create -q --name box --mode global box:1"));
+    laptop.ok(&format!(
+        "admin node rm --force {lost}; muster stack rollback shop; admin service create -q --name \
+         box --mode global box:1"
+    ));
     assert_eq!(laptop.ok("muster exec shop_web cat /version"), "1");
     laptop.ok("admin image rm --cluster box:1; admin image ls --cluster | grep 'box:<none>'");
 }
@@ -136,7 +152,10 @@ fn jobs_run_on_their_schedule_by_hand_and_before_an_update() {
     require!(busybox::present());
     let mut laptop = laptop(NODES);
     laptop.write("compose.yml", RUNS);
-    laptop.ok("echo hunter2 >key; admin image push --archive image.tar box:1; VERSION=1 admin stack deploy -c compose.yml shop");
+    laptop.ok(
+        "echo hunter2 >key; admin image push --archive image.tar box:1; VERSION=1 admin stack \
+         deploy -c compose.yml shop",
+    );
     let client = laptop.spawn(
         NODES,
         "admin service run shop_report -- sh -c 'trap \"\" HUP; echo up; sleep 999' >said",
@@ -154,15 +173,27 @@ fn jobs_run_on_their_schedule_by_hand_and_before_an_update() {
     assert!(said.contains("migrating to bad"), "{said}");
     assert_eq!(laptop.ok(running), task);
     laptop.ok("admin stack rollback shop 1");
-    assert_eq!(laptop.ok("echo in | admin service run -i shop_web -- sh -c 'cat - /data/schema /run/secrets/key; wget -qO/dev/null web && exit 7' || echo $?"), "in\n1\n2\nhunter2\n7");
-    laptop.ok("mkfifo keys; script -qec \"muster -H $SOCKET1 service run -it shop_web tty\" /dev/null <>keys | grep /dev/pts");
+    assert_eq!(
+        laptop.ok(
+            "echo in | admin service run -i shop_web -- sh -c 'cat - /data/schema \
+             /run/secrets/key; wget -qO/dev/null web && exit 7' || echo $?"
+        ),
+        "in\n1\n2\nhunter2\n7"
+    );
+    laptop.ok(
+        "mkfifo keys; script -qec \"muster -H $SOCKET1 service run -it shop_web tty\" /dev/null \
+         <>keys | grep /dev/pts",
+    );
 
     laptop.fails(
         "admin service create --schedule '0 0 30 2 *' box:1",
         "that day never comes",
     );
     laptop.fails("admin job start shop_web", "has no schedule");
-    laptop.ok("admin service create --name slow --schedule @yearly --schedule-timeout 2s box:1; admin job pause slow");
+    laptop.ok(
+        "admin service create --name slow --schedule @yearly --schedule-timeout 2s box:1; admin \
+         job pause slow",
+    );
     laptop.fails("admin job start slow", "run 1 timed out");
     laptop.ok("admin service update --schedule-timeout 0 --args 'sh -c \"echo why; exit 3\"' slow");
     laptop.fails("admin job start slow", "run 2 failed: exit code 3");
@@ -172,7 +203,10 @@ fn jobs_run_on_their_schedule_by_hand_and_before_an_update() {
     laptop.cluster[leader].restart();
     laptop.until("admin service update --args true slow");
     laptop.ok("admin job start slow; admin job ls | grep 'slow.*paused.*succeeded'");
-    laptop.until("admin job logs --run 2 slow | grep why; admin job runs shop_report | grep ':00.* succeeded'; admin job logs shop_report | grep hunter2");
+    laptop.until(
+        "admin job logs --run 2 slow | grep why; admin job runs shop_report | grep ':00.* \
+         succeeded'; admin job logs shop_report | grep hunter2",
+    );
     laptop.until("admin service ls -q | wc -l | grep -x 3");
 }
 
@@ -224,16 +258,33 @@ fn privileges_need_the_consent_of_the_cluster_and_each_card_goes_to_one_task() {
         admin service create -d --name absent --device /dev/absent box:1
         admin service create -d --name root --privileged --cap-drop NET_RAW box:1 2>&1 | grep 'keeps the capabilities'"#);
     laptop.until("admin service ps --no-trunc absent | grep '3 .*lack /dev/absent'");
-    laptop.until(if engine::real() == Engine::Embedded { "admin exec root sh -c 'true >/dev/loop-control && mount -t tmpfs x /tmp'" } else {
-// Docker Engine 20.10 starts no such container on a machine whose root lacks a capability.
-"for host in $DOCKER0 $DOCKER1 $DOCKER2; do docker -H $host ps -aq | xargs -r docker -H $host inspect; done | grep '\"Privileged\": true'" });
+    laptop.until(if engine::real() == Engine::Embedded {
+        "admin exec root sh -c 'true >/dev/loop-control && mount -t tmpfs x /tmp'"
+    } else {
+        // Docker Engine 20.10 starts no such container on a machine whose root lacks a capability.
+        "for host in $DOCKER0 $DOCKER1 $DOCKER2; do docker -H $host ps -aq | xargs -r docker -H \
+         $host inspect; done | grep '\"Privileged\": true'"
+    });
 
     let node = laptop.cluster[1].node_id();
-    laptop.ok(&format!("admin service rm root old_app; admin service create -q --name cards --constraint node.id=={node} --generic-resource {class}=1 box:1"));
+    laptop.ok(&format!(
+        "admin service rm root old_app; admin service create -q --name cards --constraint \
+         node.id=={node} --generic-resource {class}=1 box:1"
+    ));
     laptop.cluster[1].kill();
     laptop.cluster[1].restart();
     laptop.ok("admin service scale -d cards=3");
-    laptop.until("admin service ps --no-trunc cards | grep 'too few free devices'; admin service ls | grep 2/3");
-    assert_eq!(laptop.until("admin service ps --format '{{.ID}} {{.CurrentState}}' cards | awk '/Running/ {print $1}' | xargs -ITASK muster -H $SOCKET0 exec TASK /bin/sh -c 'echo $CARD /dev/card* /driv*' | sort"), "0 /dev/card0 /driver\n1 /dev/card1 /driver");
+    laptop.until(
+        "admin service ps --no-trunc cards | grep 'too few free devices'; admin service ls | grep \
+         2/3",
+    );
+    assert_eq!(
+        laptop.until(
+            "admin service ps --format '{{.ID}} {{.CurrentState}}' cards | awk '/Running/ {print \
+             $1}' | xargs -ITASK muster -H $SOCKET0 exec TASK /bin/sh -c 'echo $CARD /dev/card* \
+             /driv*' | sort"
+        ),
+        "0 /dev/card0 /driver\n1 /dev/card1 /driver"
+    );
     laptop.ok("admin service rm cards");
 }

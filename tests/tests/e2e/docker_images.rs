@@ -10,8 +10,8 @@ use muster_tests::{
     laptop::Laptop,
 };
 
-/// The versions share no snapshot. containerd collects that of a replaced image, even while the next build is unpacked on
-/// top of it (moby/buildkit#6521).
+/// The versions share no snapshot. containerd collects that of a replaced image, even while the
+/// next build is unpacked on top of it (moby/buildkit#6521).
 const DOCKERFILE: &str =
     "FROM scratch\nCOPY version /\nADD root.tar /\nENV PATH=/bin\nCMD [\"serve\"]\n";
 const COMPOSE: &str = "services:

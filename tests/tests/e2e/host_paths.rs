@@ -21,8 +21,8 @@ use crate::{
     backup_stores::add_directory,
 };
 
-/// Test hosts share their files. This restarts a daemon with a directory `project` of its own, and returns where the test
-/// finds that.
+/// Test hosts share their files. This restarts a daemon with a directory `project` of its own, and
+/// returns where the test finds that.
 fn separate(lab: &mut BusyboxCluster, host: usize, binary: &str) -> PathBuf {
     let dir = lab.hosts.dir().to_owned();
     let (own, starter) = (
@@ -31,7 +31,8 @@ fn separate(lab: &mut BusyboxCluster, host: usize, binary: &str) -> PathBuf {
     );
     shell(&dir, &format!("mkdir -p project project{host}"));
     let script = format!(
-        "#!/bin/sh\nexec unshare --mount sh -c 'mount --bind {} {}/project && exec \"$@\"' sh {binary} \"$@\"\n",
+        "#!/bin/sh\nexec unshare --mount sh -c 'mount --bind {} {}/project && exec \"$@\"' sh \
+         {binary} \"$@\"\n",
         own.display(),
         dir.display()
     );
@@ -186,7 +187,8 @@ fn a_volume_on_a_disk_of_its_own_is_pinned_and_restored_only_while_that_is_empty
         lab.power_on(0);
     }
     let file = format!(
-        "  db: {{SERVICE, volumes: ['db:/data']}}\nvolumes: {{db: {{driver_opts: {{type: none, o: bind, device: {}}}}}}}\n",
+        "  db: {{SERVICE, volumes: ['db:/data']}}\nvolumes: {{db: {{driver_opts: {{type: none, o: \
+         bind, device: {}}}}}}}\n",
         disk.display()
     );
     deploy(&lab, "1", &file);

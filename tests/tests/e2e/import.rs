@@ -12,7 +12,8 @@ use muster_tests::{
     laptop::{Laptop, NODES},
 };
 
-/// The database holds a lock until two seconds after SIGTERM, and notes a second writer. Virtual addresses would need IPVS.
+/// The database holds a lock until two seconds after SIGTERM, and notes a second writer. Virtual
+/// addresses would need IPVS.
 const COMPOSE: &str = r#"
 version: "3.8"
 services:
@@ -76,10 +77,16 @@ fn a_swarm_is_switched_and_given_back_with_its_data_and_one_writer() {
     laptop.fails(&import("swarm"), "not a Swarm manager");
     laptop.ok(SWARM);
     let label = |host| {
-        laptop.until(&format!("docker -H $DOCKER0 node update --label-add disk=ssd $(docker -H $DOCKER{host} info -f '{{{{.Swarm.NodeID}}}}')"))
+        laptop.until(&format!(
+            "docker -H $DOCKER0 node update --label-add disk=ssd $(docker -H $DOCKER{host} info \
+             -f '{{{{.Swarm.NodeID}}}}')"
+        ))
     };
     label(2);
-    laptop.until("docker -H $DOCKER2 exec $(docker -H $DOCKER2 ps -qf name=shop_db) sh -c 'echo first >>/data/rows'");
+    laptop.until(
+        "docker -H $DOCKER2 exec $(docker -H $DOCKER2 ps -qf name=shop_db) sh -c 'echo first \
+         >>/data/rows'",
+    );
     label(1);
     let rows = || laptop.until("curl -fsm 5 $HOST2:8080/rows");
 
@@ -120,8 +127,14 @@ fn a_swarm_is_switched_and_given_back_with_its_data_and_one_writer() {
         kill_at(&laptop, "switch shop", step);
     }
     laptop.ok(&import("switch proxy"));
-    laptop.until("admin exec shop_db cat /run/secrets/key /site | cmp - <(cat key compose.yml); admin exec proxy wget -qO- db/rows");
-    laptop.ok("admin exec shop_db sh -c 'echo second >>/data/rows'; admin job ls | grep -F '30 2 1 1 * (UTC)'");
+    laptop.until(
+        "admin exec shop_db cat /run/secrets/key /site | cmp - <(cat key compose.yml); admin exec \
+         proxy wget -qO- db/rows",
+    );
+    laptop.ok(
+        "admin exec shop_db sh -c 'echo second >>/data/rows'; admin job ls | grep -F '30 2 1 1 * \
+         (UTC)'",
+    );
     assert_eq!(laptop.ok("docker -H $DOCKER0 service ls -q"), "");
 
     for step in ["stopping", "starting"] {
@@ -134,6 +147,9 @@ fn a_swarm_is_switched_and_given_back_with_its_data_and_one_writer() {
         "still runs in Docker Swarm",
     );
     laptop.ok(&import("switch shop"));
-    laptop.ok("for host in $DOCKER2 $DOCKER1 $DOCKER0; do docker -H $host swarm leave --force; done; admin stack deploy -c compose.yml shop");
+    laptop.ok(
+        "for host in $DOCKER2 $DOCKER1 $DOCKER0; do docker -H $host swarm leave --force; done; \
+         admin stack deploy -c compose.yml shop",
+    );
     assert_eq!(rows(), "first\nsecond");
 }

@@ -14,7 +14,8 @@ fn deploy(daemon: &Daemon, services: usize, replicas: usize) {
     let mut text = "services:\n".to_owned();
     for n in 0..services {
         text.push_str(&format!(
-            "  s{n}: {{image: 'sim:1', scale: {replicas}, environment: {{MUSTER_SIM_LOG: from s{n}}}}}\n"
+            "  s{n}: {{image: 'sim:1', scale: {replicas}, environment: {{MUSTER_SIM_LOG: from \
+             s{n}}}}}\n"
         ));
     }
     let dir = tempfile::tempdir().expect("a directory");

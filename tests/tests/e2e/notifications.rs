@@ -38,7 +38,10 @@ fn a_problem_is_announced_once_and_its_end_too_whatever_other_webhooks_do() {
         ("alive", "heartbeat"),
     ] {
         let url = format!("http://{}:8000/{name}/hunter2", laptop.hosts.address(NODES));
-        laptop.ok(&format!("echo {url} | admin secret create {name} -; admin notify add {name} --url-secret {name} --format {format} --delay 2s"));
+        laptop.ok(&format!(
+            "echo {url} | admin secret create {name} -; admin notify add {name} --url-secret \
+             {name} --format {format} --delay 2s"
+        ));
     }
     laptop.until("admin notify test slack");
     assert!(
@@ -52,8 +55,14 @@ fn a_problem_is_announced_once_and_its_end_too_whatever_other_webhooks_do() {
         "does not name a secret",
     );
 
-    laptop.ok("admin service create -d --name web --restart-condition none --env 'MUSTER_SIM_START_ERROR=<!channel>' app:1");
-    laptop.until("grep '&lt;!channel&gt;' slack; grep 'new problem.* service web' ntfy; grep 'webhook flaky.*500' json; touch repaired");
+    laptop.ok(
+        "admin service create -d --name web --restart-condition none --env \
+         'MUSTER_SIM_START_ERROR=<!channel>' app:1",
+    );
+    laptop.until(
+        "grep '&lt;!channel&gt;' slack; grep 'new problem.* service web' ntfy; grep 'webhook \
+         flaky.*500' json; touch repaired",
+    );
     laptop.until("grep 'service web' flaky; grep 'webhook hangs.*within 10s' json");
     // An election between a post and its record repeats the message, so only the planned one is judged.
     laptop.until("admin notify ls --format '{{.Name}} {{.Open}}' | grep '^json [2-9]'");
@@ -64,7 +73,10 @@ fn a_problem_is_announced_once_and_its_end_too_whatever_other_webhooks_do() {
     laptop.until("grep '\"firing\",\"kind\":\"node-down' json; rm alive");
     laptop.cluster[leader].restart();
     laptop.until("admin service rm web || admin service ls --quiet | wc -l | grep -x 0");
-    laptop.until("grep '\"resolved\",\"kind\":\"node-down' json; grep 'Resolved: service web' json; test -s alive");
+    laptop.until(
+        "grep '\"resolved\",\"kind\":\"node-down' json; grep 'Resolved: service web' json; test \
+         -s alive",
+    );
     let all = laptop.ok(messages);
     assert_eq!(all.trim_end_matches("\nresolved"), before);
     assert!(!before.contains("resolved"), "{all}");

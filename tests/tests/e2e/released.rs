@@ -133,8 +133,8 @@ fn an_update_by_the_first_release_keeps_younger_settings() {
     let file = dir.path().join("password");
     std::fs::write(&file, "secret").expect("a file");
     daemon.ok(&["secret", "create", "password", &file.display().to_string()]);
-    let flags = "--network name=app,alias=www --secret password --add-host db:10.0.0.9 --dns 10.0.0.2 --endpoint-mode dnsrr \
-                 --label team=a --env A=1";
+    let flags = "--network name=app,alias=www --secret password --add-host db:10.0.0.9 --dns \
+                 10.0.0.2 --endpoint-mode dnsrr --label team=a --env A=1";
     let create = ["service", "create", "--quiet", "--name", "web"];
     let flags: Vec<&str> = flags.split_whitespace().collect();
     daemon.ok(&[&create[..], &flags, &["app:1"]].concat());

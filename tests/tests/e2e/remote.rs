@@ -49,7 +49,10 @@ fn ssh_carries_each_command_in_one_connection_to_a_manager_that_works() {
         "muster -H ssh://$HOST0 node ls",
         "Host key verification failed; run `ssh ssh://",
     );
-    laptop.ok("echo \"* $(<host_key.pub)\" >known; muster context add prod ssh://$HOST2 ssh://root@$HOST0");
+    laptop.ok(
+        "echo \"* $(<host_key.pub)\" >known; muster context add prod ssh://$HOST2 \
+         ssh://root@$HOST0",
+    );
     laptop.fails(
         "muster -H ssh://$HOST0 stack deploy -c compose.yml shop",
         "the file is for the context \"prod\"",
@@ -86,7 +89,10 @@ fn ssh_carries_each_command_in_one_connection_to_a_manager_that_works() {
         ));
     }
     laptop.cluster[0].stop();
-    laptop.until("muster service logs shop_web >/dev/null && muster audit --filter by=root | grep 'stack deploy'");
+    laptop.until(
+        "muster service logs shop_web >/dev/null && muster audit --filter by=root | grep 'stack \
+         deploy'",
+    );
     laptop.fails(
         "muster -H ssh://$HOST2,ssh://$HOST0 node ls",
         "no manager can be reached",
@@ -98,11 +104,21 @@ fn ssh_carries_each_command_in_one_connection_to_a_manager_that_works() {
 fn a_token_works_until_it_is_removed_and_the_audit_log_has_its_calls() {
     require!(busybox::present());
     let mut laptop = laptop();
-    laptop.fails("MUSTER_TOKEN=$(admin token create brief --role viewer --expires 1s | tee brief) muster -H https://$HOST0:7443 node ls", "--access-port");
+    laptop.fails(
+        "MUSTER_TOKEN=$(admin token create brief --role viewer --expires 1s | tee brief) \
+                  muster -H https://$HOST0:7443 node ls",
+        "--access-port",
+    );
     let token = laptop.add_token("prod", "--role deployer --stack shop");
-    laptop.ok("muster context use prod; muster stack deploy -c compose.yml shop; muster exec shop_web echo hunter2; muster secret create shop_more key.txt");
+    laptop.ok(
+        "muster context use prod; muster stack deploy -c compose.yml shop; muster exec shop_web \
+         echo hunter2; muster secret create shop_more key.txt",
+    );
     laptop.fails("muster join-token manager", "needs the role admin");
-    laptop.until("! MUSTER_TOKEN=$(<brief) muster -H https://$HOST1:7443 node ls 2>said && grep 'token brief expired' said");
+    laptop.until(
+        "! MUSTER_TOKEN=$(<brief) muster -H https://$HOST1:7443 node ls 2>said && grep 'token \
+         brief expired' said",
+    );
     let altered = |at: usize| {
         format!(
             "{}{}{}",
@@ -134,7 +150,8 @@ fn a_token_works_until_it_is_removed_and_the_audit_log_has_its_calls() {
     laptop.cluster.wait_managers(0, NODES);
 
     let listed = "--format '{{.By}} {{.Action}} {{.Object}} {{.Result}}' | sed 's/@[^ ]*//'";
-    let expected = "prod stack deploy shop ok\nprod exec shop_web.1 ok\nprod secret create shop_more ok\nprod join-token manager denied\nnobody secret rm shop_more ok";
+    let expected = "prod stack deploy shop ok\nprod exec shop_web.1 ok\nprod secret create \
+                    shop_more ok\nprod join-token manager denied\nnobody secret rm shop_more ok";
     laptop.write("expected", &format!("{expected}\n"));
     laptop.until(&format!(
         "admin audit --filter by=prod --filter by=nobody {listed} | sort | diff - <(sort expected)"

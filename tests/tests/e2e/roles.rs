@@ -34,7 +34,10 @@ configs: {site: {content: hunter2}}
 fn two_stacks() -> Laptop {
     let laptop = Laptop::new(binary(), &Engine::Sim, 3);
     laptop.write("compose.yml", COMPOSE);
-    laptop.ok("STACK=shop admin stack deploy -c compose.yml shop; STACK=other admin stack deploy -c compose.yml shop_other");
+    laptop.ok(
+        "STACK=shop admin stack deploy -c compose.yml shop; STACK=other admin stack deploy -c \
+         compose.yml shop_other",
+    );
     laptop.ok("admin stack allow shop --route shop.example.test");
     laptop
 }
@@ -109,25 +112,45 @@ async fn request(admin: &Daemon, caller: &Daemon, rpc: &str, stack: &str) -> Opt
             message!(RemoveServiceRequest { id: new })
         }
         "GetService" | "WatchService" | "ListTasks" | "ServiceLogs" => message!(GetServiceRequest { service: web.id }),
-        "ListJobs" | "StartJob" | "PauseJob" | "ResumeJob" | "CreateRun" | "KeepRun" => message!(JobRequest { service: web.id }),
+        "ListJobs" | "StartJob" | "PauseJob" | "ResumeJob" | "CreateRun" | "KeepRun" =>
+            message!(JobRequest { service: web.id }),
         "BeginPush" | "FinishPush" => message!(PushRequest { name: new }),
         "GetUsage" => message!(UsageRequest { service_ids: [web.id] }),
-        "CreateNetwork" => message!(CreateNetworkRequest { spec: v1::NetworkSpec { name: new, labels, ..Default::default() } }),
+        "CreateNetwork" => message!(
+            CreateNetworkRequest {
+                spec: v1::NetworkSpec { name: new, labels, ..Default::default() }
+            }
+        ),
         "GetNetwork" | "RemoveNetwork" => message!(GetNetworkRequest { network: network }),
-        "CreateFile" => message!(CreateFileRequest { spec: v1::FileSpec { kind, name: new, labels, ..Default::default() } }),
-        "GetFile" | "RemoveFile" | "UpdateFile" => message!(UpdateFileRequest { kind: kind, file: site, labels: labels }),
+        "CreateFile" => message!(
+            CreateFileRequest {
+                spec: v1::FileSpec { kind, name: new, labels, ..Default::default() }
+            }
+        ),
+        "GetFile" | "RemoveFile" | "UpdateFile" => message!(
+            UpdateFileRequest { kind: kind, file: site, labels: labels }
+        ),
         "Exec" => {
             let tasks = admin.tasks(v1::ListTasksRequest { service_id: web.id, ..Default::default() }).await;
             let task_id = tasks.expect("its tasks").remove(0).id;
-            let begin = v1::exec_input::Begin { task_id, command: vec!["true".into()], detach: true, ..Default::default() };
+            let begin = v1::exec_input::Begin {
+                task_id, command: vec!["true".into()], detach: true, ..Default::default()
+            };
             message!(ExecInput { message: v1::exec_input::Message::Begin(begin) })
         }
         "PlanStack" | "DeployStack" => {
-            message!(DeployStackRequest { stack: stack, target: v1::deploy_stack_request::Target::Spec(Default::default()) })
+            message!(
+                DeployStackRequest {
+                    stack: stack, target: v1::deploy_stack_request::Target::Spec(Default::default())
+                }
+            )
         }
-        "WatchStack" | "CompareRevision" | "ForgetStack" | "ListGrants" => message!(WatchStackRequest { stack: stack, revision: 1_u64 }),
+        "WatchStack" | "CompareRevision" | "ForgetStack" | "ListGrants" => message!(
+            WatchStackRequest { stack: stack, revision: 1_u64 }
+        ),
         "CreateVolume" => message!(CreateClusterVolumeRequest { name: new, labels: labels }),
-        "DeleteVolume" | "BackUpVolume" | "VerifyVolume" | "ListBackups" => message!(DeleteVolumeRequest { name: data }),
+        "DeleteVolume" | "BackUpVolume" | "VerifyVolume" | "ListBackups" =>
+            message!(DeleteVolumeRequest { name: data }),
         _ => return None,
     })
 }
@@ -238,7 +261,10 @@ fn every_rpc_needs_its_role_and_its_stack_on_every_manager() {
     }
 
     // An operator's update keeps the values that it cannot read.
-    laptop.ok("export MUSTER_CONTEXT=operator; muster service scale shop_web=0; muster service update -d --force shop_web; muster service rollback -d shop_web");
+    laptop.ok(
+        "export MUSTER_CONTEXT=operator; muster service scale shop_web=0; muster service update \
+         -d --force shop_web; muster service rollback -d shop_web",
+    );
     laptop.ok("admin service inspect shop_web | grep PASSWORD=hunter2");
     for flags in [
         "--image app:1",
@@ -260,7 +286,10 @@ fn every_rpc_needs_its_role_and_its_stack_on_every_manager() {
         "only to the stack shop",
     );
     laptop.fails("muster --context viewer stack logs shop_other", "shop");
-    laptop.ok("for verb in ps services history; do muster --context viewer stack $verb shop; done; muster --context viewer version");
+    laptop.ok(
+        "for verb in ps services history; do muster --context viewer stack $verb shop; done; \
+         muster --context viewer version",
+    );
 }
 
 /// The keys of a service, those of its file, and the grant that they need.
@@ -295,7 +324,11 @@ const GUARDED: &[(&str, &str, &str)] = &[
     ("ports: ['80']", "", "--port 30000-32767"),
     ("x-muster: {routes: ['bank.test:80']}", "", "--route bank.test"),
     ("x-muster: {routes: ['other.example.test/login:80']}", "", "--route other.example.test"),
-    ("x-muster: {routes: ['a.example.test:80,basic-auth=s']}", "secrets: {s: {name: shop_other_key, external: true}}", "--secret shop_other_key"),
+    (
+        "x-muster: {routes: ['a.example.test:80,basic-auth=s']}",
+        "secrets: {s: {name: shop_other_key, external: true}}",
+        "--secret shop_other_key"
+    ),
     ("x-muster: {routes: ['*.example.test:80']}", "", "--route other.example.test"),
     ("networks: {proxy: {aliases: [shop_OTHER_web]}}", "networks: {proxy: {external: true}}", "--setting aliases"),
     ("networks: [proxy], hostname: probe", "networks: {proxy: {external: true}}", "--setting aliases"),
@@ -313,9 +346,13 @@ fn a_deployer_reaches_neither_the_host_nor_another_stack_without_a_grant() {
     require!(hosts::present());
     let laptop = two_stacks();
     laptop.add_token("ci", "--role deployer --stack shop");
-    laptop.ok("muster context use ci; admin network create proxy; admin cluster update --default-no-new-privileges true
-        admin stack allow shop --route '*.example.test' --network proxy --bind /srv/shop --bind /srv/static:ro
-        STACK=shop muster stack deploy -c compose.yml shop");
+    laptop.ok(
+        "muster context use ci; admin network create proxy; admin cluster update \
+         --default-no-new-privileges true
+        admin stack allow shop --route '*.example.test' --network proxy --bind /srv/shop --bind \
+         /srv/static:ro
+        STACK=shop muster stack deploy -c compose.yml shop",
+    );
     for (keys, rest, grant) in GUARDED {
         laptop.write(
             "probe.yml",
@@ -335,12 +372,16 @@ fn a_deployer_reaches_neither_the_host_nor_another_stack_without_a_grant() {
         laptop.ok(&format!("admin stack allow shop --revoke {grant}"));
     }
     // An admin's service with a bind mount is closed by every way.
-    laptop.ok("echo x | muster config create shop_script -; muster volume create shop_spool
+    laptop.ok(
+        "echo x | muster config create shop_script -; muster volume create shop_spool
         admin service create -q --name shop_agent --label com.docker.stack.namespace=shop --config shop_script \
-          --mount type=bind,src=/,dst=/host --mount src=shop_spool,dst=/spool app:1");
-    laptop.ok("admin backup-store add here $HOME/store
+          --mount type=bind,src=/,dst=/host --mount src=shop_spool,dst=/spool app:1",
+    );
+    laptop.ok(
+        "admin backup-store add here $HOME/store
         echo http://$HOST0:9 | muster secret create shop_hook -; admin notify add ops --url-secret shop_hook
-        muster service create -d --name shop_own --mount 'src={{.Service.Name}}-data,dst=/x' app:1");
+        muster service create -d --name shop_own --mount 'src={{.Service.Name}}-data,dst=/x' app:1",
+    );
     for (command, reason) in [
         ("exec shop_agent id", "--bind /"),
         ("service run shop_agent id", "--bind /"),
@@ -389,7 +430,15 @@ fn a_deployer_reaches_neither_the_host_nor_another_stack_without_a_grant() {
     }
     laptop.ok("admin service update -q --mount-rm /host shop_agent");
     laptop.fails("muster service rollback shop_agent", "--bind /");
-    // The name of a secret is its own, but the pin is another stack's.
+    the_pin_of_another_stack_is_denied(&laptop);
+    laptop.ok(
+        "admin notify rm ops; muster stack rm shop 2>&1 | grep 'in context ci'; STACK=shop muster \
+         stack deploy -c compose.yml shop",
+    );
+}
+
+/// The name of a secret is its own, but the pin is another stack's.
+fn the_pin_of_another_stack_is_denied(laptop: &Laptop) {
     let pinned = block_on(async {
         let (admin, ci) = (
             connect(&laptop.cluster[0].host(), "").await,
@@ -409,7 +458,6 @@ fn a_deployer_reaches_neither_the_host_nor_another_stack_without_a_grant() {
             .await
     });
     assert_eq!(pinned.expect_err("a denial").code(), Code::PermissionDenied);
-    laptop.ok("admin notify rm ops; muster stack rm shop 2>&1 | grep 'in context ci'; STACK=shop muster stack deploy -c compose.yml shop");
 }
 
 #[muster_lab::test(gate)]
@@ -418,7 +466,8 @@ fn only_the_stack_of_a_volume_sets_its_backups() {
     let laptop = two_stacks();
     let write = |file: &str, mode: &str, volume: &str| {
         let text = format!(
-            "services: {{db: {{image: 'app:1', volumes: ['data:/data:{mode}']}}}}\nvolumes: {{data: {{{volume}}}}}"
+            "services: {{db: {{image: 'app:1', volumes: ['data:/data:{mode}']}}}}\nvolumes: \
+             {{data: {{{volume}}}}}"
         );
         laptop.write(file, &text);
     };

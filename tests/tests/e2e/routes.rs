@@ -25,7 +25,13 @@ fn muster(site: &HostCluster, line: &str) -> String {
 /// Returns a client for each host, and the site with the service `web`.
 fn start(hosts: usize, replicas: usize) -> (Vec<HttpsClient>, HostCluster) {
     let site = HostCluster::make(binary(), hosts, 1);
-    site.create("web", &words(&format!("--replicas {replicas} --route {HOST}:8000 --health-http 8000/healthz --update-monitor 1s")));
+    site.create(
+        "web",
+        &words(&format!(
+            "--replicas {replicas} --route {HOST}:8000 --health-http 8000/healthz \
+             --update-monitor 1s"
+        )),
+    );
     let root = muster(&site, "cert root");
     let clients: Vec<_> = (0..hosts)
         .map(|host| HttpsClient::new(&root, HOST, site.hosts.address(host)))
@@ -229,6 +235,15 @@ fn requests_decide_about_canaries() {
     );
 }
 
+/// The second router has a middleware that only Traefik knows.
+const TRAEFIK_LABELS: [&str; 5] = [
+    "enable=true",
+    "http.routers.a.rule=Host(`a.test`)",
+    "http.routers.b.rule=Host(`b.test`)",
+    "http.routers.b.middlewares=auth@file",
+    "http.services.s.loadbalancer.server.port=8000",
+];
+
 #[muster_lab::test(gate(embedded), full(docker))]
 fn routes_change_without_new_tasks_and_mistakes_are_explained() {
     require!(site::present().and(require::command(&["openssl", "version"])));
@@ -265,19 +280,14 @@ fn routes_change_without_new_tasks_and_mistakes_are_explained() {
         let said = site.cluster[0].rejected(&words(&line));
         assert!(said.contains(expected), "{line}: {said}");
     }
-    let labels = [
-        "enable=true",
-        "http.routers.a.rule=Host(`a.test`)",
-        "http.routers.b.rule=Host(`b.test`)",
-        "http.routers.b.middlewares=auth@file",
-        "http.services.s.loadbalancer.server.port=8000",
-    ]
-    .map(|label| format!(" --label-add traefik.{label}"))
-    .concat();
+    let labels = TRAEFIK_LABELS
+        .map(|label| format!(" --label-add traefik.{label}"))
+        .concat();
     muster(
         &site,
         &format!(
-            "service update -q --route-add *.example.com:8000 --route-add www.test,redirect={HOST} {labels} web"
+            "service update -q --route-add *.example.com:8000 --route-add \
+             www.test,redirect={HOST} {labels} web"
         ),
     );
     muster(

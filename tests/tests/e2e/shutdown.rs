@@ -1,4 +1,5 @@
-//! The shutdown of a host without muster-shutdown.service, which sends SIGTERM to the shims after the daemon has stopped.
+//! The shutdown of a host without muster-shutdown.service, which sends SIGTERM to the shims after
+//! the daemon has stopped.
 
 use std::fs;
 

@@ -36,14 +36,18 @@ fn a_backup_is_verified_without_network_and_without_touching_the_cluster() {
     let lab = BusyboxCluster::make(binary(), 1);
     add_directory(&lab);
     lab.muster("network create back");
-    let flags = "--network back --publish 8080:80 --mount source=db,target=/v --mount source=logs,target=/logs --health-interval 200ms --health-retries 2";
+    let flags = "--network back --publish 8080:80 --mount source=db,target=/v --mount \
+                 source=logs,target=/logs --health-interval 200ms --health-retries 2";
     lab.create_with(
         "app",
         flags,
         &["--health-cmd", "test ! -e /v/broken", &lab.image],
     );
     lab.shell("app", "echo first >/v/rows; echo kept >/logs/rows");
-    lab.muster("service update --label-add muster.backup.db.store=nas --label-add muster.backup.db.keep=last=1 app");
+    lab.muster(
+        "service update --label-add muster.backup.db.store=nas --label-add \
+         muster.backup.db.keep=last=1 app",
+    );
     lab.muster("volume backup db");
     lab.shell("app", "echo second >/v/rows");
     let (task, verified) = (
@@ -160,7 +164,10 @@ fn a_service_that_rejects_its_data_or_a_cancellation_leaves_nothing_behind() {
     until_clean(&lab, "db");
 
     lab.muster("volume backup --command hostname db");
-    lab.muster("service update --label-add muster.backup.db.store=nas --label-add muster.backup.db.command=hostname app");
+    lab.muster(
+        "service update --label-add muster.backup.db.store=nas --label-add \
+         muster.backup.db.command=hostname app",
+    );
     fails(&lab, "volume verify db", "add a command that checks it");
     verify(&lab, "test -s /verify/dump && test -z \"$(ls /v)\"")
         .expect("a dump is beside an empty volume");

@@ -1,4 +1,5 @@
-//! The copies that moves and restores leave behind, when hosts are lost and the cluster's state is older than the disks.
+//! The copies that moves and restores leave behind, when hosts are lost and the cluster's state is
+//! older than the disks.
 
 use std::{fs, path::Path};
 

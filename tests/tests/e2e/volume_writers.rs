@@ -1,5 +1,5 @@
-//! Writers that an operation cannot simply stop and start again: single runs, tasks that do not stop, and containers that
-//! Muster did not start.
+//! Writers that an operation cannot simply stop and start again: single runs, tasks that do not
+//! stop, and containers that Muster did not start.
 
 use std::process::Stdio;
 

@@ -53,10 +53,13 @@ fn a_volume_moves_through_an_archive_with_everything_that_its_files_have() {
     rejected(&lab, "volume export files -", "has no data yet");
     lab.create("app", "--mount source=files,target=/v IMAGE");
     let facts = "cd /v && stat -c '%N %u:%g %a %h %Y' . data twin link own own/pipe";
-    let before = lab.shell("app", &format!(
-        "cd /v && echo rows >data && ln data twin && ln -s /etc link && mkdir own && mkfifo own/pipe && chown -R 1000:70 own data \
-         && chmod 4750 data && chmod 700 . && {facts}"
-    ));
+    let before = lab.shell(
+        "app",
+        &format!(
+            "cd /v && echo rows >data && ln data twin && ln -s /etc link && mkdir own && mkfifo \
+             own/pipe && chown -R 1000:70 own data && chmod 4750 data && chmod 700 . && {facts}"
+        ),
+    );
     let attribute = |host| Path::new(&directory(&lab, "files", host)).join("data");
     rustix::fs::setxattr(
         attribute(1),
@@ -65,7 +68,11 @@ fn a_volume_moves_through_an_archive_with_everything_that_its_files_have() {
         rustix::fs::XattrFlags::empty(),
     )
     .expect("an attribute");
-    let listed = lab.until_shown("volume ls --filter label=team=shop --format {{.Name}},{{.Scope}},{{.Size}},{{.Services}},{{.State}}", "9B");
+    let listed = lab.until_shown(
+        "volume ls --filter label=team=shop --format \
+         {{.Name}},{{.Scope}},{{.Size}},{{.Services}},{{.State}}",
+        "9B",
+    );
     assert_eq!(listed.trim(), "files,cluster,9B,app,in-use");
 
     let archive = lab.hosts.dir().join("files.tar").display().to_string();
@@ -93,23 +100,7 @@ fn a_volume_moves_through_an_archive_with_everything_that_its_files_have() {
         "has data already",
     );
 
-    let damaged = lab.hosts.dir().join("damaged.tar");
-    fs::write(&damaged, &fs::read(&archive).expect("the archive")[..2048]).expect("a file");
-    rejected(
-        &lab,
-        &format!("volume import --force files {}", damaged.display()),
-        "ends early",
-    );
-    rejected(
-        &lab,
-        &format!("volume import fresh {}", damaged.display()),
-        "ends early",
-    );
-    assert_eq!(
-        lab.muster("volume ls --format {{.Name}},{{.Generation}}")
-            .trim(),
-        "files,1"
-    );
+    a_cut_archive_changes_nothing(&lab, &archive);
 
     lab.muster(&format!(
         "volume import --force --node {first} files {archive}"
@@ -144,6 +135,26 @@ fn a_volume_moves_through_an_archive_with_everything_that_its_files_have() {
             Path::new(&current).exists()
         ),
         ("", false)
+    );
+}
+
+fn a_cut_archive_changes_nothing(lab: &BusyboxCluster, archive: &str) {
+    let damaged = lab.hosts.dir().join("damaged.tar");
+    fs::write(&damaged, &fs::read(archive).expect("the archive")[..2048]).expect("a file");
+    rejected(
+        lab,
+        &format!("volume import --force files {}", damaged.display()),
+        "ends early",
+    );
+    rejected(
+        lab,
+        &format!("volume import fresh {}", damaged.display()),
+        "ends early",
+    );
+    assert_eq!(
+        lab.muster("volume ls --format {{.Name}},{{.Generation}}")
+            .trim(),
+        "files,1"
     );
 }
 
@@ -256,11 +267,13 @@ fn a_renamed_service_and_a_scaled_one_keep_their_data() {
     let lab = BusyboxCluster::make(binary(), 1);
     let file = lab.hosts.dir().join("compose.yml");
     // The lock stays if a task is killed, and a second writer fails at it.
-    let script = "mkdir /v/lock || { touch /v/twice; exit 1; }; trap 'sleep 1; rmdir /v/lock; exit' TERM; sleep 1000 & wait";
+    let script = "mkdir /v/lock || { touch /v/twice; exit 1; }; trap 'sleep 1; rmdir /v/lock; \
+                  exit' TERM; sleep 1000 & wait";
     for service in ["db", "postgres"] {
         let image = &lab.image;
         let text = format!(
-            "services: {{{service}: {{image: '{image}', command: [sh, -c, \"{script}\"], volumes: ['db:/v']}}}}\nvolumes: {{db: }}"
+            "services: {{{service}: {{image: '{image}', command: [sh, -c, \"{script}\"], volumes: \
+             ['db:/v']}}}}\nvolumes: {{db: }}"
         );
         fs::write(&file, text).expect("a file");
         lab.muster(&format!(

@@ -58,8 +58,8 @@ impl ExitRecord {
 fn reason(wait_status: WaitStatus) -> Option<String> {
     match wait_status {
         WaitStatus::Signaled(_, Number::SIGSYS, _) => Some(
-            "the process made a 32-bit system call, which the embedded engine does not allow; run it on a node with Docker \
-             Engine"
+            "the process made a 32-bit system call, which the embedded engine does not allow; run \
+             it on a node with Docker Engine"
                 .to_owned(),
         ),
         _ => None,

@@ -158,23 +158,29 @@ fn mount_point(
     let point = fs::File::from(OwnedFd::from(
         root.resolve(target).map_err(|error| explain(&error))?,
     ));
-    match (is_directory, point.metadata().is_ok_and(|found| found.is_dir())) {
-        (true, false) => Err("the container has a file there, and the source is a directory; mount a file, or choose \
-                              another target"
-            .to_owned()),
-        (false, true) => Err("the container has a directory there, and the source is a file; add the file's name to \
-                              the target"
-            .to_owned()),
+    match (
+        is_directory,
+        point.metadata().is_ok_and(|found| found.is_dir()),
+    ) {
+        (true, false) => Err(
+            "the container has a file there, and the source is a directory; mount a file, or \
+             choose another target"
+                .to_owned(),
+        ),
+        (false, true) => Err(
+            "the container has a directory there, and the source is a file; add the file's name \
+             to the target"
+                .to_owned(),
+        ),
         (true, true) | (false, false) => Ok(point.into()),
     }
 }
 
 fn explain(error: &pathrs::error::Error) -> String {
     match error.kind() {
-        ErrorKind::OsError(Some(libc::EROFS)) => {
-            "it does not exist in a mount that the container can only read; create it on this host"
-                .to_owned()
-        }
+        ErrorKind::OsError(Some(libc::EROFS)) => "it does not exist in a mount that the container \
+                                                  can only read; create it on this host"
+            .to_owned(),
         ErrorKind::OsError(Some(libc::ENOTDIR)) => {
             "a part of the path is a file; choose another path".to_owned()
         }

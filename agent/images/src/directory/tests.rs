@@ -148,7 +148,13 @@ fn an_archive_that_is_truncated_or_has_a_wrong_checksum_is_rejected() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { rng_seed: proptest::test_runner::RngSeed::Fixed(30), cases: 128, ..ProptestConfig::default() })]
+    #![proptest_config(
+        ProptestConfig {
+            rng_seed: proptest::test_runner::RngSeed::Fixed(30),
+            cases: 128,
+            ..ProptestConfig::default()
+        }
+    )]
 
     #[test]
     fn no_archive_writes_outside(entries in prop::collection::vec((

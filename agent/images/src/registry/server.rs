@@ -191,9 +191,10 @@ impl Server {
                 url = next;
                 continue;
             }
+            // A host that serves only blobs must not get the credentials.
+            let is_other_host = known.is_none() && self.access.is_some();
             if response.status() != StatusCode::UNAUTHORIZED
-                // A host that serves only blobs must not get the credentials.
-|| known.is_none() && self.access.is_some()
+                || is_other_host
                 || challenged.contains(&at)
             {
                 return Ok(response);

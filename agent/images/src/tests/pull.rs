@@ -212,7 +212,11 @@ async fn an_index_leads_to_the_image_of_this_platform() {
     let (store, registry) = (open(home.path()), Registry::start());
     let image = large(10);
     registry.push("own", &image);
-    let member = |architecture: &str, digest: &str| json!({"digest": digest, "size": 1, "platform": {"os": "linux", "architecture": architecture}});
+    let member = |architecture: &str, digest: &str| {
+        json!({
+            "digest": digest, "size": 1, "platform": {"os": "linux", "architecture": architecture}
+        })
+    };
     let own = match std::env::consts::ARCH {
         "x86_64" => "amd64",
         "aarch64" => "arm64",

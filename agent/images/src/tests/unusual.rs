@@ -149,7 +149,11 @@ async fn the_best_member_of_an_index_is_chosen() {
     } else {
         "arm64"
     };
-    let member = |manifest: &[u8], platform| json!({"digest": digest::of(manifest), "size": manifest.len(), "platform": platform});
+    let member = |manifest: &[u8], platform| {
+        json!({
+            "digest": digest::of(manifest), "size": manifest.len(), "platform": platform
+        })
+    };
     let index = |members| {
         json!({"schemaVersion": 2, "manifests": members})
             .to_string()

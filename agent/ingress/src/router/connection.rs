@@ -199,8 +199,14 @@ async fn serve_http1(stream: ClientStream, alarms: &mut Alarms<'_>) -> Option<Cl
             biased;
             Some(alarm) = alarms.next() => match alarm {
                 Alarm::Finish => std::pin::Pin::new(&mut connection).graceful_shutdown(),
-                Alarm::SlowHead => break b"HTTP/1.1 408 Request Timeout\r\nconnection: close\r\ncontent-length: 0\r\n\r\n",
-                Alarm::Park => return connection.into_parts().filter(|parts| parts.read_buf.is_empty()).map(|parts| parts.io.into_inner()),
+                Alarm::SlowHead => {
+                    break b"HTTP/1.1 408 Request Timeout\r\nconnection: close\r\n\
+                            content-length: 0\r\n\r\n";
+                }
+                Alarm::Park => {
+                    let idle = connection.into_parts().filter(|parts| parts.read_buf.is_empty());
+                    return idle.map(|parts| parts.io.into_inner());
+                }
                 Alarm::Abort => return None,
             },
             result = &mut connection => match result {

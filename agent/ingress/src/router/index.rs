@@ -316,7 +316,11 @@ mod tests {
         #[test]
         fn a_normal_path_has_no_way_up(path in r"/(a|/|\.|%2e|%2F|%5c|\\|;|%){0,10}") {
             if let Some(normal) = normalize(&path) {
-                proptest::prop_assert!(normal.starts_with('/') && !normal.contains("//") && !normal.contains(['\\', ';']));
+                proptest::prop_assert!(
+                    normal.starts_with('/')
+                        && !normal.contains("//")
+                        && !normal.contains(['\\', ';'])
+                );
                 proptest::prop_assert!(normal.split('/').all(|segment| segment != ".."));
             }
         }

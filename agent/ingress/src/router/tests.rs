@@ -322,7 +322,8 @@ async fn a_parked_connection_serves_again_and_an_endless_head_is_rejected() {
 #[tokio::test]
 async fn only_trusted_proxies_speak_for_a_client() {
     let router = TestRouter::start(&["a.test"]).await;
-    let forged = "X-Forwarded-For: 6.6.6.6, 7.7.7.7\nX_Real_IP: 6.6.6.6\nForwarded: for=6.6.6.6\nConnection: x-real-ip\n";
+    let forged = "X-Forwarded-For: 6.6.6.6, 7.7.7.7\nX_Real_IP: 6.6.6.6\nForwarded: \
+                  for=6.6.6.6\nConnection: x-real-ip\n";
     assert!(
         !router
             .expect("GET /", forged, r#""x-real-ip": "127.0.0.1""#)
@@ -348,7 +349,9 @@ async fn only_trusted_proxies_speak_for_a_client() {
         )
         .await;
     let mut stream = router.open("").await;
-    stream.write_all(b"\r\n\r\n\0\r\nQUIT\n\x21\x11\0\x0c\x09\x09\x09\x09aaaabbccGET / HTTP/1.0\r\nHost: a.test\r\n\r\n").await.unwrap();
+    stream.write_all(
+        b"\r\n\r\n\0\r\nQUIT\n\x21\x11\0\x0c\x09\x09\x09\x09aaaabbccGET / HTTP/1.0\r\nHost: a.test\r\n\r\n"
+    ).await.unwrap();
     read_until(&mut stream, "9.9.9.9").await;
 
     let mapped = "PROXY TCP4 8.8.8.8 1.1.1.1 1 80\nGET /";
@@ -406,7 +409,12 @@ async fn streams_flow_both_ways_and_outlast_a_change_of_the_routes() {
     let mut upload = router
         .open("POST /echo HTTP/1.1\nHost: a.test\nTransfer-Encoding: chunked\n\n5\nfirst\n")
         .await;
-    let mut socket = router.open("GET /upgrade HTTP/1.1\nHost: a.test\nConnection: keep-alive, Upgrade\nUpgrade: websocket\n\n").await;
+    let mut socket = router
+        .open(
+            "GET /upgrade HTTP/1.1\nHost: a.test\nConnection: keep-alive, Upgrade\nUpgrade: \
+             websocket\n\n",
+        )
+        .await;
     read_until(&mut upload, "first").await;
     read_until(&mut socket, "\r\n\r\n").await;
     router

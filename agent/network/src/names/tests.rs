@@ -304,7 +304,8 @@ async fn a_port_that_another_server_holds_is_reported_until_it_is_free() {
     let known = problems.wait_for(|problems| !problems.is_empty()).await;
     let known = known.expect("running").clone();
     let expected = format!(
-        "names of network net1 cannot be served on {}: another process on this host holds port {OWN} there; let it listen only on the addresses that it needs, or stop it",
+        "names of network net1 cannot be served on {}: another process on this host holds port \
+         {OWN} there; let it listen only on the addresses that it needs, or stop it",
         node.address(1)
     );
     assert_eq!(known, [expected]);

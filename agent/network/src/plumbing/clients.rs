@@ -59,8 +59,8 @@ pub async fn set_up(node: NodeId) -> Result<Vec<HostAddress>, String> {
             error.to_string()
         } else {
             format!(
-                "this host does not accept nftables rules ({error}); run the daemon as root, with a \
-                 kernel that has nft_socket"
+                "this host does not accept nftables rules ({error}); run the daemon as root, with \
+                 a kernel that has nft_socket"
             )
         }
     })?;
@@ -132,11 +132,9 @@ fn table(node: NodeId) -> String {
 fn rules(node: NodeId) -> String {
     let table = table(node);
     format!(
-        "add table ip {table}\n\
-         add chain ip {table} answers {{ type filter hook prerouting priority mangle; }}\n\
-         flush chain ip {table} answers\n\
-         add rule ip {table} answers meta l4proto {{ tcp, udp }} socket transparent 1 \
-         meta mark set {MARK:#x}\n"
+        "add table ip {table}\nadd chain ip {table} answers {{ type filter hook prerouting \
+         priority mangle; }}\nflush chain ip {table} answers\nadd rule ip {table} answers meta \
+         l4proto {{ tcp, udp }} socket transparent 1 meta mark set {MARK:#x}\n"
     )
 }
 

@@ -132,8 +132,8 @@ impl DesiredNetwork {
         let fits = link.mtu.saturating_sub(VXLAN_BYTES);
         (self.mtu > fits).then(|| {
             format!(
-                "network {} has an MTU of {}, but {} has room for {fits} only, so large packets are \
-                 split or lost; create the network again with --opt mtu={fits}",
+                "network {} has an MTU of {}, but {} has room for {fits} only, so large packets \
+                 are split or lost; create the network again with --opt mtu={fits}",
                 self.name, self.mtu, link.name
             )
         })

@@ -69,8 +69,8 @@ fn start(arguments: &[&str]) -> io::Result<Child> {
         .map_err(|error| match error.kind() {
             io::ErrorKind::NotFound => io::Error::new(
                 error.kind(),
-                "this host has no executable \"nft\"; install the package nftables, as with `apt install \
-                 nftables` or `dnf install nftables`",
+                "this host has no executable \"nft\"; install the package nftables, as with \
+                 `apt install nftables` or `dnf install nftables`",
             ),
             kind => io::Error::new(kind, format!("cannot start \"nft\": {error}")),
         })

@@ -56,8 +56,8 @@ pub async fn probe_nft() -> Result<(), String> {
     let node = NodeId::from_bits(0);
     let example = Rules::new(&View::empty(node), &BTreeMap::new(), &BTreeMap::new());
     let balance = format!(
-        "add chain ip {table} trial\n\
-         add rule ip {table} trial numgen random mod 2 0 dnat to 192.0.2.1\n",
+        "add chain ip {table} trial\nadd rule ip {table} trial numgen random mod 2 0 dnat to \
+         192.0.2.1\n",
         table = table(node)
     );
     let text = example.whole() + &balance;
@@ -66,8 +66,8 @@ pub async fn probe_nft() -> Result<(), String> {
             error.to_string()
         } else {
             format!(
-                "this host does not accept nftables rules ({error}); use nftables 1.0 or newer and a \
-                 kernel with nf_tables"
+                "this host does not accept nftables rules ({error}); use nftables 1.0 or newer \
+                 and a kernel with nf_tables"
             )
         }
     })

@@ -107,8 +107,8 @@ pub async fn publish(
     let (replaced, accepted) = tokio::join!(replace(&table, &text), firewall::open(node, bridge));
     replaced.map_err(|error| {
         format!(
-            "containers without a cluster network reach only this host, and its published ports do \
-             not lead to containers: {error}"
+            "containers without a cluster network reach only this host, and its published ports \
+             do not lead to containers: {error}"
         )
     })?;
     // Only now do nftables rules protect the services that listen on 127.0.0.1.
@@ -118,8 +118,8 @@ pub async fn publish(
     loopback.map_err(|error| format!("published ports do not work on 127.0.0.1: {error}"))?;
     flows.map_err(|error| {
         format!(
-            "UDP clients of published ports may have to stop sending for some minutes, because the kernel \
-             does not forget their flows: {error}"
+            "UDP clients of published ports may have to stop sending for some minutes, because \
+             the kernel does not forget their flows: {error}"
         )
     })?;
     let mut on_ipv6 = ports.iter().filter(|port| port.host_address().is_err());

@@ -53,8 +53,9 @@ pub(super) async fn used_beside(
     for needed in super::needed::addresses() {
         // A server in one of Muster's own networks is reached there.
         let is_in_own = snapshot.addresses.iter().any(|a| {
-        matches!(a.address, IpAddr::V4(address) if Subnet::around(address, a.prefix).contains(needed))
-    });
+            let has_it = |address| Subnet::around(address, a.prefix).contains(needed);
+            matches!(a.address, IpAddr::V4(address) if has_it(address))
+        });
         if !is_in_own && !subnets.iter().any(|subnet| subnet.contains(needed)) {
             subnets.insert(Subnet::around(needed, 32));
         }

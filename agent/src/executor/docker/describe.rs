@@ -100,7 +100,8 @@ fn description(engine: SystemInfo) -> EngineDescription {
         // The engine accepts such a limit, and discards it.
         if is_supported == Some(false) {
             problems.push(format!(
-                "Docker Engine lacks the cgroup controller \"{controller}\", so containers run without that limit; {repair}"
+                "Docker Engine lacks the cgroup controller \"{controller}\", so containers run \
+                 without that limit; {repair}"
             ));
         }
     }
@@ -135,17 +136,18 @@ fn problems(version: &str, security_options: &[String]) -> Vec<String> {
         .any(|option| option.split(',').any(|part| part == "name=rootless"))
     {
         problems.push(
-            "Docker Engine runs rootless, so this host cannot connect to its containers: ports published in ingress mode \
-             and health checks by HTTP or TCP do not work here, and host ports below 1024 do not open; run Docker Engine as \
-             root, or keep such services off this node with a constraint"
+            "Docker Engine runs rootless, so this host cannot connect to its containers: ports \
+             published in ingress mode and health checks by HTTP or TCP do not work here, and \
+             host ports below 1024 do not open; run Docker Engine as root, or keep such services \
+             off this node with a constraint"
                 .to_owned(),
         );
     }
     let [major, minor, patch] = numbers(version);
     if kills_on_lost_stop([major, minor, patch]) {
         problems.push(format!(
-            "Docker Engine {major}.{minor}.{patch} kills containers at once if muster is restarted while they stop; upgrade \
-             Docker Engine"
+            "Docker Engine {major}.{minor}.{patch} kills containers at once if muster is \
+             restarted while they stop; upgrade Docker Engine"
         ));
     }
     problems

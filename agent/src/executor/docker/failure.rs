@@ -213,7 +213,8 @@ pub(super) fn of_registry(image: &str, error: Error) -> ResolveError {
 pub(super) fn of_create(error: Error) -> ExecutorError {
     if contains_any(&error.to_string(), &["looking up volume plugin"]) {
         return ExecutorError::Rejected(format!(
-            "the driver of a volume is missing: {}; install the plugin on this node, or choose another driver",
+            "the driver of a volume is missing: {}; install the plugin on this node, or choose \
+             another driver",
             said(error)
         ));
     }
@@ -231,14 +232,15 @@ pub(super) fn of_start(error: Error) -> ExecutorError {
     match of_container(error) {
         ExecutorError::Failed(text) if contains_any(&text, &PORT_REJECTIONS) => {
             ExecutorError::Rejected(format!(
-                "Docker Engine is not allowed to open a published host port: {text}; publish port 1024 or higher, or run \
-             Docker Engine as root"
+                "Docker Engine is not allowed to open a published host port: {text}; publish port \
+                 1024 or higher, or run Docker Engine as root"
             ))
         }
         // The causes in these messages are not about the command, but some have the same words.
         ExecutorError::Failed(text) if text.contains("while mounting volume") => {
             ExecutorError::Failed(format!(
-                "a volume cannot be mounted: {text}; check the options of its driver, and that this node reaches the storage"
+                "a volume cannot be mounted: {text}; check the options of its driver, and that \
+                 this node reaches the storage"
             ))
         }
         ExecutorError::Failed(text) if text.contains("/proc/sys/") => ExecutorError::Rejected(
@@ -251,12 +253,14 @@ pub(super) fn of_start(error: Error) -> ExecutorError {
         }
         ExecutorError::Failed(text) if text.contains("port is already allocated") => {
             ExecutorError::Failed(format!(
-                "a published host port is taken by another container: {text}; stop that one or publish another port"
+                "a published host port is taken by another container: {text}; stop that one or \
+                 publish another port"
             ))
         }
         ExecutorError::Failed(text) if text.contains("address already in use") => {
             ExecutorError::Failed(format!(
-                "a published host port is taken by another process: {text}; stop that one or publish another port"
+                "a published host port is taken by another process: {text}; stop that one or \
+                 publish another port"
             ))
         }
         other @ (ExecutorError::Failed(_)
@@ -352,7 +356,8 @@ mod tests {
             of_registry("web:1", server(404, missing)),
             ResolveError::Missing(missing.to_owned())
         );
-        let hub = "errors:\ndenied: requested access to the resource is denied\nunauthorized: authentication required\n";
+        let hub = "errors:\ndenied: requested access to the resource is denied\nunauthorized: \
+                   authentication required\n";
         let ResolveError::Denied(said) = of_registry("web:1", server(401, hub)) else {
             panic!("{hub}")
         };
@@ -451,7 +456,8 @@ mod tests {
 
     #[test]
     fn a_command_that_is_not_there_is_rejected_and_a_taken_port_is_not() {
-        let missing = "OCI runtime create failed: exec: \"nope\": executable file not found in $PATH: unknown";
+        let missing = "OCI runtime create failed: exec: \"nope\": executable file not found in \
+                       $PATH: unknown";
         assert!(matches!(
             of_start(server(400, missing)),
             ExecutorError::Rejected(_)
@@ -469,28 +475,32 @@ mod tests {
 
     #[test]
     fn volumes_and_sysctls_are_no_fault_of_the_command() {
-        let mount = "error while mounting volume '/var/lib/docker/volumes/data/_data': failed to mount local volume: mount \
-                     :/x:/var/lib/docker/volumes/data/_data, data: addr=10.0.0.9: permission denied";
-        assert!(
-            matches!(of_start(server(500, mount)), ExecutorError::Failed(said) if said.contains("options of its driver"))
-        );
+        let mount = "error while mounting volume '/var/lib/docker/volumes/data/_data': failed to \
+                     mount local volume: mount :/x:/var/lib/docker/volumes/data/_data, data: \
+                     addr=10.0.0.9: permission denied";
+        assert!(matches!(
+            of_start(server(500, mount)),
+            ExecutorError::Failed(said) if said.contains("options of its driver")
+        ));
         let sysctl =
             "error during container init: open /proc/sys/net/core/none: no such file or directory";
         assert!(
             matches!(of_start(server(400, sysctl)), ExecutorError::Rejected(said) if said.contains("check its name"))
         );
         let plugin = "error looking up volume plugin rexray: plugin \"rexray\" not found";
-        assert!(
-            matches!(of_create(server(404, plugin)), ExecutorError::Rejected(said) if said.contains("install the plugin"))
-        );
+        assert!(matches!(
+            of_create(server(404, plugin)),
+            ExecutorError::Rejected(said) if said.contains("install the plugin")
+        ));
     }
 
     #[test]
     fn a_port_that_a_rootless_engine_may_not_open_is_no_fault_of_the_image() {
-        let forbidden = "driver failed programming external connectivity on endpoint web.1: Error starting userland \
-                         proxy: error while calling PortManager.AddPort(): cannot expose privileged port 80, you can add \
-                         'net.ipv4.ip_unprivileged_port_start=80' to /etc/sysctl.conf (currently 1024): listen tcp4 \
-                         0.0.0.0:80: bind: permission denied";
+        let forbidden = "driver failed programming external connectivity on endpoint web.1: Error \
+                         starting userland proxy: error while calling PortManager.AddPort(): \
+                         cannot expose privileged port 80, you can add \
+                         'net.ipv4.ip_unprivileged_port_start=80' to /etc/sysctl.conf (currently \
+                         1024): listen tcp4 0.0.0.0:80: bind: permission denied";
         let ExecutorError::Rejected(said) = of_start(server(500, forbidden)) else {
             panic!("another try is the same")
         };

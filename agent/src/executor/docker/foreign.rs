@@ -177,8 +177,8 @@ fn rejection(found: &ContainerInspectResponse, name: &str, is_task: bool) -> Opt
         let service = labels.and_then(|labels| labels.get(labels::SERVICE_NAME));
         let service = service.map_or("SERVICE", String::as_str);
         return Some(format!(
-            "container {name} is a task of service {service}; put the service into the network with `muster service update \
-             --network-add NETWORK {service}`"
+            "container {name} is a task of service {service}; put the service into the network \
+             with `muster service update --network-add NETWORK {service}`"
         ));
     }
     let host = found.host_config.as_ref();

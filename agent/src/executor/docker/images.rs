@@ -148,7 +148,8 @@ impl ImageStore for Docker {
         // The engine would remove all but the last name before it rejects.
         if names.len() >= tags.len() && containers(&client).await?.contains(&id) {
             return Err(ExecutorError::Rejected(format!(
-                "a container uses image {image}; remove its service first, or see it with `docker ps --all`"
+                "a container uses image {image}; remove its service first, or see it with \
+                 `docker ps --all`"
             )));
         }
         let mut removed = Vec::new();
@@ -279,7 +280,8 @@ fn of_load(error: ExecutorError) -> ExecutorError {
 
 fn no_image(why: &str) -> ExecutorError {
     ExecutorError::Rejected(format!(
-        "the archive contains no image that Docker Engine can load: {why}; write one with `docker save --output FILE NAME:TAG`"
+        "the archive contains no image that Docker Engine can load: {why}; write one with \
+         `docker save --output FILE NAME:TAG`"
     ))
 }
 

@@ -89,7 +89,8 @@ pub(super) async fn ensure(
             (None, Err(error)) => return Err(rejected(network, error)),
             (None, Ok(_)) => {
                 return Err(ExecutorError::Failed(format!(
-                    "Docker Engine's network {} was removed right after its creation; keep it on this host",
+                    "Docker Engine's network {} was removed right after its creation; keep it on \
+                     this host",
                     request.name
                 )));
             }
@@ -126,13 +127,13 @@ fn rejected(network: &AssignedNetwork, error: bollard::errors::Error) -> Executo
         // Its own chains are gone, for example after `nft flush ruleset`.
         other if other.to_string().to_lowercase().contains("iptables") => {
             ExecutorError::Failed(format!(
-                "Docker Engine cannot set up its nftables rules for network {name}: {other}; restart Docker Engine, which makes \
-                 missing rules again"
+                "Docker Engine cannot set up its nftables rules for network {name}: {other}; \
+                 restart Docker Engine, which makes missing rules again"
             ))
         }
         other => ExecutorError::Failed(format!(
-            "Docker Engine rejects network {name} with {subnet}: {other}; find the network in the way with `docker network \
-             ls` and remove it, or create {name} with another --subnet"
+            "Docker Engine rejects network {name} with {subnet}: {other}; find the network in the \
+             way with `docker network ls` and remove it, or create {name} with another --subnet"
         )),
     }
 }

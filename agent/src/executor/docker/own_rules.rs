@@ -19,9 +19,10 @@ const CHAINS: [&[&str]; 2] = [
 ];
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 
-const GONE: &str = "Docker Engine's nftables rules are gone, for example after `nft flush ruleset`: containers without a \
-                    network of the cluster do not reach the outside, and ports that the engine publishes are closed; \
-                    restart Docker Engine, which makes its rules again";
+const GONE: &str = "Docker Engine's nftables rules are gone, for example after \
+                    `nft flush ruleset`: containers without a network of the cluster do not reach \
+                    the outside, and ports that the engine publishes are closed; restart Docker \
+                    Engine, which makes its rules again";
 
 #[derive(Debug, Default)]
 pub(super) struct OwnRules {

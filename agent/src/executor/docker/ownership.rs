@@ -49,8 +49,8 @@ impl OwnContainers {
         *self.recalled.locked() = containers;
     }
 
-    /// Returns the recalled containers whose task has no container with its name. If there is one, the recalled container
-    /// is a copy that a released version took for the task's.
+    /// Returns the recalled containers whose task has no container with its name. If there is one,
+    /// the recalled container is a copy that a released version took for the task's.
     pub(super) fn renamed_among(&self, listed: &[ContainerSummary]) -> BTreeSet<String> {
         fn task(listed: &ContainerSummary) -> Option<&String> {
             listed.labels.as_ref()?.get(labels::TASK)

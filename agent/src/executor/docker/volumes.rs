@@ -120,7 +120,8 @@ impl VolumeStore for Docker {
             Ok(()) => Ok(()),
             Err(error) if failure::is_not_found(&error) => Ok(()),
             Err(error) if failure::is_conflict(&error) => Err(ExecutorError::Rejected(format!(
-                "a container has it; find the container there with `docker ps --all --filter volume={name}`, and remove it"
+                "a container has it; find the container there with \
+                 `docker ps --all --filter volume={name}`, and remove it"
             ))),
             Err(error) => Err(failure::of_engine(error)),
         }
@@ -166,7 +167,8 @@ pub(super) async fn check(client: &Client, spec: &ContainerSpec) -> Result<()> {
 fn conflict(name: &str, wanted: &VolumeOptions, existing: &Volume) -> Option<String> {
     let plain = |driver: &str| driver.trim_end_matches(":latest").to_owned();
     let next = format!(
-        "remove it there with `docker volume rm {name}` if its files are not needed, or give the new volume another name"
+        "remove it there with `docker volume rm {name}` if its files are not needed, or give the \
+         new volume another name"
     );
     if !wanted.driver.is_empty() && plain(&wanted.driver) != plain(&existing.driver) {
         return Some(format!(
@@ -200,7 +202,8 @@ fn conflict(name: &str, wanted: &VolumeOptions, existing: &Volume) -> Option<Str
     differing.sort_unstable();
     (!differing.is_empty()).then(|| {
         format!(
-            "volume {name} exists on this node with other options ({}), which the engine would keep; {next}",
+            "volume {name} exists on this node with other options ({}), which the engine would \
+             keep; {next}",
             differing.join(", ")
         )
     })

@@ -412,7 +412,8 @@ fn log_limits(driver: &LogDriver) -> Result<LogLimits> {
         "none" => return Ok(LogLimits { files: 0, ..limits }),
         other => {
             return Err(rejected(format!(
-                "the embedded engine has no log driver {other}; use json-file, or run the service on nodes with Docker Engine"
+                "the embedded engine has no log driver {other}; use json-file, or run the service \
+                 on nodes with Docker Engine"
             )));
         }
     }

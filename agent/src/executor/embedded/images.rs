@@ -189,8 +189,8 @@ pub(super) async fn pull(
     let image = &spec.image;
     if let Some(ImagePin::LocalId(id)) = &spec.pin {
         return Err(ExecutorError::Rejected(format!(
-            "image {image} is known only by its local id {id} and is not on this node; push it to a registry, or load it \
-             here with `muster image load`"
+            "image {image} is known only by its local id {id} and is not on this node; push it to \
+             a registry, or load it here with `muster image load`"
         )));
     }
     if let Some(ImagePin::Cluster(_)) = spec.pin {

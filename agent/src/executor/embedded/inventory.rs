@@ -52,16 +52,17 @@ impl Inventory for EmbeddedExecutor {
     async fn remove_volume(&self, name: &str) -> Result<u64> {
         let name = name.to_owned();
         let removed = self.blocking(move |inner| {
-        let users = inner.volume_users.write_locked();
-        if let Some(container) = inner.used_volumes()?.get(&name) {
-            return Err(ExecutorError::Rejected(format!(
-                "volume is in use by container {container}; remove its service, or the container if it has exited"
-            )));
-        }
-        let detached = inner.volumes.detach(&name)?;
-        drop(users);
-        volumes::delete(&detached).map_err(of_disk)
-    });
+            let users = inner.volume_users.write_locked();
+            if let Some(container) = inner.used_volumes()?.get(&name) {
+                return Err(ExecutorError::Rejected(format!(
+                    "volume is in use by container {container}; remove its service, or the \
+                     container if it has exited"
+                )));
+            }
+            let detached = inner.volumes.detach(&name)?;
+            drop(users);
+            volumes::delete(&detached).map_err(of_disk)
+        });
         removed.await?
     }
 

@@ -74,8 +74,8 @@ fn source(volumes: &Volumes, wanted: &mount::MountSource, unnamed: &Path) -> Res
             ) =>
         {
             return Err(rejected(
-                "the embedded engine cannot show mounts of a container on its host; use the propagation rslave, or run the \
-                 service on nodes with Docker Engine",
+                "the embedded engine cannot show mounts of a container on its host; use the \
+                 propagation rslave, or run the service on nodes with Docker Engine",
             ));
         }
         mount::MountSource::Bind { path, options } => MountSource::Bind {

@@ -213,10 +213,11 @@ impl EmbeddedExecutor {
         } else {
             signal(true).await?.map_err(of_engine)?;
             timeout(KILL_MAX, exited()).await.map_err(|_| {
-        ExecutorError::Failed(format!(
-            "the container does not exit after SIGKILL; a process of it may wait for a disk ({container})"
-        ))
-    })??;
+                ExecutorError::Failed(format!(
+                    "the container does not exit after SIGKILL; a process of it may wait for a \
+                     disk ({container})"
+                ))
+            })??;
         }
         self.0.journal.record(&container.0, "stop");
         Ok(())

@@ -65,12 +65,14 @@ impl Volumes {
     pub(super) fn create(&self, name: &str, options: &VolumeOptions) -> Result<VolumeOptions> {
         if !is_name(name) {
             return Err(ExecutorError::Rejected(format!(
-                "a volume cannot have the name {name}; use letters, digits, and . _ - after the first letter"
+                "a volume cannot have the name {name}; use letters, digits, and . _ - after the \
+                 first letter"
             )));
         }
         if !matches!(options.driver.as_str(), "" | VolumeOptions::LOCAL) {
             return Err(ExecutorError::Rejected(format!(
-                "the embedded engine has no volume driver {}; run the service on nodes with Docker Engine and this driver",
+                "the embedded engine has no volume driver {}; run the service on nodes with \
+                 Docker Engine and this driver",
                 options.driver
             )));
         }
@@ -89,8 +91,8 @@ impl Volumes {
                 .filter(|one| before.get(*one) != now.get(*one));
             let differing: Vec<&str> = differing.map(String::as_str).collect();
             return Err(ExecutorError::Rejected(format!(
-                "volume {name} exists on this node with other options ({}); remove {} if its files are not needed, or give \
-                 the new volume another name",
+                "volume {name} exists on this node with other options ({}); remove {} if its \
+                 files are not needed, or give the new volume another name",
                 differing.join(", "),
                 dir.display()
             )));

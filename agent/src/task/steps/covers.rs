@@ -1,5 +1,6 @@
-//! The empty volumes with which a verification covers paths inside a bind mount. The managers do not know which of these
-//! paths are directories on this host, and a volume can be mounted on nothing else.
+//! The empty volumes with which a verification covers paths inside a bind mount. The managers do
+//! not know which of these paths are directories on this host, and a volume can be mounted on
+//! nothing else.
 
 use std::{borrow::Cow, path::Path, sync::Arc};
 

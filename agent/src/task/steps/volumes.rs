@@ -1,4 +1,5 @@
-//! The waits for a task's pinned volumes: for the managers' word that they are the newest, and for other writers to stop.
+//! The waits for a task's pinned volumes: for the managers' word that they are the newest, and for
+//! other writers to stop.
 
 use std::time::Duration;
 

@@ -52,8 +52,8 @@ impl VolumeDirectory {
         changed.is_none() || changed > written
     }
 
-    /// Returns why the data cannot be replaced, with the next step. `copy` is the new data, once it is complete. `shown` is the
-    /// path as its user knows it.
+    /// Returns why the data cannot be replaced, with the next step. `copy` is the new data, once it
+    /// is complete. `shown` is the path as its user knows it.
     pub(in crate::volumes) fn check_swap(
         &self,
         shown: &str,
@@ -63,8 +63,8 @@ impl VolumeDirectory {
             |error: io::Error| format!("{shown} cannot be read ({error}); check the node's disk");
         if self.is_mount_point() && !host_files::is_empty(&self.data).map_err(unreadable)? {
             return Err(format!(
-                "{shown} is a mount point with files, which cannot be set aside; stop its services and move the files away, \
-                 or restore with --as"
+                "{shown} is a mount point with files, which cannot be set aside; stop its \
+                 services and move the files away, or restore with --as"
             ));
         }
         if matches!(self.kind, Kind::Engine) {
@@ -78,7 +78,8 @@ impl VolumeDirectory {
             && Identity::of(&self.data).is_none_or(|now| !now.has_own_disk)
         {
             return Err(format!(
-                "{shown} was on a disk of its own, which is not mounted; mount it, or give it up with `muster volume reset`"
+                "{shown} was on a disk of its own, which is not mounted; mount it, or give it up \
+                 with `muster volume reset`"
             ));
         }
         self.check_movable(shown)?;
@@ -119,7 +120,8 @@ impl VolumeDirectory {
             .and_then(|()| Ok(rustix::fs::access(&self.work, Access::WRITE_OK)?));
         if let Err(error) = writable {
             return Err(format!(
-                "the daemon cannot write to {} ({error}); with Docker Engine, add it to ReadWritePaths= of muster.service",
+                "the daemon cannot write to {} ({error}); with Docker Engine, add it to \
+                 ReadWritePaths= of muster.service",
                 self.work.display()
             ));
         }

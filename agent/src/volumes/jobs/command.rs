@@ -142,7 +142,8 @@ pub(super) async fn check(
     match process.exit_code().await.map_err(of_engine)? {
         0 => Ok(()),
         code => Err(format!(
-            "the command exited with code {code}{said}; look at the data with `muster volume restore VOLUME --as COPY`"
+            "the command exited with code {code}{said}; look at the data with \
+             `muster volume restore VOLUME --as COPY`"
         )),
     }
 }
@@ -154,7 +155,10 @@ pub(super) async fn feed(
     argv: &[String],
     mut data: UnixStream,
 ) -> Result<(), String> {
-    let container = container.ok_or("no task runs with the volume, so its command cannot; start the service, or choose another method")?;
+    let container = container.ok_or(
+        "no task runs with the volume, so its command cannot; start the service, or choose \
+         another method",
+    )?;
     let StartedCommand {
         mut output,
         process,
@@ -206,7 +210,9 @@ pub(super) async fn feed(
             "the command wrote nothing{errors}; let it write the backup to its standard output"
         )),
         0 if process.drops_unread_output() && pauses.may_lack_output() => Err(
-            "the daemon stalled while the command exited, so the engine may have dropped the end of its output; try again".to_owned(),
+            "the daemon stalled while the command exited, so the engine may have dropped the \
+                 end of its output; try again"
+                .to_owned(),
         ),
         0 => {
             pass_on(&mut backlog, &mut data).await;

@@ -1,5 +1,5 @@
-//! Makes a shell's command fail if any of its parts fails. `dump | gzip` would otherwise succeed with nothing but a header,
-//! and `dump one; dump other` with half of the data.
+//! Makes a shell's command fail if any of its parts fails. `dump | gzip` would otherwise succeed
+//! with nothing but a header, and `dump one; dump other` with half of the data.
 
 /// Programs that pass the argument after `-c` to a shell.
 const SHELLS: [&str; 7] = ["sh", "ash", "dash", "bash", "zsh", "su", "runuser"];
@@ -57,9 +57,9 @@ fn position_of_line(argv: &[String]) -> Option<usize> {
     None
 }
 
-/// Returns the command with `pipefail` if it passes a line with a pipe to a shell. Debian 12's `sh` lacks that option, so
-/// bash takes its place there. Without bash, the command fails. A command that names the option is trusted
-/// with its pipes. A list of commands stops at the first failure.
+/// Returns the command with `pipefail` if it passes a line with a pipe to a shell. Debian 12's `sh`
+/// lacks that option, so bash takes its place there. Without bash, the command fails. A command
+/// that names the option is trusted with its pipes. A list of commands stops at the first failure.
 pub(super) fn enable(argv: &[String]) -> Result<Vec<String>, String> {
     let mut argv = argv.to_vec();
     let line = position_of_line(&argv);
@@ -76,17 +76,21 @@ pub(super) fn enable(argv: &[String]) -> Result<Vec<String>, String> {
         bars(line)
     };
     if is_quoted && line.split_whitespace().any(is_shell) {
-        return Err("the command has a pipe in an inner shell, which would hide a failure before the pipe; remove the pipe, \
-            because backups are compressed anyway, or begin that shell's line with `set -o pipefail;`".to_owned());
+        return Err(
+            "the command has a pipe in an inner shell, which would hide a failure before the \
+             pipe; remove the pipe, because backups are compressed anyway, or begin that shell's \
+             line with `set -o pipefail;`"
+                .to_owned(),
+        );
     }
     if is_open {
         let quoted = line.replace('\'', r"'\''");
         *line = format!(
-            "if (set -o pipefail) 2>/dev/null; then set -o pipefail; \
-             elif command -v bash >/dev/null; then case $- in *e*) e=-e;; *) e=+e;; esac; \
-             exec bash $e -o pipefail -c '{quoted}' \"$0\" \"$@\"; \
-             else echo 'this shell lacks pipefail, and would hide a failure before a pipe; remove the pipe, because \
-             backups are compressed anyway' >&2; exit 2; fi; {line}"
+            "if (set -o pipefail) 2>/dev/null; then set -o pipefail; elif command -v bash \
+             >/dev/null; then case $- in *e*) e=-e;; *) e=+e;; esac; exec bash $e -o pipefail -c \
+             '{quoted}' \"$0\" \"$@\"; else echo 'this shell lacks pipefail, and would hide a \
+             failure before a pipe; remove the pipe, because backups are compressed anyway' >&2; \
+             exit 2; fi; {line}"
         );
     }
     Ok(argv)

@@ -220,9 +220,14 @@ impl Job {
             } else {
                 volumes.open(store, name).await
             };
-            let directory = directory.map_err(|error| error.to_string())?.ok_or_else(|| {
-                format!("volume {name} is missing or has a driver; check it with `muster volume inspect --pretty {name}`")
-            })?;
+            let directory = directory
+                .map_err(|error| error.to_string())?
+                .ok_or_else(|| {
+                    format!(
+                        "volume {name} is missing or has a driver; check it with \
+                         `muster volume inspect --pretty {name}`"
+                    )
+                })?;
             spec.data_paths.push(string(directory.data().to_owned()));
             if stages {
                 let staging = if writes {
@@ -280,7 +285,9 @@ impl Job {
                     }
                     if status.state() == State::Ready && action == Action::BackUpFrozen && !is_released {
                         let prepared = host.volumes.freezes.prepare(executor, containers(), &host.agent_dir).await;
-                        let prepared = prepared.map_err(|error| format!("a container cannot be frozen ({error}); use the method stop or command"))?;
+                        let prepared = prepared.map_err(|error| format!(
+                            "a container cannot be frozen ({error}); use the method stop or command"
+                        ))?;
                         process.release(freeze.insert(prepared).freezers.clone()).await;
                         is_released = true;
                     }
@@ -292,12 +299,16 @@ impl Job {
                     is_fed = true;
                     process.release(Vec::new()).await;
                 }
-                true = orders.wait_for(|order| order.step() == Step::FinalCopy).map(|order| order.is_ok()), if !is_released => {
+                true = orders
+                    .wait_for(|order| order.step() == Step::FinalCopy)
+                    .map(|order| order.is_ok()), if !is_released => {
                     process.release(Vec::new()).await;
                     is_released = true;
                 }
                 // A leader of an earlier version may have taken over.
-                true = permissions.wait_for(|order| order.may_remove || !order.needs_permission).map(|order| order.is_ok()), if !is_permitted => {
+                true = permissions
+                    .wait_for(|order| order.may_remove || !order.needs_permission)
+                    .map(|order| order.is_ok()), if !is_permitted => {
                     process.permit_removal().await;
                     is_permitted = true;
                 }
@@ -327,7 +338,8 @@ fn check_bind_sources(
             && matches!(Path::new(path).try_exists(), Ok(false))
         {
             return Err(format!(
-                "service {} mounts {path}, which this host lacks; copy it here, or choose another node",
+                "service {} mounts {path}, which this host lacks; copy it here, or choose another \
+                 node",
                 task.service_name
             ));
         }

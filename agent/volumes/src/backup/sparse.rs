@@ -1,7 +1,8 @@
 //! Uploads files with large holes, without reading the holes.
 //!
-//! The library would read and hash every zero. So their data is stored here, and a snapshot that exists only in this process
-//! lists their blobs. The library gets that as a parent, and takes the files for unchanged.
+//! The library would read and hash every zero. So their data is stored here, and a snapshot that
+//! exists only in this process lists their blobs. The library gets that as a parent, and takes the
+//! files for unchanged.
 
 use std::{
     fs::File,

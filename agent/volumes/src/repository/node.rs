@@ -57,7 +57,11 @@ pub(crate) fn of(entry: &Entry) -> io::Result<Node> {
         .map(|(_, go)| go)
         .sum();
     // The library does not export the type of an attribute.
-    let attributes = attributes.iter().map(|(name, value)| serde_json::json!({"name": name.to_string_lossy(), "value": BASE64_STANDARD.encode(value)}));
+    let attributes = attributes.iter().map(|(name, value)| {
+        serde_json::json!({
+            "name": name.to_string_lossy(), "value": BASE64_STANDARD.encode(value)
+        })
+    });
     let metadata = Metadata {
         mode: Some(mode & 0o777 | special | kind_bits),
         mtime: timestamp(mtime),

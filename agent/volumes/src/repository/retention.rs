@@ -14,7 +14,8 @@ pub(super) enum Role {
     Kept,
 }
 
-/// Returns the indexes of the backups to remove. They are in the order in which they were made, and the last one is counted.
+/// Returns the indexes of the backups to remove. They are in the order in which they were made, and
+/// the last one is counted.
 pub(super) fn forgotten(keep: &BTreeMap<String, u32>, backups: &[(Zoned, Role)]) -> Vec<usize> {
     let with_role = |wanted| (0..backups.len()).filter(move |index| backups[*index].1 == wanted);
     let counted = Vec::from_iter(with_role(Role::Counted));

@@ -1,7 +1,8 @@
 //! What a snapshot records about its size.
 //!
-//! A backup that is far smaller than the one before may be worthless. Its size is known only after its tags are written, so
-//! each backup records the size that is expected of it. One that has shrunk passes that size on to the next.
+//! A backup that is far smaller than the one before may be worthless. Its size is known only after
+//! its tags are written, so each backup records the size that is expected of it. One that has
+//! shrunk passes that size on to the next.
 
 use rustic_core::repofile::SnapshotFile;
 

@@ -75,7 +75,8 @@ pub(crate) struct Conflict(String);
 impl Conflict {
     pub(crate) fn into_error(self, store: &Store) -> JobError {
         JobError::Other(format!(
-            "the repository is locked {}; wait for that restic command, or if none runs, use `restic -r {} unlock --remove-all`",
+            "the repository is locked {}; wait for that restic command, or if none runs, use \
+             `restic -r {} unlock --remove-all`",
             self.0,
             store.location()
         ))

@@ -1,5 +1,6 @@
-//! Each slot of a job and each due time runs once. A second task may follow only after a fault of its host or of a manager,
-//! because the managers cannot know whether that has finished. One task never runs twice.
+//! Each slot of a job and each due time runs once. A second task may follow only after a fault of
+//! its host or of a manager, because the managers cannot know whether that has finished. One task
+//! never runs twice.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -99,7 +99,8 @@ impl CommandRunner {
                 biased;
                 _ = interrupted.wait_for(|interrupted| *interrupted) => bail!(INTERRUPTED),
                 output = timeout(RESPONSE_TIMEOUT, command.output()) => {
-                    output.ok().transpose().with_context(|| format!("cannot run {}", program.display()))
+                    let failure = || format!("cannot run {}", program.display());
+                    output.ok().transpose().with_context(failure)
                 }
             }
         })

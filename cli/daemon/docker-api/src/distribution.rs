@@ -117,7 +117,8 @@ fn read(written: Map<String, Value>) -> Result<Option<RegistryCredentials>, ApiE
         RegistrySecret::Password(password)
     } else if fields.contains_key("registrytoken") {
         return Err(ApiError::not_implemented(
-            "a registry token expires before all nodes have pulled; send a user name and a password, or an identity token",
+            "a registry token expires before all nodes have pulled; send a user name and a \
+             password, or an identity token",
         ));
     } else {
         return Ok(None);

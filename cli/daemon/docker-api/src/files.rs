@@ -64,8 +64,8 @@ impl FileBody {
             .filter(|driver| !driver.name.is_empty())
         {
             return Err(ApiError::not_implemented(format!(
-                "driver {} is not available, because the cluster stores every {kind} itself; leave the driver out and send \
-                 the content",
+                "driver {} is not available, because the cluster stores every {kind} itself; \
+                 leave the driver out and send the content",
                 driver.name
             )));
         }
@@ -231,7 +231,8 @@ pub(crate) async fn update(api: &Api, call: &Call, kind: FileKind, id: &str) -> 
     };
     if spec != present {
         return Err(ApiError::malformed(format!(
-            "only updates to Labels and Data of {kind} {} are allowed; create another {kind} for the rest",
+            "only updates to Labels and Data of {kind} {} are allowed; create another {kind} for \
+             the rest",
             file.spec.name
         )));
     }

@@ -283,7 +283,9 @@ mod tests {
             ..v1::LogLine::default()
         };
         let wanted = read("stdout=1&details=1&timestamps=1").expect("a request");
-        let text = "2026-11-22T10:00:00.500000000Z com.docker.swarm.node.id=n1,com.docker.swarm.service.id=s1,com.docker.swarm.task.id=t1 hello\n";
+        let text = "2026-11-22T10:00:00.500000000Z \
+                    com.docker.swarm.node.id=n1,com.docker.swarm.service.id=s1,com.docker.swarm.\
+                    task.id=t1 hello\n";
         let piece = wanted.piece(&line, "s1", true).expect("a line");
         assert_eq!(String::from_utf8_lossy(&piece), text.replace('\n', "\r\n"));
         assert_eq!(

@@ -66,10 +66,10 @@ fn passes(filters: &Filters, node: &Node) -> bool {
         .as_ref()
         .map_or(&none, |description| &description.engine_labels);
     let id = node.id.to_string();
+    // Nodes are accepted as soon as they have a certificate.
     filters.passes("id", |wanted| id.starts_with(wanted))
         && filters.passes("name", |wanted| hostname(node).starts_with(wanted))
         && filters.passes("role", |wanted| node.spec.role.to_string() == wanted)
-        // Nodes are accepted as soon as they have a certificate.
         && filters.passes("membership", |wanted| wanted == "accepted")
         && filters.passes_labels("label", engine)
         && filters.passes_labels("node.label", &node.spec.labels)

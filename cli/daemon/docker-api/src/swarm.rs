@@ -27,9 +27,11 @@ const READY_MAX: Duration = Duration::from_secs(5);
 /// Interval at which the node is polled.
 const READY_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-const MEMBER: &str = "This node is already part of a swarm. Use \"docker swarm leave\" to leave this swarm and join another one.";
+const MEMBER: &str = "This node is already part of a swarm. Use \"docker swarm leave\" to leave \
+                      this swarm and join another one.";
 const NO_MEMBER: &str = "This node is not part of a swarm.";
-const LOCKED: &str = "Swarm is encrypted and needs to be unlocked before it can be used. Please use \"docker swarm unlock\" to unlock it.";
+const LOCKED: &str = "Swarm is encrypted and needs to be unlocked before it can be used. Please \
+                      use \"docker swarm unlock\" to unlock it.";
 
 /// The same body also has the [`OwnAddresses`] and the [`cluster::Pools`].
 #[derive(Debug, Default, Deserialize)]

@@ -40,7 +40,8 @@ impl ApiVersion {
         let (major, minor) = (numbers.next()?, Self(numbers.next().unwrap_or_default()));
         Some(if (major, minor) < (1, Self::OLDEST) {
             Err(ApiError::malformed(format!(
-                "client version {text} is too old. Minimum supported API version is {}, please upgrade your client to a newer version",
+                "client version {text} is too old. Minimum supported API version is {}, please \
+                 upgrade your client to a newer version",
                 Self::OLDEST
             )))
         } else if (major, minor) > (1, Self::NEWEST) {

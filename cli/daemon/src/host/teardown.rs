@@ -51,11 +51,14 @@ impl Host {
         match removed {
             Ok((containers_removed, more)) => {
                 warnings.extend(more);
-                self.erase().await.map(|()| LeaveOutcome { containers_removed, warnings })
+                self.erase().await.map(|()| LeaveOutcome {
+                    containers_removed,
+                    warnings,
+                })
             }
             Err(error) => Err(error.context(
-                "this host has left its cluster, but not all of its containers could be removed; make sure that the engine \
-                 runs and repeat `muster leave`",
+                "this host has left its cluster, but not all of its containers could be removed; \
+                 make sure that the engine runs and repeat `muster leave`",
             )),
         }
     }
@@ -103,7 +106,8 @@ impl Host {
     pub(super) fn reject_members(&self, member: Option<&Member>) -> anyhow::Result<Option<Record>> {
         if let Some(member) = member {
             bail!(
-                "this host is in cluster {} already; see it with `muster info`, or leave it first with `muster leave`",
+                "this host is in cluster {} already; see it with `muster info`, or leave it first \
+                 with `muster leave`",
                 member.record().cluster_id
             );
         }
@@ -114,17 +118,18 @@ impl Host {
             Phase::Joining => Ok(Some(record)),
             Phase::Creating => Ok(None),
             Phase::Member if record.is_locked() => bail!(
-                "this host belongs to cluster {} already, and its manager is locked; unlock it with `muster unlock`, or leave \
-                 with `muster leave --force`",
+                "this host belongs to cluster {} already, and its manager is locked; unlock it \
+                 with `muster unlock`, or leave with `muster leave --force`",
                 record.cluster_id
             ),
             Phase::Member => bail!(
-                "this host belongs to cluster {}, but its node did not start; start its daemon again, or leave with \
-                 `muster leave`",
+                "this host belongs to cluster {}, but its node did not start; start its daemon \
+                 again, or leave with `muster leave`",
                 record.cluster_id
             ),
             Phase::Leaving => bail!(
-                "this host has left cluster {}, and not all of its containers are removed; repeat `muster leave` first",
+                "this host has left cluster {}, and not all of its containers are removed; repeat \
+                 `muster leave` first",
                 record.cluster_id
             ),
         }

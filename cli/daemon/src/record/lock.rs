@@ -32,8 +32,8 @@ struct Keys {
 
 #[derive(Clone, Copy, Debug, thiserror::Error)]
 #[error(
-    "this key does not unlock this manager; use the one that `muster unlock-key` prints on another manager, or the one \
-     before it if the key was replaced while this manager was stopped"
+    "this key does not unlock this manager; use the one that `muster unlock-key` prints on \
+     another manager, or the one before it if the key was replaced while this manager was stopped"
 )]
 pub(crate) struct WrongKey;
 
@@ -47,7 +47,8 @@ impl Lock {
     pub(super) fn granted(key: Option<String>) -> anyhow::Result<Self> {
         let key = key.map(|key| key.parse()).transpose();
         Ok(Self::from(key.context(
-            "the manager's response has no usable unlock key; run the same version of muster on both",
+            "the manager's response has no usable unlock key; run the same version of muster on \
+             both",
         )?))
     }
 }

@@ -92,7 +92,16 @@ pub(super) fn events(view: &View<'_>) -> Markup {
             rows.collect(),
         )
     });
-    html! { (parts::header("Events", None, parts::message("What has happened, and why. `muster events --since 24h` shows more."), "")) (listed) }
+    html! {
+        (parts::header(
+            "Events",
+            None,
+            parts::message(
+                "What has happened, and why. `muster events --since 24h` shows more."
+            ),
+            ""
+        )) (listed)
+    }
 }
 
 pub(super) fn audit(view: &View<'_>) -> Markup {
@@ -137,5 +146,14 @@ pub(super) fn audit(view: &View<'_>) -> Markup {
             rows.collect(),
         )
     });
-    html! { (parts::header("Audit", None, parts::message("Who has changed what. `muster audit --since 30d --filter by=NAME` shows more."), "")) (listed) }
+    html! {
+        (parts::header(
+            "Audit",
+            None,
+            parts::message(
+                "Who has changed what. `muster audit --since 30d --filter by=NAME` shows more."
+            ),
+            ""
+        )) (listed)
+    }
 }

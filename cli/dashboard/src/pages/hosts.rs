@@ -1,4 +1,5 @@
-//! The picture of the hosts with their tasks. A task appears, changes its colour and goes as a rollout or failover proceeds.
+//! The picture of the hosts with their tasks. A task appears, changes its colour and goes as a
+//! rollout or failover proceeds.
 
 use std::cmp::Reverse;
 
@@ -79,7 +80,11 @@ pub(super) fn picture(
         hosts.len().saturating_sub(HOSTS_MAX),
         stack.map(|stack| format!("{stack}_")).unwrap_or_default(),
     );
-    let legend = html! { span.legend { @for (tone, word) in PHASES.map(phase) { span { i.task.(tone).(word) {} (word) } } } };
+    let legend = html! {
+        span.legend {
+            @for (tone, word) in PHASES.map(phase) { span { i.task.(tone).(word) {} (word) } }
+        }
+    };
     parts::section(
         "Hosts",
         legend,
@@ -87,15 +92,29 @@ pub(super) fn picture(
             div.hosts {
                 @for ((name, node), tasks) in hosts.into_iter().take(HOSTS_MAX) {
                     article.card.host.down[node.state() == v1::NodeState::Down] data-key=(name) {
-                        header { strong { (parts::link("nodes", name)) } span.muted { (nodes::role(node)) } (parts::status(nodes::state(view, name, node))) }
+                        header {
+                            strong { (parts::link("nodes", name)) }
+                            span.muted { (nodes::role(node)) }
+                            (parts::status(nodes::state(view, name, node)))
+                        }
                         (squares(tasks, has_names, &prefix))
-                        footer { @for (label, share) in ["CPU", "Memory", "Disk"].into_iter().zip(nodes::shares(node, usage)) {
-                            div { (label) @if let Some(share) = share { (parts::meter(share)) } @else { span.meter { "–" } } }
+                        footer { @for (label, share) in
+                            ["CPU", "Memory", "Disk"].into_iter().zip(nodes::shares(node, usage)) {
+                            div {
+                                (label) @if let Some(share) = share {
+                                    (parts::meter(share))
+                                } @else {
+                                    span.meter { "–" }
+                                }
+                            }
                         } }
                     }
                 }
                 @if !unplaced.is_empty() {
-                    article.card.host.unplaced { header { strong { "Waiting for a host" } } (squares(unplaced, has_names, &prefix)) }
+                    article.card.host.unplaced {
+                        header { strong { "Waiting for a host" } }
+                        (squares(unplaced, has_names, &prefix))
+                    }
                 }
             }
             @if more > 0 { p { a href="/nodes" { (more) " more nodes" } } }
@@ -112,7 +131,8 @@ fn squares(mut tasks: Vec<PlacedTask<'_>>, has_names: bool, prefix: &str) -> Mar
         @for (service, task) in tasks.iter().take(TASKS_MAX) {
             @let (tone, word) = phase(task.phase());
             @let name = if task.slot == 0 { service.name.clone() } else { format!("{}.{}", service.name, task.slot) };
-            a.task.(tone).(word) href=(path(&["services", &service.name])) data-key=(name) title={ (name) ": " (word) } tabindex="-1" {
+            a.task.(tone).(word) href=(path(&["services", &service.name])) data-key=(name)
+                title={ (name) ": " (word) } tabindex="-1" {
                 @if has_names { (name.strip_prefix(prefix).unwrap_or(&name)) }
             }
         }

@@ -83,7 +83,12 @@ pub(super) fn list(view: &View<'_>) -> Markup {
         "Name", "Status", "Role", "Tasks", "CPU", "Memory", "Disk", "Address", "Version",
     ];
     html! {
-        (parts::header("Nodes", None, parts::message("`muster join-token worker` prints the command that adds one."), ""))
+        (parts::header(
+            "Nodes",
+            None,
+            parts::message("`muster join-token worker` prints the command that adds one."),
+            ""
+        ))
         (parts::problems(view, |problem| problem.subject.kind == SubjectKind::Node))
         (table(view, "All nodes", &columns, "", rows.collect()))
     }
@@ -120,7 +125,11 @@ pub(super) fn one(view: &View<'_>, name: &str) -> Option<Markup> {
     let details = parts::facts(&[
         (
             "Resources",
-            html! { (show::cpus(resources.nano_cpus)) " CPUs, " (Quantity::Bytes.format(resources.memory_bytes as f32)) },
+            html! {
+                (show::cpus(resources.nano_cpus)) " CPUs, " (
+                    Quantity::Bytes.format(resources.memory_bytes as f32)
+                )
+            },
         ),
         (
             "Disk",
@@ -154,7 +163,12 @@ pub(super) fn one(view: &View<'_>, name: &str) -> Option<Markup> {
     };
     let services: Vec<_> = groups().map(|tasks| tasks[0].0).collect();
     Some(html! {
-        (parts::header(name, Some(state(view, name, node)), format!("Node · {} · {}", role(node), node.address), button(view, action, name, 0)))
+        (parts::header(
+            name,
+            Some(state(view, name, node)),
+            format!("Node · {} · {}", role(node), node.address),
+            button(view, action, name, 0)
+        ))
         (parts::problems(view, is_about(SubjectKind::Node, name)))
         (chart::charts(view, &usage, &services))
         (table(view, "Services", &["Name", "Status", "Tasks", "CPU", "Memory"], "No task runs here.", rows.collect()))

@@ -174,10 +174,16 @@ pub(super) fn one(view: &View<'_>, name: &str, tab: &[&str]) -> Option<Markup> {
         " · " (summary.running) " of " (summary.desired) " tasks · " (Truncate::Short.image(&summary.image))
     };
     let actions = html! { @if let Some(service) = service.get() {
-        @if service.rollout.as_ref().is_some_and(|rollout| rollout.awaits_promotion) { (button(view, ActionKind::Promote, name, service.template_version)) }
-        @if let Mode::Replicated { replicas } = service.spec.mode { (button(view, ActionKind::Scale, name, replicas.into())) }
+        @if service.rollout.as_ref().is_some_and(|rollout| rollout.awaits_promotion) {
+            (button(view, ActionKind::Promote, name, service.template_version))
+        }
+        @if let Mode::Replicated { replicas } = service.spec.mode {
+            (button(view, ActionKind::Scale, name, replicas.into()))
+        }
         (button(view, ActionKind::Restart, name, 0))
-        @if service.previous.is_some() && !summary.is_job { (button(view, ActionKind::RollBack, name, service.template_version)) }
+        @if service.previous.is_some() && !summary.is_job {
+            (button(view, ActionKind::RollBack, name, service.template_version))
+        }
     } };
     Some(html! {
         (parts::header(name, Some(state(summary, view.problems.iter().any(concerns))), subtitle, actions))
@@ -215,9 +221,17 @@ fn rollout(view: &View<'_>, service: &Service, summary: &v1::ServiceOverview) ->
         "Rollout",
         "",
         html! { div.card.rollout {
-            header { (parts::status(state)) span { (parts::sentence(&rollout.reason(name))) } (parts::ago(view, rollout.started_at.millis())) }
-            @if rollout.completed_at.is_none() { progress value=(current) max=(summary.desired.max(1)) aria-label="Tasks of the new version" {} }
-            @if let Some(previous) = &service.previous { (parts::lines(muster_cli::spec::difference::services(previous, &service.spec))) }
+            header {
+                (parts::status(state)) span { (parts::sentence(&rollout.reason(name))) }
+                (parts::ago(view, rollout.started_at.millis()))
+            }
+            @if rollout.completed_at.is_none() {
+                progress value=(current) max=(summary.desired.max(1))
+                    aria-label="Tasks of the new version" {}
+            }
+            @if let Some(previous) = &service.previous {
+                (parts::lines(muster_cli::spec::difference::services(previous, &service.spec)))
+            }
             @for failure in &rollout.failures {
                 p { strong { (name) "." (failure.slot) ": " } (failure.error) }
                 @if let Some(evidence) = failure.evidence.as_ref().filter(|it| !it.log_tail.is_empty()) {
@@ -326,7 +340,9 @@ fn terminal(name: &str, tasks: &[Task]) -> Markup {
         .take(CHOICES_MAX)
         .collect();
     let tools = html! {
-        select #task aria-label="Task" { @for task in &running { option value=(task.id) data-key=(task.id) { (task.name()) } } }
+        select #task aria-label="Task" {
+            @for task in &running { option value=(task.id) data-key=(task.id) { (task.name()) } }
+        }
         button #start .primary disabled[running.is_empty()] { "Start a shell" }
     };
     parts::section(
@@ -335,10 +351,14 @@ fn terminal(name: &str, tasks: &[Task]) -> Markup {
         html! {
             div #terminal .console.tall data-keep {
                 div #screen data-empty="Choose a task, and start a shell." {}
-                textarea #keys aria-label="Terminal input" autocapitalize="off" autocomplete="off" spellcheck="false" disabled {}
+                textarea #keys aria-label="Terminal input" autocapitalize="off" autocomplete="off"
+                    spellcheck="false" disabled {}
             }
             p #ended role="status" data-keep {}
-            p.muted { "The same from a shell: " code { "muster exec -it " (name) " sh" } ". Shift+Tab leaves the terminal." }
+            p.muted {
+                "The same from a shell: " code { "muster exec -it " (name) " sh" }
+                ". Shift+Tab leaves the terminal."
+            }
         },
     )
 }

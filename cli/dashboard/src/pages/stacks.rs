@@ -111,7 +111,13 @@ pub(super) fn list(view: &View<'_>) -> Markup {
     ];
     html! {
         (parts::header("Stacks", None, "Applications that were deployed from Compose files", ""))
-        (table(view, "All stacks", &columns, "No stacks yet. Deploy one with `muster stack deploy -c compose.yml NAME`.", rows.collect()))
+        (table(
+            view,
+            "All stacks",
+            &columns,
+            "No stacks yet. Deploy one with `muster stack deploy -c compose.yml NAME`.",
+            rows.collect()
+        ))
     }
 }
 
@@ -138,21 +144,43 @@ pub(super) fn one(view: &View<'_>, name: &str, tab: &[&str]) -> Option<Markup> {
     };
     let subtitle = html! {
         "Stack · " (show::counted(stack.services.len(), "service"))
-        @if let Some(latest) = stack.revisions.last() { " · revision " (latest.number) ", " (parts::ago(view, latest.created_at)) }
+        @if let Some(latest) = stack.revisions.last() {
+            " · revision " (latest.number) ", " (parts::ago(view, latest.created_at))
+        }
     };
-    Some(
-        html! { (parts::header(name, Some(stack.state()), subtitle, "")) (parts::tabs(view, &["Summary", "Revisions", "Logs"])) (body) },
-    )
+    Some(html! {
+        (
+            parts::header(name, Some(stack.state()), subtitle, "")
+        ) (parts::tabs(view, &["Summary", "Revisions", "Logs"])) (body)
+    })
 }
 
 fn revisions(view: &View<'_>, name: &str, all: &[v1::StackRevision]) -> Markup {
     let latest = all.last().map(|latest| latest.number);
     let chosen = view.location.get("revision").parse().ok().or(latest);
     let rows = all.iter().rev().map(|one| {
-        let link = html! { a href=(view.location.with("revision", &one.number.to_string())) aria-current=[(chosen == Some(one.number)).then_some("true")] { "Revision " (one.number) } };
-        let action = (one.status() == Status::Deployed && Some(one.number) != latest).then(|| button(view, ActionKind::RollBackStack, name, one.number));
-        vec![Cell::Custom(one.number, link), Cell::status(revision_state(one)), Cell::text(history::cause(one)), Cell::Ago(Some(one.created_at)),
-            Cell::Message(one.failure.as_ref().map_or("", |failure| &failure.summary).into()), Cell::Custom(0, action.unwrap_or_default())]
+        let link = html! {
+            a href=(
+                view.location.with("revision", &one.number.to_string())
+            ) aria-current=[(chosen == Some(one.number)).then_some("true")] {
+                "Revision " (one.number)
+            }
+        };
+        let action = (one.status() == Status::Deployed && Some(one.number) != latest)
+            .then(|| button(view, ActionKind::RollBackStack, name, one.number));
+        vec![
+            Cell::Custom(one.number, link),
+            Cell::status(revision_state(one)),
+            Cell::text(history::cause(one)),
+            Cell::Ago(Some(one.created_at)),
+            Cell::Message(
+                one.failure
+                    .as_ref()
+                    .map_or("", |failure| &failure.summary)
+                    .into(),
+            ),
+            Cell::Custom(0, action.unwrap_or_default()),
+        ]
     });
     let compared = chosen.map(|revision| {
         let request = v1::CompareRevisionRequest {
@@ -211,10 +239,16 @@ fn changes(compared: v1::CompareRevisionResponse) -> Markup {
         )
     });
     html! {
-        @if compared.changes.is_empty() { (parts::empty("Nothing has changed.")) } @else { (parts::facts(&rows.collect::<Vec<_>>())) }
+        @if compared.changes.is_empty() { (parts::empty("Nothing has changed.")) } @else {
+            (parts::facts(&rows.collect::<Vec<_>>()))
+        }
         p.muted {
-            @if compared.changes.len() > CHANGES_MAX { (compared.changes.len() - CHANGES_MAX) " more objects have changed. " }
-            @if compared.basis == 0 { "No earlier deployed revision is kept." } @else { "Compared with revision " (compared.basis) "." }
+            @if compared.changes.len() > CHANGES_MAX {
+                (compared.changes.len() - CHANGES_MAX) " more objects have changed. "
+            }
+            @if compared.basis == 0 { "No earlier deployed revision is kept." } @else {
+                "Compared with revision " (compared.basis) "."
+            }
         }
     }
 }

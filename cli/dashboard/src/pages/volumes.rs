@@ -138,7 +138,12 @@ pub(super) fn one(view: &View<'_>, name: &str) -> Option<Markup> {
     let details = parts::facts(&[
         (
             "Progress",
-            html! { @if let Some(it) = active_operation(volume) { progress value=(it.done_bytes) max=(it.total_bytes.max(1)) aria-label="Copied bytes" {} } },
+            html! {
+                @if let Some(it) = active_operation(volume) {
+                    progress value=(it.done_bytes) max=(it.total_bytes.max(1))
+                        aria-label="Copied bytes" {}
+                }
+            },
         ),
         ("Node", parts::link("nodes", &volume.node_name)),
         (

@@ -49,7 +49,8 @@ impl Cluster {
         let network = Loopback::random();
         ensure!(
             network.is_free(PORT),
-            "no loopback address with a free port {PORT} was found; the demo needs Linux, where 127.0.0.0/8 is this host's"
+            "no loopback address with a free port {PORT} was found; the demo needs Linux, where \
+             127.0.0.0/8 is this host's"
         );
         let port = args.port.or_else(|| {
             let mut ports = image::PORT..image::PORT + PORTS_TRIED;

@@ -37,12 +37,13 @@ impl Engine {
         match (docker, nix::unistd::geteuid().is_root()) {
             (Some(Ok(docker)), _) => Ok(Engine::Docker(docker)),
             (Some(Err(why)), _) if args.engine == EngineChoice::Docker => bail!(
-                "{why}; install or start it, run as a user who may use it, or name its socket with --docker-socket"
+                "{why}; install or start it, run as a user who may use it, or name its socket \
+                 with --docker-socket"
             ),
             (Some(Err(_)) | None, true) => Ok(Engine::Embedded),
             (Some(Err(why)), false) => bail!(
-                "the demo runs real containers, which needs root or Docker Engine; run it as root, or start Docker \
-                 Engine ({why})"
+                "the demo runs real containers, which needs root or Docker Engine; run it as \
+                 root, or start Docker Engine ({why})"
             ),
             (None, false) => bail!("the embedded engine needs root; run the demo as root"),
         }
@@ -74,7 +75,8 @@ impl ImageStore {
                 return Ok(ImageStore::Daemon(daemon));
             }
             Some(Ok((_, engine))) if args.engine == EngineChoice::Embedded => bail!(
-                "the daemon at {host} uses the engine {engine}; leave --engine out, or name another daemon with --host"
+                "the daemon at {host} uses the engine {engine}; leave --engine out, or name \
+                 another daemon with --host"
             ),
             Some(Err(why)) if args.engine == EngineChoice::Embedded => {
                 bail!("the embedded engine is part of a daemon: {why}")
@@ -84,11 +86,12 @@ impl ImageStore {
         let docker = docker(&args.docker_socket).await;
         docker.map(ImageStore::Docker).map_err(|why| match daemon {
             None | Some(Ok(_)) => anyhow!(
-                "{why}; install or start it, run as a user who may use it, or name its socket with --docker-socket"
+                "{why}; install or start it, run as a user who may use it, or name its socket \
+                 with --docker-socket"
             ),
             Some(Err(_)) => anyhow!(
-                "there is no engine for the images: no muster daemon responds at {host}, and {why}; start one with \
-                 `muster daemon`, or name its socket with --host"
+                "there is no engine for the images: no muster daemon responds at {host}, and \
+                 {why}; start one with `muster daemon`, or name its socket with --host"
             ),
         })
     }

@@ -12,7 +12,8 @@ use muster_types::{
     time::Timestamp,
 };
 
-const ACCEPTED: &str = "write a time like 2026-01-02T15:04:05 or 2026-01-02T15:04:05+01:00, a day like 2026-01-02, or how long ago, like 10m";
+const ACCEPTED: &str = "write a time like 2026-01-02T15:04:05 or 2026-01-02T15:04:05+01:00, a day \
+                        like 2026-01-02, or how long ago, like 10m";
 
 /// Smallest number that counts as a Unix time. It stands for March 1973, and a smaller number is
 /// more likely a duration whose unit was forgotten.

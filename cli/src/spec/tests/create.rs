@@ -117,7 +117,8 @@ fn container() {
     "#]],
     );
     check_create(
-        "--name web --mount type=bind,source=/etc,target=/e,readonly --mount type=tmpfs,target=/t app:1",
+        "--name web --mount type=bind,source=/etc,target=/e,readonly --mount type=tmpfs,target=/t \
+         app:1",
         expect![[r#"
             + "Mounts": [
             + "Type": "bind"
@@ -155,8 +156,8 @@ fn values_as_swarm_takes_them() {
     "#]],
     );
     check_create(
-        "--name web -e 'AT={{.Node.Hostname}}' --hostname 'web-{{.Task.Slot}}' \
-         --mount 'source=data-{{.Task.Slot}},target=/data/' app:1",
+        "--name web -e 'AT={{.Node.Hostname}}' --hostname 'web-{{.Task.Slot}}' --mount \
+         'source=data-{{.Task.Slot}},target=/data/' app:1",
         expect![[r#"
             + "Hostname": "web-{{.Task.Slot}}"
             + "Env": [
@@ -293,7 +294,8 @@ fn values_that_slipped() {
 #[test]
 fn resources_and_placement() {
     check_create(
-        "--name web --limit-cpu 1.5 --limit-memory 2g --limit-pids 100 --reserve-cpu 1 --reserve-memory 1g app:1",
+        "--name web --limit-cpu 1.5 --limit-memory 2g --limit-pids 100 --reserve-cpu 1 \
+         --reserve-memory 1g app:1",
         expect![[r#"
             - "Limits": {}
             - "Reservations": {}
@@ -307,7 +309,8 @@ fn resources_and_placement() {
         "#]],
     );
     check_create(
-        "--name web --constraint node.labels.zone==a --placement-pref spread=node.labels.rack --replicas-max-per-node 2 app:1",
+        "--name web --constraint node.labels.zone==a --placement-pref spread=node.labels.rack \
+         --replicas-max-per-node 2 app:1",
         expect![[r#"
             - "Placement": {}
             + "Placement": {
@@ -415,7 +418,8 @@ fn health() {
 #[test]
 fn restart_and_rollouts() {
     check_create(
-        "--name web --restart-condition on-failure --restart-delay 3s --restart-max-attempts 4 --restart-window 1m app:1",
+        "--name web --restart-condition on-failure --restart-delay 3s --restart-max-attempts 4 \
+         --restart-window 1m app:1",
         expect![[r#"
             - "Condition": "any"
             + "Condition": "on-failure"
@@ -425,8 +429,9 @@ fn restart_and_rollouts() {
         "#]],
     );
     check_create(
-        "--name web --update-parallelism 0 --update-delay 1s --update-order stop-first --update-failure-action pause \
-         --update-monitor 9s --update-max-failure-ratio 0.1 --update-progress-deadline 0s app:1",
+        "--name web --update-parallelism 0 --update-delay 1s --update-order stop-first \
+         --update-failure-action pause --update-monitor 9s --update-max-failure-ratio 0.1 \
+         --update-progress-deadline 0s app:1",
         expect![[r#"
             - "FailureAction": "rollback"
             + "Parallelism": 0
@@ -643,7 +648,8 @@ fn an_order_that_a_slot_cannot_follow() {
 fn networks_and_names() {
     check_create(
         "--name web --network app --network name=shop,alias=db,alias=sql --endpoint-mode DNSRR \
-         --add-host db:10.0.0.5 --dns 10.0.0.2 --dns fd00::2 --dns-search example.org --dns-option timeout:2 app:1",
+         --add-host db:10.0.0.5 --dns 10.0.0.2 --dns fd00::2 --dns-search example.org \
+         --dns-option timeout:2 app:1",
         expect![[r#"
             - "Mode": "vip"
             + "Hosts": [

@@ -8,8 +8,8 @@ use crate::testing::objects::{create, update};
 #[test]
 fn options_of_a_new_service() {
     check_create(
-        "--name web -t --group video --group 998 --sysctl net.core.somaxconn=1024 --log-driver local --log-opt max-size=1m \
-         --oom-score-adj -500 app:1",
+        "--name web -t --group video --group 998 --sysctl net.core.somaxconn=1024 --log-driver \
+         local --log-opt max-size=1m --oom-score-adj -500 app:1",
         expect![[r#"
             + "TTY": true
             + "Groups": [
@@ -34,8 +34,10 @@ fn options_of_a_new_service() {
     "#]],
     );
     check_create(
-        "--name web --mount type=volume,source=data,target=/d,volume-driver=rexray,volume-opt=size=9,volume-nocopy \
-         --mount type=bind,source=/,target=/host,bind-propagation=rslave,bind-create-src --mount target=/new app:1",
+        "--name web --mount \
+         type=volume,source=data,target=/d,volume-driver=rexray,volume-opt=size=9,volume-nocopy \
+         --mount type=bind,source=/,target=/host,bind-propagation=rslave,bind-create-src --mount \
+         target=/new app:1",
         expect![[r#"
             + "Mounts": [
             + "Type": "volume"
@@ -81,7 +83,8 @@ fn options_of_a_service_change() {
         "#]],
     );
     let (rich, _) = create(
-        "--name web -t --group video --sysctl net.core.somaxconn=1 --log-driver gelf --log-opt gelf-address=udp://a:1 app:1",
+        "--name web -t --group video --sysctl net.core.somaxconn=1 --log-driver gelf --log-opt \
+         gelf-address=udp://a:1 app:1",
     )
     .expect("a service");
     let changed = |line: &str| difference(&rich, update(rich.clone(), line));

@@ -405,8 +405,8 @@ fn restarts_and_orders_that_contradict_the_rest() {
         "#]],
     );
     let (shared, _) = create(
-        "--name web --update-order start-first --rollback-order start-first --update-progress-deadline 0s \
-         -p published=8000,target=80,mode=host app:1",
+        "--name web --update-order start-first --rollback-order start-first \
+         --update-progress-deadline 0s -p published=8000,target=80,mode=host app:1",
     )
     .expect("an order that is warned of");
     let of_shared = |line: &str, expected: Expect| {
@@ -429,8 +429,9 @@ fn restarts_and_orders_that_contradict_the_rest() {
 #[test]
 fn networks_and_names() {
     let (known, _) = create(
-        "--name web --network name=app,alias=db --network shop --add-host db:10.0.0.5 --add-host db:fd00::5 \
-         --add-host old:10.0.0.6 --dns 10.0.0.2 --dns-search a.org --dns-option timeout:2 app:1",
+        "--name web --network name=app,alias=db --network shop --add-host db:10.0.0.5 --add-host \
+         db:fd00::5 --add-host old:10.0.0.6 --dns 10.0.0.2 --dns-search a.org --dns-option \
+         timeout:2 app:1",
     )
     .expect("a service in two networks");
     let check = |line: &str, expected: Expect| {
@@ -513,7 +514,8 @@ fn networks_and_names() {
         "#]],
     );
     check(
-        "--dns-search-rm a.org --dns-search-add b.org --dns-option-rm timeout:2 --dns-option-add ndots:1",
+        "--dns-search-rm a.org --dns-search-add b.org --dns-option-rm timeout:2 --dns-option-add \
+         ndots:1",
         expect![[r#"
             - "a.org"
             - "timeout:2"

@@ -168,7 +168,8 @@ fn bars(steps: &[v1::StackStep]) -> Vec<String> {
 pub(super) fn outcome(stack: &str, last: &v1::WatchStackResponse) -> Result<bool, String> {
     let Some(revision) = &last.revision else {
         return Err(format!(
-            "stack {stack} was removed during its deployment; deploy it again if that was a mistake"
+            "stack {stack} was removed during its deployment; deploy it again if that was a \
+             mistake"
         ));
     };
     let number = revision.number;
@@ -178,25 +179,28 @@ pub(super) fn outcome(stack: &str, last: &v1::WatchStackResponse) -> Result<bool
         Status::Deployed => return Ok(true),
         Status::Deploying | Status::RollingBack => return Ok(false),
         Status::Cancelled => lines.push(format!(
-            "a rollback has cancelled revision {number} of stack {stack}; `muster stack history {stack}` shows it"
+            "a rollback has cancelled revision {number} of stack {stack}; \
+             `muster stack history {stack}` shows it"
         )),
         Status::RolledBack => {
             lines.extend(plan::skipped_jobs(&last.skipped_jobs));
             lines.push(format!(
-                "revision {number} is rolled back, and stack {stack} runs as before; {next}fix the cause and deploy again"
+                "revision {number} is rolled back, and stack {stack} runs as before; {next}fix \
+                 the cause and deploy again"
             ));
         }
         Status::RollbackFailed => {
             let failed = last.steps.iter().filter_map(|step| step.failure.as_ref());
-            lines.extend(failed.map(|one| format!("the rollback has failed too: {}", failure(one))));
+            lines
+                .extend(failed.map(|one| format!("the rollback has failed too: {}", failure(one))));
             lines.push(format!(
-                "stack {stack} is not restored completely; check `muster status`, then deploy again or run `muster stack \
-                 rollback {stack}`"
+                "stack {stack} is not restored completely; check `muster status`, then deploy \
+                 again or run `muster stack rollback {stack}`"
             ));
         }
         Status::Failed | Status::Unspecified => lines.push(format!(
-            "revision {number} of stack {stack} has stopped there, and nothing was undone; {next}fix the cause and run the \
-             same command again"
+            "revision {number} of stack {stack} has stopped there, and nothing was undone; \
+             {next}fix the cause and run the same command again"
         )),
     }
     Err(lines.join("\n"))

@@ -86,103 +86,120 @@ fn numbers_that_cannot_be() {
     says(
         "service update --update-parallelism -1 web",
         expect![
-            "error: invalid value '-1' for '--update-parallelism <N>': it is negative; write a whole number from 0 to 10000"
+            "error: invalid value '-1' for '--update-parallelism <N>': it is negative; write a \
+             whole number from 0 to 10000"
         ],
     );
     says(
         "service update --canary=-1 web",
         expect![
-            "error: invalid value '-1' for '--canary <N>': it is negative; write a whole number from 0 to 10000"
+            "error: invalid value '-1' for '--canary <N>': it is negative; write a whole number \
+             from 0 to 10000"
         ],
     );
     says(
         "service create --restart-max-attempts -1 a",
         expect![
-            "error: invalid value '-1' for '--restart-max-attempts <N>': it is negative; write a whole number from 0 to 4294967295"
+            "error: invalid value '-1' for '--restart-max-attempts <N>': it is negative; write a \
+             whole number from 0 to 4294967295"
         ],
     );
     says(
         "service create --update-max-failure-ratio -0.5 a",
         expect![
-            "error: invalid value '-0.5' for '--update-max-failure-ratio <RATIO>': it is negative; write a number from 0 to 1, like 0.2"
+            "error: invalid value '-0.5' for '--update-max-failure-ratio <RATIO>': it is \
+             negative; write a number from 0 to 1, like 0.2"
         ],
     );
     says(
         "service create --update-delay -5s a",
         expect![
-            "error: invalid value '-5s' for '--update-delay <DURATION>': it is negative; write it like 10s, 1m30s or 500ms"
+            "error: invalid value '-5s' for '--update-delay <DURATION>': it is negative; write it \
+             like 10s, 1m30s or 500ms"
         ],
     );
     says(
         "service create --restart-delay -5s a",
         expect![
-            "error: invalid value '-5s' for '--restart-delay <DURATION>': it is negative; write it like 10s, 1m30s or 500ms, or auto"
+            "error: invalid value '-5s' for '--restart-delay <DURATION>': it is negative; write \
+             it like 10s, 1m30s or 500ms, or auto"
         ],
     );
     says(
         "rebalance --max-moves 0",
         expect![
-            "error: invalid value '0' for '--max-moves <N>': it is too small; write a whole number from 1 to 500"
+            "error: invalid value '0' for '--max-moves <N>': it is too small; write a whole \
+             number from 1 to 500"
         ],
     );
     says(
         "service create --limit-memory -1 a",
         expect![
-            "error: invalid value '-1' for '--limit-memory <BYTES>': it is negative; write it in bytes or like 512m, 1.5g or 64MiB"
+            "error: invalid value '-1' for '--limit-memory <BYTES>': it is negative; write it in \
+             bytes or like 512m, 1.5g or 64MiB"
         ],
     );
     says(
         "service create --limit-pids 5000000 a",
         expect![
-            "error: invalid value '5000000' for '--limit-pids <N>': it is too large; write a whole number from 0 to 4194304"
+            "error: invalid value '5000000' for '--limit-pids <N>': it is too large; write a \
+             whole number from 0 to 4194304"
         ],
     );
     says(
         "service update --stop-grace-period --force web",
         expect![
-            "error: invalid value '--force' for '--stop-grace-period <DURATION>': it is not a number followed by a unit; write it like 10s, 1m30s or 500ms"
+            "error: invalid value '--force' for '--stop-grace-period <DURATION>': it is not a \
+             number followed by a unit; write it like 10s, 1m30s or 500ms"
         ],
     );
     says(
         "service logs --tail -1 web",
         expect![
-            "error: invalid value '-1' for '--tail <N>': it is negative; write a whole number from 0 to 4294967295, or all"
+            "error: invalid value '-1' for '--tail <N>': it is negative; write a whole number \
+             from 0 to 4294967295, or all"
         ],
     );
     says(
         "service logs --since -5m web",
         expect![
-            "error: invalid value '-5m' for '--since <TIME>': it is negative; write it like 10s, 1m30s or 500ms"
+            "error: invalid value '-5m' for '--since <TIME>': it is negative; write it like 10s, \
+             1m30s or 500ms"
         ],
     );
     says(
         "rebalance --max-moves 1.5",
         expect![
-            "error: invalid value '1.5' for '--max-moves <N>': it is not a whole number; write a whole number from 1 to 500"
+            "error: invalid value '1.5' for '--max-moves <N>': it is not a whole number; write a \
+             whole number from 1 to 500"
         ],
     );
     says(
         "cluster update --task-history-limit -1",
         expect![
-            "error: invalid value '-1' for '--task-history-limit <N>': it is negative; write a whole number from 0 to 100"
+            "error: invalid value '-1' for '--task-history-limit <N>': it is negative; write a \
+             whole number from 0 to 100"
         ],
     );
     says(
         "join-token worker --uses -1",
         expect![
-            "error: invalid value '-1' for '--uses <N>': it is negative; write a whole number from 1 to 10000"
+            "error: invalid value '-1' for '--uses <N>': it is negative; write a whole number \
+             from 1 to 10000"
         ],
     );
     says(
         "join-token worker --ttl -1h",
         expect![
-            "error: invalid value '-1h' for '--ttl <DURATION>': it is negative; write it like 10s, 1m30s or 500ms"
+            "error: invalid value '-1h' for '--ttl <DURATION>': it is negative; write it like \
+             10s, 1m30s or 500ms"
         ],
     );
     says(
         "service scale web=-1",
         expect![
-            "error: invalid value 'web=-1' for '<SERVICE=REPLICAS>...': in the number of replicas, it is negative; write it like web=5"
+            "error: invalid value 'web=-1' for '<SERVICE=REPLICAS>...': in the number of \
+             replicas, it is negative; write it like web=5"
         ],
     );
 }

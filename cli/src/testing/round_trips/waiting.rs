@@ -228,7 +228,8 @@ fn a_scale_to_the_number_there_is_takes_no_held_update_up_again() {
         services: vec![web.clone()],
         ..watch(vec![(web, running)])
     };
-    let held = "service web converged: 2 tasks running\nthe update of service web is still held: paused for a reason\n";
+    let held = "service web converged: 2 tasks running\nthe update of service web is still held: \
+                paused for a reason\n";
     for line in ["service scale web=2", "service update --replicas 2 web"] {
         let ran = run(world.clone(), line);
         assert_eq!(
@@ -262,8 +263,8 @@ fn a_port_in_use_on_a_node_causes_a_warning() {
         node_id: id("n5"),
         node_name: "host5".to_owned(),
     }];
-    let warning = "warning: port 8123 is closed on host5: another process uses it there and gets the requests; stop that \
-                   process, or publish another port\n";
+    let warning = "warning: port 8123 is closed on host5: another process uses it there and gets \
+                   the requests; stop that process, or publish another port\n";
     for line in [
         "service create --quiet --name web -p 8123:80 myapp:1",
         "service scale web=1",

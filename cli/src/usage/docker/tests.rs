@@ -8,10 +8,11 @@ use super::*;
 use crate::{app, usage::line::is_called};
 
 /// Commands in `docker --help` of docker/cli from 2026-08.
-const DOCKERS: &str = "attach bake build builder checkpoint commit config container context cp create diff events exec \
-    export history image images import info inspect kill load login logout logs manifest network node pause plugin port ps \
-    pull push rename restart rm rmi run save search secret service stack start stats stop swarm system tag top unpause \
-    update version volume wait";
+const DOCKERS: &str = "attach bake build builder checkpoint commit config container context cp \
+                       create diff events exec export history image images import info inspect \
+                       kill load login logout logs manifest network node pause plugin port ps \
+                       pull push rename restart rm rmi run save search secret service stack start \
+                       stats stop swarm system tag top unpause update version volume wait";
 const SWARMS: &str = "ca init join join-token leave unlock unlock-key update";
 const STACKS: &str = "config deploy ls ps rm services";
 const IMAGES: &str = "build history import inspect load ls prune pull push rm save tag";
@@ -22,31 +23,36 @@ const FILES: &str = "create inspect ls rm";
 const DOCKERS_FLAGS: &[(&str, &str)] = &[
     (
         "service create",
-        "cap-add cap-drop config constraint container-label credential-spec d detach dns dns-option dns-search \
-         endpoint-mode entrypoint e env env-file generic-resource group health-cmd health-interval health-retries \
-         health-start-interval health-start-period health-timeout host hostname init isolation l label limit-cpu \
-         limit-memory limit-pids log-driver log-opt max-concurrent memory-swap memory-swappiness mode mount name network \
-         no-healthcheck no-resolve-image oom-score-adj placement-pref p publish q quiet read-only replicas \
-         replicas-max-per-node reserve-cpu reserve-memory restart-condition restart-delay restart-max-attempts \
-         restart-window rollback-delay rollback-failure-action rollback-max-failure-ratio rollback-monitor rollback-order \
-         rollback-parallelism secret stop-grace-period stop-signal sysctl t tty ulimit update-delay \
-         update-failure-action update-max-failure-ratio update-monitor update-order update-parallelism u user \
+        "cap-add cap-drop config constraint container-label credential-spec d detach dns \
+         dns-option dns-search endpoint-mode entrypoint e env env-file generic-resource group \
+         health-cmd health-interval health-retries health-start-interval health-start-period \
+         health-timeout host hostname init isolation l label limit-cpu limit-memory limit-pids \
+         log-driver log-opt max-concurrent memory-swap memory-swappiness mode mount name network \
+         no-healthcheck no-resolve-image oom-score-adj placement-pref p publish q quiet read-only \
+         replicas replicas-max-per-node reserve-cpu reserve-memory restart-condition \
+         restart-delay restart-max-attempts restart-window rollback-delay rollback-failure-action \
+         rollback-max-failure-ratio rollback-monitor rollback-order rollback-parallelism secret \
+         stop-grace-period stop-signal sysctl t tty ulimit update-delay update-failure-action \
+         update-max-failure-ratio update-monitor update-order update-parallelism u user \
          with-registry-auth w workdir",
     ),
     (
         "service update",
-        "args cap-add cap-drop config-add config-rm constraint-add constraint-rm container-label-add container-label-rm \
-         credential-spec d detach dns-add dns-option-add dns-option-rm dns-rm dns-search-add dns-search-rm endpoint-mode \
-         entrypoint env-add env-rm force generic-resource-add generic-resource-rm group-add group-rm health-cmd \
-         health-interval health-retries health-start-interval health-start-period health-timeout host-add host-rm \
-         hostname image init isolation label-add label-rm limit-cpu limit-memory limit-pids log-driver log-opt \
-         max-concurrent memory-swap memory-swappiness mount-add mount-rm network-add network-rm no-healthcheck \
-         no-resolve-image oom-score-adj placement-pref-add placement-pref-rm publish-add publish-rm q quiet read-only \
-         replicas replicas-max-per-node reserve-cpu reserve-memory restart-condition restart-delay restart-max-attempts \
-         restart-window rollback rollback-delay rollback-failure-action rollback-max-failure-ratio rollback-monitor \
-         rollback-order rollback-parallelism secret-add secret-rm stop-grace-period stop-signal sysctl-add sysctl-rm t tty \
-         ulimit-add ulimit-rm update-delay update-failure-action update-max-failure-ratio update-monitor update-order \
-         update-parallelism u user with-registry-auth w workdir",
+        "args cap-add cap-drop config-add config-rm constraint-add constraint-rm \
+         container-label-add container-label-rm credential-spec d detach dns-add dns-option-add \
+         dns-option-rm dns-rm dns-search-add dns-search-rm endpoint-mode entrypoint env-add \
+         env-rm force generic-resource-add generic-resource-rm group-add group-rm health-cmd \
+         health-interval health-retries health-start-interval health-start-period health-timeout \
+         host-add host-rm hostname image init isolation label-add label-rm limit-cpu limit-memory \
+         limit-pids log-driver log-opt max-concurrent memory-swap memory-swappiness mount-add \
+         mount-rm network-add network-rm no-healthcheck no-resolve-image oom-score-adj \
+         placement-pref-add placement-pref-rm publish-add publish-rm q quiet read-only replicas \
+         replicas-max-per-node reserve-cpu reserve-memory restart-condition restart-delay \
+         restart-max-attempts restart-window rollback rollback-delay rollback-failure-action \
+         rollback-max-failure-ratio rollback-monitor rollback-order rollback-parallelism \
+         secret-add secret-rm stop-grace-period stop-signal sysctl-add sysctl-rm t tty ulimit-add \
+         ulimit-rm update-delay update-failure-action update-max-failure-ratio update-monitor \
+         update-order update-parallelism u user with-registry-auth w workdir",
     ),
     ("service ls", "f filter format q quiet"),
     ("service ps", "f filter format no-resolve no-trunc q quiet"),
@@ -73,8 +79,8 @@ const DOCKERS_FLAGS: &[(&str, &str)] = &[
     ("node update", "availability label-add label-rm role"),
     (
         "network create",
-        "attachable aux-address config-from config-only d driver gateway ingress internal ip-range ipam-driver ipam-opt \
-         ipv4 ipv6 label o opt scope subnet",
+        "attachable aux-address config-from config-only d driver gateway ingress internal \
+         ip-range ipam-driver ipam-opt ipv4 ipv6 label o opt scope subnet",
     ),
     (
         "network connect",
@@ -93,9 +99,9 @@ const DOCKERS_FLAGS: &[(&str, &str)] = &[
     ("config ls", "f filter format q quiet"),
     (
         "init",
-        "advertise-addr autolock availability cert-expiry data-path-addr data-path-port default-addr-pool \
-         default-addr-pool-mask-length dispatcher-heartbeat external-ca force-new-cluster listen-addr max-snapshots \
-         snapshot-interval task-history-limit",
+        "advertise-addr autolock availability cert-expiry data-path-addr data-path-port \
+         default-addr-pool default-addr-pool-mask-length dispatcher-heartbeat external-ca \
+         force-new-cluster listen-addr max-snapshots snapshot-interval task-history-limit",
     ),
     (
         "join",
@@ -105,7 +111,8 @@ const DOCKERS_FLAGS: &[(&str, &str)] = &[
     ("leave", "f force"),
     (
         "cluster update",
-        "autolock cert-expiry dispatcher-heartbeat external-ca max-snapshots snapshot-interval task-history-limit",
+        "autolock cert-expiry dispatcher-heartbeat external-ca max-snapshots snapshot-interval \
+         task-history-limit",
     ),
     (
         "ca",

@@ -55,6 +55,7 @@ pub const ACCESS: u16 = 14;
 /// Swarm. Plans refer to these only after a command of this format.
 pub const DELIVERY: u16 = 15;
 
-/// Superseded copies of volumes, read-only and inherited stores, the reasons of backups, and moves that return. From the
-/// first such entry on, a later generation that appears after a restore can be a conflict, and operations wait for jobs.
+/// Superseded copies of volumes, read-only and inherited stores, the reasons of backups, and moves
+/// that return. From the first such entry on, a later generation that appears after a restore can
+/// be a conflict, and operations wait for jobs.
 pub const PROVENANCE: u16 = 16;

@@ -51,10 +51,14 @@ impl PriorRows {
                 let rows = nodes.iter().filter_map(|(id, _)| state.node(*id));
                 PriorRows::Nodes(rows.cloned().collect())
             }
+            // A stack adds the events of its networks, secrets and configs itself.
             Command::AdoptFormat(_)
             | Command::Volumes(_)
-            // It adds the events of its networks, secrets and configs itself.
-            | Command::Routing(_) | Command::Access(_) | Command::Images(_) | Command::Run { .. }| Command::Stack(_)
+            | Command::Routing(_)
+            | Command::Access(_)
+            | Command::Images(_)
+            | Command::Run { .. }
+            | Command::Stack(_)
             | Command::CreateService { .. }
             | Command::UpdateService { .. }
             | Command::RollbackService { .. }

@@ -387,7 +387,13 @@ pub fn due(view: ClusterView<'_>, ids: &mut dyn IdSource) -> Vec<OperationComman
                 .first()
                 .and_then(|name| state.volumes().get(name)?.node);
             let node = spec.writer().or(own);
-            let is_begun = |command: &OperationCommand| matches!(command, OperationCommand::Begin(other) if other.volumes.iter().any(|name| spec.has_volume(name)));
+            let is_begun = |command: &OperationCommand| {
+                matches!(
+                    command,
+                    OperationCommand::Begin(other)
+                        if other.volumes.iter().any(|name| spec.has_volume(name))
+                )
+            };
             if node
                 .is_none_or(|node| liveness.of(node) == NodeState::Ready && !busy.contains(&node))
                 && !commands.iter().any(is_begun)

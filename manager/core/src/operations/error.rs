@@ -12,22 +12,25 @@ pub enum OperationError {
     #[error("{0}")]
     Obstructed(String),
     #[error(
-        "a {operation} of volume {name} is in progress; wait for it, or stop it with `muster volume cancel {name}`"
+        "a {operation} of volume {name} is in progress; wait for it, or stop it with \
+         `muster volume cancel {name}`"
     )]
     Busy { name: String, operation: String },
     #[error("volume {name} is on node {node} already; choose another node")]
     AlreadyThere { name: String, node: String },
     #[error(
-        "task {task} uses a volume {name} of its own node, which cannot follow; remove that mount first"
+        "task {task} uses a volume {name} of its own node, which cannot follow; remove that mount \
+         first"
     )]
     UsedPerNode { name: String, task: String },
     #[error(
-        "node {0} is drained, so a stopped task could not start there again; move its volumes with \
-         `muster node update --availability drain {0}`, or make it active"
+        "node {0} is drained, so a stopped task could not start there again; move its volumes \
+         with `muster node update --availability drain {0}`, or make it active"
     )]
     Drained(String),
     #[error(
-        "no node can take volume {name}: {reasons}; add a node, make room or change the constraints"
+        "no node can take volume {name}: {reasons}; add a node, make room or change the \
+         constraints"
     )]
     NoTarget { name: String, reasons: String },
     #[error("volume {name} cannot go there, because {reason}; change that, or choose another node")]
@@ -35,14 +38,16 @@ pub enum OperationError {
     #[error("there is no backup store {0}; add it with `muster backup-store add`")]
     NoStore(String),
     #[error(
-        "a backup store named {0} exists already; choose another name, or change it with `muster backup-store update {0}`"
+        "a backup store named {0} exists already; choose another name, or change it with \
+         `muster backup-store update {0}`"
     )]
     StoreExists(String),
     #[error("backup store {store} is used by {user}; remove that first")]
     StoreInUse { store: String, user: String },
     #[error(
-        "service {service} waits for the decision about backup store {store}, because it writes to shared storage of the \
-         original cluster; run `muster backup-store update --replace-original {store}`, or remove that service first"
+        "service {service} waits for the decision about backup store {store}, because it writes \
+         to shared storage of the original cluster; run \
+         `muster backup-store update --replace-original {store}`, or remove that service first"
     )]
     StoreAwaited { store: String, service: String },
     #[error("secret {secret} has the credentials of backup store {store}; remove the store first")]
@@ -54,11 +59,13 @@ pub enum OperationError {
     #[error("the operation has changed meanwhile; try again")]
     Stale,
     #[error(
-        "backup store {0} is read-only; choose another with --store, or run `muster backup-store update --read-only=false {0}`"
+        "backup store {0} is read-only; choose another with --store, or run \
+         `muster backup-store update --read-only=false {0}`"
     )]
     ReadOnly(String),
     #[error(
-        "the labels of service {service} set the backups of volume {name}; change them there, or in its Compose file"
+        "the labels of service {service} set the backups of volume {name}; change them there, or \
+         in its Compose file"
     )]
     SetByLabels { name: String, service: String },
 }

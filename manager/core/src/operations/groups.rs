@@ -1,5 +1,5 @@
-//! Volumes whose data may depend on each other, because one task writes to all of them. They are backed up at one moment,
-//! and restored together.
+//! Volumes whose data may depend on each other, because one task writes to all of them. They are
+//! backed up at one moment, and restored together.
 
 use muster_types::{
     backup::{BackupPolicy, group::VOLUMES_MAX},

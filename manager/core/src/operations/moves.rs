@@ -287,8 +287,8 @@ pub fn check_storage(
         && let Some(other) = others(from).next()
     {
         return Err(OperationError::Obstructed(format!(
-            "volume {name} shares its files with volume {}, and cannot move; mount paths that do not contain each other, or \
-             keep both on node {}",
+            "volume {name} shares its files with volume {}, and cannot move; mount paths that do \
+             not contain each other, or keep both on node {}",
             other.name,
             node_name(state, from)
         )));

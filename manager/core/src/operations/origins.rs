@@ -1,5 +1,5 @@
-//! Whose a backup is, and which one `latest` stands for. A repository has the backups of every volume with its name, from
-//! every cluster that writes to the store.
+//! Whose a backup is, and which one `latest` stands for. A repository has the backups of every
+//! volume with its name, from every cluster that writes to the store.
 
 use std::fmt::Display;
 
@@ -47,8 +47,8 @@ pub enum Doubt {
     },
 }
 
-/// Returns the owner under which a volume or the cluster with this id writes to the store. Retention counts the backups of
-/// one owner.
+/// Returns the owner under which a volume or the cluster with this id writes to the store.
+/// Retention counts the backups of one owner.
 #[must_use]
 pub fn owner(state: &State, store: &str, id: impl Display) -> String {
     match state

@@ -1,5 +1,5 @@
-//! Moves whose target rejects the tasks. The volumes return to their source, which has all their data as long as no task
-//! has run on the target.
+//! Moves whose target rejects the tasks. The volumes return to their source, which has all their
+//! data as long as no task has run on the target.
 
 use std::time::Duration;
 

@@ -1,7 +1,7 @@
 //! The backup settings of volumes, and the labels with which services write them.
 //!
-//! Labels come before an admin's settings. Without those, they outlive their service: only that service, its stack or the volume's stack
-//! withdraws them, by mounting the volume without any.
+//! Labels come before an admin's settings. Without those, they outlive their service: only that
+//! service, its stack or the volume's stack withdraws them, by mounting the volume without any.
 
 use std::{cell::LazyCell, collections::BTreeMap};
 
@@ -67,8 +67,8 @@ pub fn all(state: &State) -> BTreeMap<String, BackupSettings> {
         .collect()
 }
 
-/// Returns the settings that the volumes have with these services. If several have labels for a volume, those of its stack
-/// come first, and among them one that writes to it and is no job.
+/// Returns the settings that the volumes have with these services. If several have labels for a
+/// volume, those of its stack come first, and among them one that writes to it and is no job.
 #[must_use]
 pub fn with_services(state: &State, services: &[&Service]) -> BTreeMap<String, BackupSettings> {
     let labelled = services

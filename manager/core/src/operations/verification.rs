@@ -1,7 +1,7 @@
 //! Proves that a backup works: it is restored to scratch volumes, and a single run of its service starts on them.
 //!
-//! The run has no network, and can write to no data of the cluster. The node's job owns the scratch volumes, so they are
-//! never pinned.
+//! The run has no network, and can write to no data of the cluster. The node's job owns the scratch
+//! volumes, so they are never pinned.
 
 use std::{
     collections::BTreeSet,
@@ -140,11 +140,17 @@ fn service<'a>(
     names.sort_unstable();
     match (users.as_slice(), named) {
         ([(only, _)], _) => Ok(*only),
-        ([], Some(named)) => Err(format!("no service {named} mounts volume {name}; `muster volume ls` shows its services")),
-        ([], None) => Err(format!(
-            "no service of its stack runs with volume {name}; create one, which needs no replicas, or name another with --service"
+        ([], Some(named)) => Err(format!(
+            "no service {named} mounts volume {name}; `muster volume ls` shows its services"
         )),
-        (_, _) => Err(format!("several services use volume {name} ({}); choose one with --service", names.join(", "))),
+        ([], None) => Err(format!(
+            "no service of its stack runs with volume {name}; create one, which needs no \
+             replicas, or name another with --service"
+        )),
+        (_, _) => Err(format!(
+            "several services use volume {name} ({}); choose one with --service",
+            names.join(", ")
+        )),
     }
     .map_err(OperationError::Obstructed)
 }
@@ -327,8 +333,8 @@ fn is_socket(path: &Path) -> bool {
         .is_some_and(|ending| ending == "sock" || ending == "socket")
 }
 
-/// Returns what takes the place of a mount whose data is not restored. A socket would lead out of the run, even through a
-/// read-only mount, and whatever a service writes to may have one.
+/// Returns what takes the place of a mount whose data is not restored. A socket would lead out of
+/// the run, even through a read-only mount, and whatever a service writes to may have one.
 fn harmless(state: &State, mount: Mount) -> Option<Mount> {
     let is_written = |source: &str| {
         let mut all = state
@@ -376,8 +382,8 @@ fn written_paths(state: &State) -> BTreeSet<PathBuf> {
         .collect()
 }
 
-/// Returns empty volumes for the written paths that the run would see inside a bind mount, such as `./data` in `.`. The node
-/// leaves out those for which it has no directory.
+/// Returns empty volumes for the written paths that the run would see inside a bind mount, such as
+/// `./data` in `.`. The node leaves out those for which it has no directory.
 fn covers(mounts: &[Mount], written: &BTreeSet<PathBuf>) -> Vec<Mount> {
     let mut covers = Vec::new();
     for outer in mounts {
@@ -435,7 +441,8 @@ pub(super) fn failure(view: ClusterView<'_>, row: &VolumeOperation) -> Option<Op
         Some(_) | None => return None,
     };
     Some(OperationFailure::Job(format!(
-        "the service does not run on the restored data: {why}; look at the data with `muster volume restore VOLUME --as COPY`"
+        "the service does not run on the restored data: {why}; look at the data with \
+         `muster volume restore VOLUME --as COPY`"
     )))
 }
 

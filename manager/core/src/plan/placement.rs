@@ -22,7 +22,12 @@ use super::{
 pub(super) fn place_waiting(pass: &mut PlanPass<'_, '_>) {
     let place_in_line = |task: &Task| {
         let was_made_room = task.waiting.as_ref().is_some_and(|waiting| {
-*waiting == WaitingOn::Predecessor || matches!(waiting, WaitingOn::Volume { obstacle, .. } if **obstacle == VolumeObstacle::Held) });
+            let is_held = matches!(
+                waiting,
+                WaitingOn::Volume { obstacle, .. } if **obstacle == VolumeObstacle::Held
+            );
+            is_held || *waiting == WaitingOn::Predecessor
+        });
         (
             Reverse(was_made_room),
             task.created_at,

@@ -1,8 +1,9 @@
 //! Determines which tasks must stop before a slot's next task may start, and for how long their exit
 //! is uncertain.
 //!
-//! A task on a node that is down is not waited for, unless a volume keeps its successor there. A task that is stopped in
-//! isolation has certainly terminated once its node's lease and then its stop grace period are over.
+//! A task on a node that is down is not waited for, unless a volume keeps its successor there. A
+//! task that is stopped in isolation has certainly terminated once its node's lease and then its
+//! stop grace period are over.
 //! Until then, no task that cannot run twice takes its place. This guarantees that it runs at most
 //! once.
 
@@ -109,18 +110,15 @@ pub(super) fn in_the_way<'t>(
 /// Returns whether two tasks of one slot must not run at once. They would compete for a host port
 /// or a volume, or at most one is wanted.
 pub(super) fn cannot_run_twice(template: &Template) -> bool {
+    let container = &template.spec.container;
+    // Most devices can be opened once.
+    let has_devices = !container.options.privileges.devices.is_empty();
+    // Both would open the same ports of the node.
+    let has_host_ports = !template.host_ports.is_empty() || container.options.host_network;
     template.spec.on_isolation == OnIsolation::Stop
-        || !template.host_ports.is_empty()
-        // Most devices can be opened once.
-        || !template.spec.container.options.privileges.devices.is_empty()
-        // Both would open the same ports of the node.
-        || template.spec.container.options.host_network
-        || template
-            .spec
-            .container
-            .mounts
-            .iter()
-            .any(|mount| mount.is_exclusive())
+        || has_host_ports
+        || has_devices
+        || container.mounts.iter().any(|mount| mount.is_exclusive())
 }
 
 /// Returns whether `other`, which serves, must stop before `next` starts. Between two versions, an

@@ -152,8 +152,8 @@ fn hold_canaries(service: &Service, record: &mut Rollout, slots: &[ClassifiedSlo
     record.state = RolloutState::Paused;
     record.hold = Some(PauseReason::Canary);
     record.message = format!(
-        "{} of {} tasks of {name} run the new version as canaries{failures}; go on with `muster service promote {name}`, \
-         or back with `muster service rollback {name}`",
+        "{} of {} tasks of {name} run the new version as canaries{failures}; go on with \
+         `muster service promote {name}`, or back with `muster service rollback {name}`",
         working.len(),
         slots.len(),
     );
@@ -301,7 +301,8 @@ fn fail(
             }
             Err(obstacle) => {
                 record.message = format!(
-                    "paused: {reason}; cannot roll back: {obstacle}; fix it and run `muster service update {name}` to go on"
+                    "paused: {reason}; cannot roll back: {obstacle}; fix it and run \
+                     `muster service update {name}` to go on"
                 );
             }
         }
@@ -311,7 +312,8 @@ fn fail(
         );
     } else {
         record.message = format!(
-            "paused: {reason}; fix it and run `muster service update {name}` to go on, or `muster service rollback {name}`"
+            "paused: {reason}; fix it and run `muster service update {name}` to go on, or \
+             `muster service rollback {name}`"
         );
     }
     record.state = rollout::paused(&record);

@@ -81,7 +81,10 @@ pub fn verdicts(state: &State, counts: &[SplitCounts], now: Timestamp) -> Vec<Ro
         let is_up = state.tasks_of_service(service.id).any(|task| {
             task.template_version == rollout.target && crate::assign::serving(task).is_some()
         });
-        let is_due = matches!(rollout.analysis, Some(AnalysisState::Running { since }) if since + analysis.duration <= now);
+        let is_due = matches!(
+            rollout.analysis,
+            Some(AnalysisState::Running { since }) if since + analysis.duration <= now
+        );
         let mut verdict = verdict(&analysis, &stable, &canary, is_due)?;
         if let (AnalysisState::Passed(figures), false) = (&verdict, is_up) {
             verdict =

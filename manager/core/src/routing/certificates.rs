@@ -10,7 +10,8 @@ use muster_types::{
 
 use crate::state::{CertificateIssuer, ManagedCertificate, Routing, State, StoredCertificate};
 
-/// Delays in minutes after failed attempts. The last one repeats. Let's Encrypt allows five failed validations in an hour.
+/// Delays in minutes after failed attempts. The last one repeats. Let's Encrypt allows five failed
+/// validations in an hour.
 const BACKOFF: [u64; 10] = [1, 1, 10, 30, 60, 60, 60, 60, 60, 360];
 /// An added certificate is a problem for this long before it expires, or for the last third of its life.
 const EXPIRY_NOTICE: Duration = Duration::from_hours(14 * 24);

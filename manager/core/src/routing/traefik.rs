@@ -1,4 +1,5 @@
-//! Reads routes from the labels of Traefik 2 and 3. An unknown option could be the password check, so it closes its route.
+//! Reads routes from the labels of Traefik 2 and 3. An unknown option could be the password check,
+//! so it closes its route.
 
 mod middleware;
 mod rule;
@@ -102,7 +103,11 @@ pub(super) fn rules(labels: &Labels, middlewares: &Middlewares) -> Vec<RouteRule
                 .to_owned(),
         ));
     } else if routers.is_empty() && objects(labels, "middlewares").is_empty() {
-        rules.push(nowhere("there is no label traefik.http.routers.NAME.rule, and muster reads no labels of Traefik 1".to_owned()));
+        rules.push(nowhere(
+            "there is no label traefik.http.routers.NAME.rule, and muster reads no labels of \
+             Traefik 1"
+                .to_owned(),
+        ));
     }
     for (name, router) in &routers {
         let text = router.get("rule").copied().unwrap_or_default();
@@ -133,7 +138,8 @@ pub(super) fn rules(labels: &Labels, middlewares: &Middlewares) -> Vec<RouteRule
     rules
 }
 
-/// Closes the rules whose requests another service gets: through a route of its spec, or through an equal, earlier rule.
+/// Closes the rules whose requests another service gets: through a route of its spec, or through an
+/// equal, earlier rule.
 pub(super) fn close_shadowed(services: &mut BTreeMap<ServiceId, RoutedService>) {
     let (mut of_specs, mut of_labels) = (BTreeMap::new(), BTreeMap::new());
     for service in services.values() {
@@ -350,7 +356,12 @@ mod tests {
         #[test]
         fn any_rule_is_served_or_explained(rule in r"(Host\(`a`\)|Path\(`/b`,`/`\)|PathPrefix|&&|\|\||[()!`, ]|\PC){0,12}") {
             let rules = read(&[&format!("routers.r.rule={rule}")]);
-            proptest::prop_assert!(!rules.is_empty() && rules.iter().all(|rule| rule.matching != PathMatch::Never || rule.closed.is_some()));
+            proptest::prop_assert!(
+                !rules.is_empty()
+                    && rules.iter().all(
+                        |rule| rule.matching != PathMatch::Never || rule.closed.is_some()
+                    )
+            );
         }
     }
 }

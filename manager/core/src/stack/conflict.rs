@@ -26,31 +26,40 @@ pub enum Conflict {
         owner: Option<String>,
     },
     #[error(
-        "{kind} {name} was removed and created again since that revision; deploy the Compose files of that time instead"
+        "{kind} {name} was removed and created again since that revision; deploy the Compose \
+         files of that time instead"
     )]
     FileRecreated { kind: FileKind, name: String },
     #[error(
-        "the template_driver of {kind} {name} cannot change; give it another name, with name:, or remove the stack first"
+        "the template_driver of {kind} {name} cannot change; give it another name, with name:, or \
+         remove the stack first"
     )]
     TemplateDriverChanged { kind: FileKind, name: String },
     #[error(
-        "the external {kind} {name} does not exist; create it with `muster {kind} create {name} FILE`"
+        "the external {kind} {name} does not exist; create it with \
+         `muster {kind} create {name} FILE`"
     )]
     NoExternalFile { kind: FileKind, name: String },
     #[error("the external network {0} does not exist; create it with `muster network create {0}`")]
     NoExternalNetwork(String),
     #[error(
-        "the mode of service {0} cannot change; remove the service first with `muster service rm {0}`"
+        "the mode of service {0} cannot change; remove the service first with \
+         `muster service rm {0}`"
     )]
     ModeChanged(String),
-    #[error("{claim} of service {service} is {} service {holder} already; choose another {}", .claim.verb(), .claim.noun())]
+    #[error(
+        "{claim} of service {service} is {} service {holder} already; choose another {}",
+        .claim.verb(),
+        .claim.noun()
+    )]
     Taken {
         claim: Claim,
         service: String,
         holder: String,
     },
     #[error(
-        "{claim} of service {service} is {} service {holder}, which is not in the file any more; add --prune to remove it first",
+        "{claim} of service {service} is {} service {holder}, which is not in the file any more; \
+         add --prune to remove it first",
         .claim.verb()
     )]
     TakenByLeftover {
@@ -59,7 +68,8 @@ pub enum Conflict {
         holder: String,
     },
     #[error(
-        "{claim} cannot move from {from} to {to} in one step, because {to} has to be changed before {from}; deploy the stack without the {} first",
+        "{claim} cannot move from {from} to {to} in one step, because {to} has to be changed \
+         before {from}; deploy the stack without the {} first",
         .claim.noun()
     )]
     CannotMove {
@@ -76,17 +86,20 @@ pub enum Conflict {
     #[error("{name}: {rejection}")]
     Rejected { name: String, rejection: String },
     #[error(
-        "stack {0} has no revisions; `muster stack ls` lists the stacks, and `muster stack deploy` records the first revision"
+        "stack {0} has no revisions; `muster stack ls` lists the stacks, and \
+         `muster stack deploy` records the first revision"
     )]
     NoRevisions(String),
     #[error(
-        "stack {0} has no other revision that was deployed completely; deploy other files, or remove it with `muster stack rm {0}`"
+        "stack {0} has no other revision that was deployed completely; deploy other files, or \
+         remove it with `muster stack rm {0}`"
     )]
     NoEarlierRevision(String),
     #[error("stack {stack} has no revision {number}; `muster stack history {stack}` lists them")]
     NoSuchRevision { stack: String, number: u64 },
     #[error(
-        "revision {number} of stack {stack} was never deployed completely; choose another from `muster stack history {stack}`"
+        "revision {number} of stack {stack} was never deployed completely; choose another from \
+         `muster stack history {stack}`"
     )]
     NeverDeployed { stack: String, number: u64 },
 }
@@ -107,11 +120,13 @@ pub enum PlanNote {
     #[error("not in the file any more, and kept: {}; --prune removes them", .0.join(", "))]
     Leftovers(Vec<String>),
     #[error(
-        "service {service} goes on writing to volume {volume} beside the services of the file; --prune removes it first"
+        "service {service} goes on writing to volume {volume} beside the services of the file; \
+         --prune removes it first"
     )]
     SharedVolume { service: String, volume: String },
     #[error(
-        "network {name} keeps its settings, because networks cannot be changed ({}); remove the stack and deploy it again for new ones",
+        "network {name} keeps its settings, because networks cannot be changed ({}); remove the \
+         stack and deploy it again for new ones",
         .fields.join(", ")
     )]
     NetworkKept {
@@ -121,11 +136,13 @@ pub enum PlanNote {
     #[error("the last update of service {0} is paused; `muster service resume {0}` continues it")]
     RolloutPaused(String),
     #[error(
-        "job {0} gets the new content when it runs again; `muster service update --force {0}` runs it now"
+        "job {0} gets the new content when it runs again; `muster service update --force {0}` \
+         runs it now"
     )]
     JobKeepsContent(String),
     #[error(
-        "revision {0} is still being deployed; a deployment waits for it, and a rollback cancels it"
+        "revision {0} is still being deployed; a deployment waits for it, and a rollback cancels \
+         it"
     )]
     InProgress(u64),
     #[error("the stack runs revision {0} already; name an earlier revision to go further back")]

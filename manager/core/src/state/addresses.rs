@@ -170,7 +170,9 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_free_address_is_found_if_there_is_one(taken in proptest::collection::btree_set(1..15u8, 0..15), seed: u128) {
+        fn a_free_address_is_found_if_there_is_one(
+            taken in proptest::collection::btree_set(1..15u8, 0..15), seed: u128
+        ) {
             let held = taken.iter().map(|last| (Ipv4Addr::new(10, 0, 0, *last), AddressHolder::Gateway)).collect();
             let found = free(&network("10.0.0.0/28", None), &held, seed);
             prop_assert_eq!(found.is_some(), taken.len() < 14);

@@ -104,8 +104,9 @@ pub struct BackupRecord {
     pub checks_passed: u32,
     /// Damage was found, and no complete check has passed since.
     pub is_damaged: bool,
-    /// The state of the latest attempt does not suit a later backup of a volume: a deployment was running, which a restore
-    /// marks as failed, or a volume has got its first data or other settings since.
+    /// The state of the latest attempt does not suit a later backup of a volume: a deployment was
+    /// running, which a restore marks as failed, or a volume has got its first data or other
+    /// settings since.
     #[serde(rename = "was_deploying")]
     pub is_outdated: bool,
     /// Of the latest verification that succeeded, by store.

@@ -12,8 +12,8 @@ use muster_types::{
 };
 use serde::{Deserialize, Serialize};
 
-/// Minimum number of generations that a recovered cluster skips. Nodes may have those that were issued after its copy of
-/// the state.
+/// Minimum number of generations that a recovered cluster skips. Nodes may have those that were
+/// issued after its copy of the state.
 const GENERATIONS_SKIPPED: u64 = 1_000;
 
 type Copies = BTreeMap<NodeId, VolumeCopy>;
@@ -141,12 +141,18 @@ impl Volumes {
         found.map(|(node, _)| node)
     }
 
-    /// Returns whether a node has a generation that a restored state does not know, and that its disk takes for the current
-    /// one.
+    /// Returns whether a node has a generation that a restored state does not know, and that its
+    /// disk takes for the current one.
     #[must_use]
     pub fn has_rival(&self, volume: &Volume) -> bool {
         self.copies(&volume.name).any(|(node, copy)| {
- self.is_surveyed(node) && matches!(copy, VolumeCopy::Marked(marker) if marker.id == volume.id && volume.is_unknown(marker.generation))
+            self.is_surveyed(node)
+                && matches!(
+                    copy,
+                    VolumeCopy::Marked(marker)
+                        if marker.id == volume.id
+                        && volume.is_unknown(marker.generation)
+                )
         })
     }
 
@@ -251,8 +257,8 @@ impl Volumes {
         }
     }
 
-    /// Prepares a recovered state for disks that are ahead of it. The next generations count milliseconds, because the same
-    /// state may have been recovered before.
+    /// Prepares a recovered state for disks that are ahead of it. The next generations count
+    /// milliseconds, because the same state may have been recovered before.
     pub(crate) fn recover(&mut self, at: Timestamp) {
         self.surveyed.clear();
         for volume in self.rows.values_mut() {

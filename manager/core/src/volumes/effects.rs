@@ -19,21 +19,23 @@ const EFFECTS_MAX: usize = 20;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DataEffect {
     #[error(
-        "volume {volume} starts empty, and the data of volume {former} is not used; to keep using it, mount that volume \
-         (`name: {former}` in a Compose file)"
+        "volume {volume} starts empty, and the data of volume {former} is not used; to keep using \
+         it, mount that volume (`name: {former}` in a Compose file)"
     )]
     StartsEmptyBeside { volume: String, former: String },
     #[error(
-        "volume {0} starts empty, because its data was removed; bring it back first with `muster volume restore {0}`"
+        "volume {0} starts empty, because its data was removed; bring it back first with \
+         `muster volume restore {0}`"
     )]
     StartsEmptyAgain(String),
     #[error(
-        "volume {0} leaves its data behind: no service mounts it any more, and `muster volume prune` can remove it"
+        "volume {0} leaves its data behind: no service mounts it any more, and \
+         `muster volume prune` can remove it"
     )]
     LeavesData(String),
     #[error(
-        "{path} starts empty, and the data in {former} on node {node} is not used; to keep using it, mount that path, or deploy \
-         from the former directory"
+        "{path} starts empty, and the data in {former} on node {node} is not used; to keep using \
+         it, mount that path, or deploy from the former directory"
     )]
     PathStartsEmpty {
         path: String,
@@ -49,7 +51,8 @@ pub enum DataEffect {
     #[error("volume {0} loses its scheduled backups; the earlier ones stay in the store")]
     LosesBackups(String),
     #[error(
-        "volume {volume} gets none of the scheduled backups of {former}; set them with `muster volume update` afterwards"
+        "volume {volume} gets none of the scheduled backups of {former}; set them with \
+         `muster volume update` afterwards"
     )]
     LacksBackupsOf { volume: String, former: String },
     #[error("volume {volume} keeps fewer backups: its next one removes all but {keep}")]
@@ -143,7 +146,8 @@ fn on_backups<'a>(
         .collect()
 }
 
-/// Finds the volumes that take the place of one whose schedule an admin has set. `left` has the former ones, with their targets.
+/// Finds the volumes that take the place of one whose schedule an admin has set. `left` has the
+/// former ones, with their targets.
 fn without_backups(
     state: &State,
     new: &[Service],

@@ -1,7 +1,7 @@
 //! Keeps a restored cluster from writing to storage that its original may still use, such as a database on NFS.
 //!
-//! A restore notes that storage. The note ends when the operator says that this cluster replaces the original, or when a
-//! node of the original reports to it.
+//! A restore notes that storage. The note ends when the operator says that this cluster replaces
+//! the original, or when a node of the original reports to it.
 
 use muster_types::{
     mount::{Mount, MountSource, VolumeOptions, plain_path},
@@ -17,8 +17,8 @@ use crate::{
     state::{OriginalCluster, State},
 };
 
-/// Returns what a saved state shares with its original. `None` without an inherited store, because only such a store has a
-/// command for the decision.
+/// Returns what a saved state shares with its original. `None` without an inherited store, because
+/// only such a store has a command for the decision.
 pub(crate) fn of_saved(state: &State) -> Option<OriginalCluster> {
     let operations = state.operations();
     operations

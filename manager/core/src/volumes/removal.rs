@@ -12,8 +12,8 @@ use muster_types::{
 use super::{drafted, of_service, of_task};
 use crate::state::State;
 
-/// Returns whether the node has an earlier generation that no task uses. While the volume's own data is in doubt, any copy
-/// may be the last one.
+/// Returns whether the node has an earlier generation that no task uses. While the volume's own
+/// data is in doubt, any copy may be the last one.
 #[must_use]
 pub fn is_outdated(state: &State, down: &BTreeSet<NodeId>, volume: &Volume, node: NodeId) -> bool {
     let known = state.volumes();

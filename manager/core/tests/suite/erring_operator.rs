@@ -1,5 +1,6 @@
 //! An operator who runs commands at random, with hosts that lose power, states that are restored, and other clusters on
-//! the same store. No task starts on older or empty data, and no last copy disappears, unless the command named that loss.
+//! the same store. No task starts on older or empty data, and no last copy disappears, unless the
+//! command named that loss.
 //!
 //! The decisions are the real ones of the core. [`site`] models the agents, and this file the manager's API.
 

@@ -330,8 +330,14 @@ fn action() -> impl Strategy<Value = Action> {
     };
     prop_oneof![
         6 => creation(),
-        1 => (task(), id(), grants(), volumes::bindings()).prop_map(|((id, version), node, grants, volumes)| Action::AssignTask { id, version, node_id: NodeId::from_bits(node), grants, volumes }),
-        1 => (task(), volumes::bindings()).prop_map(|((id, version), volumes)| Action::BindVolumes { id, version, volumes }),
+        1 => (task(), id(), grants(), volumes::bindings()).prop_map(
+            |((id, version), node, grants, volumes)| Action::AssignTask {
+                id, version, node_id: NodeId::from_bits(node), grants, volumes
+            }
+        ),
+        1 => (task(), volumes::bindings()).prop_map(
+            |((id, version), volumes)| Action::BindVolumes { id, version, volumes }
+        ),
         2 => (task(), desired()).prop_map(|((id, version), desired)| Action::SetDesired { id, version, desired }),
         1 => task().prop_map(|(id, version)| Action::SetWaiting { id, version, waiting: None }),
         1 => task().prop_map(|(id, version)| Action::KeepTask { id, version }),
@@ -537,7 +543,13 @@ pub(crate) fn command() -> impl Strategy<Value = Command> {
         }),
         1 => id().prop_map(|id| Command::RemoveNetwork { id: NetworkId::from_bits(id) }),
         2 => attachment(),
-        2 => (service(), version(), prop::sample::select(vec![RolloutControl::Pause, RolloutControl::Resume, RolloutControl::Promote]))
+        2 => (
+            service(),
+            version(),
+            prop::sample::select(
+                vec![RolloutControl::Pause, RolloutControl::Resume, RolloutControl::Promote]
+            )
+        )
             .prop_map(|(id, version, steer)| Command::SteerRollout { id, version, steer }),
         1 => (node(), version(), node_spec()).prop_map(|(id, version, spec)| Command::UpdateNode { id, version, spec }),
         4 => membership(),

@@ -135,7 +135,8 @@ fn work_in_progress_is_no_problem() {
     for script in [
         "service create web replicas=3 image=slow; service create log global",
         "service create job job=2 image=done; service create batch job=1 image=long",
-        "service create cron image=done restart-delay=5s; service create once image=done restart=none",
+        "service create cron image=done restart-delay=5s; service create once image=done \
+         restart=none",
         "service update web image=v2",
         "service rollback web",
         "node 3 drain",
@@ -369,11 +370,14 @@ fn a_loop_of_failed_health_checks_names_the_check() {
 
 #[test]
 fn slots_without_another_attempt_are_problems() {
-    TestCluster::after("service create web image=bad attempts=1; service create job job=1 image=bad restart=none; run 20s")
-        .has(&["job-failed job", "tasks-given-up web"])
-        .says("web.1 failed and is not restarted: exited with code 1")
-        .play("image bad; service update web force; service update job force; run 20s")
-        .has(&[]);
+    TestCluster::after(
+        "service create web image=bad attempts=1; service create job job=1 image=bad \
+         restart=none; run 20s",
+    )
+    .has(&["job-failed job", "tasks-given-up web"])
+    .says("web.1 failed and is not restarted: exited with code 1")
+    .play("image bad; service update web force; service update job force; run 20s")
+    .has(&[]);
 }
 
 #[test]
@@ -398,16 +402,19 @@ fn a_rollout_that_waits_for_a_user_is_a_problem() {
 
 #[test]
 fn a_failed_update_is_a_problem_until_the_next_change() {
-    TestCluster::after("image gone rejected; service create web replicas=2; run 5s; service update web image=gone; run 1m")
-        .has(&["rolled-back web"])
-        .says("no such image")
-        .play("service update web force")
-        .keeps(&[], 30)
-        .play("service update web image=gone action=pause; run 1m")
-        .has(&["rollout-failed web"])
-        .says("no such image")
-        .play("service rollback web; run 1m")
-        .has(&[]);
+    TestCluster::after(
+        "image gone rejected; service create web replicas=2; run 5s; service update web \
+         image=gone; run 1m",
+    )
+    .has(&["rolled-back web"])
+    .says("no such image")
+    .play("service update web force")
+    .keeps(&[], 30)
+    .play("service update web image=gone action=pause; run 1m")
+    .has(&["rollout-failed web"])
+    .says("no such image")
+    .play("service rollback web; run 1m")
+    .has(&[]);
 }
 
 #[test]

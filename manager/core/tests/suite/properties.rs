@@ -169,7 +169,12 @@ fn service_op() -> impl Strategy<Value = Op> {
         }),
         6 => (0..3usize, words(0..3)).prop_map(|(which, words)| Op::Update(which, words)),
         1 => (0..3usize).prop_map(Op::Rollback),
-        2 => (0..3usize, prop::sample::select(vec![RolloutControl::Pause, RolloutControl::Resume, RolloutControl::Promote]))
+        2 => (
+            0..3usize,
+            prop::sample::select(
+                vec![RolloutControl::Pause, RolloutControl::Resume, RolloutControl::Promote]
+            )
+        )
             .prop_map(|(which, steer)| Op::Steer(which, steer)),
         1 => (0..3usize).prop_map(Op::Remove),
     ]
@@ -712,7 +717,9 @@ proptest! {
             }
             for _ in 0..5 {
                 perform(&mut world, &Op::Run(100));
-                let writers: Vec<_> = world.agents.at_work().filter(|work| work.service == id && work.slot == Slot::Number(1)).collect();
+                let writers: Vec<_> = world.agents.at_work().filter(
+                    |work| work.service == id && work.slot == Slot::Number(1)
+                ).collect();
                 prop_assert!(writers.len() <= 1, "two writers after operation {number}");
                 for node in writers.iter().filter_map(|work| world.state.task(work.task)?.node_id) {
                     prop_assert_eq!(*home.get_or_insert(node), node);

@@ -268,21 +268,22 @@ fn unresolved_anew(
 fn unresolved(image: &str, why: &ResolveError, login: Option<&RegistryCredentials>) -> String {
     match why {
         ResolveError::Missing(_) => format!(
-            "image {image} is not on this host, and its registry does not have it; check the name, push the image, or load \
-             it on every node"
+            "image {image} is not on this host, and its registry does not have it; check the \
+             name, push the image, or load it on every node"
         ),
         ResolveError::Denied(_) => {
             let (what, next) = denied(image, login);
             format!("image {image} is not on this host, and {what}; {next}")
         }
         ResolveError::Unreachable(said) => format!(
-            "image {image} is not on this host, and its registry cannot be reached ({}); nodes may run different versions \
-             of the image, so load the same one on every node, or update the service once the registry responds",
+            "image {image} is not on this host, and its registry cannot be reached ({}); nodes \
+             may run different versions of the image, so load the same one on every node, or \
+             update the service once the registry responds",
             last_cause(said)
         ),
         ResolveError::Unknown(said) => format!(
-            "nodes may run different versions of image {image}, because its digest is unknown ({said}); load the same \
-             one on every node"
+            "nodes may run different versions of image {image}, because its digest is unknown \
+             ({said}); load the same one on every node"
         ),
     }
 }
@@ -322,7 +323,8 @@ fn denied(image: &str, login: Option<&RegistryCredentials>) -> (String, String) 
         Some(login) => (
             format!("its registry denies it to {}", login.user()),
             format!(
-                "check the name and the user's rights, or log in again with `muster registry login {registry}`"
+                "check the name and the user's rights, or log in again with \
+                 `muster registry login {registry}`"
             ),
         ),
     }
@@ -337,7 +339,8 @@ fn last_cause(said: &str) -> &str {
 fn warn_unpinned(image: &str, warnings: &mut Vec<String>) {
     if parse::image(image).is_ok_and(|reference| reference.is_unpinned()) {
         warnings.push(format!(
-            "image {image} names no version, so it is unclear what an update changes; name one, like {}:1.0.0",
+            "image {image} names no version, so it is unclear what an update changes; name one, \
+             like {}:1.0.0",
             image.strip_suffix(":latest").unwrap_or(image)
         ));
     }

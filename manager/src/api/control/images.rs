@@ -107,9 +107,16 @@ impl ImageService {
                 && is_word(&one.platform.os)
                 && is_word(&one.platform.architecture)
         };
-        if reference.digest.is_some() || !(1..=VARIANTS_MAX).contains(&image.variants.len()) || !image.variants.iter().all(is_valid) || image.blobs().any(|blob| cluster_image::digits(blob).is_none())
-// Services of other stacks may run this digest.
-|| state.images().iter().any(|known| known.digest == image.digest && known.variants != image.variants)
+        // Services of other stacks may run this digest.
+        let is_other_image =
+            |known: &ClusterImage| known.digest == image.digest && known.variants != image.variants;
+        if reference.digest.is_some()
+            || !(1..=VARIANTS_MAX).contains(&image.variants.len())
+            || !image.variants.iter().all(is_valid)
+            || image
+                .blobs()
+                .any(|blob| cluster_image::digits(blob).is_none())
+            || state.images().iter().any(is_other_image)
         {
             return Err(Status::invalid_argument(format!(
                 "the image is invalid; push one by its tag, with up to {VARIANTS_MAX} platforms of {LAYERS_MAX} layers"

@@ -117,7 +117,8 @@ impl Control {
             Some(Rollback(request)) => self.admit_rollback(context, request).await?,
             None => {
                 return Err(Status::invalid_argument(
-                    "the request names no change that this version knows; send a create, an update or a rollback",
+                    "the request names no change that this version knows; send a create, an \
+                     update or a rollback",
                 ));
             }
         };
@@ -188,7 +189,10 @@ fn rollout_warning(service: &Service) -> Option<String> {
         ))
     } else {
         (rollout.hold == Some(PauseReason::Canary)).then(|| {
-            format!("the update of {name} would pause after its canaries, until `muster service promote {name}`")
+            format!(
+                "the update of {name} would pause after its canaries, until \
+                 `muster service promote {name}`"
+            )
         })
     }
 }

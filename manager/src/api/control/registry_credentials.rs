@@ -114,8 +114,8 @@ impl Control {
             .read(known)
             .filter(|other| *other != login.username)?;
         Some(format!(
-            "this replaces the credentials of {} at {}, so services that need them cannot pull any more; deploy them with \
-         --with-registry-auth to give each its own credentials",
+            "this replaces the credentials of {} at {}, so services that need them cannot pull \
+             any more; deploy them with --with-registry-auth to give each its own credentials",
             shown_user(&other),
             login.registry
         ))
@@ -124,7 +124,7 @@ impl Control {
 
 fn unconfirmed(registry: &Registry, said: &str) -> String {
     format!(
-        "the credentials were stored, but not checked, because the leader's host cannot query {registry} ({said}); tasks show whether \
-         they work"
+        "the credentials were stored, but not checked, because the leader's host cannot query \
+         {registry} ({said}); tasks show whether they work"
     )
 }

@@ -123,7 +123,8 @@ impl Control {
             };
             if host.check_ingress_port(Protocol::Tcp, port).await.is_err() && !is_published() {
                 return Err(Status::failed_precondition(format!(
-                    "routes need port {port}, which the leader's host cannot open; stop the process that uses it, or move the routes with \
+                    "routes need port {port}, which the leader's host cannot open; stop the \
+                     process that uses it, or move the routes with \
                      `muster cluster update --http-port PORT --https-port PORT`"
                 )));
             }
@@ -322,7 +323,8 @@ impl routes_server::Routes for Control {
         .map_err(|error| Status::invalid_argument(error.to_string()))?;
         if certificate.names.is_empty() {
             return Err(Status::invalid_argument(
-                "the certificate has no subject alternative name, which clients require; request one with it",
+                "the certificate has no subject alternative name, which clients require; request \
+                 one with it",
             ));
         }
         if now < certificate.not_before {
@@ -368,7 +370,8 @@ impl routes_server::Routes for Control {
         if status.next_attempt_at.is_none() {
             let added = || {
                 format!(
-                    "the certificate of {host} was added by hand; replace it with `muster cert add`"
+                    "the certificate of {host} was added by hand; replace it with \
+                     `muster cert add`"
                 )
             };
             return Err(Status::failed_precondition(

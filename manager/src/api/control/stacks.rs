@@ -238,8 +238,8 @@ impl Control {
         });
         older.map_or(Ok(()), |name| {
             Err(Status::failed_precondition(format!(
-                "nothing was changed: manager {name} runs an older muster, which does not know the deployments of this \
-                 version; upgrade it, or run the command on that host"
+                "nothing was changed: manager {name} runs an older muster, which does not know \
+                 the deployments of this version; upgrade it, or run the command on that host"
             )))
         })
     }

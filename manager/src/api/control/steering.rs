@@ -29,14 +29,15 @@ pub(super) fn check(service: &Service, steer: RolloutControl) -> Result<(), Stat
         )),
         (RolloutControl::Promote, Some(PauseReason::ByHand)) if has_canaries => {
             Err(Status::failed_precondition(format!(
-                "the update of service {name} was paused before its canaries have shown that they work; go on with `muster \
-             service resume {name}`, and promote it once they have"
+                "the update of service {name} was paused before its canaries have shown that they \
+                 work; go on with `muster service resume {name}`, and promote it once they have"
             )))
         }
         (RolloutControl::Promote, Some(PauseReason::Failure) | None) if has_canaries => {
             Err(Status::failed_precondition(format!(
-                "the update of service {name} is paused because canaries of it failed or did not become ready; mend it with \
-             `muster service update {name}`, or go back with `muster service rollback {name}`"
+                "the update of service {name} is paused because canaries of it failed or did not \
+                 become ready; mend it with `muster service update {name}`, or go back with \
+                 `muster service rollback {name}`"
             )))
         }
         (RolloutControl::Pause | RolloutControl::Resume | RolloutControl::Promote, _) => Ok(()),
@@ -106,7 +107,8 @@ mod tests {
             &held,
             RolloutControl::Pause,
             expect![
-                "the update of service web waits for the promotion of its canaries; go on with `muster service promote web`, or back with `muster service rollback web`"
+                "the update of service web waits for the promotion of its canaries; go on with \
+                 `muster service promote web`, or back with `muster service rollback web`"
             ],
         );
         says(&held, RolloutControl::Promote, expect![""]);

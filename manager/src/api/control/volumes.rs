@@ -105,7 +105,8 @@ impl Volumes for Control {
                 && let Some((holder, _)) = state.volumes().copies(&name).next()
             {
                 return Err(Status::already_exists(format!(
-                    "node {} has a volume named {name} already; choose another name, or pin that one with `muster volume adopt {name}`",
+                    "node {} has a volume named {name} already; choose another name, or pin that \
+                     one with `muster volume adopt {name}`",
                     volumes::node_name(state, holder)
                 )));
             }
@@ -336,20 +337,26 @@ fn check_local(state: &State, name: &str) -> Result<(), Status> {
         let node = volumes::node_name(state, node);
         match copy {
             VolumeCopy::Remote if !has_storage => Some(format!(
-                "volume {name} has a driver or options on node {node}, and cannot be pinned; use the tools of its storage instead"
+                "volume {name} has a driver or options on node {node}, and cannot be pinned; use \
+                 the tools of its storage instead"
             )),
             VolumeCopy::OnDevice if !has_storage => Some(format!(
-                "volume {name} has options on node {node} that no service names; add them to its mount, or as driver_opts"
+                "volume {name} has options on node {node} that no service names; add them to its \
+                 mount, or as driver_opts"
             )),
             VolumeCopy::Shared if known.get(name).is_none() => Some(format!(
-                "volume {name} is on a shared file system on node {node}, and is not pinned; use the tools of its storage instead"
+                "volume {name} is on a shared file system on node {node}, and is not pinned; use \
+                 the tools of its storage instead"
             )),
             _ => None,
         }
     });
     // Only a mount, with its grant, gives access to a path of a host.
     let unknown = (is_path(name) && !has_storage).then(|| {
-        format!("no service pins {name}; `muster volume ls` lists the volumes, and a service with no replicas counts")
+        format!(
+            "no service pins {name}; `muster volume ls` lists the volumes, and a service with no \
+             replicas counts"
+        )
     });
     why.or(unknown)
         .map_or(Ok(()), |why| Err(Status::failed_precondition(why)))
@@ -372,7 +379,8 @@ pub fn stranded_volumes(state: &State, node: NodeId) -> Option<String> {
 pub(crate) fn check_departure(state: &State, node: NodeId) -> Result<(), Status> {
     stranded_volumes(state, node).map_or(Ok(()), |volumes| {
         Err(Status::failed_precondition(format!(
-            "the cluster would lose {volumes} with node {}; move the data with `muster volume move` or a drain, or give it up with --force",
+            "the cluster would lose {volumes} with node {}; move the data with \
+             `muster volume move` or a drain, or give it up with --force",
             volumes::node_name(state, node)
         )))
     })

@@ -58,14 +58,20 @@ pub(crate) fn note(handle: &Handle, connect: &Arc<dyn Connect>, task: TaskId, co
     handle.streams.spawn(async move {
         let noted = timeout(NOTED_MAX, async {
             while let Err(why) = attempt(&noting, &connect, request.clone()).await {
-                tracing::debug!("a command in a container is not recorded yet: {}", why.message());
+                tracing::debug!(
+                    "a command in a container is not recorded yet: {}",
+                    why.message()
+                );
                 sleep(RETRY_DELAY).await;
             }
         });
         tokio::select! {
             () = noting.streams.stop().cancelled() => {}
             noted = noted => if noted.is_err() {
-                tracing::warn!(%task, "there is no event for a command in a container: no leader has recorded it");
+                tracing::warn!(
+                    %task,
+                    "there is no event for a command in a container: no leader has recorded it"
+                );
             },
         }
     });

@@ -88,10 +88,21 @@ mod tests {
         fn messages_survive_any_split(messages in vec(vec(any::<u8>(), 0..20), 1..5), size in 1..30_usize) {
             let mut whole = BytesMut::new();
             messages.iter().for_each(|message| put(&mut whole, message));
-            let chunks: Vec<_> = whole.chunks(size).map(|chunk| Ok::<_, Status>(Frame::data(Bytes::copy_from_slice(chunk)))).collect();
-            let (message, rest) = first(Body::new(StreamBody::new(stream::iter(chunks)))).now_or_never().expect("no wait")?;
+            let chunks: Vec<_> = whole.chunks(size).map(
+                |chunk| Ok::<_, Status>(Frame::data(Bytes::copy_from_slice(chunk)))
+            ).collect();
+            let (message, rest) = first(
+                Body::new(StreamBody::new(stream::iter(chunks)))
+            ).now_or_never().expect("no wait")?;
             prop_assert_eq!(&message, &messages[0]);
-            prop_assert_eq!(map(prepend(&message, rest), Ok).collect().now_or_never().expect("no wait")?.to_bytes(), whole);
+            prop_assert_eq!(
+                map(prepend(&message, rest), Ok)
+                    .collect()
+                    .now_or_never()
+                    .expect("no wait")?
+                    .to_bytes(),
+                whole
+            );
         }
     }
 }

@@ -106,7 +106,12 @@ impl<'a> RequestCheck<'a> {
 
     pub(super) fn check_grants(&self) -> Verdict {
         let remedy = self.policy.as_ref().and_then(PolicyCheck::remedy);
-        remedy.map_or(Ok(()), |remedy| self.deny(&format!("may not reach the host or another stack without a grant; an admin can run `{remedy}`")))
+        remedy.map_or(Ok(()), |remedy| {
+            self.deny(&format!(
+                "may not reach the host or another stack without a grant; an admin can run \
+                 `{remedy}`"
+            ))
+        })
     }
 
     pub(super) fn name(&mut self, object: &str) -> Verdict {
@@ -238,7 +243,10 @@ impl<'a> RequestCheck<'a> {
         {
             return Ok(());
         }
-        self.deny(&format!("may not create {name:?}; begin the name with {stack}_, and not with the name of another stack"))
+        self.deny(&format!(
+            "may not create {name:?}; begin the name with {stack}_, and not with the name of \
+             another stack"
+        ))
     }
 
     fn new_spec(&mut self, spec: &mut v1::ServiceSpec) -> Verdict {

@@ -42,12 +42,15 @@ impl Membership {
         self.handle
             .replica
             .read(|state| check(state, &validated, key, &token, now))?;
-        reachability::check(&**network, &validated.address, &validated.probe).await.map_err(|why| {
-            Status::failed_precondition(format!(
-                "{} cannot be reached from this manager ({why}); name one that others reach with --advertise-addr",
-                validated.address
-            ))
-        })?;
+        reachability::check(&**network, &validated.address, &validated.probe)
+            .await
+            .map_err(|why| {
+                Status::failed_precondition(format!(
+                    "{} cannot be reached from this manager ({why}); name one that others reach \
+                     with --advertise-addr",
+                    validated.address
+                ))
+            })?;
         let prepared = self.prepare(token.role, validated.public_key)?;
         let command = Command::AdmitNode {
             id: validated.id,

@@ -102,8 +102,8 @@ impl<'a> Listing<'a> {
         };
         if let Some(other) = self.companions(backup).find_map(has_shrunk) {
             return Err(Status::failed_precondition(format!(
-                "the latest backup of volume {other}, which belongs to that of {volume}, has shrunk; choose one from \
-                 `muster volume backups {volume}` with --from"
+                "the latest backup of volume {other}, which belongs to that of {volume}, has \
+                 shrunk; choose one from `muster volume backups {volume}` with --from"
             )));
         }
         let made_at = Timestamp::from_millis(backup.created_at);
@@ -122,8 +122,14 @@ impl<'a> Listing<'a> {
         let later = &found.backups[at + 1..];
         if let Some(own) = later.iter().rfind(|later| later.origin == backup.origin) {
             warnings.push(match self.lacking(own) {
-                Some(other) => format!("volume {other} lacks its part of the latest backup, so this restores the one of {made_at}"),
-                None => format!("the latest backup is a dump, so this restores the files of {made_at}; --as restores the dump"),
+                Some(other) => format!(
+                    "volume {other} lacks its part of the latest backup, so this restores the one \
+                     of {made_at}"
+                ),
+                None => format!(
+                    "the latest backup is a dump, so this restores the files of {made_at}; --as \
+                     restores the dump"
+                ),
             });
         }
         if let Some(other) = later.iter().rfind(|later| later.origin != backup.origin) {
@@ -157,7 +163,8 @@ impl<'a> Listing<'a> {
         let (store, volume) = (self.store, &self.volumes[0]);
         if self.found.backups.is_empty() && self.found.error.is_empty() {
             return Err(Status::not_found(format!(
-                "store {store} has no backup of volume {volume}, which the service needs; make one with `muster volume backup {volume}`"
+                "store {store} has no backup of volume {volume}, which the service needs; make \
+                 one with `muster volume backup {volume}`"
             )));
         }
         Ok(self.latest(state, true)?.0)
@@ -166,8 +173,8 @@ impl<'a> Listing<'a> {
     pub(crate) fn check_complete(&self, backup: &v1::StoredBackup) -> Result<(), Status> {
         self.lacking(backup).map_or(Ok(()), |other| {
             Err(Status::failed_precondition(format!(
-                "backup {} was made together with one of volume {other}, which the store lacks; choose another, or restore \
-                 volume {} alone with --only",
+                "backup {} was made together with one of volume {other}, which the store lacks; \
+                 choose another, or restore volume {} alone with --only",
                 backup.short_id(),
                 self.volumes[0]
             )))
@@ -179,7 +186,9 @@ impl<'a> Listing<'a> {
         Status::failed_precondition(match doubt {
             Doubt::NoBackup if found.error.is_empty() => {
                 return Status::not_found(format!(
-                    "store {store} has no backup of volume {volume}; check the name, choose another store with --store, or let a lost volume start empty with `muster volume reset {volume}`"
+                    "store {store} has no backup of volume {volume}; check the name, choose \
+                     another store with --store, or let a lost volume start empty with \
+                     `muster volume reset {volume}`"
                 ));
             }
             Doubt::NoBackup => format!(
@@ -187,7 +196,8 @@ impl<'a> Listing<'a> {
                 found.error
             ),
             Doubt::Foreign { latest } => format!(
-                "store {store} has no backup of this cluster's volume {volume}; the latest is one of {}, and `--from {}` restores it",
+                "store {store} has no backup of this cluster's volume {volume}; the latest is one \
+                 of {}, and `--from {}` restores it",
                 found.backups[latest].describe_origin(),
                 found.backups[latest].short_id()
             ),
@@ -206,7 +216,8 @@ impl<'a> Listing<'a> {
                     )
                 });
                 format!(
-                    "the latest backup of volume {volume} has {} after {}; restore it with `--from {}`{}",
+                    "the latest backup of volume {volume} has {} after {}; restore it with \
+                     `--from {}`{}",
                     show::bytes(latest.size_bytes),
                     show::bytes(latest.shrunk_from_bytes.unwrap_or_default()),
                     latest.short_id(),
@@ -242,18 +253,33 @@ pub(super) fn for_verification(
         .iter()
         .rfind(|one| one.origin() == WireOrigin::Own);
     let doubt = match newest {
-        _ if !found.error.is_empty() => Some(format!("{}, and may be the latest; replace or delete that file", found.error)),
+        _ if !found.error.is_empty() => Some(format!(
+            "{}, and may be the latest; replace or delete that file",
+            found.error
+        )),
         None => Some("the volume has no backup of its own; make one first".to_owned()),
         Some(newest) if listing.lacking(newest).is_some() => {
             Some("its latest backup is incomplete; make another first".to_owned())
         }
         Some(_) if first.is_dump && command.is_empty() => Some(
-            "its backup is a dump, which the service does not read by itself; add a command that checks it at /verify/dump".to_owned(),
+            "its backup is a dump, which the service does not read by itself; add a command that \
+             checks it at /verify/dump"
+                .to_owned(),
         ),
-        Some(_) if command.is_empty() && record.is_some_and(|record| record.rejected.as_ref() == Some(&first.id)) => Some(
-            "the command of an earlier verification has failed on this backup; repeat it with --command, or make another backup".to_owned(),
-        ),
-        Some(_) if first.method != BackupMethod::Live.name() && listing.of_group_instead(first).is_some() => {
+        Some(_)
+            if command.is_empty()
+                && record.is_some_and(|record| record.rejected.as_ref() == Some(&first.id)) =>
+        {
+            Some(
+                "the command of an earlier verification has failed on this backup; repeat it with \
+                 --command, or make another backup"
+                    .to_owned(),
+            )
+        }
+        Some(_)
+            if first.method != BackupMethod::Live.name()
+                && listing.of_group_instead(first).is_some() =>
+        {
             Some("its latest backup was made alone; make one of its whole group first".to_owned())
         }
         Some(_) => None,

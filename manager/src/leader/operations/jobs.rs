@@ -232,7 +232,11 @@ fn add_parts(
             .map_or(TIME_ZONE_DEFAULT, |schedule| &schedule.time_zone)
             .clone_into(&mut part.time_zone);
         part.keeps_scheduled = schedule.is_some()
-            && matches!(&row.spec.kind, OperationKind::Backup { reason: Some(BackupReason::Demand(demand)), .. } if !demand.names_retention);
+            && matches!(
+                &row.spec.kind,
+                OperationKind::Backup { reason: Some(BackupReason::Demand(demand)), .. }
+                    if !demand.names_retention
+            );
         let record = name.and_then(|name| {
             state
                 .operations()

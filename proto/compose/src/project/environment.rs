@@ -195,7 +195,8 @@ impl<'a, 'b> EnvFileReader<'a, 'b> {
                 ValueWarning::Spaces | ValueWarning::CarriageReturn => "spaces",
             };
             let text = format!(
-                "the value of {} includes {what}, as in `docker stack deploy`; remove them, or remove version: from the file",
+                "the value of {} includes {what}, as in `docker stack deploy`; remove them, or \
+                 remove version: from the file",
                 variable.name
             );
             self.findings.warning(location(variable.line), "", text);

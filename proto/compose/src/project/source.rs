@@ -99,7 +99,8 @@ impl<'a> ProjectLoader<'a> {
         if size > self.bytes_left {
             let limit = show::bytes(BYTES_MAX);
             let text = format!(
-                "the Compose files are larger than {limit} together; check that they are the right ones"
+                "the Compose files are larger than {limit} together; check that they are the \
+                 right ones"
             );
             self.findings.error(location, "", text);
             return None;
@@ -152,7 +153,8 @@ impl VariableReplacer<'_, '_> {
             }
             InterpolationWarning::Differs(part) if self.is_versioned => {
                 let text = format!(
-                    "muster replaces the variables of {part} like `docker compose`; `docker stack deploy` gives another text"
+                    "muster replaces the variables of {part} like `docker compose`; \
+                     `docker stack deploy` gives another text"
                 );
                 self.findings.warning(at, "", text);
             }

@@ -117,13 +117,19 @@ pub(super) fn attach(backups: &[VolumeBackup], stack: &mut Stack, findings: &mut
                 "this has no effect: no service mounts the volume",
             ),
             Some(Pinning::Never) => {
-                findings.error(backup.at, &backup.path, "only a pinned volume is backed up; give it the scope cluster and no driver, or remove its backup");
+                findings.error(
+                    backup.at,
+                    &backup.path,
+                    "only a pinned volume is backed up; give it the scope cluster and no driver, \
+                     or remove its backup",
+                );
             }
             chosen => {
                 let writers = writers(stack, &backup.volume);
                 if backup.has_command && backup.service.is_none() && writers.len() > 1 {
                     let text = format!(
-                        "several services write to the volume ({}); name the one that runs the command with service:",
+                        "several services write to the volume ({}); name the one that runs the \
+                         command with service:",
                         writers.join(", ")
                     );
                     findings.error(backup.at, &backup.path, text);

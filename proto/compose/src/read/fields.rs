@@ -75,7 +75,8 @@ impl<'a> FieldReader<'a> {
                 None if key == "x-muster" => findings.warning(
                     value.key,
                     &below(),
-                    "this has no effect: it belongs at the top level, or directly below a service, a volume or a mount",
+                    "this has no effect: it belongs at the top level, or directly below a \
+                     service, a volume or a mount",
                 ),
                 None if key.starts_with("x-") => {}
                 None => {
@@ -84,7 +85,9 @@ impl<'a> FieldReader<'a> {
                         None if path.is_empty() && value.get("image").is_some() => {
                             "write services: above it, and indent it below".to_owned()
                         }
-                        None => "check its name and its indentation, or begin it with x- if it is your own".to_owned(),
+                        None => "check its name and its indentation, or begin it with x- if it is \
+                                 your own"
+                            .to_owned(),
                     };
                     findings.error(
                         value.key,

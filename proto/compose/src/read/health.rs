@@ -39,7 +39,8 @@ pub(super) fn read(
         }
         None if test.is_empty() => container.health_timing = timing,
         None => {
-            let text = "the list begins with CMD or CMD-SHELL, and a command follows; write it like [\"CMD\", \"/app\", \"check\"]";
+            let text = "the list begins with CMD or CMD-SHELL, and a command follows; write it \
+                        like [\"CMD\", \"/app\", \"check\"]";
             let at = fields.get("test").map_or(fields.at, |node| node.at);
             findings.error(at, &fields.path("test"), text);
         }

@@ -93,7 +93,8 @@ fn scope<'a>(own: &FieldReader<'a>, findings: &mut Findings) -> Option<&'a str> 
         return Some(scope);
     }
     let text = format!(
-        "{} is not a scope; write cluster for one pinned volume, node for one on each node, or shared for storage of all nodes",
+        "{} is not a scope; write cluster for one pinned volume, node for one on each node, or \
+         shared for storage of all nodes",
         parse::QuotedInput(scope)
     );
     findings.error(own.get("scope")?.at, &own.path("scope"), text);
@@ -200,17 +201,25 @@ fn one(
             findings.warning(node.key, &fields.path(key), text);
         }
     }
-    match (fields.below("x-muster", keys::VOLUME_MUSTER, findings), &source) {
+    match (
+        fields.below("x-muster", keys::VOLUME_MUSTER, findings),
+        &source,
+    ) {
         (None, _) => {}
         (Some(own), MountSource::Bind { path, .. }) => {
             let scope = scope(&own, findings);
-            settings.labels.extend(scope.map(|scope| (scope_label(path), scope.to_owned())));
-            settings.backups.extend(super::backups::read(&own, &plain_path(path), findings));
+            settings
+                .labels
+                .extend(scope.map(|scope| (scope_label(path), scope.to_owned())));
+            settings
+                .backups
+                .extend(super::backups::read(&own, &plain_path(path), findings));
         }
         (Some(own), _) => findings.error(
             own.at,
             &own.path,
-            "only a bind mount has these settings; for a volume, write them below volumes: at the top level",
+            "only a bind mount has these settings; for a volume, write them below volumes: at the \
+             top level",
         ),
     }
     Some(Mount {

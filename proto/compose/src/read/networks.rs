@@ -83,8 +83,8 @@ fn one(
     if fields.truth("external", findings) == Some(true) {
         let name = named.unwrap_or(key);
         if name == "none" {
-            let text = "the engine's network none cannot be used; use a network with internal: true to cut services off from \
-                        the outside";
+            let text = "the engine's network none cannot be used; use a network with internal: \
+                        true to cut services off from the outside";
             findings.error(node.key, &path, text);
         }
         return Some(StackNetwork::External(name.to_owned()));
@@ -103,7 +103,8 @@ fn one(
                 parse::whole(value, 0..=u16::MAX).map(|mtu| network.mtu = Some(mtu))
             }
             _ => {
-                let text = "this has no effect: networks have the options encrypted and com.docker.network.driver.mtu";
+                let text = "this has no effect: networks have the options encrypted and \
+                            com.docker.network.driver.mtu";
                 findings.warning(node.key, &fields.path("driver_opts"), text);
                 Ok(())
             }
@@ -135,7 +136,8 @@ fn driver(fields: &FieldReader<'_>, findings: &mut Findings) {
         }
         other => {
             let text = format!(
-                "there is no driver {other} for networks of a cluster; write overlay, or leave it out"
+                "there is no driver {other} for networks of a cluster; write overlay, or leave it \
+                 out"
             );
             findings.error(at, &fields.path("driver"), text);
         }
@@ -186,7 +188,8 @@ pub(super) fn join(
     spec.task.networks = networks;
     if is_on_host && !spec.endpoint.ports.is_empty() {
         let at = service.get("ports").map_or(service.at, |node| node.key);
-        let text = "this has no effect: the service is in the network of its node, where its process opens the ports itself";
+        let text = "this has no effect: the service is in the network of its node, where its \
+                    process opens the ports itself";
         findings.warning(at, &service.path("ports"), text);
         spec.endpoint.ports.clear();
     }
@@ -208,10 +211,12 @@ fn attachments(
             HOST if service.get("networks").is_none() => None,
             HOST => Some("this has no effect: the service is in its networks"),
             "none" => Some(
-                "this has no effect: the service is in the network default; use a network with internal: true to cut it off from the outside",
+                "this has no effect: the service is in the network default; use a network with \
+                 internal: true to cut it off from the outside",
             ),
             _ => Some(
-                "this has no effect: the service is in the network default; other services reach it by its name",
+                "this has no effect: the service is in the network default; other services reach \
+                 it by its name",
             ),
         };
         match text {
@@ -277,8 +282,8 @@ pub(super) fn conflicts(stack: &Stack, findings: &mut Findings) {
                 let owner = *entry.or_insert(key.as_str());
                 if owner != key {
                     let text = format!(
-                        "the name {} belongs to {owner} in network {network} already; change the alias or link of one of \
-                         the two services",
+                        "the name {} belongs to {owner} in network {network} already; change the \
+                         alias or link of one of the two services",
                         parse::QuotedInput(name)
                     );
                     findings.unsupported(service.at, &format!("services.{key}.networks"), text);

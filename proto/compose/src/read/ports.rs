@@ -48,8 +48,8 @@ fn one(node: &Node, path: &str, findings: &mut Findings) -> Option<PortConfig> {
         .filter(|ip| !ip.is_unspecified());
     if let (Some(ip), PublishMode::Ingress) = (host_ip, mode) {
         let text = format!(
-            "the address {ip} has no effect: the port is open on every address of every node; add mode: host to the long form, \
-             or publish no port and use a network"
+            "the address {ip} has no effect: the port is open on every address of every node; add \
+             mode: host to the long form, or publish no port and use a network"
         );
         findings.warning(node.at, path, text);
     }

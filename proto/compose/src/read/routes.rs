@@ -36,7 +36,14 @@ pub(super) fn read(
                 if let Some(secret) = &mut route.basic_auth {
                     match known.files.get(&(FileKind::Secret, secret.clone())) {
                         Some(name) => secret.clone_from(name),
-                        None => findings.error(node.at, &path, format!("there is no secret {secret}; add it below secrets: at the top level")),
+                        None => findings.error(
+                            node.at,
+                            &path,
+                            format!(
+                                "there is no secret {secret}; add it below secrets: at the top \
+                                 level"
+                            ),
+                        ),
                     }
                 }
                 spec.endpoint.routes.push(route);

@@ -207,7 +207,8 @@ fn command(fields: &FieldReader<'_>, findings: &mut Findings) -> Vec<String> {
     if let Some(node) = fields.get("command").filter(is_empty_list)
         && fields.get("entrypoint").is_none()
     {
-        let text = "this has no effect: the command of the image stays; write a command here to replace it";
+        let text = "this has no effect: the command of the image stays; write a command here to \
+                    replace it";
         findings.warning(node.key, &fields.path("command"), text);
     }
     fields.words("command", findings)
@@ -235,8 +236,8 @@ fn environment(fields: &FieldReader<'_>, findings: &mut Findings) -> Vec<String>
             Some(value) => variables.push(format!("{name}={value}")),
             None if node.is_null() => {
                 let text = format!(
-                    "{name} is not set in your environment, so the containers run without it, even if the image sets it; write a \
-                     value, or \"\" for an empty one"
+                    "{name} is not set in your environment, so the containers run without it, \
+                     even if the image sets it; write a value, or \"\" for an empty one"
                 );
                 findings.warning(node.key, &fields.path("environment"), text);
                 variables.push(name.to_owned());
@@ -336,7 +337,8 @@ fn dependencies(fields: &FieldReader<'_>, findings: &mut Findings) -> Vec<Depend
             Some("service_completed_successfully") => DependencyCondition::Completed,
             Some(other) => {
                 let text = format!(
-                    "there is no condition {}; write service_started, service_healthy or service_completed_successfully",
+                    "there is no condition {}; write service_started, service_healthy or \
+                     service_completed_successfully",
                     QuotedInput(other)
                 );
                 findings.error(node.at, &path, text);
@@ -373,8 +375,8 @@ pub(super) fn convert_to_job(
     }
     if service.spec.task.restart.condition == RestartCondition::Any {
         let text = format!(
-            "a service waits until {name} has completed, so it runs as a job; write deploy.mode: replicated-job there \
-             to say so"
+            "a service waits until {name} has completed, so it runs as a job; write deploy.mode: \
+             replicated-job there to say so"
         );
         findings.warning(at, &format!("services.{name}.restart"), text);
     }

@@ -12,7 +12,8 @@ services:
   web:
     image: nginx
     user: root
-    environment: {DB_PASSWORD: geheim, TOKEN_FILE: /run/secrets/t, DB: 'postgres://me:geheim@db/x', USE_SECRET: 'true'}
+    environment: {DB_PASSWORD: geheim, TOKEN_FILE: /run/secrets/t, DB: \
+                'postgres://me:geheim@db/x', USE_SECRET: 'true'}
   good:
     image: app:1.2.3
     healthcheck: {test: check}
@@ -66,5 +67,10 @@ services:
 ";
     let (stack, mut findings) = FakeInputs::of(text).stack();
     advice::add(&stack, &mut findings);
-    expect!["compose.yml:4:3: advice: services.proxy.volumes: Traefik only reads, but Docker's socket lets it change the whole cluster, even with :ro; mount /run/muster/read-only/docker.sock:/var/run/docker.sock instead"].assert_eq(&shown(&findings));
+    expect![
+        "compose.yml:4:3: advice: services.proxy.volumes: Traefik only reads, but Docker's socket \
+         lets it change the whole cluster, even with :ro; mount \
+         /run/muster/read-only/docker.sock:/var/run/docker.sock instead"
+    ]
+    .assert_eq(&shown(&findings));
 }

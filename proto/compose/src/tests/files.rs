@@ -4,7 +4,8 @@ use expect_test::expect;
 
 use super::FakeInputs;
 
-const TEXT: &str = "# Größe\nservices:\n  web:\n    image: nginx:1.29\n    environment:\n      A: |\n        zwölf\n        Boxkämpfer\n";
+const TEXT: &str = "# Größe\nservices:\n  web:\n    image: nginx:1.29\n    environment:\n      A: \
+                    |\n        zwölf\n        Boxkämpfer\n";
 
 #[test]
 fn every_unicode_encoding_and_line_end_gives_the_same_stack() {

@@ -58,7 +58,8 @@ fn ten_times_the_largest_stack_is_read() {
             "tty: false".to_owned()
         };
         text.push_str(&format!(
-            "  s{n}:\n    image: app:{n}\n    {on}\n    ports: ['{}:80']\n    environment: {{A: $A, B: '2'}}\n    networks: [n{n}]\n",
+            "  s{n}:\n    image: app:{n}\n    {on}\n    ports: ['{}:80']\n    environment: {{A: \
+             $A, B: '2'}}\n    networks: [n{n}]\n",
             20_000 + n
         ));
     }
@@ -71,10 +72,19 @@ fn ten_times_the_largest_stack_is_read() {
 
 #[test]
 fn cyclic_includes_and_extensions_terminate() {
-    let fake = FakeInputs::of("include: [a.yml]\nservices: {web: {image: 'app:1', extends: web2}, web2: {extends: web}}\n")
-        .file("a.yml", "include: [b.yml]\n")
-        .file("b.yml", "include: [a.yml]\nservices: {b: {image: 'b:1', extends: {file: c.yml, service: c}}}\n")
-        .file("c.yml", "services: {c: {extends: {file: b.yml, service: b}}}\n");
+    let fake = FakeInputs::of(
+        "include: [a.yml]\nservices: {web: {image: 'app:1', extends: web2}, web2: {extends: \
+         web}}\n",
+    )
+    .file("a.yml", "include: [b.yml]\n")
+    .file(
+        "b.yml",
+        "include: [a.yml]\nservices: {b: {image: 'b:1', extends: {file: c.yml, service: c}}}\n",
+    )
+    .file(
+        "c.yml",
+        "services: {c: {extends: {file: b.yml, service: b}}}\n",
+    );
     expect_test::expect![[r#"
         compose.yml:2:56: error: services.web2: the service has no image; name one, like image: nginx:1.29
         compose.yml:2:66: error: services.web2.extends: the services extend each other: web -> web2 -> web; remove one of the steps

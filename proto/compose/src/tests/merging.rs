@@ -117,7 +117,8 @@ services:
     )
     .file(
         "other/common.yml",
-        "services:\n  near: {image: 'far:1', volumes: ['./conf:/conf'], env_file: far.env}\n  far: {extends: near}\n",
+        "services:\n  near: {image: 'far:1', volumes: ['./conf:/conf'], env_file: far.env}\n  \
+         far: {extends: near}\n",
     )
     .file("other/far.env", "FAR=1\n");
     let (project, findings) = fake.load(&["compose.yml"]);
@@ -165,12 +166,18 @@ services:
 
 #[test]
 fn files_include_others() {
-    let fake = FakeInputs::of("include:\n  - db/compose.yml\n  - {path: [b.yml, c.yml], env_file: b.env}\nservices:\n  web: {image: 'app:1', depends_on: [db, b]}\n")
-        .file("db/compose.yml", "services:\n  db: {image: 'postgres:$VERSION', volumes: ['./init:/init']}\n")
-        .file("db/.env", "VERSION=17\n")
-        .file("b.yml", "services: {b: {image: 'b:$B'}}\n")
-        .file("c.yml", "services: {b: {command: run}}\n")
-        .file("b.env", "B=3\n");
+    let fake = FakeInputs::of(
+        "include:\n  - db/compose.yml\n  - {path: [b.yml, c.yml], env_file: b.env}\nservices:\n  \
+         web: {image: 'app:1', depends_on: [db, b]}\n",
+    )
+    .file(
+        "db/compose.yml",
+        "services:\n  db: {image: 'postgres:$VERSION', volumes: ['./init:/init']}\n",
+    )
+    .file("db/.env", "VERSION=17\n")
+    .file("b.yml", "services: {b: {image: 'b:$B'}}\n")
+    .file("c.yml", "services: {b: {command: run}}\n")
+    .file("b.env", "B=3\n");
     let (project, findings) = fake.load(&["compose.yml"]);
     expect![[r#"
         services:
@@ -197,7 +204,8 @@ fn files_include_others() {
 
 #[test]
 fn an_included_project_has_its_own_variables() {
-    let part = "services: {a: {image: 'a:1', environment: [KEY]}}\nsecrets: {a: {environment: PASSWORD}}\n";
+    let part = "services: {a: {image: 'a:1', environment: [KEY]}}\nsecrets: {a: {environment: \
+                PASSWORD}}\n";
     let fake = FakeInputs::of("include: [a/compose.yml, b/compose.yml]\n")
         .file("a/compose.yml", part)
         .file("a/.env", "KEY=a\nPASSWORD=of a\n")
@@ -281,7 +289,8 @@ proptest! {
     /// Every text of a variable is the same after the printed file is read.
     #[test]
     fn printed_strings_round_trip(value in "\\PC{0,12}|[ \n\t:#$'\"\\\\|{}*&!a1é-]{0,16}") {
-        let fake = FakeInputs::of("services: {a: {image: 'a:1', environment: [\"V=$V\"], labels: {a: $V}, command: [$V]}}").variable("V", &value);
+        let fake = FakeInputs::of("services: {a: {image: 'a:1', environment: [\"V=$V\"], labels: \
+                                   {a: $V}, command: [$V]}}").variable("V", &value);
         let (stack, _) = fake.stack();
         let printed = fake.load(&["compose.yml"]).0.yaml();
         let (again, findings) = FakeInputs::of(&printed).stack();

@@ -11,7 +11,11 @@ fn with(own: &str) -> FakeInputs {
 
 #[test]
 fn both_forms_are_read_and_a_secret_gets_the_name_of_the_stack() {
-    let (stack, _) = with("{routes: ['a.test:80', {host: b.test, port: 81, sticky: yes, basic_auth: users, allow: [10.0.0.1]}], canary: {weight: 5%}}").stack();
+    let (stack, _) = with(
+        "{routes: ['a.test:80', {host: b.test, port: 81, sticky: yes, basic_auth: users, allow: \
+         [10.0.0.1]}], canary: {weight: 5%}}",
+    )
+    .stack();
     let spec = &stack.services["web"].spec;
     let routes: Vec<_> = spec
         .endpoint

@@ -856,14 +856,19 @@ services:
   web: {image: 'app:1', depends_on: {migrate: {condition: service_completed_successfully}}}
   migrate: {image: 'app:1', restart: on-failure, deploy: {replicas: 0}}
 ";
-    expect!["compose.yml:3:3: error: services.web.depends_on: migrate has no replicas, so it never completes; give it one, or use service_started"].assert_eq(&FakeInputs::of(text).says());
+    expect![
+        "compose.yml:3:3: error: services.web.depends_on: migrate has no replicas, so it never \
+         completes; give it one, or use service_started"
+    ]
+    .assert_eq(&FakeInputs::of(text).says());
 }
 
 #[test]
 fn dependencies_give_the_order() {
     let text = "
 services:
-  web: {image: 'app:1', depends_on: {migrate: {condition: service_completed_successfully}, cache: {condition: service_started}}}
+  web: {image: 'app:1', depends_on: {migrate: {condition: service_completed_successfully}, cache: \
+                {condition: service_started}}}
   migrate: {image: 'app:1', depends_on: {db: {condition: service_healthy}}}
   db: {image: 'postgres:17'}
   cache: {image: 'redis:8'}
@@ -874,7 +879,11 @@ services:
         stack.waves(),
         [vec!["cache", "db"], vec!["migrate"], vec!["web"]]
     );
-    expect!["compose.yml:3:38: warning: services.migrate.restart: a service waits until migrate has completed, so it runs as a job; write deploy.mode: replicated-job there to say so"].assert_eq(&super::shown(&findings));
+    expect![
+        "compose.yml:3:38: warning: services.migrate.restart: a service waits until migrate has \
+         completed, so it runs as a job; write deploy.mode: replicated-job there to say so"
+    ]
+    .assert_eq(&super::shown(&findings));
     let text = "
 services:
   a: {image: 'app:1', depends_on: [b]}
@@ -913,7 +922,11 @@ services:
         web: Replicated { replicas: 1 }, restart any
     "#]]
     .assert_eq(&shown.collect::<String>());
-    expect!["compose.yml:6:38: warning: services.migrate.deploy.update_config: this has no effect, because migrate runs as a job"].assert_eq(&super::shown(&findings));
+    expect![
+        "compose.yml:6:38: warning: services.migrate.deploy.update_config: this has no effect, \
+         because migrate runs as a job"
+    ]
+    .assert_eq(&super::shown(&findings));
     let text = "
 services:
   import: {image: 'app:1', deploy: {mode: replicated-job, update_config: {parallelism: 2}}}

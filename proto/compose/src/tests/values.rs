@@ -146,7 +146,11 @@ services:
       REPLACED: $NUMBER
 ";
     let said = FakeInputs::of(text).variable("NUMBER", "0815").says();
-    expect!["compose.yml:6:12: warning: services.web.environment: the value of PIN stays as written; docker reads a number there and writes it in another way, so put it in quotes"].assert_eq(&said);
+    expect![
+        "compose.yml:6:12: warning: services.web.environment: the value of PIN stays as written; \
+         docker reads a number there and writes it in another way, so put it in quotes"
+    ]
+    .assert_eq(&said);
     for value in [
         "@geheim",
         "*geheim",

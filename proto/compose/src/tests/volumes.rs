@@ -106,7 +106,10 @@ volumes: {{db: {{x-muster: {{backup: {{store: s, {keys}}}}}}}}}"
 fn a_volume_has_one_setting_and_its_group_the_same() {
     let findings = |mounts: &[(&str, &str)]| {
         let mounts = mounts.iter().enumerate().map(|(at, (source, keys))| {
-            format!("{{type: bind, source: /{source}, target: /{at}, x-muster: {{backup: {{store: s, {keys}}}}}}}")
+            format!(
+                "{{type: bind, source: /{source}, target: /{at}, x-muster: {{backup: {{store: s, \
+                 {keys}}}}}}}"
+            )
         });
         let mounts = Vec::from_iter(mounts).join(", ");
         let file = format!("services: {{db: {{image: a, volumes: [{mounts}]}}}}");
@@ -150,7 +153,8 @@ volumes: {db: {x-muster: {backup: {store: s, verify: {schedule: '@weekly', comma
 
 #[test]
 fn settings_at_the_wrong_level_are_a_warning() {
-    let file = "services: {db: {image: 'app:1', volumes: [{type: bind, source: /a, target: /a, bind: {x-muster: {scope: node}}}]}}";
+    let file = "services: {db: {image: 'app:1', volumes: [{type: bind, source: /a, target: /a, \
+                bind: {x-muster: {scope: node}}}]}}";
     let shown = shown(&FakeInputs::of(file).stack().1);
     assert!(
         shown.contains("bind.x-muster: this has no effect"),

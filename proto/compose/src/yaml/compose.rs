@@ -197,8 +197,9 @@ impl TreeBuilder<'_> {
             Event::Alias { anchor_id, .. } => self.alias(anchor_id, at)?,
             Event::UnresolvedAlias { .. } => {
                 // The name may be a password that begins with an asterisk.
-                let text = "the value begins with *, which stands for an anchor, but no anchor above has this name; define it, or put the \
-                            value in quotes if it is a string";
+                let text = "the value begins with *, which stands for an anchor, but no anchor \
+                            above has this name; define it, or put the value in quotes if it is a \
+                            string";
                 self.findings.error(at, "", text);
                 self.put(Node::new(at, Value::Null));
             }
@@ -212,7 +213,8 @@ impl TreeBuilder<'_> {
             return Some(());
         }
         let text = format!(
-            "the files have more than {} values or {} MiB of text, with aliases expanded; split the stack, or use fewer aliases",
+            "the files have more than {} values or {} MiB of text, with aliases expanded; split \
+             the stack, or use fewer aliases",
             SizeBudget::NODES_MAX,
             SizeBudget::BYTES_MAX >> 20
         );
@@ -311,8 +313,8 @@ impl TreeBuilder<'_> {
                 Value::Text(text) => text.text.clone(),
                 Value::Null => "null".to_owned(),
                 Value::List(_) | Value::Map(_) => {
-                    let text = "a bracket or brace begins a list or a mapping, which cannot be a name; put the value in quotes, like \
-                                '{{.Task.Slot}}'";
+                    let text = "a bracket or brace begins a list or a mapping, which cannot be a \
+                                name; put the value in quotes, like '{{.Task.Slot}}'";
                     self.findings.error(node.at, "", text);
                     open.is_broken = true;
                     String::new()

@@ -59,10 +59,13 @@ fn value(line: &str) -> Option<(usize, String)> {
     }
     match first {
         '@' | '`' | '%' => quoted(&format!("a value cannot begin with {first} in YAML")),
-        '*' if text.contains([' ', '/']) => quoted("the value begins with *, which stands for an anchor in YAML"),
+        '*' if text.contains([' ', '/']) => {
+            quoted("the value begins with *, which stands for an anchor in YAML")
+        }
         '"' if text.contains('\\') => Some((
             column,
-            "a backslash in double quotes begins an escape, and this one does not exist; use single quotes, like 'C:\\data'"
+            "a backslash in double quotes begins an escape, and this one does not exist; use \
+             single quotes, like 'C:\\data'"
                 .to_owned(),
         )),
         '"' | '\'' => {
@@ -72,7 +75,8 @@ fn value(line: &str) -> Option<(usize, String)> {
             (!is_over).then(|| {
                 (
                     column,
-                    "there is text after the closing quote; put the whole value in quotes".to_owned(),
+                    "there is text after the closing quote; put the whole value in quotes"
+                        .to_owned(),
                 )
             })
         }
@@ -86,18 +90,24 @@ fn value(line: &str) -> Option<(usize, String)> {
 
 fn by_kind(error: &ScanError, line: &str) -> String {
     match error.kind() {
-        ErrorKind::UnclosedQuotedScalar => "a quote is not closed; add another one where the value ends".to_owned(),
-        ErrorKind::UnclosedFlowCollection { open } => format!("the bracket {open} is not closed; close it"),
+        ErrorKind::UnclosedQuotedScalar => {
+            "a quote is not closed; add another one where the value ends".to_owned()
+        }
+        ErrorKind::UnclosedFlowCollection { open } => {
+            format!("the bracket {open} is not closed; close it")
+        }
         ErrorKind::MismatchedFlowCollectionEnd { open, close } => {
             format!("the bracket {open} is closed by {close}; use brackets of one kind")
         }
-        ErrorKind::MisplacedFlowCollectionEnd => "a bracket is closed that was not opened; remove it".to_owned(),
+        ErrorKind::MisplacedFlowCollectionEnd => {
+            "a bracket is closed that was not opened; remove it".to_owned()
+        }
         ErrorKind::RecursionLimitExceeded => {
             "there are too many levels of lists and mappings; check the brackets".to_owned()
         }
-        ErrorKind::UnknownQuotedScalarEscape => {
-            "a backslash in double quotes begins an escape, and this one does not exist; use single quotes".to_owned()
-        }
+        ErrorKind::UnknownQuotedScalarEscape => "a backslash in double quotes begins an escape, \
+                                                 and this one does not exist; use single quotes"
+            .to_owned(),
         ErrorKind::SimpleKeyExpected | ErrorKind::InvalidSimpleKey => {
             "a colon is missing after a key; write it like key: value".to_owned()
         }
@@ -107,8 +117,8 @@ fn by_kind(error: &ScanError, line: &str) -> String {
         | ErrorKind::MappingValueNotAllowed
         | ErrorKind::MappingKeyNotAllowed
         | ErrorKind::BlockSequenceEntryNotAllowed => format!(
-            "the line does not fit to the lines above it ({} spaces of indentation); give keys of the same mapping the same \
-             indentation",
+            "the line does not fit to the lines above it ({} spaces of indentation); give keys of \
+             the same mapping the same indentation",
             line.len() - line.trim_start().len()
         ),
         kind => format!("this is not valid YAML: {kind}; check the quotes and the indentation"),

@@ -29,13 +29,13 @@ pub fn warning(spec: &ServiceSpec) -> Option<String> {
     });
     match apart {
         Some((other, _)) => Some(format!(
-            "volume {other} does not get the same backups as {name}; if their data belongs together, give both the same \
-             store, schedule, method and keep"
+            "volume {other} does not get the same backups as {name}; if their data belongs \
+             together, give both the same store, schedule, method and keep"
         )),
         None => (all.len() > VOLUMES_MAX).then(|| {
             format!(
-                "only {VOLUMES_MAX} of its volumes are backed up at one moment; if the data of all belongs together, use \
-                 fewer volumes"
+                "only {VOLUMES_MAX} of its volumes are backed up at one moment; if the data of \
+                 all belongs together, use fewer volumes"
             )
         }),
     }

@@ -33,7 +33,8 @@ impl StoreLocation {
     pub fn parse(text: &str) -> Result<Self, String> {
         let reject = |wrong: &str| {
             format!(
-                "the store's URL {wrong}; write s3://HOST/BUCKET/PREFIX, s3+http://HOST/BUCKET/PREFIX or an absolute path"
+                "the store's URL {wrong}; write s3://HOST/BUCKET/PREFIX, \
+                 s3+http://HOST/BUCKET/PREFIX or an absolute path"
             )
         };
         if text.len() > URL_BYTES_MAX || text.contains(char::is_control) {
@@ -51,7 +52,11 @@ impl StoreLocation {
             .find_map(|(start, scheme)| Some((scheme, text.strip_prefix(start)?)));
         let (scheme, rest) = form.ok_or_else(|| reject("has an unknown form"))?;
         if rest.contains('@') {
-            return Err("the store's URL has credentials in it; put them into a secret, and name it with --credentials".to_owned());
+            return Err(
+                "the store's URL has credentials in it; put them into a secret, and name it with \
+                 --credentials"
+                    .to_owned(),
+            );
         }
         let parts: Vec<&str> = rest.split('/').filter(|part| !part.is_empty()).collect();
         let is_plain = |part: &&str| {
@@ -130,7 +135,9 @@ impl S3Credentials {
             default_region,
         ] = Self::VARIABLES.map(value)
         else {
-            return Err("the credentials for S3 are incomplete; give the two lines AWS_ACCESS_KEY_ID=… and AWS_SECRET_ACCESS_KEY=…".to_owned());
+            return Err("the credentials for S3 are incomplete; give the two lines \
+                        AWS_ACCESS_KEY_ID=… and AWS_SECRET_ACCESS_KEY=…"
+                .to_owned());
         };
         Ok(Self {
             key_id,
@@ -183,7 +190,8 @@ mod tests {
         let plain =
             S3Credentials::parse(b"AWS_ACCESS_KEY_ID=a\nAWS_SECRET_ACCESS_KEY=b/c=").unwrap();
         for saved in [
-            "\u{feff}export AWS_ACCESS_KEY_ID=\"a\" # prod\r\nexport AWS_SECRET_ACCESS_KEY='b/c='\r\n",
+            "\u{feff}export AWS_ACCESS_KEY_ID=\"a\" # prod\r\nexport \
+             AWS_SECRET_ACCESS_KEY='b/c='\r\n",
             "[default]\naws_access_key_id = a\naws_secret_access_key = b/c=\n",
         ] {
             assert_eq!(S3Credentials::parse(saved.as_bytes()).unwrap(), plain);

@@ -9,8 +9,8 @@ const WHAT: &str = "constraint";
 /// Notation for an empty value. A missing value may come from an unset shell variable.
 const EMPTY: &str = "''";
 
-const FIELDS: &str = "node.id, node.hostname, node.ip, node.role, node.platform.os, node.platform.arch, \
-                      node.labels.KEY and engine.labels.KEY";
+const FIELDS: &str = "node.id, node.hostname, node.ip, node.role, node.platform.os, \
+                      node.platform.arch, node.labels.KEY and engine.labels.KEY";
 const ACCEPTED: &str = "write it like node.labels.zone==a or node.hostname!=db1";
 
 /// Swarm's maximum length of a label's key.
@@ -228,8 +228,8 @@ mod tests {
         check::says(
             constraint,
             "node.labels.jobs==",
-            "invalid constraint \"node.labels.jobs==\": it has no value to compare with; write '' for a label without a \
-             value",
+            "invalid constraint \"node.labels.jobs==\": it has no value to compare with; write '' \
+             for a label without a value",
         );
     }
 
@@ -245,8 +245,8 @@ mod tests {
                 constraint,
                 text,
                 &format!(
-                    "invalid constraint {text:?}: it holds a second constraint, which needs a --constraint of its own; \
-                     {ACCEPTED}"
+                    "invalid constraint {text:?}: it holds a second constraint, which needs a \
+                     --constraint of its own; {ACCEPTED}"
                 ),
             );
         }
@@ -298,9 +298,10 @@ mod tests {
         check::says(
             constraint,
             "node.zone==a",
-            "invalid constraint \"node.zone==a\": \"node.zone\" is not one of node.id, node.hostname, node.ip, \
-             node.role, node.platform.os, node.platform.arch, node.labels.KEY and engine.labels.KEY; write it like \
-             node.labels.zone==a or node.hostname!=db1",
+            "invalid constraint \"node.zone==a\": \"node.zone\" is not one of node.id, \
+             node.hostname, node.ip, node.role, node.platform.os, node.platform.arch, \
+             node.labels.KEY and engine.labels.KEY; write it like node.labels.zone==a or \
+             node.hostname!=db1",
         );
     }
 

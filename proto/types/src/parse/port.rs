@@ -85,7 +85,8 @@ fn has_address(text: &str, before: &str, target: &str, protocol: Protocol) -> Pa
         text,
         "it has an address, but a port in ingress mode is open on every address of every node",
         format!(
-            "publish it on the hosts of the tasks with mode=host,{published}target={target},protocol={protocol},host_ip={ip}"
+            "publish it on the hosts of the tasks with \
+             mode=host,{published}target={target},protocol={protocol},host_ip={ip}"
         ),
     )
 }
@@ -163,7 +164,8 @@ fn long(text: &str) -> Result<PortConfig, ParseError> {
     };
     if host_ip.is_some() && mode != PublishMode::Host {
         return Err(options.reject(
-            "it has an address, but a port in ingress mode is open on every address of every node; add mode=host",
+            "it has an address, but a port in ingress mode is open on every address of every \
+             node; add mode=host",
         ));
     }
     options.finish()?;
@@ -281,12 +283,14 @@ mod tests {
 
     #[test]
     fn sentences() {
-        let accepted = "write it like 8000:80, 80, 8000-8002:80-82 or published=8000,target=80,mode=host,protocol=tcp";
+        let accepted = "write it like 8000:80, 80, 8000-8002:80-82 or \
+                        published=8000,target=80,mode=host,protocol=tcp";
         for (text, wrong) in [
             ("80:80/sctp", "sctp is not supported, only tcp and udp are"),
             (
                 "target=80,host_ip=10.0.0.5",
-                "it has an address, but a port in ingress mode is open on every address of every node; add mode=host",
+                "it has an address, but a port in ingress mode is open on every address of every \
+                 node; add mode=host",
             ),
             (
                 "target=80,mode=host,host_ip=here",

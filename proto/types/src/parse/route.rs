@@ -8,8 +8,9 @@ use crate::{
     route::{AddressRange, BackendProtocol, Route, TlsMode},
 };
 
-const ACCEPTED: &str = "write HOST[/PATH]:PORT, like shop.example.com:8000, and after commas any of strip-path, sticky, \
-                        protocol=h2c, tls=auto|acme|local|off, basic-auth=SECRET, allow=SUBNET and redirect=HOST";
+const ACCEPTED: &str = "write HOST[/PATH]:PORT, like shop.example.com:8000, and after commas any \
+                        of strip-path, sticky, protocol=h2c, tls=auto|acme|local|off, \
+                        basic-auth=SECRET, allow=SUBNET and redirect=HOST";
 const PATH_BYTES_MAX: usize = 255;
 
 pub fn route(text: &str) -> Result<Route, ParseError> {

@@ -34,19 +34,33 @@ impl Problem {
                 "run `muster doctor` on each manager".to_owned(),
             ),
             Cause::QuorumAtRisk { working, managers } => (
-                format!("only {working} of {managers} managers work, so the cluster stops if another one fails"),
-                "repair the others, or replace them with `muster node promote` and `muster node demote`".to_owned(),
+                format!(
+                    "only {working} of {managers} managers work, so the cluster stops if another \
+                     one fails"
+                ),
+                "repair the others, or replace them with `muster node promote` and \
+                 `muster node demote`"
+                    .to_owned(),
             ),
             Cause::RootRotationBlocked { .. } => (
-                format!("the rotation of the root certificate waits for {affected}, which {} down", verb("is", "are")),
+                format!(
+                    "the rotation of the root certificate waits for {affected}, which {} down",
+                    verb("is", "are")
+                ),
                 "start the daemon there, or give a node up with `muster node rm NODE`".to_owned(),
             ),
             Cause::NodeDown => (
                 "it is down".to_owned(),
-                format!("start its host and its daemon, or give it up with `muster node rm {name}`"),
+                format!(
+                    "start its host and its daemon, or give it up with `muster node rm {name}`"
+                ),
             ),
-            Cause::EngineUnavailable { detail } => (with("its engine is unavailable", detail), doctor()),
-            Cause::NetworksUnavailable { detail } => (with("it cannot run tasks in networks", detail), doctor()),
+            Cause::EngineUnavailable { detail } => {
+                (with("its engine is unavailable", detail), doctor())
+            }
+            Cause::NetworksUnavailable { detail } => {
+                (with("it cannot run tasks in networks", detail), doctor())
+            }
             Cause::NodeDegraded { detail } => (detail.clone(), doctor()),
             Cause::ManagerLocked => (
                 "its manager is locked, so the state of the cluster is unknown here".to_owned(),
@@ -57,7 +71,8 @@ impl Problem {
                 format!("run `muster status` on {name}, or `muster node demote {name}`"),
             ),
             Cause::ManagerDiskFull => (
-                "the disk of its manager is nearly full, so the manager stores no changes".to_owned(),
+                "the disk of its manager is nearly full, so the manager stores no changes"
+                    .to_owned(),
                 format!("make room on {name}, for example with `muster image prune`"),
             ),
             Cause::CertificateNotRenewed { expires_at } => (
@@ -65,60 +80,121 @@ impl Problem {
                 doctor(),
             ),
             Cause::DrainStuck { detail, .. } => (
-                with(&format!("the drain is stuck, because {affected} cannot move"), detail),
-                format!("fix the cause, or cancel the drain with `muster node update --availability active {name}`"),
+                with(
+                    &format!("the drain is stuck, because {affected} cannot move"),
+                    detail,
+                ),
+                format!(
+                    "fix the cause, or cancel the drain with \
+                     `muster node update --availability active {name}`"
+                ),
             ),
             Cause::DeploymentFailed { revision, detail } => (
-                with(&format!("the deployment of revision {revision} failed"), detail),
-                format!("{history}, then fix the cause and deploy again, or run `muster stack rollback {name}`"),
+                with(
+                    &format!("the deployment of revision {revision} failed"),
+                    detail,
+                ),
+                format!(
+                    "{history}, then fix the cause and deploy again, or run \
+                     `muster stack rollback {name}`"
+                ),
             ),
             Cause::DeploymentRolledBack { revision, detail } => (
-                with(&format!("revision {revision} failed and was rolled back"), detail),
-                format!("{history}, then fix the cause and deploy again, or accept the rollback with `muster stack rollback {name}`"),
+                with(
+                    &format!("revision {revision} failed and was rolled back"),
+                    detail,
+                ),
+                format!(
+                    "{history}, then fix the cause and deploy again, or accept the rollback with \
+                     `muster stack rollback {name}`"
+                ),
             ),
             Cause::RollbackFailed { revision, detail } => (
-                with(&format!("the rollback of revision {revision} failed"), detail),
-                format!("{history}, then fix the cause and deploy again, or repeat `muster stack rollback {name}`"),
+                with(
+                    &format!("the rollback of revision {revision} failed"),
+                    detail,
+                ),
+                format!(
+                    "{history}, then fix the cause and deploy again, or repeat \
+                     `muster stack rollback {name}`"
+                ),
             ),
             Cause::TasksUnplaced { detail, .. } => (
                 with(&format!("{affected} cannot be placed"), detail),
-                format!("check the nodes with `muster node ls`, or change the service with `muster service update {name}`"),
+                format!(
+                    "check the nodes with `muster node ls`, or change the service with \
+                     `muster service update {name}`"
+                ),
             ),
             Cause::NoEligibleNode { detail } => (
                 with("it runs on no node", detail),
-                format!("check the nodes with `muster node ls`, or change the service with `muster service update {name}`"),
+                format!(
+                    "check the nodes with `muster node ls`, or change the service with \
+                     `muster service update {name}`"
+                ),
             ),
             Cause::CrashLoop { detail, .. } => (
-                with(&format!("{affected} {} failing", verb("keeps", "keep")), detail),
+                with(
+                    &format!("{affected} {} failing", verb("keeps", "keep")),
+                    detail,
+                ),
                 logs.to_string(),
             ),
             Cause::TasksUnhealthy { detail, .. } => (
-                with(&format!("{affected} {} failing the health check", verb("keeps", "keep")), detail),
+                with(
+                    &format!(
+                        "{affected} {} failing the health check",
+                        verb("keeps", "keep")
+                    ),
+                    detail,
+                ),
                 logs.to_string(),
             ),
             Cause::TasksGivenUp { detail, .. } => (
-                with(&format!("{affected} failed and {} not restarted", verb("is", "are")), detail),
+                with(
+                    &format!("{affected} failed and {} not restarted", verb("is", "are")),
+                    detail,
+                ),
                 format!("{logs}, then restart with `muster service update --force {name}`"),
             ),
             Cause::JobFailed { detail, .. } => (
-                with(&format!("the job failed, because {affected} {} no attempt left", verb("has", "have")), detail),
+                with(
+                    &format!(
+                        "the job failed, because {affected} {} no attempt left",
+                        verb("has", "have")
+                    ),
+                    detail,
+                ),
                 format!("{logs}, then run it again with `muster service update --force {name}`"),
             ),
             Cause::RunFailed { detail } => (
                 detail.clone(),
-                format!("read `muster job runs {name}`, then run it again with `muster job start {name}`"),
+                format!(
+                    "read `muster job runs {name}`, then run it again with \
+                     `muster job start {name}`"
+                ),
             ),
             Cause::ImageUnavailable { detail } => (
                 format!("no node that is up holds its image {detail}"),
-                format!("wait while the leader fetches it from a backup store; without one, start a holder, or run `muster image push {detail}`, and after a new build `muster service update --image {detail} {name}`"),
+                format!(
+                    "wait while the leader fetches it from a backup store; without one, start a \
+                     holder, or run `muster image push {detail}`, and after a new build \
+                     `muster service update --image {detail} {name}`"
+                ),
             ),
             Cause::ReplicasMissing { detail, .. } => (
-                with(&format!("{affected} {} still not running", verb("is", "are")), detail),
+                with(
+                    &format!("{affected} {} still not running", verb("is", "are")),
+                    detail,
+                ),
                 format!("read `muster service ps --no-trunc {name}`"),
             ),
             Cause::RolloutFailed { detail } => (
                 with("its rollout is paused after a failure", detail),
-                format!("fix the cause and run `muster service resume {name}`, or run `muster service rollback {name}`"),
+                format!(
+                    "fix the cause and run `muster service resume {name}`, or run \
+                     `muster service rollback {name}`"
+                ),
             ),
             Cause::RolloutPaused => (
                 "its rollout was paused by hand".to_owned(),
@@ -130,60 +206,107 @@ impl Problem {
             ),
             Cause::RolledBack { detail } => (
                 with("its last update failed and was rolled back", detail),
-                format!("fix the cause and update again, or keep this version with `muster service update --force {name}`"),
+                format!(
+                    "fix the cause and update again, or keep this version with \
+                     `muster service update --force {name}`"
+                ),
             ),
             Cause::PortClosed { port, .. } => (
                 with(
-                    &format!("port {}/{} is closed on {affected}", port.port, port.protocol),
+                    &format!(
+                        "port {}/{} is closed on {affected}",
+                        port.port, port.protocol
+                    ),
                     closed_because(&port.reason),
                 ),
-                format!("free the port there, or publish another one with `muster service update {name}`"),
+                format!(
+                    "free the port there, or publish another one with \
+                     `muster service update {name}`"
+                ),
             ),
             Cause::VolumeNodeDown { node } => (
                 format!("it is on node {node}, which is down"),
-                format!("start that host, run `muster volume restore {name}`, or give up the data with `muster volume reset {name}`"),
+                format!(
+                    "start that host, run `muster volume restore {name}`, or give up the data \
+                     with `muster volume reset {name}`"
+                ),
             ),
             Cause::VolumeNodeRemoved { node } => (
                 format!("it is on node {node}, which has left the cluster"),
-                format!("join that host again, run `muster volume restore {name}`, {import}, or {reset}"),
+                format!(
+                    "join that host again, run `muster volume restore {name}`, {import}, or \
+                     {reset}"
+                ),
             ),
             Cause::VolumeMissing { node } => (
                 format!("its data was removed or replaced on node {node}"),
-                format!("run `muster volume restore {name}`, {import}, choose one with `muster volume adopt {name}`, or {reset}"),
+                format!(
+                    "run `muster volume restore {name}`, {import}, choose one with \
+                     `muster volume adopt {name}`, or {reset}"
+                ),
             ),
             Cause::VolumeSuperseded { node } => (
-                format!("its data on node {node} was superseded after the cluster's state was saved"),
+                format!(
+                    "its data on node {node} was superseded after the cluster's state was saved"
+                ),
                 VolumeObstacle::after_supersession(name, node),
             ),
             Cause::VolumeInaccessible { node } => (
-                format!("the daemon on node {node} has no access to its directory, so it can neither back it up nor notice a replacement"),
-                "run the daemon as root with that directory in ReadWritePaths= of muster.service, or give the volume the scope node".to_owned(),
+                format!(
+                    "the daemon on node {node} has no access to its directory, so it can neither \
+                     back it up nor notice a replacement"
+                ),
+                "run the daemon as root with that directory in ReadWritePaths= of muster.service, \
+                 or give the volume the scope node"
+                    .to_owned(),
             ),
             Cause::VolumeForeignWriter { node, detail } => (
-                format!("container {detail} on node {node}, which Muster did not start, writes to it beside a task"),
-                format!("remove that container there with `docker rm --force {detail}`, or mount the volume read-only in it"),
+                format!(
+                    "container {detail} on node {node}, which Muster did not start, writes to it \
+                     beside a task"
+                ),
+                format!(
+                    "remove that container there with `docker rm --force {detail}`, or mount the \
+                     volume read-only in it"
+                ),
             ),
             Cause::VolumeConflict { .. } => (
                 format!("it has data on several nodes: {affected}"),
-                format!("compare them with `muster volume inspect --pretty {name}`, and choose one with `muster volume adopt {name} --node NODE`"),
+                format!(
+                    "compare them with `muster volume inspect --pretty {name}`, and choose one \
+                     with `muster volume adopt {name} --node NODE`"
+                ),
             ),
             Cause::BackupFailed { store, detail } => (
                 with(&format!("its last backup to store {store} failed"), detail),
-                format!("fix the cause, and run `{}`", backup_command(&self.subject, store)),
+                format!(
+                    "fix the cause, and run `{}`",
+                    backup_command(&self.subject, store)
+                ),
             ),
             Cause::VerificationFailed { store, detail } => (
-                with(&format!("its backup in store {store} has not passed its verification"), detail),
+                with(
+                    &format!("its backup in store {store} has not passed its verification"),
+                    detail,
+                ),
                 format!("fix the cause, and run `muster volume verify {name}`"),
             ),
             Cause::BackupOverdue { store } => (
                 format!("its backup to store {store} is overdue"),
-                format!("run `{}`, which shows what prevents it", backup_command(&self.subject, store)),
+                format!(
+                    "run `{}`, which shows what prevents it",
+                    backup_command(&self.subject, store)
+                ),
             ),
             Cause::StoreInherited { store } => (
-                format!("it was restored, and makes no scheduled backups to store {store} while the original may still run"),
                 format!(
-                    "run `muster backup-store update --replace-original {store}` if the original is gone for good, or \
-                     `muster backup-store update --read-only {store}` for a rehearsal"
+                    "it was restored, and makes no scheduled backups to store {store} while the \
+                     original may still run"
+                ),
+                format!(
+                    "run `muster backup-store update --replace-original {store}` if the original \
+                     is gone for good, or `muster backup-store update --read-only {store}` for a \
+                     rehearsal"
                 ),
             ),
             Cause::RouteClosed { route, detail } => (
@@ -191,30 +314,56 @@ impl Problem {
                 "fix the cause, and check `muster route ls`".to_owned(),
             ),
             Cause::RoutePortClosed { port, .. } => (
-                with(&format!("port {} of the routes is closed on {affected}", port.port), closed_because(&port.reason)),
-                "free the port there, or move the routes with `muster cluster update --http-port PORT --https-port PORT`".to_owned(),
+                with(
+                    &format!("port {} of the routes is closed on {affected}", port.port),
+                    closed_because(&port.reason),
+                ),
+                "free the port there, or move the routes with \
+                 `muster cluster update --http-port PORT --https-port PORT`"
+                    .to_owned(),
             ),
-Cause::WebhookFailed { webhook, detail } => (format!("webhook {webhook} gets no notifications: {detail}"),
-format!("check its URL and its server with `muster notify test {webhook}`")),
+            Cause::WebhookFailed { webhook, detail } => (
+                format!("webhook {webhook} gets no notifications: {detail}"),
+                format!("check its URL and its server with `muster notify test {webhook}`"),
+            ),
             Cause::RoutesUnsupported => (
                 "its version of muster serves no route, and no route reaches its tasks".to_owned(),
                 format!("upgrade muster on {name}"),
             ),
             Cause::AcmeNotConfigured { route } => (
-                format!("no certificate is ordered for {route}, because nobody has accepted the authority's terms"),
+                format!(
+                    "no certificate is ordered for {route}, because nobody has accepted the \
+                     authority's terms"
+                ),
                 "run `muster cluster update --acme-email ADDRESS`, or `muster cert add`".to_owned(),
             ),
             Cause::WildcardNotCertified { route } => (
-                format!("{route} has no certificate, because a wildcard cannot be ordered over HTTP or TLS"),
+                format!(
+                    "{route} has no certificate, because a wildcard cannot be ordered over HTTP \
+                     or TLS"
+                ),
                 "add one with `muster cert add`".to_owned(),
             ),
-            Cause::OrderFailed { route, detail, retry_at } => (
-                with(&format!("the order of a certificate for {route} failed"), detail),
-                format!("fix the cause before the next attempt at {retry_at}, or try at once with `muster cert renew {route}`"),
+            Cause::OrderFailed {
+                route,
+                detail,
+                retry_at,
+            } => (
+                with(
+                    &format!("the order of a certificate for {route} failed"),
+                    detail,
+                ),
+                format!(
+                    "fix the cause before the next attempt at {retry_at}, or try at once with \
+                     `muster cert renew {route}`"
+                ),
             ),
             Cause::OwnCertificateExpires { route, expires_at } => (
                 format!("the added certificate for {route} is valid only until {expires_at}"),
-                format!("replace it with `muster cert add`, or remove it with `muster cert rm '{route}'`"),
+                format!(
+                    "replace it with `muster cert add`, or remove it with \
+                     `muster cert rm '{route}'`"
+                ),
             ),
             Cause::Unknown => (
                 "it has a problem that this version of muster does not know".to_owned(),

@@ -22,9 +22,15 @@ pub fn parse(content: &[u8]) -> Result<BTreeMap<String, SecretString>, String> {
         if line.is_empty() || line.starts_with('#') {
             continue;
         }
-        let (user, hash) = line.split_once(':').filter(|(user, hash)| !user.is_empty() && PasswordHash::parse(hash).is_some()).ok_or_else(|| {
-            format!("line {number} is not a user with a hash of MD5, SHA-1, or bcrypt up to cost {COST_MAX}; {NEXT_STEP}")
-        })?;
+        let (user, hash) = line
+            .split_once(':')
+            .filter(|(user, hash)| !user.is_empty() && PasswordHash::parse(hash).is_some())
+            .ok_or_else(|| {
+                format!(
+                    "line {number} is not a user with a hash of MD5, SHA-1, or bcrypt up to cost \
+                     {COST_MAX}; {NEXT_STEP}"
+                )
+            })?;
         users.insert(user.to_owned(), SecretString(hash.to_owned()));
     }
     if users.is_empty() {

@@ -1,7 +1,7 @@
 //! Everything that a node needs to serve routes, except for the ready tasks.
 //!
-//! The leader sends it to the agents, which store it and pass it to their ingress processes, all as JSON. Versions differ
-//! along that way, so fields may be added, but never changed or removed.
+//! The leader sends it to the agents, which store it and pass it to their ingress processes, all as
+//! JSON. Versions differ along that way, so fields may be added, but never changed or removed.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -187,7 +187,13 @@ mod tests {
             the content of secret db is empty; name a file with content, or - for standard input
             the content of secret db is larger than 500KiB; store large files in a volume or in the image
             the content of config db is larger than 1000KiB; store large files in a volume or in the image"#]]
-        .assert_eq(&[rejected(FileKind::Secret, 0), rejected(FileKind::Secret, 512_001), rejected(FileKind::Config, 1_024_001)].join("\n"));
+        .assert_eq(
+            &[
+                rejected(FileKind::Secret, 0),
+                rejected(FileKind::Secret, 512_001),
+                rejected(FileKind::Config, 1_024_001)
+            ].join("\n")
+        );
     }
 
     #[test]

@@ -54,8 +54,9 @@ pub enum VolumeObstacle {
 impl VolumeObstacle {
     pub(crate) fn after_supersession(name: &str, node: &str) -> String {
         format!(
-            "start or join the host that `muster volume inspect --pretty {name}` names, run `muster volume restore {name}`, \
-             or give up the newer data with `muster volume adopt {name} --node {node}`"
+            "start or join the host that `muster volume inspect --pretty {name}` names, run \
+             `muster volume restore {name}`, or give up the newer data with \
+             `muster volume adopt {name} --node {node}`"
         )
     }
 
@@ -76,24 +77,28 @@ impl VolumeObstacle {
                 )
             }
             Self::NodeRemoved { node } => format!(
-                "volume {name} is on node {node}, which has left the cluster; join that host again, restore a backup, load a copy with \
-                 `muster volume import {name}`, or {reset}"
+                "volume {name} is on node {node}, which has left the cluster; join that host \
+                 again, restore a backup, load a copy with `muster volume import {name}`, or \
+                 {reset}"
             ),
             Self::Missing { node } if crate::host_storage::is_path(name) => format!(
-                "volume {name} was removed or replaced on node {node}; put it back or mount its disk, run \
-                 `muster volume restore {name}`, or {reset}"
+                "volume {name} was removed or replaced on node {node}; put it back or mount its \
+                 disk, run `muster volume restore {name}`, or {reset}"
             ),
             Self::Missing { node } => format!(
-                "volume {name} was removed or replaced on node {node}; load a copy with `muster volume import {name}`, \
-                 choose one with `muster volume adopt {name}`, or {reset}"
+                "volume {name} was removed or replaced on node {node}; load a copy with \
+                 `muster volume import {name}`, choose one with `muster volume adopt {name}`, or \
+                 {reset}"
             ),
             Self::Superseded { node } => format!(
-                "volume {name} was superseded on node {node} after the cluster's state was saved; {}",
+                "volume {name} was superseded on node {node} after the cluster's state was saved; \
+                 {}",
                 Self::after_supersession(name, node)
             ),
             Self::Copies { nodes } => format!(
-                "volume {name} exists on several nodes ({}); compare them with `muster volume inspect --pretty {name}`, \
-                 and choose one with `muster volume adopt {name} --node NODE`",
+                "volume {name} exists on several nodes ({}); compare them with \
+                 `muster volume inspect --pretty {name}`, and choose one with \
+                 `muster volume adopt {name} --node NODE`",
                 nodes.join(", ")
             ),
             Self::Split {
@@ -101,17 +106,19 @@ impl VolumeObstacle {
                 other,
                 other_node,
             } => format!(
-                "volume {name} is on node {node}, but volume {other} is on node {other_node}; move one of them with \
-                 `muster volume move`"
+                "volume {name} is on node {node}, but volume {other} is on node {other_node}; \
+                 move one of them with `muster volume move`"
             ),
             Self::Writer { node, task } => {
                 format!(
-                    "volume {name} on node {node} is in use until task {task} of a removed service has stopped"
+                    "volume {name} on node {node} is in use until task {task} of a removed \
+                     service has stopped"
                 )
             }
             Self::OfOriginal { store } => format!(
-                "volume {name} is shared storage, which the original of this restored cluster may still use; run `muster \
-                 backup-store update --replace-original {store}` if that is gone for good, or mount other storage"
+                "volume {name} is shared storage, which the original of this restored cluster may \
+                 still use; run `muster backup-store update --replace-original {store}` if that \
+                 is gone for good, or mount other storage"
             ),
             Self::Held => format!("volume {name} is being moved, backed up or restored"),
             Self::Unconfirmed => {
@@ -139,7 +146,8 @@ impl fmt::Display for NextStep<'_> {
         match rejection {
             FilterFailure::NodeDown => write!(
                 out,
-                "; start that host, run `muster volume restore {name}`, or give up the data with `muster volume reset {name}`"
+                "; start that host, run `muster volume restore {name}`, or give up the data with \
+                 `muster volume reset {name}`"
             ),
             FilterFailure::NodePaused | FilterFailure::NodeDrained => {
                 write!(
@@ -155,7 +163,8 @@ impl fmt::Display for NextStep<'_> {
             | FilterFailure::MaxReplicas(_) => {
                 write!(
                     out,
-                    "; make room there, or give each replica a volume of its own with {{{{.Task.Slot}}}}"
+                    "; make room there, or give each replica a volume of its own with \
+                     {{{{.Task.Slot}}}}"
                 )
             }
             FilterFailure::NodeUnknown

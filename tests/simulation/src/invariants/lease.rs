@@ -29,7 +29,8 @@ impl LeaseObservations {
         let mut later = self.0.iter().filter(|(term, _)| Some(**term) > own);
         match later.find(|(_, (_, began))| *began < sent) {
             Some((term, (_, began))) => Err(format!(
-                "manager {raft_id} renewed the lease of node {node} from {} ms after another began to lead in term {term}",
+                "manager {raft_id} renewed the lease of node {node} from {} ms after another \
+                 began to lead in term {term}",
                 (sent - *began).as_millis()
             )),
             None => Ok(()),

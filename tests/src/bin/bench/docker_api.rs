@@ -99,7 +99,8 @@ pub(crate) fn run(binary: &str, of: DockerApiOptions) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Prints the times of both lists: when all objects have to be written, after the change of one, and when nothing has changed.
+/// Prints the times of both lists: when all objects have to be written, after the change of one,
+/// and when nothing has changed.
 fn read_lists(api: &Api, changed: &str, rounds: u64) -> anyhow::Result<()> {
     for path in ["/services", "/tasks"] {
         for (what, before) in [

@@ -49,7 +49,8 @@ const WORKLOADS: [(&str, &str); 5] = [
     ),
     (
         "download with TLS, MB/s",
-        "curl -skf --http1.1 --noproxy '*' -o/dev/null -w'Bytes/sec: %{speed_download}' https://localhost:844PROXY/large",
+        "curl -skf --http1.1 --noproxy '*' -o/dev/null -w'Bytes/sec: %{speed_download}' \
+         https://localhost:844PROXY/large",
     ),
 ];
 const IDLE_CONNECTIONS: usize = 10_000;
@@ -107,7 +108,12 @@ pub(crate) fn run(binary: &str, options: &RoutesOptions) -> anyhow::Result<()> {
             .join(" ")
     };
     // In the host's network, the task's port is that of the common backend.
-    bench.muster(&format!("service create --name web --network host --constraint node.id=={} --route localhost:9000,tls=off {} box:1 sleep 9999", bench.cluster[0].node_id(), routes(0, 4)));
+    bench.muster(&format!(
+        "service create --name web --network host --constraint node.id=={} --route \
+         localhost:9000,tls=off {} box:1 sleep 9999",
+        bench.cluster[0].node_id(),
+        routes(0, 4)
+    ));
     for (number, proxy) in PROXIES.iter().enumerate() {
         let mut curl = bench.shell(&format!(
             "curl -skf --noproxy '*' https://localhost:844{number}/small"
@@ -251,7 +257,8 @@ impl Bench<'_> {
         drop(sockets);
         thread::sleep(Duration::from_secs(3));
         println!(
-            "{IDLE_CONNECTIONS} idle TLS connections: {before} MiB before, {idle} MiB with them, {} MiB after",
+            "{IDLE_CONNECTIONS} idle TLS connections: {before} MiB before, {idle} MiB with them, \
+             {} MiB after",
             resident()
         );
         Ok(())

@@ -17,7 +17,8 @@ fn compose_file(services: usize, version: usize) -> String {
             format!("s{}", n / 10 - 1)
         };
         text.push_str(&format!(
-            "  s{n}: {{image: 'app:{version}', scale: 2, configs: [site], depends_on: [{dependency}], environment: {{N: {n}}}}}\n"
+            "  s{n}: {{image: 'app:{version}', scale: 2, configs: [site], depends_on: \
+             [{dependency}], environment: {{N: {n}}}}}\n"
         ));
     }
     text + &format!("configs: {{site: {{content: 'version {version}'}}}}\n")

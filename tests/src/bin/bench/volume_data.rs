@@ -196,12 +196,14 @@ impl Bench {
     fn start_sshd(&self) -> String {
         let key = self.hosts.dir().join("key").display().to_string();
         let script = format!(
-            "mkdir -p /run/sshd && ssh-keygen -q -t ed25519 -N '' -f {key} && /usr/sbin/sshd -f /dev/null -h {key} \
-             -o AuthorizedKeysFile={key}.pub -o StrictModes=no -o PasswordAuthentication=no -o PidFile=none"
+            "mkdir -p /run/sshd && ssh-keygen -q -t ed25519 -N '' -f {key} && /usr/sbin/sshd -f \
+             /dev/null -h {key} -o AuthorizedKeysFile={key}.pub -o StrictModes=no -o \
+             PasswordAuthentication=no -o PidFile=none"
         );
         output(self.hosts.command(1, "sh").args(["-c", &script]));
         format!(
-            "ssh -F none -i {key} -o BatchMode=yes -o StrictHostKeyChecking=accept-new -o UserKnownHostsFile={key}.hosts"
+            "ssh -F none -i {key} -o BatchMode=yes -o StrictHostKeyChecking=accept-new -o \
+             UserKnownHostsFile={key}.hosts"
         )
     }
 
@@ -273,8 +275,9 @@ impl Bench {
             "image load {}",
             shop::archive("postgres").display()
         ));
-        let line = "service create --name db -p 5432:5432 -e POSTGRES_USER=shop -e POSTGRES_DB=shop -e POSTGRES_PASSWORD=shop \
-                    --health-tcp 5432 --mount source=db,target=/var/lib/postgresql/data shop/postgres:1.0.0";
+        let line = "service create --name db -p 5432:5432 -e POSTGRES_USER=shop -e \
+                    POSTGRES_DB=shop -e POSTGRES_PASSWORD=shop --health-tcp 5432 --mount \
+                    source=db,target=/var/lib/postgresql/data shop/postgres:1.0.0";
         self.muster(line);
         let logs = tempfile::tempdir()?;
         let pgbench = |flags: &str| -> Command {
@@ -334,7 +337,8 @@ impl Bench {
             ])
             .parse()?;
         println!(
-            "PostgreSQL under pgbench: {} transactions acknowledged, {stored} stored, longest pause {pause:.2} s",
+            "PostgreSQL under pgbench: {} transactions acknowledged, {stored} stored, longest \
+             pause {pause:.2} s",
             times.len()
         );
         ensure!(stored >= times.len(), "transactions are lost");

@@ -13,8 +13,10 @@ use super::{docker_socket, http};
 const STEPS: [&str; 14] = [
     "network create old",
     "network create new",
-    "service create --quiet --update-monitor 100ms --rollback-monitor 100ms --name web --replicas 3 --network old shop:1",
-    "service create --quiet --update-monitor 100ms --rollback-monitor 100ms --name other --mode global --network old shop:1",
+    "service create --quiet --update-monitor 100ms --rollback-monitor 100ms --name web --replicas \
+     3 --network old shop:1",
+    "service create --quiet --update-monitor 100ms --rollback-monitor 100ms --name other --mode \
+     global --network old shop:1",
     "service update --quiet --env-add A=1 web",
     "service scale web=5",
     "service update --quiet --network-rm old --network-add new web",

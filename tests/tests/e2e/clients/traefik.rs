@@ -31,7 +31,8 @@ fn servers(daemon: &Daemon, version: &str, label: &str) -> BTreeSet<String> {
     for service in list(&services) {
         let id = service["ID"].as_str().expect("a service has an id");
         let tasks = get(&format!(
-            "tasks?filters=%7B%22desired-state%22%3A%7B%22running%22%3Atrue%7D%2C%22service%22%3A%7B%22{id}%22%3Atrue%7D%7D"
+            "tasks?filters=%7B%22desired-state%22%3A%7B%22running%22%3Atrue%7D%2C%22service%22%3A%\
+             7B%22{id}%22%3Atrue%7D%7D"
         ));
         for task in list(&tasks) {
             let node = task["NodeID"].as_str().expect("the task has a node");

@@ -141,7 +141,8 @@ impl Firewalls {
             // One command repairs both in firewalld.
             if !sentences.iter().any(|known| known.ends_with(&remedy)) {
                 sentences.push(format!(
-                    "{} blocks DNS queries of containers, so names in networks do not resolve; {remedy}",
+                    "{} blocks DNS queries of containers, so names in networks do not resolve; \
+                     {remedy}",
                     filter.name()
                 ));
             }
@@ -199,9 +200,9 @@ impl Firewalls {
         let sentence = |(port, protocol)| {
             let filter = self.closing(protocol, port).into_iter().next()?;
             Some(format!(
-                "port {port}/{protocol} is published with mode=host, which bypasses the rules of {} for \
-                 incoming connections; if it must not be open to everybody, publish it with host_ip=ADDRESS or \
-                 in ingress mode",
+                "port {port}/{protocol} is published with mode=host, which bypasses the rules of \
+                 {} for incoming connections; if it must not be open to everybody, publish it \
+                 with host_ip=ADDRESS or in ingress mode",
                 filter.name()
             ))
         };
@@ -234,8 +235,8 @@ mod tests {
 
     #[test]
     fn ufw_needs_the_port_only_and_is_bypassed_in_host_mode() {
-        let published = "ip daddr 127.0.0.1 tcp dport 8001 dnat to 10.192.0.2:80\n\
-                         tcp dport 22 dnat to 10.192.0.2:22\ntcp dport 8002 dnat to 10.192.0.2:80\n";
+        let published = "ip daddr 127.0.0.1 tcp dport 8001 dnat to 10.192.0.2:80\ntcp dport 22 \
+                         dnat to 10.192.0.2:22\ntcp dport 8002 dnat to 10.192.0.2:80\n";
         let mut firewalls = Firewalls {
             published: published.to_owned(),
             ..Firewalls::default()

@@ -11,7 +11,12 @@ const HERE: &str = "sha256:aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa
 const THERE: &str = "sha256:bbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbb";
 
 fn descriptor(digest: &str) -> Value {
-    json!({"Descriptor": {"mediaType": "application/vnd.oci.image.index.v1+json", "digest": digest, "size": 1}, "Platforms": []})
+    json!({
+        "Descriptor": {
+            "mediaType": "application/vnd.oci.image.index.v1+json", "digest": digest, "size": 1
+        },
+        "Platforms": []
+    })
 }
 
 #[tokio::test]

@@ -113,9 +113,11 @@ fn the_bucket_moves_into_the_host_name_if_the_server_demands_it() {
 
 #[test]
 fn a_list_is_read_in_any_namespace() {
-    let google = "<?xml version='1.0' encoding='UTF-8'?><ListBucketResult xmlns='http://doc.s3.amazonaws.com/2006-03-01'>\
-        <Name>pail</Name><IsTruncated>true</IsTruncated><NextContinuationToken>next</NextContinuationToken>\
-        <Contents><Key>prod/keys/a</Key><Generation>1</Generation><Size>3</Size></Contents></ListBucketResult>";
+    let google = "<?xml version='1.0' encoding='UTF-8'?><ListBucketResult \
+                  xmlns='http://doc.s3.amazonaws.com/2006-03-01'><Name>pail</Name>\
+                  <IsTruncated>true</IsTruncated><NextContinuationToken>next</NextContinuationToken>\
+                  <Contents><Key>prod/keys/a</Key><Generation>1</Generation><Size>3</Size>\
+                  </Contents></ListBucketResult>";
     let none = "<ListBucketResult><Contents><Key>prod/keys/b</Key><Size>4</Size></Contents></ListBucketResult>";
     let (address, requests) = server(vec![
         ("200 OK", google),

@@ -217,7 +217,8 @@ pub(crate) async fn send(
         ApiError::new(
             StatusCode::SERVICE_UNAVAILABLE,
             format!(
-                "Docker Engine does not respond at {}: {error}; start it, for example with `systemctl start docker`",
+                "Docker Engine does not respond at {}: {error}; start it, for example with \
+                 `systemctl start docker`",
                 socket.display()
             ),
         )

@@ -122,8 +122,8 @@ pub(super) async fn call_engine(
 ) -> Result<(StatusCode, Bytes), ApiError> {
     let Engine::Docker(socket) = api.daemon.engine().await else {
         return Err(ApiError::not_implemented(
-            "this host has no Docker Engine, and its local networks are read-only; create a network of the cluster with \
-             `--driver overlay`",
+            "this host has no Docker Engine, and its local networks are read-only; create a \
+             network of the cluster with `--driver overlay`",
         ));
     };
     let mut request = Request::new(response::whole(body));

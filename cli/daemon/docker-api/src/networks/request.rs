@@ -163,8 +163,8 @@ impl NetworkBody {
         }
         if !["", DRIVER, BRIDGE].contains(&self.driver.as_str()) {
             return Err(ApiError::malformed(format!(
-                "networks of the cluster cannot have the driver {}; use overlay, or leave out the scope for a network of this \
-                 host",
+                "networks of the cluster cannot have the driver {}; use overlay, or leave out the \
+                 scope for a network of this host",
                 self.driver
             )));
         }
@@ -218,7 +218,8 @@ impl Ipam {
     fn read(&self, read: &mut ParsedNetwork) -> Result<(), ApiError> {
         if !["", DEFAULT].contains(&self.driver.as_str()) {
             return Err(ApiError::malformed(format!(
-                "the IPAM driver {} is not available, because managers allocate all addresses; leave it out",
+                "the IPAM driver {} is not available, because managers allocate all addresses; \
+                 leave it out",
                 self.driver
             )));
         }
@@ -236,7 +237,8 @@ impl Ipam {
             [only] => only,
             _ => {
                 return Err(ApiError::malformed(
-                    "a network of the cluster has one subnet; leave out the others, or use a larger one",
+                    "a network of the cluster has one subnet; leave out the others, or use a \
+                     larger one",
                 ));
             }
         };

@@ -79,8 +79,9 @@ pub(super) fn services(state: &State, services: Vec<v1::NetworkService>) -> Valu
             let known = task.task_id.parse().ok().and_then(|id| state.task(id));
             let node = task.node_id.parse().ok().and_then(|id| state.node(id));
             let address = node.map_or("", |node| &*node.address);
+            let name = known.map(|task| format!("{}.{}", task.name(), task.id));
             json!({
-                "Name": known.map(|task| format!("{}.{}", task.name(), task.id)).unwrap_or_default(),
+                "Name": name.unwrap_or_default(),
                 "EndpointID": task.task_id,
                 "EndpointIP": task.address,
                 "Info": {"Host IP": address.rsplit_once(':').map_or(address, |(host, _)| host)},

@@ -181,7 +181,12 @@ fn clients_read_what_they_wrote() {
         json!({
             "Name": "web", "Labels": {}, "Mode": {"Replicated": {"Replicas": 3}},
             "TaskTemplate": {
-                "ContainerSpec": {"Image": "web:1", "Init": false, "StopGracePeriod": 10_000_000_000_i64, "DNSConfig": {}},
+                "ContainerSpec": {
+                    "Image": "web:1",
+                    "Init": false,
+                    "StopGracePeriod": 10_000_000_000_i64,
+                    "DNSConfig": {}
+                },
                 "Resources": {"Limits": {}, "Reservations": {}},
                 "Placement": {"Platforms": [{"Architecture": "amd64", "OS": "linux"}]},
                 "ForceUpdate": 0, "Runtime": "container"
@@ -191,16 +196,26 @@ fn clients_read_what_they_wrote() {
         json!({
             "Name": "db", "Labels": {"a": "b"}, "Mode": {"Global": {}},
             "UpdateConfig": {
-                "Parallelism": 2, "Delay": 5_000_000_000_i64, "FailureAction": "pause", "MaxFailureRatio": 0.3, "Order": "stop-first"
+                "Parallelism": 2,
+                "Delay": 5_000_000_000_i64,
+                "FailureAction": "pause",
+                "MaxFailureRatio": 0.3,
+                "Order": "stop-first"
             },
             "TaskTemplate": {
                 "ContainerSpec": {
-                    "Image": "db:1", "Hosts": ["10.0.0.5 one two"], "Isolation": "default", "Privileges": {"NoNewPrivileges": false},
+                    "Image": "db:1",
+                    "Hosts": ["10.0.0.5 one two"],
+                    "Isolation": "default",
+                    "Privileges": {"NoNewPrivileges": false},
                     "Healthcheck": {"Test": ["CMD-SHELL", "true"], "Interval": 1_000_000_000},
                     "Mounts": [{"Type": "volume", "Source": "data", "Target": "/data", "Consistency": "cached"}],
                     "Ulimits": [{"Name": "nofile", "Soft": 10, "Hard": 20}]
                 },
-                "Placement": {"Constraints": ["node.role == manager"], "Preferences": [{"Spread": {"SpreadDescriptor": "node.labels.zone"}}]},
+                "Placement": {
+                    "Constraints": ["node.role == manager"],
+                    "Preferences": [{"Spread": {"SpreadDescriptor": "node.labels.zone"}}]
+                },
                 "Networks": [{"Target": NETWORK.to_string()}],
                 "ForceUpdate": 0, "Runtime": "container"
             }
@@ -312,7 +327,9 @@ proptest! {
     /// A part of the spec that a client changes never changes another part.
     #[test]
     fn any_timing_survives(
-        interval in 0..u64::MAX / 2_000_000, retries in proptest::option::of(any::<u32>()), attempts in proptest::option::of(any::<u32>())
+        interval in 0..u64::MAX / 2_000_000,
+        retries in proptest::option::of(any::<u32>()),
+        attempts in proptest::option::of(any::<u32>())
     ) {
         let mut spec = ServiceSpec::new("web", "web:1");
         spec.task.container.health_timing = HealthTiming {

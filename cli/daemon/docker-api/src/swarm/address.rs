@@ -53,7 +53,8 @@ impl<'a> HostPort<'a> {
         match port {
             Ok(port) if !host.is_empty() => Ok(Self { host, port }),
             Ok(_) | Err(_) => Err(ApiError::malformed(format!(
-                "invalid address {text}: write an IP address or the name of an interface, such as 10.0.0.1 or eth0:2377"
+                "invalid address {text}: write an IP address or the name of an interface, such as \
+                 10.0.0.1 or eth0:2377"
             ))),
         }
     }
@@ -96,8 +97,8 @@ impl OwnAddresses {
         let listen_ip = listen_ip.filter(|ip| !ip.is_unspecified());
         if let Some(ip) = listen_ip.filter(|ip| !own.ip().is_unspecified() && own.ip() != *ip) {
             return Err(ApiError::malformed(format!(
-                "this host's daemon listens on {own} and not on {ip}; leave out ListenAddr, or start the daemon with \
-                 --listen-addr {ip}"
+                "this host's daemon listens on {own} and not on {ip}; leave out ListenAddr, or \
+                 start the daemon with --listen-addr {ip}"
             )));
         }
         let (ip, port) = match self.advertise_addr.as_str() {
@@ -134,8 +135,8 @@ impl OwnAddresses {
             return Ok(());
         }
         Err(ApiError::malformed(format!(
-            "nodes send the traffic of networks to the advertised address; leave out DataPathAddr, or set AdvertiseAddr to \
-             {ip} too"
+            "nodes send the traffic of networks to the advertised address; leave out \
+             DataPathAddr, or set AdvertiseAddr to {ip} too"
         )))
     }
 }

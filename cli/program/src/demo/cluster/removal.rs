@@ -45,7 +45,8 @@ impl Cluster {
         if let Engine::Docker(_) = self.engine {
             let id = self.id.as_deref().unwrap_or_default();
             say!(
-                "  docker ps --all --quiet --filter label=muster.cluster={id} --filter 'name={}' | xargs --no-run-if-empty docker rm --force",
+                "  docker ps --all --quiet --filter label=muster.cluster={id} --filter 'name={}' \
+                 | xargs --no-run-if-empty docker rm --force",
                 super::TASK_NAME
             );
             say!("  docker network prune --force --filter label=muster.cluster={id}");

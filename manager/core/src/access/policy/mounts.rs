@@ -144,8 +144,8 @@ impl<'a> PolicyCheck<'a> {
         }
     }
 
-    /// Also checks the options of a volume that exists. A name with placeholders stands for all volumes that begin as it
-    /// does.
+    /// Also checks the options of a volume that exists. A name with placeholders stands for all
+    /// volumes that begin as it does.
     fn is_own_volume(&mut self, stack: &str, name: &str) -> bool {
         let volumes = self.state.volumes();
         let mut names = vec![name];

@@ -1,5 +1,5 @@
-//! Volumes that have to begin on one node, because some slot mounts them together, or one contains the other's path. The services that a deployment has yet
-//! to create or update count too.
+//! Volumes that have to begin on one node, because some slot mounts them together, or one contains
+//! the other's path. The services that a deployment has yet to create or update count too.
 
 use std::{borrow::Cow, collections::BTreeMap, path::Path};
 

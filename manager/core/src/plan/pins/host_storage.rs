@@ -1,5 +1,5 @@
-//! The first node of a bind mount, or of a volume on a path or a device. Unlike a plain volume, it may exist on any number
-//! of hosts before Muster has used it, as after `git clone` on each.
+//! The first node of a bind mount, or of a volume on a path or a device. Unlike a plain volume, it
+//! may exist on any number of hosts before Muster has used it, as after `git clone` on each.
 
 use std::collections::BTreeSet;
 
@@ -85,8 +85,8 @@ impl Pins<'_> {
             .then_some(UnsearchedNodes { nodes, digest })
     }
 
-    /// Returns whether the mount pins nothing, because it is on shared storage. A slot that has files on the disk of its
-    /// own node stays with them.
+    /// Returns whether the mount pins nothing, because it is on shared storage. A slot that has
+    /// files on the disk of its own node stays with them.
     pub(super) fn is_shared(
         &self,
         mounted: &MountedVolume<'_>,
@@ -139,15 +139,25 @@ impl Pins<'_> {
                 VolumeLocation::Free => {
                     let copies = self.state.volumes().copies(&mounted.name);
                     let shared = copies.filter(|(_, copy)| *copy == VolumeCopy::Shared);
-                    return Some(Candidates { nodes: shared.map(|(node, _)| node).collect(), have_files: true });
+                    return Some(Candidates {
+                        nodes: shared.map(|(node, _)| node).collect(),
+                        have_files: true,
+                    });
                 }
             }
             let holders = self.holders(service, &mounted.name);
-            let is_created = matches!(&mounted.mount.source, MountSource::Bind { options, .. } if options.create_source);
+            let is_created = matches!(
+                &mounted.mount.source, MountSource::Bind { options, .. } if options.create_source
+            );
             let have_files = !holders.is_empty();
             let copies = self.state.volumes().copies(&mounted.name);
-            let empty = copies.filter(|(_, copy)| *copy == VolumeCopy::Empty && !have_files && !is_created);
-            let nodes = holders.into_iter().chain(empty).map(|(node, _)| node).collect();
+            let empty =
+                copies.filter(|(_, copy)| *copy == VolumeCopy::Empty && !have_files && !is_created);
+            let nodes = holders
+                .into_iter()
+                .chain(empty)
+                .map(|(node, _)| node)
+                .collect();
             Some(Candidates { nodes, have_files })
         });
         each.filter(|one| !one.nodes.is_empty()).reduce(|all, one| {

@@ -32,7 +32,11 @@ enum Op {
 
 fn nodes() -> impl Strategy<Value = Vec<(Node, NodeState)>> {
     let state = prop_oneof![6 => Just(NodeState::Ready), 1 => Just(NodeState::Down), 1 => Just(NodeState::Unknown)];
-    let availability = prop_oneof![6 => Just(Availability::Active), 1 => Just(Availability::Pause), 1 => Just(Availability::Drain)];
+    let availability = prop_oneof![
+        6 => Just(Availability::Active),
+        1 => Just(Availability::Pause),
+        1 => Just(Availability::Drain)
+    ];
     let zone = prop_oneof![Just(None), Just(Some("a")), Just(Some("b"))];
     vec((state, availability, zone, 0..5u64), 1..7).prop_map(|drawn| {
         let node =
@@ -206,7 +210,9 @@ proptest! {
     fn a_rejection_counts_every_node_once(nodes in nodes(), services in services()) {
         let (state, liveness) = cluster(&nodes, []);
         let service = &services[0];
-        let placed = Placer::new(&state, &liveness, fixture::NOW).decide(service, &service.template, Slot::Number(1), StartCondition::AtOnce);
+        let placed = Placer::new(&state, &liveness, fixture::NOW).decide(
+            service, &service.template, Slot::Number(1), StartCondition::AtOnce
+        );
         if let Err(WaitingOn::NoSuitableNode { nodes: all, rejections }) = placed {
             prop_assert_eq!(all as usize, nodes.len());
             prop_assert_eq!(rejections.iter().map(|(count, _)| *count).sum::<u32>(), all);
@@ -234,7 +240,9 @@ proptest! {
     }
 
     #[test]
-    fn equal_nodes_and_equal_zones_differ_by_one_task_at_most(nodes in 1..9u128, zones in 1..4u128, replicas in 0..30u32) {
+    fn equal_nodes_and_equal_zones_differ_by_one_task_at_most(
+        nodes in 1..9u128, zones in 1..4u128, replicas in 0..30u32
+    ) {
         let nodes: Vec<Node> = (1..=nodes * zones).map(|number| {
             let mut node = fixture::node(number);
             node.spec.labels.insert("zone".into(), (number % zones).to_string());
@@ -247,7 +255,9 @@ proptest! {
         let mut placer = Placer::new(&state, &liveness, fixture::NOW);
         let mut per_node: BTreeMap<NodeId, u32> = nodes.iter().map(|node| (node.id, 0)).collect();
         for slot in 1..=replicas {
-            let id = placer.decide(&service, &service.template, Slot::Number(slot), StartCondition::AtOnce).expect("every node takes it");
+            let id = placer.decide(
+                &service, &service.template, Slot::Number(slot), StartCondition::AtOnce
+            ).expect("every node takes it");
             let task = fixture::task(slot.into(), &service, slot, &fixture::node(id.bits()));
             placer.note(task.id, Some(&task));
             *per_node.entry(id).or_default() += 1;

@@ -92,7 +92,9 @@ fn each_rejection_is_counted_most_first() {
         &cluster,
         &service,
         expect![
-            "no node fits: 3 have too little cpu (1.5 requested, 1 free at most); 1 is down; 1 has not been seen yet; 1 is paused; 1 is drained; 1 has no working engine (no socket); 1 fails the constraint node.labels.zone!=b"
+            "no node fits: 3 have too little cpu (1.5 requested, 1 free at most); 1 is down; 1 \
+             has not been seen yet; 1 is paused; 1 is drained; 1 has no working engine (no \
+             socket); 1 fails the constraint node.labels.zone!=b"
         ],
     );
 }

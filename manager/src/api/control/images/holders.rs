@@ -195,8 +195,8 @@ impl ImageService {
         }
     }
 
-    /// Brings the images that services need, and that no node holds, from the backup stores to the leader's host. Returns
-    /// whether that has happened.
+    /// Brings the images that services need, and that no node holds, from the backup stores to the
+    /// leader's host. Returns whether that has happened.
     async fn restore_lost(&self, state: &State, lost: &BTreeSet<&str>) -> bool {
         let config = &self.control.handle.config;
         let lost = images::needed(state)

@@ -75,7 +75,11 @@ pub(super) fn changed(
     }
     proxy.proxy_protocol = change.proxy_protocol.unwrap_or(proxy.proxy_protocol);
     if proxy.proxy_protocol && proxy.trusted_proxies.is_empty() {
-        return Err("only trusted proxies may use the PROXY protocol; name them with --trusted-proxies, or turn it off".into());
+        return Err(
+            "only trusted proxies may use the PROXY protocol; name them with --trusted-proxies, \
+             or turn it off"
+                .into(),
+        );
     }
     proxy.access_log = change.access_log.unwrap_or(proxy.access_log);
     *traefik_labels = change.traefik_labels.unwrap_or(*traefik_labels);
@@ -149,7 +153,11 @@ fn read_binding(
         || text.len() > VALUE_BYTES_MAX
         || BASE64_URL_SAFE_NO_PAD.decode(&key).is_err()
     {
-        return Err("the external account binding is invalid; write KEY_ID:HMAC_KEY, with the key in base64".into());
+        return Err(
+            "the external account binding is invalid; write KEY_ID:HMAC_KEY, with the key in \
+             base64"
+                .into(),
+        );
     }
     let unchanged = before.filter(|(known, sealed)| {
         known == id && ca::open(cluster_key, sealed).is_ok_and(|known| known == key)

@@ -53,8 +53,8 @@ impl Control {
                     }));
                 } else if !is_dry_run {
                     warnings.push(format!(
-                        "the credentials apply to all services with images of {registry}, because a manager runs an \
-                         older muster; upgrade all managers"
+                        "the credentials apply to all services with images of {registry}, because \
+                         a manager runs an older muster; upgrade all managers"
                     ));
                     let command = Command::StoreCredentials {
                         registry,

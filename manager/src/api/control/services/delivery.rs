@@ -12,7 +12,8 @@ use tonic::Status;
 
 use crate::status;
 
-/// Returns the kinds that the cluster does not allow and the service does not have yet, and the command that allows them.
+/// Returns the kinds that the cluster does not allow and the service does not have yet, and the
+/// command that allows them.
 fn forbidden(
     state: &State,
     spec: &ServiceSpec,
@@ -35,7 +36,8 @@ fn forbidden(
         Vec::from_iter(kinds.iter().map(ToString::to_string)).join(",")
     };
     let why = format!(
-        "the cluster does not allow {}; an admin can run `muster cluster update --allow-privileges {}`",
+        "the cluster does not allow {}; an admin can run \
+         `muster cluster update --allow-privileges {}`",
         joined(&kinds),
         joined(&(&kinds | allowed))
     );
@@ -85,7 +87,8 @@ pub(crate) fn check(
         || current.is_some_and(|service| service.spec.labels.contains_key(RUN_OF))
     {
         return Err(Status::invalid_argument(format!(
-            "the label {RUN_OF} is for single runs, which cannot be changed; start one with `muster service run`"
+            "the label {RUN_OF} is for single runs, which cannot be changed; start one with \
+             `muster service run`"
         )));
     }
     forbidden(state, spec, current).map_or(Ok(()), |(_, why)| Err(Status::failed_precondition(why)))
@@ -124,7 +127,8 @@ pub(super) fn admit(
     }
     if privileges.is_privileged && !spec.task.container.cap_drop.is_empty() {
         warnings.push(format!(
-            "service {name} is privileged, so it keeps the capabilities that it drops; remove one of the two settings"
+            "service {name} is privileged, so it keeps the capabilities that it drops; remove one \
+             of the two settings"
         ));
     }
     Ok(warnings)

@@ -37,8 +37,9 @@ fn taken_names(state: &State, id: ServiceId, spec: &ServiceSpec) -> Vec<String> 
             let holders = holders.filter_map(|other| state.service(other.service_id));
             for Service { spec: other, .. } in holders.filter(|other| other.id != id) {
                 warnings.push(format!(
-                    "the name {name} in network {} now stands for service {} instead of {}, except in the stack \
-                     of {2}; choose another name if other clients of {2} use it",
+                    "the name {name} in network {} now stands for service {} instead of {}, \
+                     except in the stack of {2}; choose another name if other clients of {2} use \
+                     it",
                     attachment.network, spec.name, other.name
                 ));
             }
@@ -54,8 +55,8 @@ fn unreachable_port(state: &State, spec: &ServiceSpec) -> Option<String> {
     let mut ports = spec.endpoint.ports.iter();
     let port = ports.find(|port| is_cut_off && port.mode == PublishMode::Host)?;
     Some(format!(
-        "port {} of service {} cannot be reached in host mode, because all its networks are internal; \
-         publish it without mode=host, or add a network that is not internal",
+        "port {} of service {} cannot be reached in host mode, because all its networks are \
+         internal; publish it without mode=host, or add a network that is not internal",
         port.target, spec.name
     ))
 }

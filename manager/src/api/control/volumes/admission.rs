@@ -61,7 +61,11 @@ impl Control {
         if let Some(format) = volumes::format_to_pin(&service.template, spec) {
             let known = replica.read(State::log_format);
             if known < format {
-                warnings.push("its volumes are not pinned until all managers are upgraded; keep it on one node with a constraint".to_owned());
+                warnings.push(
+                    "its volumes are not pinned until all managers are upgraded; keep it on one \
+                     node with a constraint"
+                        .to_owned(),
+                );
             }
             if known < VOLUMES {
                 return Ok(warnings);
@@ -126,7 +130,8 @@ fn check_scopes(spec: &ServiceSpec) -> Result<(), Status> {
             && spec.pinning(mount) == Some(Pinning::Never)
         {
             return Err(Status::invalid_argument(format!(
-                "volume {name} cannot have the scope cluster in a global service, or with a node or a task in its name; remove the scope"
+                "volume {name} cannot have the scope cluster in a global service, or with a node \
+                 or a task in its name; remove the scope"
             )));
         }
     }
@@ -137,7 +142,10 @@ fn check_scopes(spec: &ServiceSpec) -> Result<(), Status> {
 fn unused_scope(spec: &ServiceSpec) -> Option<String> {
     let is_used = |key: &str| {
         spec.task.container.mounts.iter().any(|mount| {
-            matches!(&mount.source, MountSource::Bind { path, .. } if scope_label(path) == key)
+            matches!(
+                &mount.source,
+                MountSource::Bind { path, .. } if scope_label(path) == key
+            )
         })
     };
     let start = format!("{SCOPE_LABEL}.");
@@ -146,12 +154,14 @@ fn unused_scope(spec: &ServiceSpec) -> Option<String> {
         .keys()
         .find(|key| key.starts_with(&start) && !is_used(key))?;
     Some(format!(
-        "the label {} has no effect, because it names the source of no bind mount; correct or remove it",
+        "the label {} has no effect, because it names the source of no bind mount; correct or \
+         remove it",
         QuotedInput(key)
     ))
 }
 
-/// Warns of a node that may have data of a new volume. A node that is down has reported its named volumes, but no new path.
+/// Warns of a node that may have data of a new volume. A node that is down has reported its named
+/// volumes, but no new path.
 fn unreported(state: &State, down: &BTreeSet<NodeId>, unbound: &[String]) -> Option<String> {
     let (node, name) = match volumes::silent_nodes(state).next() {
         Some(node) => (node, unbound.first()?),
@@ -161,8 +171,8 @@ fn unreported(state: &State, down: &BTreeSet<NodeId>, unbound: &[String]) -> Opt
         ),
     };
     Some(format!(
-        "node {} is down or not upgraded, and has not reported its volumes; if it has data of volume {name}, \
-         `muster volume ls` will show a conflict",
+        "node {} is down or not upgraded, and has not reported its volumes; if it has data of \
+         volume {name}, `muster volume ls` will show a conflict",
         volumes::node_name(state, node)
     ))
 }
@@ -215,7 +225,8 @@ fn separate_data(state: &State, service: &Service) -> Option<String> {
     host_storage::to_pin(state, service).find_map(|(name, storage)| {
         let other = state.volumes().at_path(storage.path()).next()?;
         Some(format!(
-            "it does not share {} with service {} on node {}, because it runs elsewhere; its own data there is volume {name}",
+            "it does not share {} with service {} on node {}, because it runs elsewhere; its own \
+             data there is volume {name}",
             storage.path(),
             other.services.first()?,
             volumes::node_name(state, other.node?)
@@ -244,8 +255,9 @@ fn warning(state: &State, service: &Service, current: Option<&Service>) -> Optio
     };
     let (name, node) = locate(1).filter(|first| Some(first) == locate(2).as_ref())?;
     Some(format!(
-        "all {count} replicas run on node {} and share volume {name}, which is pinned there; give each its own by adding \
-         {{{{.Task.Slot}}}} to the volume's name, or set the volume's scope to node",
+        "all {count} replicas run on node {} and share volume {name}, which is pinned there; give \
+         each its own by adding {{{{.Task.Slot}}}} to the volume's name, or set the volume's \
+         scope to node",
         volumes::node_name(state, node)
     ))
 }

@@ -41,40 +41,43 @@ impl Control {
                 .name
                 .clone();
             let policies = backups::policies(view.state);
-            let own_of = |subject: &BackupSubject| policies.get(subject).map(|(policy, _)| policy.clone()).unwrap_or_default();
-            let own = own_of(&subject);
-            let has_own_command = matches!(own.method, BackupMethod::Command(_));
-            let method = match (request.method.as_deref(), request.command.as_deref()) {
-                (method, None) if method.is_none_or(|method| method == own.method.name()) => {
-                    own.method
-                }
-                (method, command) => {
-                    BackupMethod::parse(method, command).map_err(Status::invalid_argument)?
-                }
+            let own_of = |subject: &BackupSubject| {
+                policies
+                    .get(subject)
+                    .map(|(policy, _)| policy.clone())
+                    .unwrap_or_default()
             };
-            match (&subject, &method, request.service.as_deref()) {
-                (_, BackupMethod::Command(_), None) if has_own_command => {}
-                (BackupSubject::Volume(name), BackupMethod::Command(_), named) => {
-                    command_service(view.state, name, named, "--service")?;
-                }
-                (_, _, Some(_)) => {
-                    return Err(Status::invalid_argument("only a command runs in a service; add --command, or leave out --service"));
-                }
-                (_, _, None) => {}
-            }
-            let named = request.keep.as_deref().map(Retention::parse).transpose().map_err(|error| status::malformed(&error))?;
-            if view.state.operations().is_inherited(&store) && (request.checks || named.as_ref().is_some_and(|keep| !keep.0.is_empty())) {
+            let method = chosen_method(view.state, &subject, own_of(&subject), &request)?;
+            let named = request
+                .keep
+                .as_deref()
+                .map(Retention::parse)
+                .transpose()
+                .map_err(|error| status::malformed(&error))?;
+            if view.state.operations().is_inherited(&store)
+                && (request.checks || named.as_ref().is_some_and(|keep| !keep.0.is_empty()))
+            {
                 return Err(Status::failed_precondition(format!(
-                    "this cluster was restored, and removes nothing from store {store}; leave out --keep and --check, or run \
-                     `muster backup-store update --replace-original {store}` if the original is gone for good"
+                    "this cluster was restored, and removes nothing from store {store}; leave out \
+                     --keep and --check, or run \
+                     `muster backup-store update --replace-original {store}` if the original is \
+                     gone for good"
                 )));
             }
             let part = |subject: &BackupSubject, named: Option<Retention>| {
-                let own = Some(own_of(subject)).filter(|own| own.store == store).unwrap_or_default();
+                let own = Some(own_of(subject))
+                    .filter(|own| own.store == store)
+                    .unwrap_or_default();
                 // It would take the place of the scheduled backup of its day, which may be the good one.
-                let applies = own.schedule.is_none() || own.keep.0.keys().all(|period| period == "last");
+                let applies =
+                    own.schedule.is_none() || own.keep.0.keys().all(|period| period == "last");
                 let keep = named.or(applies.then_some(own.keep)).unwrap_or_default();
-                let policy = BackupPolicy { store: store.clone(), method: method.clone(), keep, ..own };
+                let policy = BackupPolicy {
+                    store: store.clone(),
+                    method: method.clone(),
+                    keep,
+                    ..own
+                };
                 backups::part(view, subject, policy, None, request.checks)
             };
             let others = match &subject {
@@ -83,14 +86,25 @@ impl Control {
                 }
                 _ => Vec::new(),
             };
-            let others = others.into_iter().map(|name| (name.clone(), part(&BackupSubject::Volume(name), named.clone())));
+            let others = others.into_iter().map(|name| {
+                (
+                    name.clone(),
+                    part(&BackupSubject::Volume(name), named.clone()),
+                )
+            });
             let reason = BackupReason::Demand(BackupDemand {
                 names_retention: named.is_some(),
                 accepts_size: request.accepts_size,
                 service: request.service,
             });
             let first = (&subject, part(&subject, named.clone()));
-            let spec = backups::spec(view.state, context.operation(), first, others.collect(), reason);
+            let spec = backups::spec(
+                view.state,
+                context.operation(),
+                first,
+                others.collect(),
+                reason,
+            );
             Ok(OperationSpec {
                 bytes_per_second: request.bytes_per_second,
                 ..spec
@@ -98,6 +112,34 @@ impl Control {
         })
         .await
     }
+}
+
+fn chosen_method(
+    state: &State,
+    subject: &BackupSubject,
+    own: BackupPolicy,
+    request: &v1::BackUpVolumeRequest,
+) -> Result<BackupMethod, Status> {
+    let has_own_command = matches!(own.method, BackupMethod::Command(_));
+    let method = match (request.method.as_deref(), request.command.as_deref()) {
+        (method, None) if method.is_none_or(|method| method == own.method.name()) => own.method,
+        (method, command) => {
+            BackupMethod::parse(method, command).map_err(Status::invalid_argument)?
+        }
+    };
+    match (subject, &method, request.service.as_deref()) {
+        (_, BackupMethod::Command(_), None) if has_own_command => {}
+        (BackupSubject::Volume(name), BackupMethod::Command(_), named) => {
+            command_service(state, name, named, "--service")?;
+        }
+        (_, _, Some(_)) => {
+            return Err(Status::invalid_argument(
+                "only a command runs in a service; add --command, or leave out --service",
+            ));
+        }
+        (_, _, None) => {}
+    }
+    Ok(method)
 }
 
 pub(super) fn check_command(command: Option<&str>) -> Result<(), Status> {
@@ -124,11 +166,15 @@ pub(super) fn command_service(
     });
     let mut mounts = mounts.filter(|(_, mounted)| mounted.name == volume);
     if let Some(named) = named {
-        return mounts.any(|(service, _)| service.spec.name == named).then(|| Some(named.to_owned())).ok_or_else(|| {
-            Status::failed_precondition(format!(
-                "no service {named} mounts volume {volume}; `muster volume ls` shows its services"
-            ))
-        });
+        return mounts
+            .any(|(service, _)| service.spec.name == named)
+            .then(|| Some(named.to_owned()))
+            .ok_or_else(|| {
+                Status::failed_precondition(format!(
+                    "no service {named} mounts volume {volume}; `muster volume ls` shows its \
+                     services"
+                ))
+            });
     }
     let writers = mounts
         .filter(|(service, mounted)| mounted.mount.is_exclusive() && !service.spec.mode.is_job());
@@ -139,7 +185,8 @@ pub(super) fn command_service(
         return Ok(writers.pop().map(str::to_owned));
     }
     Err(Status::failed_precondition(format!(
-        "several services write to volume {volume} ({}); choose the one that runs the command with {flag}",
+        "several services write to volume {volume} ({}); choose the one that runs the command \
+         with {flag}",
         writers.join(", ")
     )))
 }

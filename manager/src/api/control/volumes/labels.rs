@@ -81,8 +81,8 @@ fn label_error(state: &State, spec: &ServiceSpec) -> Option<String> {
     ))
 }
 
-/// Returns why the service may not set the volume's backups. The services of one stack get their settings from one file, and
-/// differ only during a deployment.
+/// Returns why the service may not set the volume's backups. The services of one stack get their
+/// settings from one file, and differ only during a deployment.
 fn conflict(state: &State, setting: &LabelledPolicy<'_>) -> Option<String> {
     let (name, spec) = (&setting.volume, &setting.service.spec);
     let stack = owner(&spec.labels);

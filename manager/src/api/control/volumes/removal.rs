@@ -63,8 +63,9 @@ impl Control {
 
         confirmation.map_err(|why| {
             Status::failed_precondition(format!(
-                "this may be the last copy of volume {name}, because {why}; try again once `muster volume ls` shows no problem, \
-                 or remove it all the same with `muster volume rm --force --node {} {name}`",
+                "this may be the last copy of volume {name}, because {why}; try again once \
+                 `muster volume ls` shows no problem, or remove it all the same with \
+                 `muster volume rm --force --node {} {name}`",
                 targets.first().map_or("NODE", |target| &target.node_name)
             ))
         })?;
@@ -155,14 +156,16 @@ fn targets(
             let (node_name, copy) = (volumes::node_name(state, node), known.copy(name, node));
             if copy.is_none() {
                 return Err(Status::not_found(format!(
-                    "node {node_name} has no volume {name}; `muster volume inspect --pretty {name}` shows its copies"
+                    "node {node_name} has no volume {name}; \
+                     `muster volume inspect --pretty {name}` shows its copies"
                 )));
             }
             let is_outdated =
                 pinned.is_some_and(|volume| removal::is_outdated(state, down, volume, node));
             if request.only_outdated && !is_outdated {
                 return Err(Status::failed_precondition(format!(
-                    "the copy of volume {name} on node {node_name} may be needed now, and stays; `muster volume ls` shows its state"
+                    "the copy of volume {name} on node {node_name} may be needed now, and stays; \
+                     `muster volume ls` shows its state"
                 )));
             }
             if !is_outdated
@@ -171,7 +174,8 @@ fn targets(
                 })
             {
                 return Err(Status::failed_precondition(format!(
-                    "node {node_name} has the current data of volume {name}; leave out --node to remove the whole volume"
+                    "node {node_name} has the current data of volume {name}; leave out --node to \
+                     remove the whole volume"
                 )));
             }
             [node].into()
@@ -212,7 +216,8 @@ fn targets(
             .filter(|_| !down.contains(&node))
         {
             let mut rejection = Status::failed_precondition(format!(
-                "task {} on node {node_name} still uses volume {name}; try again once it has stopped",
+                "task {} on node {node_name} still uses volume {name}; try again once it has \
+                 stopped",
                 task.name()
             ));
             if !task.is_active() {

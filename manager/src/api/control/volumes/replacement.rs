@@ -164,7 +164,8 @@ impl Replacement<'_> {
         if let Some(VolumeCopy::Found(_)) = state.volumes().copy(name, node) {
             let node = node_name(state, node);
             return Err(Status::failed_precondition(format!(
-                "node {node} has other files in {}; move them away, or use them with `muster volume adopt {name} --node {node}`",
+                "node {node} has other files in {}; move them away, or use them with \
+                 `muster volume adopt {name} --node {node}`",
                 storage.path()
             )));
         }
@@ -222,7 +223,8 @@ impl Replacement<'_> {
             Some(node) if holders.contains(&node) => Ok(node),
             Some(node) if !state.volumes().is_surveyed(node) => Err(unsurveyed(state, node)),
             _ if holders.is_empty() => Err(Status::failed_precondition(format!(
-                "no node has data of volume {name}; load a copy with `muster volume import {name}`, or start empty with `muster volume reset {name}`"
+                "no node has data of volume {name}; load a copy with \
+                 `muster volume import {name}`, or start empty with `muster volume reset {name}`"
             ))),
             Some(node) => Err(Status::failed_precondition(format!(
                 "node {} has no copy of volume {name}; choose one of {}",
@@ -230,7 +232,8 @@ impl Replacement<'_> {
                 listed()
             ))),
             None => Err(Status::failed_precondition(format!(
-                "several nodes have volume {name} ({}); compare them with `muster volume inspect --pretty {name}`, and choose one with --node",
+                "several nodes have volume {name} ({}); compare them with \
+                 `muster volume inspect --pretty {name}`, and choose one with --node",
                 listed()
             ))),
         }
@@ -251,7 +254,8 @@ impl Replacement<'_> {
         };
         if has_data && !self.request.force {
             return Err(Status::failed_precondition(format!(
-                "volume {name} has data already; import under another name, or set the present data aside with --force"
+                "volume {name} has data already; import under another name, or set the present \
+                 data aside with --force"
             )));
         }
         let is_up = |node: &NodeId| !self.down.contains(node);
@@ -268,7 +272,8 @@ impl Replacement<'_> {
             })
             .ok_or_else(|| {
                 Status::failed_precondition(format!(
-                    "no node that is up suits the services of volume {name}; choose one with --node"
+                    "no node that is up suits the services of volume {name}; choose one with \
+                     --node"
                 ))
             })?;
         if !is_up(&node) {
@@ -346,7 +351,8 @@ impl Replacement<'_> {
                 })
             {
                 return Err(Status::failed_precondition(format!(
-                    "service {} uses volume {name}, and its constraints exclude node {}; change the service, or choose another node with --node",
+                    "service {} uses volume {name}, and its constraints exclude node {}; change \
+                     the service, or choose another node with --node",
                     service.spec.name,
                     node_name(state, node)
                 )));
@@ -385,18 +391,21 @@ fn check_emptied(state: &State, name: &str) -> Result<(), Status> {
         .volumes()
         .get(name)
         .filter(|volume| volume.content == ExpectedContent::Reset);
-    pending.and_then(|volume| volume.storage.as_ref()).map_or(Ok(()), |storage| {
-        Err(Status::failed_precondition(format!(
-            "the node has not emptied {}, and no task starts until it has; the next task's error says why, and \
-             `muster volume adopt {name}` keeps the files",
-            storage.path()
-        )))
-    })
+    pending
+        .and_then(|volume| volume.storage.as_ref())
+        .map_or(Ok(()), |storage| {
+            Err(Status::failed_precondition(format!(
+                "the node has not emptied {}, and no task starts until it has; the next task's \
+                 error says why, and `muster volume adopt {name}` keeps the files",
+                storage.path()
+            )))
+        })
 }
 
 fn unsurveyed(state: &State, node: NodeId) -> Status {
     Status::failed_precondition(format!(
-        "node {} has not reported its volumes; start that host or upgrade its muster, or choose another node with --node",
+        "node {} has not reported its volumes; start that host or upgrade its muster, or choose \
+         another node with --node",
         node_name(state, node)
     ))
 }

@@ -149,16 +149,16 @@ fn choose<'a>(
     };
     if backup.is_dump && is_in_place {
         return Err(Status::failed_precondition(format!(
-            "that backup has the output of a command, not the files of volume {name}; restore it with --as NAME and load its \
-             file `dump`, or choose another with --from"
+            "that backup has the output of a command, not the files of volume {name}; restore it \
+             with --as NAME and load its file `dump`, or choose another with --from"
         )));
     }
     listing.check_complete(backup)?;
     let is_of_group = |other: &String| listing.volumes.contains(other);
     if let Some(whole) = listing.of_group_instead(backup) {
         return Err(Status::failed_precondition(format!(
-            "the latest backup of volume {name} was made alone; restore it with --only, or restore the last one of its group with \
-             `--from {}`",
+            "the latest backup of volume {name} was made alone; restore it with --only, or \
+             restore the last one of its group with `--from {}`",
             whole.short_id()
         )));
     }
@@ -168,7 +168,8 @@ fn choose<'a>(
         .filter(|other| is_grouped && !is_of_group(other));
     if let Some(other) = apart.find(|other| state.volumes().get(other).is_some()) {
         return Err(Status::failed_precondition(format!(
-            "volume {other} was backed up together with {name}, but no task writes to both now; restore each with --only"
+            "volume {other} was backed up together with {name}, but no task writes to both now; \
+             restore each with --only"
         )));
     }
     Ok((backup, warnings))
@@ -176,12 +177,26 @@ fn choose<'a>(
 
 /// Warns of volumes that belong to the backup or to the group, and are not among the restored ones.
 fn left_out(backup: &v1::StoredBackup, group: &[String], restored: &[String]) -> Vec<String> {
-    let of_group = group.iter().filter(|other| !restored.contains(other)).map(|other| {
-        format!("volume {other}, which a task writes together with {}, is not part of this backup, and is not restored", group[0])
-    });
-    let of_backup = backup.others.iter().filter(|other| !restored.contains(other)).map(|other| {
-        format!("volume {other} was backed up together with this one; restore its backup of the same time, too")
-    });
+    let of_group = group
+        .iter()
+        .filter(|other| !restored.contains(other))
+        .map(|other| {
+            format!(
+                "volume {other}, which a task writes together with {}, is not part of this \
+                 backup, and is not restored",
+                group[0]
+            )
+        });
+    let of_backup = backup
+        .others
+        .iter()
+        .filter(|other| !restored.contains(other))
+        .map(|other| {
+            format!(
+                "volume {other} was backed up together with this one; restore its backup of the \
+                 same time, too"
+            )
+        });
     of_group.chain(of_backup).collect()
 }
 
@@ -204,7 +219,8 @@ fn restore_target(
     ) {
         (Some(own), _) if named.is_none_or(|named| named == own) => Ok(own),
         (Some(_), Some(other)) => Err(Status::failed_precondition(format!(
-            "a task needs volume {name} on one node with volume {other}; leave out --node, and use `muster volume move` afterwards"
+            "a task needs volume {name} on one node with volume {other}; leave out --node, and \
+             use `muster volume move` afterwards"
         ))),
         (Some(_), None) | (None, _) => target(view, &group, named),
     }

@@ -109,7 +109,8 @@ fn changed(
     // The command would otherwise run in any reader.
     if has_dumps && service.is_none() {
         return Err(Status::failed_precondition(format!(
-            "no service writes to volume {name}; name the one that runs the command with --backup-service"
+            "no service writes to volume {name}; name the one that runs the command with \
+             --backup-service"
         )));
     }
     Ok(BackupSettings {
@@ -139,7 +140,8 @@ fn warnings(state: &State, names: &[String]) -> Vec<String> {
             .find(is_apart)?;
         own.method.has_moment().then(|| {
             format!(
-                "volume {other}, which a task writes together with {name}, is not backed up at the same moments; give it the same settings"
+                "volume {other}, which a task writes together with {name}, is not backed up at \
+                 the same moments; give it the same settings"
             )
         })
     };

@@ -78,7 +78,8 @@ impl Control {
                     .is_local
             {
                 warnings.push(format!(
-                    "{} is on a disk of the leader's host, and is lost with it; use S3, or a network file system that every node mounts",
+                    "{} is on a disk of the leader's host, and is lost with it; use S3, or a \
+                     network file system that every node mounts",
                     store.url
                 ));
             }
@@ -102,7 +103,8 @@ impl Control {
         }
         if state.log_format() < OPERATIONS {
             return Err(Status::failed_precondition(
-                "a manager runs an older muster, which does not know backup stores; upgrade all managers first",
+                "a manager runs an older muster, which does not know backup stores; upgrade all \
+                 managers first",
             ));
         }
         let before = match (state.operations().stores.get(&name), request.is_update) {
@@ -130,10 +132,21 @@ impl Control {
         }
         let credentials = match (location, request.credentials) {
             (StoreLocation::Directory(_), None) => None,
-            (StoreLocation::Directory(_), Some(_)) => return Err(Status::invalid_argument("a directory needs no credentials; leave out --credentials")),
-            (StoreLocation::S3 { .. }, given) => Some(given.or_else(|| before?.credentials.clone()).ok_or_else(|| {
-                Status::invalid_argument("S3 needs credentials; give --credentials with a secret that has AWS_ACCESS_KEY_ID=… and AWS_SECRET_ACCESS_KEY=…")
-            })?),
+            (StoreLocation::Directory(_), Some(_)) => {
+                return Err(Status::invalid_argument(
+                    "a directory needs no credentials; leave out --credentials",
+                ));
+            }
+            (StoreLocation::S3 { .. }, given) => Some(
+                given
+                    .or_else(|| before?.credentials.clone())
+                    .ok_or_else(|| {
+                        Status::invalid_argument(
+                            "S3 needs credentials; give --credentials with a secret that has \
+                             AWS_ACCESS_KEY_ID=… and AWS_SECRET_ACCESS_KEY=…",
+                        )
+                    })?,
+            ),
         };
         let password = match (request.secrets, before) {
             (None, Some(before)) => before.password.clone(),
@@ -237,7 +250,8 @@ impl Control {
                 .read(|state| state.volumes().get(&name).is_none())
         {
             return Err(Status::not_found(format!(
-                "there is no pinned volume {name}, and store {} has no backup of one; `muster volume ls` lists the volumes",
+                "there is no pinned volume {name}, and store {} has no backup of one; \
+                 `muster volume ls` lists the volumes",
                 store.name
             )));
         }
@@ -318,7 +332,8 @@ impl Control {
             Ok(status) if status.state() == JobState::Done => Ok(status),
             Ok(status) if status.is_wrong_password && volume.is_none() => {
                 Err(Status::failed_precondition(format!(
-                    "{} has backups with another password; give it with --password-file, or choose an empty place",
+                    "{} has backups with another password; give it with --password-file, or \
+                     choose an empty place",
                     store.url
                 )))
             }
@@ -344,8 +359,8 @@ fn of_new_store(state: &State, store: &BackupStore) -> BTreeSet<String> {
     let name = &store.name;
     if store.is_inherited {
         return BTreeSet::from([format!(
-            "this cluster was restored, and store {name} has backups of its original; it gets no scheduled ones until you run \
-             `muster backup-store update --replace-original {name}`"
+            "this cluster was restored, and store {name} has backups of its original; it gets no \
+             scheduled ones until you run `muster backup-store update --replace-original {name}`"
         )]);
     }
     state
@@ -359,7 +374,8 @@ fn unsaved_image(spec: &ServiceSpec) -> Option<String> {
     let container = &spec.task.container;
     matches!(container.pin, Some(ImagePin::LocalId(_))).then(|| {
         format!(
-            "image {0} is only on the hosts, so no backup has it; run `muster image push {0}` and deploy again, or keep its archive",
+            "image {0} is only on the hosts, so no backup has it; run `muster image push {0}` and \
+             deploy again, or keep its archive",
             container.image
         )
     })
@@ -374,8 +390,8 @@ fn of_other_cluster(
     let other = states.last()?.owner.split(RESTORED).next()?;
     (state.cluster()?.id.to_string() != other).then(|| {
         format!(
-            "{} has backups of cluster {other}; give each cluster a place of its own, or only restore from this one, with \
-             `muster backup-store update --read-only {}`",
+            "{} has backups of cluster {other}; give each cluster a place of its own, or only \
+             restore from this one, with `muster backup-store update --read-only {}`",
             store.url, store.name
         )
     })

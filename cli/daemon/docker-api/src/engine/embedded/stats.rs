@@ -69,7 +69,11 @@ fn shown(
     let cores = u64::try_from(cores).unwrap_or(1);
     let cpu = |usage: &v1::TaskUsage| {
         json!({
-            "cpu_usage": {"total_usage": usage.cpu_nanos, "usage_in_kernelmode": 0, "usage_in_usermode": usage.cpu_nanos},
+            "cpu_usage": {
+                "total_usage": usage.cpu_nanos,
+                "usage_in_kernelmode": 0,
+                "usage_in_usermode": usage.cpu_nanos
+            },
             // Time of all cores since the host's start.
             "system_cpu_usage": usage.read_at_nanos.saturating_mul(cores),
             "online_cpus": cores,
