@@ -65,23 +65,33 @@ pub(crate) async fn local_images<'a>(
     };
     for (name, mut known) in located {
         // The copies in the nodes' engines are lost with the hosts.
-        if known.has_store {
-            known.common_id = None;
-        }
+        let common_id = if known.has_store {
+            known.common_id.take()
+        } else {
+            known.common_id.clone()
+        };
+        let common_id = common_id.filter(|_| known.configs.is_empty());
         // This host is a node, so it has the same image as the others.
-        if known.configs.is_empty()
-            && known
-                .common_id
-                .as_ref()
-                .is_some_and(|id| id.is_empty() || context.host.socket().is_some())
-        {
+        let is_node = common_id
+            .as_ref()
+            .is_some_and(|id| id.is_empty() || context.host.socket().is_some());
+        if is_node && !known.has_store {
             continue;
         }
         for builder in &builders {
-            if let Some(id) = builder.id(&name).await {
-                share(builder, (&name, &id), &known, daemon, context).await?;
-                break;
+            let Some(id) = builder.id(&name).await else {
+                continue;
+            };
+            match share(builder, (&name, &id), &known, daemon, context).await {
+                // The nodes need no push, so its failure must not keep a release from them.
+                Err(error) if is_node || common_id.as_ref() == Some(&id) => {
+                    context
+                        .out
+                        .warn(&[format!("no backup store gets image {name}: {error}")]);
+                }
+                shared => shared?,
             }
+            break;
         }
     }
     Ok(())

@@ -111,6 +111,14 @@ fn an_image_built_on_the_only_host_is_shared_once_the_cluster_has_a_store() {
     assert_eq!(run("admin image ls --cluster --quiet"), "");
     run("mkdir store; admin backup-store add nas $PWD/store");
 
+    let said = run(
+        r#"printf '#!/bin/sh\n[ $1 != save ] && exec %s "$@"\n' $(command -v docker) >docker
+        chmod +x docker; admin service update -q --image app:1 web; rm docker"#,
+    );
+    assert!(
+        said.contains("warning") && said.contains("image app:1"),
+        "{said}"
+    );
     let said = run("admin service update -q --image app:1 web");
     assert!(said.contains("sharing image app:1"), "{said}");
     assert!(run("admin image ls --cluster").contains("web"));
