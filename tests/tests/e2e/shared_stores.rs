@@ -217,10 +217,20 @@ fn a_rehearsal_does_not_write_to_the_shared_storage_of_the_original() {
     until(&format!("node rm --force {}", lab.cluster[0].node_id()));
     until("backup-store update --read-only nas");
     until("exec web true");
-    wait::until("the reason", || {
-        let said = until("service ps --no-trunc nfs");
-        said.contains("is shared storage").then_some(()).ok_or(said)
-    });
+    let below = lab.hosts.dir().join("share/below");
+    std::fs::create_dir(&below).expect("a directory");
+    until(&format!(
+        "service create --detach --name below --mount type=bind,source={},target=/s {}",
+        below.display(),
+        lab.image
+    ));
+    for service in ["nfs", "below"] {
+        wait::until("the reason", || {
+            let said = until(&format!("service ps --no-trunc {service}"));
+            said.contains("is shared storage").then_some(()).ok_or(said)
+        });
+    }
+    until("service rm below");
     says(
         run(&lab.cluster[1], "backup-store rm nas"),
         false,

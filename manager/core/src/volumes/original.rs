@@ -4,6 +4,7 @@
 //! the original, or when a node of the original reports to it.
 
 use muster_types::{
+    host_storage::HostStorage,
     mount::{Mount, MountSource, VolumeOptions, plain_path},
     service::Service,
     task::Template,
@@ -50,14 +51,23 @@ pub(crate) fn obstacle<'a>(
     let operations = state.operations();
     let shared = &operations.original.as_ref()?.shared;
     let mut mounts = template.spec.container.mounts.iter();
-    let mount =
-        mounts.find(|mount| mount.is_exclusive() && shared.contains(&identity(&mount.source)))?;
+    let mount = mounts.find(|mount| {
+        mount.is_exclusive()
+            && shared
+                .iter()
+                .any(|one| overlaps(one, &identity(&mount.source)))
+    })?;
     let store = operations
         .stores
         .values()
         .find(|store| store.is_inherited)?;
     let store = store.name.clone();
     Some((mount.data_source()?, VolumeObstacle::OfOriginal { store }))
+}
+
+fn overlaps(one: &MountSource, other: &MountSource) -> bool {
+    let storages = HostStorage::of(one).zip(HostStorage::of(other));
+    one == other || storages.is_some_and(|(one, other)| one.overlaps(&other))
 }
 
 /// Drops what does not decide which files a mount has.
