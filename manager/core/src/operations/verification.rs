@@ -442,7 +442,8 @@ pub(super) fn failure(view: ClusterView<'_>, row: &VolumeOperation) -> Option<Op
     };
     Some(OperationFailure::Job(format!(
         "the service does not run on the restored data: {why}; look at the data with \
-         `muster volume restore VOLUME --as COPY`"
+         `muster volume restore {} --as COPY`",
+        row.spec.volumes.first()?
     )))
 }
 

@@ -289,7 +289,9 @@ impl Problem {
                     &format!("its backup in store {store} has not passed its verification"),
                     detail,
                 ),
-                format!("fix the cause, and run `muster volume verify {name}`"),
+                format!(
+                    "fix the cause, and run `muster volume verify {name}`, with --command if the failed one had it"
+                ),
             ),
             Cause::BackupOverdue { store } => (
                 format!("its backup to store {store} is overdue"),
