@@ -1,12 +1,13 @@
 //! Recurring times: a cron expression in a time zone, and the cursor that starts one run for each of them.
 //!
-//! A time that daylight saving skips is due right after the gap, and a repeated one is due once.
+//! Expressions mean what they mean in Vixie cron. A time that daylight saving skips is due right after
+//! the gap, and a repeated one is due once, unless the minute or the hour begins with `*`.
 
 use std::fmt;
 
 use croner::{
     Cron,
-    parser::{CronParser, Seconds, Year},
+    parser::{CronParser, FixedTimeRule, Seconds, Year},
 };
 use serde::{Deserialize, Serialize};
 
@@ -14,6 +15,12 @@ use crate::{parse::ParseError, time::Timestamp};
 
 /// Maximum length of an expression. One that lists every value of every field is shorter.
 const CRON_BYTES_MAX: usize = 512;
+
+/// Positions of the fields of an expression.
+const MINUTE: usize = 0;
+const HOUR: usize = 1;
+const DAY: usize = 2;
+const WEEKDAY: usize = 4;
 
 pub const TIME_ZONE_DEFAULT: &str = "UTC";
 
@@ -54,7 +61,23 @@ impl Schedule {
     }
 
     fn parsed(&self) -> Option<Cron> {
+        // cron judges a field by its first character, so `*/2` counts like `*`.
+        let has_star = |fields: [usize; 2]| {
+            let field = |at| self.cron.split_whitespace().nth(at);
+            fields
+                .into_iter()
+                .filter_map(field)
+                .any(|field| field.starts_with('*'))
+        };
+        // croner finds the wildcards in a name such as `@hourly` itself.
+        let times = if has_star([MINUTE, HOUR]) || self.cron.starts_with('@') {
+            FixedTimeRule::SingleValue
+        } else {
+            FixedTimeRule::All
+        };
         let parser = CronParser::builder()
+            .fixed_time_rule(times)
+            .dom_and_dow(has_star([DAY, WEEKDAY]))
             .seconds(Seconds::Disallowed)
             .year(Year::Disallowed)
             .build();
@@ -164,6 +187,31 @@ mod tests {
             ("2027-10-31T01:10Z", "2027-11-01T01:30Z"),
         ] {
             assert_eq!(schedule.next_after(at(now)), Some(at(next)), "{now}");
+        }
+    }
+
+    #[test]
+    fn expressions_mean_what_they_mean_in_cron() {
+        for (cron, now, next) in [
+            ("0,30 2 28 3 *", "2026-12-29T12:00Z", "2027-03-28T01:00Z"),
+            ("30 2,14 * * *", "2027-03-27T14:00Z", "2027-03-28T01:00Z"),
+            ("30 2,14 * * *", "2027-10-31T00:30Z", "2027-10-31T13:30Z"),
+            ("30 0-23/2 * * *", "2027-10-31T00:30Z", "2027-10-31T03:30Z"),
+            ("30 * * * *", "2027-10-31T00:30Z", "2027-10-31T01:30Z"),
+            ("@hourly", "2027-10-31T00:00Z", "2027-10-31T01:00Z"),
+            ("0 3 1-7 * */7", "2026-12-29T12:00Z", "2027-01-03T02:00Z"),
+            ("0 3 1-7 * */7", "2027-01-03T02:00Z", "2027-02-07T02:00Z"),
+            ("0 3 */2 * 1", "2027-01-01T12:00Z", "2027-01-11T02:00Z"),
+            ("0 3 15 * 1", "2027-01-12T12:00Z", "2027-01-15T02:00Z"),
+            ("0 3 * * 1", "2027-01-12T12:00Z", "2027-01-18T02:00Z"),
+            ("0 3 L * *", "2027-01-12T12:00Z", "2027-01-31T02:00Z"),
+        ] {
+            let schedule = Schedule::new(cron, "Europe/Berlin").unwrap();
+            assert_eq!(
+                schedule.next_after(at(now)),
+                Some(at(next)),
+                "{cron} after {now}"
+            );
         }
     }
 
