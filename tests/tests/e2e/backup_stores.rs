@@ -255,3 +255,21 @@ fn a_busy_store_with_object_lock_takes_backups_and_a_restore_reads_whole_packs()
     println!("{reads} requests for packs");
     assert!((1..=4).contains(&reads), "{reads}");
 }
+
+/// The command fails at about the time at which the job writes its lock.
+#[muster_lab::test(full(embedded))]
+fn a_dump_that_fails_at_once_leaves_no_lock() {
+    require!(busybox::present());
+    let lab = with_volume(1, 0);
+    let locks = add_directory(&lab).join("locks");
+    lab.muster("volume backup db");
+    for milliseconds in (0..80).step_by(4) {
+        let command = format!("usleep {milliseconds}000; exit 3");
+        lab.cluster[0].rejected(&["volume", "backup", "--command", &command, "db"]);
+        assert_eq!(
+            fs::read_dir(&locks).expect("a directory").count(),
+            0,
+            "{command}"
+        );
+    }
+}

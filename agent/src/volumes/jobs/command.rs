@@ -142,8 +142,8 @@ pub(super) async fn check(
     match process.exit_code().await.map_err(of_engine)? {
         0 => Ok(()),
         code => Err(format!(
-            "the command exited with code {code}{said}; look at the data with \
-             `muster volume restore VOLUME --as COPY`"
+            "the command exited with code {code}{said}; look at the data in a copy, which \
+             `muster volume restore --as` makes"
         )),
     }
 }

@@ -62,10 +62,11 @@ pub(super) async fn run(
         result = job.work(spec.clone()) => result.unwrap_or_else(failed),
         () = cancelled() => failed("it was cancelled"),
     };
-    job.status.send_replace(last);
+    // Whoever sees the result finds no lock of this job in the repository.
     if let Some(process) = job.process.take() {
         process.stop().await;
     }
+    job.status.send_replace(last);
     job.host
         .discard(&spec.volumes, move |directory| {
             vec![

@@ -95,10 +95,16 @@ impl Lock {
             mode,
             file: Mutex::default(),
         });
-        // Of two programs that each write and then read, at least one sees the other.
-        *held.file.locked() = Some(held.write()?);
-        HELD.locked().push(held.clone());
         let lock = Self(held);
+        {
+            // A process that exits meanwhile finds the lock, and waits for its file.
+            let mut all = HELD.locked();
+            all.push(lock.0.clone());
+            let mut file = lock.0.file.locked();
+            drop(all);
+            // Of two programs that each write and then read, at least one sees the other.
+            *file = Some(lock.0.write()?);
+        }
         if let Some(conflict) = lock.0.conflict()? {
             return Ok(Err(conflict));
         }
@@ -122,9 +128,11 @@ impl Drop for Lock {
     }
 }
 
+/// For a process that exits. No thread can take a lock afterwards.
 pub(crate) fn release_all() {
-    let all = std::mem::take(&mut *HELD.locked());
+    let all = HELD.locked();
     all.iter().for_each(|held| held.release());
+    std::mem::forget(all);
 }
 
 /// Fails if another program may have changed the repository, because a lock has become stale or was removed.
