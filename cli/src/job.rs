@@ -82,6 +82,11 @@ pub enum Command {
         #[command(flatten)]
         job: JobName,
     },
+    /// Stop the run that is in progress
+    ///
+    /// Its tasks get their stop signal and grace period. The schedule continues.
+    #[command(after_help = "Examples:\n  muster job stop report\n  muster job stop shop_report")]
+    Stop(JobName),
 }
 
 const JOBS: &[Column] = &[
@@ -163,6 +168,10 @@ pub async fn run(command: Command, context: &mut Context<'_>) -> Result<(), Erro
         ),
         Command::Pause(job) => {
             daemon.jobs().pause_job(job.request()).await?;
+            context.out.line(job.service)
+        }
+        Command::Stop(job) => {
+            daemon.jobs().stop_job(job.request()).await?;
             context.out.line(job.service)
         }
         Command::Resume(job) => {

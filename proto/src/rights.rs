@@ -50,6 +50,7 @@ const TABLE: &[(&str, AccessRole, CallEffect, &str)] = &[
     ("Overview/GetUsage", Viewer, Read, "stats"),
     ("Jobs/ListJobs", Viewer, Read, "job ls"),
     ("Jobs/StartJob", Operator, Change, "job start"),
+    ("Jobs/StopJob", Operator, Change, "job stop"),
     ("Jobs/PauseJob", Operator, Change, "job pause"),
     ("Jobs/ResumeJob", Operator, Change, "job resume"),
     ("Jobs/CreateRun", Deployer, Change, "service run"),

@@ -304,7 +304,9 @@ impl Actor {
 
     /// Returns the health check that applies to this task.
     pub(super) fn check(&self) -> Option<HealthCheck> {
-        health::effective(&self.spec(), self.reporter.image_health.as_ref())
+        let is_skipped = self.orders.borrow().assignment.skips_image_check;
+        let of_image = self.reporter.image_health.as_ref().filter(|_| !is_skipped);
+        health::effective(&self.spec(), of_image)
     }
 
     /// Returns the container, if one is known to have been created.

@@ -204,9 +204,19 @@ pub fn assignment(state: &State, cluster: &ClusterSpec, task: &Task) -> Assignme
             .map(|(volume, _)| volume.claim())
             .collect(),
         awaits_volumes: volumes::are_in_doubt(state, task),
+        skips_image_check: skips_image_check(state, task),
         no_new_privileges: (task.template.spec.container.no_new_privileges)
             .unwrap_or(cluster.no_new_privileges),
     }
+}
+
+/// An image's check is meant for its server. A job has it only if it sets its timing, or
+/// runs that server for a verification.
+fn skips_image_check(state: &State, task: &Task) -> bool {
+    task.template.spec.container.health_timing.is_empty()
+        && state.service(task.service_id).is_some_and(|service| {
+            service.spec.mode.is_job() && !crate::operations::verification::is_run(&service.spec)
+        })
 }
 
 /// Calls `fill` with the present values of the task's placeholders.

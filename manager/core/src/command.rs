@@ -343,6 +343,9 @@ impl Command {
         match self {
             Command::AdoptFormat(format) => COMPATIBILITY.max(*format),
             Command::Volumes(command) => command.format(),
+            Command::Run { command, .. } if matches!(**command, RunCommand::Stop { .. }) => {
+                PROVENANCE
+            }
             Command::Images(_) | Command::Run { .. } => DELIVERY,
             command if delivery::are_in(command) => DELIVERY,
             Command::Access(_) => ACCESS,

@@ -46,6 +46,8 @@ pub enum RunError {
     NoSchedule(String),
     #[error("job {0} is still running; wait for it, or give it `--schedule-overlap replace`")]
     Running(String),
+    #[error("job {0} has no run in progress; `muster job runs {0}` lists its runs")]
+    NotRunning(String),
     #[error("service {0} still runs in Docker Swarm; take it over with `muster import switch`")]
     Held(String),
     #[error("the run has changed meanwhile; try again")]
@@ -231,6 +233,9 @@ impl RunAgenda {
                         None,
                     )
                 })
+            } else if slots.is_empty() {
+                // Earlier versions have accepted such a schedule.
+                Some((RunResult::Failed, "it has 0 replicas".to_owned(), None))
             } else {
                 Some((RunResult::Succeeded, String::new(), None))
             };
@@ -284,7 +289,7 @@ pub(crate) fn problem(service: &Service) -> Option<Problem> {
                     .count()
                     >= 3
             }
-            RunResult::Running => false,
+            RunResult::Running | RunResult::Stopped => false,
             RunResult::Succeeded | RunResult::Failed | RunResult::TimedOut | RunResult::Missed => {
                 true
             }

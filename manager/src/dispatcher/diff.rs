@@ -156,6 +156,7 @@ mod tests {
             no_new_privileges: false,
             volumes: Vec::new(),
             awaits_volumes: false,
+            skips_image_check: false,
         }
     }
 

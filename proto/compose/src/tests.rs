@@ -6,6 +6,7 @@ mod limits;
 mod merging;
 mod public;
 mod routes;
+mod schedules;
 mod services;
 mod stack_wide;
 mod typical;

@@ -35,7 +35,9 @@ macro_rules! same_variants {
 same_variants! {
     access::AccessRole => AccessRole { Viewer, Operator, Deployer, Admin }
     access::WebhookFormat => WebhookFormat { Json, Slack, Ntfy, Heartbeat }
-    runs::RunResult => RunResult { Running, Succeeded, Failed, TimedOut, Replaced, Skipped, Missed }
+    runs::RunResult => RunResult {
+        Running, Succeeded, Failed, TimedOut, Replaced, Skipped, Missed, Stopped,
+    }
     access::GrantKind => GrantKind {
         Route, Port, Bind, Network, Volume, Secret, Config, Capability, BackupStore, Setting, Device, Image,
     }

@@ -3,6 +3,8 @@
 //! The settings are labels of the service, as those of backups are. They replace no container, are part of a stack's
 //! revision, and pass through Docker's API and older clients.
 
+mod robfig;
+
 use std::{collections::BTreeMap, time::Duration};
 
 use serde::{Deserialize, Serialize};
@@ -52,6 +54,7 @@ named_enum! {
         Replaced = "replaced",
         Skipped = "skipped",
         Missed = "missed",
+        Stopped = "stopped",
     }
 }
 
@@ -190,6 +193,13 @@ pub(crate) fn check(spec: &ServiceSpec) -> Result<(), String> {
         JobSchedule::from_labels(labels).map_err(|error| error.to_string())?
     {
         Schedule::new(&schedule.cron, &schedule.time_zone).map_err(|error| error.to_string())?;
+        if matches!(spec.mode, Mode::ReplicatedJob { completions: 0, .. }) {
+            return Err(
+                "a schedule with 0 replicas would run nothing; give it a replica, and use \
+                        `muster job pause` or `muster job stop` to keep it from running"
+                    .to_owned(),
+            );
+        }
         if !spec.mode.is_job() {
             return Err(
                 "only a job has a schedule; remove the service, and create it again with the \
@@ -221,15 +231,10 @@ pub fn adopt_swarm_cronjob(spec: &mut ServiceSpec) -> Result<bool, ParseError> {
     else {
         return Ok(false);
     };
-    let mut fields: Vec<_> = written.split_whitespace().collect();
-    let zone = fields
-        .first()
-        .and_then(|first| first.trim_start_matches("CRON_").strip_prefix("TZ="));
-    fields.drain(..usize::from(zone.is_some()));
-    // One fixed second only shifts the start within its minute.
-    fields.drain(..usize::from(fields.len() == 6 && fields[0].parse::<u8>().is_ok()));
-    let schedule = Schedule::new(&fields.join(" "), zone.unwrap_or(TIME_ZONE_DEFAULT))?;
-    let completions = label("replicas").map_or(Ok(1), |count| parse::replicas(&count))?;
+    let schedule = robfig::schedule(&written)?;
+    let completions = label("replicas")
+        .map_or(Ok(1), |count| parse::replicas(&count))?
+        .max(1);
     let overlap = if is_on("skip-running") {
         OverlapPolicy::Skip
     } else {

@@ -210,6 +210,36 @@ fn jobs_run_on_their_schedule_by_hand_and_before_an_update() {
     laptop.until("admin service ls -q | wc -l | grep -x 3");
 }
 
+#[muster_lab::test(full(embedded, docker))]
+fn a_run_succeeds_only_by_its_exit_code_and_can_be_stopped() {
+    require!(busybox::present());
+    let laptop = Laptop::with_nodes(binary(), &engine::real(), 1, 1);
+    let check =
+        serde_json::json!({"Test": ["CMD", "false"], "Interval": 200_000_000, "Retries": 1});
+    let image =
+        ImageFiles::default().into_image("web:1", &serde_json::json!({"Healthcheck": check}));
+    let archive = image.archive("web:1").expect("an archive");
+    fs::write(laptop.home().join("image.tar"), archive).expect("a file");
+    laptop.ok("admin image load image.tar");
+    let create = "admin service create --name report --schedule @yearly";
+    laptop.fails(&format!("{create} --replicas 0 web:1 false"), "0 replicas");
+
+    laptop.ok(&format!("{create} web:1 sleep 3; admin job start report"));
+    laptop.fails("admin job stop report", "has no run in progress");
+    laptop.ok("admin service update --args serve report; admin job start --detach report");
+    laptop.until("admin exec report true");
+    laptop.fails("admin service scale report=0", "0 replicas");
+    laptop.ok("admin job stop report; admin status");
+    assert_eq!(
+        laptop.ok("admin job runs --format {{.Result}} report"),
+        "stopped\nsucceeded"
+    );
+    laptop.until("admin service ps --format {{.CurrentState}} report | grep -i shutdown");
+
+    laptop.ok("admin service update --health-interval 300ms report");
+    laptop.fails("admin job start report", "run 3 failed");
+}
+
 const PRIVILEGES: &str = r#"
 services:
   app:

@@ -112,7 +112,7 @@ async fn request(admin: &Daemon, caller: &Daemon, rpc: &str, stack: &str) -> Opt
             message!(RemoveServiceRequest { id: new })
         }
         "GetService" | "WatchService" | "ListTasks" | "ServiceLogs" => message!(GetServiceRequest { service: web.id }),
-        "ListJobs" | "StartJob" | "PauseJob" | "ResumeJob" | "CreateRun" | "KeepRun" =>
+        "ListJobs" | "StartJob" | "StopJob" | "PauseJob" | "ResumeJob" | "CreateRun" | "KeepRun" =>
             message!(JobRequest { service: web.id }),
         "BeginPush" | "FinishPush" => message!(PushRequest { name: new }),
         "GetUsage" => message!(UsageRequest { service_ids: [web.id] }),

@@ -3,7 +3,7 @@
 use muster_lab::require;
 use muster_tests::{
     binary,
-    busybox::{self, BusyboxCluster},
+    busybox::{self, BusyboxCluster, ImageFiles},
 };
 
 use crate::{
@@ -179,15 +179,14 @@ fn a_backup_on_which_the_health_check_fails_is_not_verified() {
     require!(busybox::present());
     let lab = BusyboxCluster::make(binary(), 1);
     add_directory(&lab);
-    lab.create_with(
-        "app",
-        "--mount source=db,target=/v --health-interval 200ms --health-retries 2",
-        &[
-            "--health-cmd",
-            "test ! -e /v/broken -o -e /tmp/spared",
-            &lab.image,
-        ],
-    );
+    let test = ["CMD-SHELL", "test ! -e /v/broken -o -e /tmp/spared"];
+    let check = serde_json::json!({"Test": test, "Interval": 200_000_000, "Retries": 2});
+    let image =
+        ImageFiles::default().into_image("db:1", &serde_json::json!({"Healthcheck": check}));
+    let archive = lab.hosts.dir().join("db.tar");
+    std::fs::write(&archive, image.archive("db:1").expect("an archive")).expect("a file");
+    lab.muster(&format!("image load {}", archive.display()));
+    lab.create("app", "--mount source=db,target=/v db:1");
     lab.shell("app", "mkdir -p /tmp; touch /tmp/spared /v/broken");
     lab.muster("volume backup db");
     fails(&lab, "volume verify db", "unhealthy");

@@ -584,5 +584,6 @@ pub(crate) fn assignment(number: u128, env: &[&str]) -> Assignment {
         no_new_privileges: false,
         volumes: Vec::new(),
         awaits_volumes: false,
+        skips_image_check: false,
     }
 }

@@ -126,17 +126,11 @@ pub(super) fn apply(
                 .ok_or(RunError::Stale)?;
             finish(schedule, *result, detail, *at);
         }
+        RunCommand::Stop { at } => stop(&mut after, *at)?,
         RunCommand::Miss { due, at } => {
             let schedule = advance(&mut after, Some(*due), *at)?;
-            record(
-                schedule,
-                Some(due.due),
-                *at,
-                Err((
-                    RunResult::Missed,
-                    "it could not start within its time to catch up",
-                )),
-            );
+            let why = "it could not start within its time to catch up";
+            record(schedule, Some(due.due), *at, Err((RunResult::Missed, why)));
         }
         RunCommand::Start { due, at } => {
             start(&mut after, stamp, *due, *at)?;
@@ -221,6 +215,15 @@ fn start(
         (run.since, run.started_at) = (since, stamp.at);
         run.completed.clear();
     }
+    Ok(())
+}
+
+/// The planner stops the tasks of a schedule that has no run.
+fn stop(service: &mut Service, at: Timestamp) -> Result<(), RunError> {
+    let name = service.spec.name.clone();
+    let schedule = schedule_of(service)?;
+    schedule.running().ok_or(RunError::NotRunning(name))?;
+    finish(schedule, RunResult::Stopped, "", at);
     Ok(())
 }
 

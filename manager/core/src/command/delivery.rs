@@ -54,6 +54,10 @@ pub enum RunCommand {
         detail: String,
         at: Timestamp,
     },
+    /// Stops the run that is in progress.
+    Stop {
+        at: Timestamp,
+    },
     SetPaused(bool),
     StartHook,
     FinishHook {

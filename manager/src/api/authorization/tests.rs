@@ -199,6 +199,7 @@ fn each_method_lists_its_allowed_callers() {
         Jobs/PauseJob: manager, local
         Jobs/ResumeJob: manager, local
         Jobs/StartJob: manager, local
+        Jobs/StopJob: manager, local
         Local/ConnectContainer: local
         Local/DisconnectContainer: local
         Local/Info: local

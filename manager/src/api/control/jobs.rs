@@ -147,6 +147,12 @@ impl Jobs for Control {
         }))
     }
 
+    async fn stop_job(&self, request: Request<v1::JobRequest>) -> RpcResult<v1::JobChanged> {
+        let at = self.handle.platform.clock.now();
+        self.steer_job(&request, RunCommand::Stop { at }).await?;
+        Ok(Response::new(Default::default()))
+    }
+
     async fn pause_job(&self, request: Request<v1::JobRequest>) -> RpcResult<v1::JobChanged> {
         self.steer_job(&request, RunCommand::SetPaused(true))
             .await?;

@@ -120,7 +120,7 @@ fn dispatch(check: &mut RequestCheck<'_>, message: &mut Bytes) -> Verdict {
         "Jobs/ListJobs" => with!(|it: JobRequest| (!it.service.is_empty())
             .then(|| check.service(&mut it.service))
             .transpose()),
-        "Jobs/StartJob" | "Jobs/PauseJob" | "Jobs/ResumeJob" | "Jobs/KeepRun" => {
+        "Jobs/StartJob" | "Jobs/StopJob" | "Jobs/PauseJob" | "Jobs/ResumeJob" | "Jobs/KeepRun" => {
             with!(|it: JobRequest| check.service(&mut it.service))
         }
         "Jobs/CreateRun" => with!(|it: JobRequest| check

@@ -30,14 +30,7 @@ pub(super) fn read(
     }
     if spec.labels.contains_key(CRON) {
         deploy::become_job(spec);
-        // The next due time is the next attempt.
-        if service
-            .get("restart")
-            .or_else(|| service.get("deploy")?.get("restart_policy"))
-            .is_none()
-        {
-            spec.task.restart.condition = RestartCondition::None;
-        }
+        restart(service, spec, findings);
     }
     if let Some(hook) = own.below("before_update", keys::BEFORE_UPDATE, findings) {
         let command = match hook
@@ -56,4 +49,20 @@ pub(super) fn read(
                 .map(|limit| (HOOK_TIMEOUT.to_owned(), limit.to_owned())),
         );
     }
+}
+
+/// The next due time is the next attempt. `restart: always` is meant for servers, and often comes from a shared anchor.
+fn restart(service: &FieldReader<'_>, spec: &mut ServiceSpec, findings: &mut Findings) {
+    let deploy = service.get("deploy");
+    if deploy.is_some_and(|deploy| deploy.get("restart_policy").is_some()) {
+        return;
+    }
+    if let Some(node) = service.get("restart") {
+        if !matches!(node.as_text(), Some("always" | "unless-stopped")) {
+            return;
+        }
+        let text = "this has no effect on a schedule; write on-failure to repeat a run that fails";
+        findings.warning(node.at, &service.path("restart"), text);
+    }
+    spec.task.restart.condition = RestartCondition::None;
 }

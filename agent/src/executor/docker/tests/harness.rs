@@ -153,6 +153,7 @@ impl DockerHarness {
             no_new_privileges: false,
             volumes: Vec::new(),
             awaits_volumes: false,
+            skips_image_check: false,
         }
     }
 

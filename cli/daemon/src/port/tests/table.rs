@@ -231,6 +231,7 @@ async fn every_rpc_by_every_caller() {
         Overview/GetUsage: manager, local
         Jobs/ListJobs: manager, local
         Jobs/StartJob: manager, local
+        Jobs/StopJob: manager, local
         Jobs/PauseJob: manager, local
         Jobs/ResumeJob: manager, local
         Jobs/CreateRun: manager, local

@@ -37,6 +37,7 @@ pub(super) fn command((id, choice, at): (ServiceId, u8, Timestamp)) -> Command {
             at,
         }
         .of(id),
+        6 if id.bits() % 2 == 0 => RunCommand::Stop { at }.of(id),
         6 => RunCommand::SetPaused(true).of(id),
         7 => RunCommand::StartHook.of(id),
         _ => RunCommand::FinishHook {
