@@ -38,6 +38,63 @@ fn bars(line: &str) -> Bars {
     found
 }
 
+/// Splits a line after each `;`, `&&` and line break that the shell takes for one. A here-document ends that.
+fn commands(line: &str) -> Vec<&str> {
+    let (mut characters, mut quote) = (line.char_indices().peekable(), None);
+    let (mut found, mut start) = (Vec::new(), 0);
+    while let Some((at, character)) = characters.next() {
+        let mut is_doubled = || characters.next_if(|(_, next)| *next == character).is_some();
+        let before = &line[start..at];
+        let mut end = None;
+        match (quote, character) {
+            (Some('\n'), '\n') => (quote, end) = (None, Some(at + 1)),
+            (Some(open), _) if open == character => quote = None,
+            (None, '<') if is_doubled() => break,
+            (None, '&') if is_doubled() => end = Some(at + 2),
+            (None | Some('"'), '\\') => _ = characters.next(),
+            (None, '\'' | '"') => quote = Some(character),
+            (None, '#') if before.is_empty() || before.ends_with([' ', '\t']) => quote = Some('\n'),
+            (None, '\n') if before.trim().is_empty() || before.trim_end().ends_with('|') => {}
+            (None, ';' | '\n') => end = Some(at + 1),
+            (_, _) => {}
+        }
+        if let Some(end) = end {
+            found.push(&line[start..end]);
+            start = end;
+        }
+    }
+    found.push(&line[start..]);
+    found
+}
+
+/// Makes the failure of a command before `&&` end the line, which `set -e` does not. A list that handles
+/// failures or is a condition stays as it is, and so does a test before `&&`.
+fn exit_before_and(line: &str) -> String {
+    let mut changed = String::new();
+    for list in commands(line).split_inclusive(|command| !command.ends_with("&&")) {
+        let is_handled = list.iter().any(|command| {
+            matches!(program(command), "if" | "elif" | "while" | "until")
+                || ["||", "[[", "(("].iter().any(|mark| command.contains(mark))
+        });
+        for command in list {
+            let is_test = matches!(program(command), "[" | "test" | "!");
+            match command.strip_suffix("&&") {
+                Some(left) if !is_handled && !is_test => changed.extend([left, " || exit &&"]),
+                Some(_) | None => changed.push_str(command),
+            }
+        }
+    }
+    changed
+}
+
+fn program(command: &str) -> &str {
+    let mut words = command
+        .split_whitespace()
+        .map(|word| word.trim_start_matches('('));
+    let first = words.find(|word| !["", "do", "then", "else", "{"].contains(word));
+    first.unwrap_or_default()
+}
+
 /// Returns the position of the argument that a shell reads as its line.
 fn position_of_line(argv: &[String]) -> Option<usize> {
     let shell = argv.iter().position(|word| is_shell(word))?;
@@ -68,6 +125,9 @@ pub(super) fn enable(argv: &[String]) -> Result<Vec<String>, String> {
         return Ok(argv);
     };
     if line.contains([';', '\n']) {
+        if !line.contains("set +e") {
+            *line = exit_before_and(line);
+        }
         line.insert_str(0, "set -e; ");
     }
     let Bars { is_open, is_quoted } = if is_decided {
@@ -144,6 +204,31 @@ mod tests {
             .status
             .success()
             .then(|| String::from_utf8(output.stdout).unwrap())
+    }
+
+    #[test]
+    fn a_failure_before_and_fails_a_list_unless_it_is_a_condition() {
+        for (line, output) in [
+            ("echo a && false && echo b; echo c", None),
+            ("false&&echo b\necho c", None),
+            ("# it's so\nfalse &&\n  echo b\necho c", None),
+            ("cd /nowhere && for d in a; do echo $d; done; echo c", None),
+            ("for d in a; do false && echo $d; done; echo c", None),
+            ("(false && echo b; echo c) | cat", None),
+            ("false || true; false && echo b; echo c", None),
+            ("cd / && for d in a; do echo $d; done; pwd", Some("a\n/\n")),
+            ("echo a 2>&1 && echo b; echo c", Some("a\nb\nc\n")),
+            ("[ -f /nowhere ] && echo b; echo c", Some("c\n")),
+            ("if false && true; then echo b; fi; echo c", Some("c\n")),
+            ("false && echo b || echo a; echo c", Some("a\nc\n")),
+            ("set +e; false && echo b; echo c", Some("c\n")),
+            ("echo 'a && b;' \"c && d\"; :", Some("a && b; c && d\n")),
+            ("cat <<END\na && b;\nEND", Some("a && b;\n")),
+            ("echo $((1 && 1)); echo c", Some("1\nc\n")),
+        ] {
+            let result = run(&["/bin/sh", "-c", line], "/usr/bin:/bin");
+            assert_eq!(result.as_deref(), output, "{line}");
+        }
     }
 
     #[test]
