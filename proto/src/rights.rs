@@ -95,6 +95,7 @@ const TABLE: &[(&str, AccessRole, CallEffect, &str)] = &[
     ("Volumes/PutBackupStore", Admin, Change, "backup-store update"),
     ("Volumes/ListBackupStores", Admin, Read, "backup-store ls"),
     ("Volumes/DeleteBackupStore", Admin, Change, "backup-store rm"),
+    ("Volumes/ReplaceOriginal", Admin, Change, "cluster update"),
     ("Control/CreateService", Deployer, Change, "service create"),
     ("Control/UpdateService", Operator, Change, "service update"),
     ("Control/RollbackService", Operator, Change, "service rollback"),

@@ -102,6 +102,10 @@ pub struct Args {
     /// generic-resources, privileged, security-opt, pid and ipc
     #[arg(long, value_name = "LIST", value_parser = privileges)]
     pub allow_privileges: Option<String>,
+    /// This cluster was restored, and the original is gone for good: continue its backups, and
+    /// write to its shared storage
+    #[arg(long)]
+    pub replace_original: bool,
     #[command(flatten)]
     pub routing: super::routing::RoutingFlags,
 }
@@ -137,7 +141,7 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
         privileges: args.allow_privileges.clone(),
     })
     .filter(|access| *access != v1::AccessSettings::default());
-    if !args.names_anything() && routing.is_none() && access.is_none() {
+    if !args.names_anything() && routing.is_none() && access.is_none() && !args.replace_original {
         return Err(Error::Usage(
             "there is nothing to change; `muster cluster update --help` lists the settings"
                 .to_owned(),
@@ -180,6 +184,10 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
         Ok(before.id)
     })
     .await?;
+    if args.replace_original {
+        let request = v1::ReplaceOriginalRequest {};
+        daemon.volumes().replace_original(request).await?;
+    }
     context.out.line(id)?;
     let change = match args.autolock {
         None => return Ok(()),

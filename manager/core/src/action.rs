@@ -211,7 +211,7 @@ fn format_of_reason(waiting: &WaitingOn) -> u16 {
         WaitingOn::Volume { obstacle, .. }
             if matches!(
                 **obstacle,
-                VolumeObstacle::Superseded { .. } | VolumeObstacle::OfOriginal { .. }
+                VolumeObstacle::Superseded { .. } | VolumeObstacle::OfOriginal
             ) =>
         {
             return PROVENANCE;

@@ -145,7 +145,7 @@ fn of_volumes(state: &State, facts: &LeaderFacts<'_>, down: &Down) -> Vec<Proble
             // These are obstacles of a task, not of the volume.
             VolumeObstacle::Split { .. }
             | VolumeObstacle::Writer { .. }
-            | VolumeObstacle::OfOriginal { .. }
+            | VolumeObstacle::OfOriginal
             | VolumeObstacle::Held
             | VolumeObstacle::Unconfirmed => return None,
         };

@@ -133,12 +133,13 @@ pub fn recovered(
     Ok((state, raft_id))
 }
 
-/// Marks a state from a backup, whose original may still run and use its stores. [`recovered`] must follow.
-pub fn inherit_stores(state: &mut State) {
+/// Marks a state from a backup, whose original may still run and use its stores and its shared storage.
+/// [`recovered`] must follow.
+pub fn inherit(state: &mut State, survivor: &Survivor) {
     for store in state.operations_mut().stores.values_mut() {
         store.is_inherited |= !store.is_read_only;
     }
-    state.operations_mut().original = crate::volumes::original::of_saved(state);
+    state.operations_mut().original = crate::volumes::original::of_saved(state, &survivor.address);
 }
 
 fn displace(state: &mut State, id: NodeId, at: Timestamp, version: Version) {

@@ -283,6 +283,7 @@ pub fn are_needed(state: &State) -> bool {
 pub fn need_provenance(state: &State) -> bool {
     state.volumes().pinned().next().is_some()
         || !state.operations().stores.is_empty()
+        || state.operations().original.is_some()
         || state
             .services()
             .any(|service| format_to_pin(&service.template, &service.spec) == Some(PROVENANCE))

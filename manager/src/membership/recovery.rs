@@ -92,7 +92,7 @@ pub async fn found(
     survivor: &Survivor,
     now: Timestamp,
 ) -> Result<RecoveredCluster, RecoveryError> {
-    recovery::inherit_stores(&mut state);
+    recovery::inherit(&mut state, survivor);
     let copy = LocalCopy {
         term: raft_term(state.applied().term),
         index: state.applied().index,

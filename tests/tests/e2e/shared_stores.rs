@@ -227,20 +227,56 @@ fn a_rehearsal_does_not_write_to_the_shared_storage_of_the_original() {
     for service in ["nfs", "below"] {
         wait::until("the reason", || {
             let said = until(&format!("service ps --no-trunc {service}"));
-            said.contains("is shared storage").then_some(()).ok_or(said)
+            said.contains("shared storage").then_some(()).ok_or(said)
         });
     }
     until("service rm below");
-    says(
-        run(&lab.cluster[1], "backup-store rm nas"),
-        false,
-        "service nfs waits",
-    );
     assert_eq!(writers(), 1);
 
     until("backup-store update --read-only=false nas");
     until("backup-store update --replace-original nas");
     until_second(writers);
+}
+
+#[muster_lab::test(full(embedded))]
+fn a_rehearsal_from_a_file_keeps_off_the_paths_of_several_replicas() {
+    require!(busybox::present());
+    let mut lab = BusyboxCluster::make(binary(), 2);
+    let dir = lab.hosts.dir().display().to_string();
+    lab.cluster[1].ok(&["leave"]);
+    for name in ["nfs", "logs"] {
+        std::fs::create_dir(format!("{dir}/{name}")).expect("a directory");
+        let flags = format!("--replicas 2 --mount type=bind,source={dir}/{name},target=/s IMAGE");
+        let script = "echo task >>/s/writers; exec serve";
+        lab.create_with(name, &flags, &["sh", "-c", script]);
+    }
+    let writers = |name: &str| {
+        let noted = std::fs::read_to_string(format!("{dir}/{name}/writers"));
+        noted.unwrap_or_default().lines().count()
+    };
+    let until_written = |name: &str| {
+        wait::until("the restored replicas", || {
+            (writers(name) == 4).then_some(()).ok_or(writers(name))
+        });
+    };
+    std::fs::write(format!("{dir}/key"), [7; 32]).expect("a key");
+    lab.muster(&format!("backup --key-file {dir}/key {dir}/state"));
+    lab.hosts.cut(1);
+    let restore = format!("restore --force --key-file {dir}/key {dir}/state");
+    says(run(&lab.cluster[1], &restore), true, "is restored");
+    lab.cluster[1].note_cluster();
+    let until = |line: &str| wait::until(line, || run(&lab.cluster[1], line));
+    until(&format!("node rm --force {}", lab.cluster[0].node_id()));
+    until(&format!(
+        "service update --detach --label-add muster.scope.{dir}/logs=node logs"
+    ));
+    until_written("logs");
+    let said = until("service ps --no-trunc nfs");
+    assert!(said.contains("cluster update --replace-original"), "{said}");
+    assert_eq!(writers("nfs"), 2);
+
+    until("cluster update --replace-original");
+    until_written("nfs");
 }
 
 #[muster_lab::test(full(embedded))]

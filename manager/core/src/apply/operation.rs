@@ -73,6 +73,10 @@ pub(super) fn apply(
             stores::put(state, store, *is_update)?;
             touched.every_service(state.services.keys().copied());
         }
+        OperationCommand::ReplaceOriginal => {
+            stores::replace_original(state);
+            touched.every_service(state.services.keys().copied());
+        }
         OperationCommand::RemoveStore { name } => stores::remove(state, name)?,
         OperationCommand::SetBackups(changes) => stores::set_backups(state, changes)?,
         OperationCommand::SetCursor {

@@ -49,6 +49,8 @@ pub enum OperationCommand {
     RemoveStore {
         name: String,
     },
+    /// The cluster from whose backup this one was restored is gone, and leaves it the stores and the shared storage.
+    ReplaceOriginal,
     /// Replaces or removes the backup settings of these volumes. Rejected if labels set those of one.
     SetBackups(Vec<(String, Option<BackupSettings>)>),
     /// Follows a new, changed or removed schedule. Void unless the record still has the cursor `before`.
@@ -77,7 +79,7 @@ impl OperationCommand {
             Self::SetCursor { subject, .. } => matches!(subject, BackupSubject::Verification(_)),
             Self::ForgetCopy(copy) => copy.is_latest,
             Self::PutStore { store, .. } => store.is_read_only || store.is_inherited,
-            Self::Return(_) | Self::SetBackups(_) => true,
+            Self::Return(_) | Self::SetBackups(_) | Self::ReplaceOriginal => true,
             Self::Progress { .. }
             | Self::Fail { .. }
             | Self::Drain { .. }

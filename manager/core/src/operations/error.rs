@@ -44,12 +44,6 @@ pub enum OperationError {
     StoreExists(String),
     #[error("backup store {store} is used by {user}; remove that first")]
     StoreInUse { store: String, user: String },
-    #[error(
-        "service {service} waits for the decision about backup store {store}, because it writes \
-         to shared storage of the original cluster; run \
-         `muster backup-store update --replace-original {store}`, or remove that service first"
-    )]
-    StoreAwaited { store: String, service: String },
     #[error("secret {secret} has the credentials of backup store {store}; remove the store first")]
     CredentialsInUse { secret: String, store: String },
     #[error("the cluster has {0} backup stores, which is the limit; remove one first")]

@@ -204,8 +204,8 @@ impl<'a> Placer<'a> {
         start: StartCondition,
     ) -> Result<NodeId, WaitingOn> {
         self.read_on(draft);
-        if let Some((name, obstacle)) = crate::volumes::original::obstacle(self.state, template) {
-            return Err(pins::waiting(name, obstacle));
+        if let Some(name) = crate::volumes::original::written_by(self.state, service, template) {
+            return Err(pins::waiting(name, VolumeObstacle::OfOriginal));
         }
         let Some((volume, node)) = draft.pins().locate(service, template, slot)? else {
             return self.place_unpinned(draft.pins(), service, template, slot, start);

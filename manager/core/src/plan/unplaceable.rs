@@ -81,7 +81,7 @@ fn is_no_fault(service: &Service, waiting: &WaitingOn) -> bool {
                     VolumeObstacle::NodeRemoved { .. }
                     | VolumeObstacle::Missing { .. }
                     | VolumeObstacle::Superseded { .. }
-                    | VolumeObstacle::OfOriginal { .. }
+                    | VolumeObstacle::OfOriginal
                     | VolumeObstacle::Copies { .. }
                     | VolumeObstacle::Split { .. } => true,
                     // These resolve by themselves.

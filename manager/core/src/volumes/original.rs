@@ -3,13 +3,14 @@
 //! A restore notes that storage. The note ends when the operator says that this cluster replaces
 //! the original, or when a node of the original reports to it.
 
+use std::net::SocketAddr;
+
 use muster_types::{
     host_storage::HostStorage,
     mount::{Mount, MountSource, VolumeOptions, plain_path},
     service::Service,
     task::Template,
-    volume::{SCOPE_LABEL, SCOPE_SHARED, scope_label},
-    waiting::VolumeObstacle,
+    volume::{SCOPE_LABEL, SCOPE_NODE, SCOPE_SHARED, scope_label},
 };
 
 use super::of_service;
@@ -18,22 +19,24 @@ use crate::{
     state::{OriginalCluster, State},
 };
 
-/// Returns what a saved state shares with its original. `None` without an inherited store, because
-/// only such a store has a command for the decision.
-pub(crate) fn of_saved(state: &State) -> Option<OriginalCluster> {
-    let operations = state.operations();
-    operations
-        .stores
-        .values()
-        .find(|store| store.is_inherited)?;
+/// Returns what a saved state may share with its original, once it is restored at `address`.
+pub(crate) fn of_saved(state: &State, address: &str) -> Option<OriginalCluster> {
     // The state of a rehearsal knows the first original.
-    let mut original = operations.original.clone().unwrap_or_default();
+    let earlier = state.operations().original.clone();
+    let is_loopback = address
+        .parse()
+        .is_ok_and(|address: SocketAddr| address.ip().is_loopback());
+    // This host was the whole original.
+    if !is_loopback && state.nodes().all(|node| node.address == address) {
+        return earlier;
+    }
+    let mut original = earlier.unwrap_or_default();
     original.nodes = state.nodes().map(|node| node.id).collect();
     for service in state.services() {
         let mounts = service.spec.task.container.mounts.iter();
-        let declared = mounts.filter(|mount| is_declared_shared(service, mount));
+        let suspected = mounts.filter(|mount| may_be_shared(state, service, mount));
         let detected = of_service(state, service).filter(|one| is_remote(state, one));
-        for mount in declared.chain(detected.map(|one| one.mount)) {
+        for mount in suspected.chain(detected.map(|one| one.mount)) {
             let source = identity(&mount.source);
             if mount.is_exclusive() && !original.shared.contains(&source) {
                 original.shared.push(source);
@@ -43,26 +46,21 @@ pub(crate) fn of_saved(state: &State) -> Option<OriginalCluster> {
     (!original.shared.is_empty()).then_some(original)
 }
 
-/// Returns the name of shared storage of the original that the template writes to.
-pub(crate) fn obstacle<'a>(
+/// Returns the name of storage of the original that the template writes to.
+pub(crate) fn written_by<'a>(
     state: &State,
+    service: &Service,
     template: &'a Template,
-) -> Option<(&'a str, VolumeObstacle)> {
-    let operations = state.operations();
-    let shared = &operations.original.as_ref()?.shared;
+) -> Option<&'a str> {
+    let shared = &state.operations().original.as_ref()?.shared;
     let mut mounts = template.spec.container.mounts.iter();
     let mount = mounts.find(|mount| {
+        let source = identity(&mount.source);
         mount.is_exclusive()
-            && shared
-                .iter()
-                .any(|one| overlaps(one, &identity(&mount.source)))
+            && !is_of_each_host(service, mount)
+            && shared.iter().any(|one| overlaps(one, &source))
     })?;
-    let store = operations
-        .stores
-        .values()
-        .find(|store| store.is_inherited)?;
-    let store = store.name.clone();
-    Some((mount.data_source()?, VolumeObstacle::OfOriginal { store }))
+    mount.data_source()
 }
 
 fn overlaps(one: &MountSource, other: &MountSource) -> bool {
@@ -86,15 +84,35 @@ fn identity(source: &MountSource) -> MountSource {
     }
 }
 
-fn is_declared_shared(service: &Service, mount: &Mount) -> bool {
+fn scope<'a>(service: &'a Service, mount: &'a Mount) -> Option<&'a str> {
     let scope = match &mount.source {
-        MountSource::Volume { options, .. } if service.spec.pinning(mount).is_none() => {
-            let kind = options.driver_options.get("type");
-            return kind.is_none_or(|kind| !["tmpfs", "none"].contains(&kind.as_str()));
-        }
         MountSource::Volume { options, .. } => options.labels.get(SCOPE_LABEL),
         MountSource::Bind { path, .. } => service.spec.labels.get(&scope_label(path)),
         MountSource::Tmpfs { .. } => None,
     };
-    scope.is_some_and(|scope| scope == SCOPE_SHARED)
+    scope.map(String::as_str)
+}
+
+fn is_of_each_host(service: &Service, mount: &Mount) -> bool {
+    HostStorage::of(&mount.source).is_some() && scope(service, mount) == Some(SCOPE_NODE)
+}
+
+/// The nodes inspect only the paths that a task pins. Any other path may be on a network file system.
+fn may_be_shared(state: &State, service: &Service, mount: &Mount) -> bool {
+    if let MountSource::Volume { options, .. } = &mount.source
+        && service.spec.pinning(mount).is_none()
+    {
+        let kind = options.driver_options.get("type");
+        return kind.is_none_or(|kind| !["tmpfs", "none"].contains(&kind.as_str()));
+    }
+    let is_pinned = || {
+        let mut mounted = of_service(state, service);
+        mounted
+            .any(|one| one.mount.source == mount.source && state.volumes().get(&one.name).is_some())
+    };
+    match scope(service, mount) {
+        Some(SCOPE_SHARED) => true,
+        Some(SCOPE_NODE) => false,
+        Some(_) | None => HostStorage::of(&mount.source).is_some() && !is_pinned(),
+    }
 }

@@ -260,6 +260,7 @@ fn each_method_lists_its_allowed_callers() {
         Volumes/ListVolumes: manager, local
         Volumes/MoveVolume: manager, local
         Volumes/PutBackupStore: manager, local
+        Volumes/ReplaceOriginal: manager, local
         Volumes/ReplaceVolume: manager, local
         Volumes/RestoreVolume: manager, local
         Volumes/UpdateVolumes: manager, local

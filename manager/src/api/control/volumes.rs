@@ -239,6 +239,17 @@ impl Volumes for Control {
         Ok(Response::new(self.stores()))
     }
 
+    async fn replace_original(
+        &self,
+        request: Request<v1::ReplaceOriginalRequest>,
+    ) -> RpcResult<v1::ReplaceOriginalResponse> {
+        self.up_to_date().await?;
+        let command = muster_core::command::OperationCommand::ReplaceOriginal;
+        self.propose_operation(self.context(&request)?, command)
+            .await?;
+        Ok(Response::new(v1::ReplaceOriginalResponse {}))
+    }
+
     async fn delete_backup_store(
         &self,
         request: Request<v1::DeleteBackupStoreRequest>,

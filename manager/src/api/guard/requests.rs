@@ -239,6 +239,7 @@ fn dispatch(check: &mut RequestCheck<'_>, message: &mut Bytes) -> Verdict {
             with!(|it: CancelVolumeOperationRequest| check.volume(&it.name))
         }
         "Volumes/PutBackupStore" => with!(|it: PutBackupStoreRequest| check.name(&it.name)),
+        "Volumes/ReplaceOriginal" => check.name("original")?,
         "Volumes/DeleteBackupStore" => with!(|it: DeleteBackupStoreRequest| check.name(&it.name)),
         "VolumeData/Export" => with!(|it: ExportVolumeRequest| check.volume(&it.name)),
         "VolumeData/Upload" => with!(|it: UploadVolumeRequest| check.volume(&it.name)),

@@ -41,10 +41,8 @@ pub enum VolumeObstacle {
         node: String,
         task: String,
     },
-    /// The volume is shared storage, and the original of this restored cluster may still write to it.
-    OfOriginal {
-        store: String,
-    },
+    /// The volume may be shared storage, to which the original of this restored cluster still writes.
+    OfOriginal,
     /// After a restore or an upgrade, the nodes have not all reported their volumes yet.
     Unconfirmed,
     /// A move, a backup or a restore has stopped the tasks of the volume.
@@ -115,10 +113,11 @@ impl VolumeObstacle {
                      service has stopped"
                 )
             }
-            Self::OfOriginal { store } => format!(
-                "volume {name} is shared storage, which the original of this restored cluster may \
-                 still use; run `muster backup-store update --replace-original {store}` if that \
-                 is gone for good, or mount other storage"
+            Self::OfOriginal => format!(
+                "volume {name} may be shared storage, which the original of this restored cluster \
+                 still uses; run `muster cluster update --replace-original` if that is gone for \
+                 good, or else mount other storage, or give a path on the hosts' own disks the \
+                 scope node"
             ),
             Self::Held => format!("volume {name} is being moved, backed up or restored"),
             Self::Unconfirmed => {

@@ -276,6 +276,7 @@ async fn every_rpc_by_every_caller() {
         Volumes/PutBackupStore: manager, local
         Volumes/ListBackupStores: manager, local
         Volumes/DeleteBackupStore: manager, local
+        Volumes/ReplaceOriginal: manager, local
         Control/CreateService: manager, local
         Control/UpdateService: manager, local
         Control/RollbackService: manager, local

@@ -14,7 +14,6 @@ use crate::{
         OperationStep, VolumeOperation, backups, settings,
     },
     state::{BackupRecord, BackupStore, BackupSubject, State, VerifiedBackup},
-    volumes::original,
 };
 
 /// Maximum number of stores. Each gets the cluster's state.
@@ -42,6 +41,14 @@ pub(super) fn put(
     Ok(())
 }
 
+pub(super) fn replace_original(state: &mut State) {
+    let operations = state.operations_mut();
+    operations.original = None;
+    for store in operations.stores.values_mut() {
+        store.is_read_only &= !std::mem::take(&mut store.is_inherited);
+    }
+}
+
 pub(super) fn remove(state: &mut State, name: &str) -> Result<(), OperationError> {
     let store = name.to_owned();
     if !state.operations().stores.contains_key(name) {
@@ -50,18 +57,6 @@ pub(super) fn remove(state: &mut State, name: &str) -> Result<(), OperationError
     if let Some(service) = settings::service_with_store(state, name) {
         let user = format!("the backup settings of service {}", service.spec.name);
         return Err(OperationError::StoreInUse { store, user });
-    }
-    let others = state.operations().stores.values();
-    let is_last_inherited = others
-        .filter(|one| one.is_inherited)
-        .map(|one| &one.name)
-        .eq([&store]);
-    let waiting = state
-        .services()
-        .find(|service| original::obstacle(state, &service.template).is_some());
-    if let Some(service) = waiting.filter(|_| is_last_inherited) {
-        let service = service.spec.name.clone();
-        return Err(OperationError::StoreAwaited { store, service });
     }
     let mut users = settings::all(state);
     users.retain(|_, settings| settings.policy.store == name);
@@ -75,10 +70,6 @@ pub(super) fn remove(state: &mut State, name: &str) -> Result<(), OperationError
         state.volumes_mut().set_backup(volume, None);
     }
     state.operations_mut().forget_store(name);
-    state
-        .operations_mut()
-        .original
-        .take_if(|_| is_last_inherited);
     Ok(())
 }
 

@@ -179,7 +179,7 @@ impl Site {
             address: "10.0.0.1:7377".to_owned(),
             certificate: None,
         };
-        recovery::inherit_stores(&mut saved);
+        recovery::inherit(&mut saved, &survivor);
         let term = Term(saved.applied().term.0 + 1);
         recovery::recovered(saved, &survivor, self.now, term)
             .expect("a cluster")
