@@ -38,61 +38,63 @@ fn bars(line: &str) -> Bars {
     found
 }
 
-/// Splits a line after each `;`, `&&` and line break that the shell takes for one. A here-document ends that.
-fn commands(line: &str) -> Vec<&str> {
-    let (mut characters, mut quote) = (line.char_indices().peekable(), None);
-    let (mut found, mut start) = (Vec::new(), 0);
-    while let Some((at, character)) = characters.next() {
-        let mut is_doubled = || characters.next_if(|(_, next)| *next == character).is_some();
-        let before = &line[start..at];
-        let mut end = None;
+/// Returns the part of a line that is plain to read, with `_` for each byte that is quoted, escaped or in a comment,
+/// and `;` for each line break that ends a command. A here-document and a quoted substitution end it.
+fn syntax(line: &str) -> String {
+    let (mut syntax, mut quote, mut is_escaped) = (String::new(), None, false);
+    for (at, character) in line.char_indices() {
+        let (rest, was_quoted) = (&line[at..], quote.is_some() || is_escaped);
         match (quote, character) {
-            (Some('\n'), '\n') => (quote, end) = (None, Some(at + 1)),
+            _ if std::mem::take(&mut is_escaped) => {}
             (Some(open), _) if open == character => quote = None,
-            (None, '<') if is_doubled() => break,
-            (None, '&') if is_doubled() => end = Some(at + 2),
-            (None | Some('"'), '\\') => _ = characters.next(),
+            (None, '<') if rest.starts_with("<<") => break,
+            (Some('"'), _) if rest.starts_with("$(") || character == '`' => break,
+            (None | Some('"'), '\\') => is_escaped = true,
             (None, '\'' | '"') => quote = Some(character),
-            (None, '#') if before.is_empty() || before.ends_with([' ', '\t']) => quote = Some('\n'),
-            (None, '\n') if before.trim().is_empty() || before.trim_end().ends_with('|') => {}
-            (None, ';' | '\n') => end = Some(at + 1),
+            (None, '#') if at == 0 || syntax.ends_with([' ', ';']) => quote = Some('\n'),
             (_, _) => {}
         }
-        if let Some(end) = end {
-            found.push(&line[start..end]);
-            start = end;
+        let goes_on = syntax.trim_end().ends_with(['&', '|']);
+        match character {
+            '\n' if quote.is_none() && !line[..at].ends_with('\\') && !goes_on => syntax.push(';'),
+            '\n' | '\t' if quote.is_none() => syntax.push(' '),
+            _ if was_quoted || quote.is_some() => {
+                syntax.push_str(&"_".repeat(character.len_utf8()))
+            }
+            _ => syntax.push(character),
         }
     }
-    found.push(&line[start..]);
-    found
+    syntax
 }
 
-/// Makes the failure of a command before `&&` end the line, which `set -e` does not. A list that handles
-/// failures or is a condition stays as it is, and so does a test before `&&`.
+/// Makes the failure of a command before `&&` end the line, which `set -e` does not. A list that is a condition or
+/// handles failures stays as it is. So does a line with a function or with a handler for a group.
 fn exit_before_and(line: &str) -> String {
-    let mut changed = String::new();
-    for list in commands(line).split_inclusive(|command| !command.ends_with("&&")) {
-        let is_handled = list.iter().any(|command| {
-            matches!(program(command), "if" | "elif" | "while" | "until")
-                || ["||", "[[", "(("].iter().any(|mark| command.contains(mark))
-        });
-        for command in list {
-            let is_test = matches!(program(command), "[" | "test" | "!");
-            match command.strip_suffix("&&") {
-                Some(left) if !is_handled && !is_test => changed.extend([left, " || exit &&"]),
-                Some(_) | None => changed.push_str(command),
+    const CONDITIONS: [&str; 12] = [
+        "if", "elif", "while", "until", "[", "[[", "test", "!", "command", "grep", "break",
+        "continue",
+    ];
+    let (syntax, mut changed) = (syntax(line), line.to_owned());
+    if ["()", "} ||", ") ||", "done ||", "set +e"]
+        .iter()
+        .any(|mark| syntax.contains(mark))
+    {
+        return changed;
+    }
+    let mut end = syntax.len();
+    for list in syntax.rsplit(';') {
+        let start = end - list.len();
+        let mut words = list.split([' ', '(', ')', '&', '|', '`']);
+        let is_handled = list.contains("||") || words.any(|word| CONDITIONS.contains(&word));
+        for (at, _) in list.rmatch_indices("&&").filter(|_| !is_handled) {
+            let is_arithmetic = list[..at].matches("((").count() > list[..at].matches("))").count();
+            if !is_arithmetic {
+                changed.insert_str(start + at, " || exit ");
             }
         }
+        end = start.saturating_sub(1);
     }
     changed
-}
-
-fn program(command: &str) -> &str {
-    let mut words = command
-        .split_whitespace()
-        .map(|word| word.trim_start_matches('('));
-    let first = words.find(|word| !["", "do", "then", "else", "{"].contains(word));
-    first.unwrap_or_default()
 }
 
 /// Returns the position of the argument that a shell reads as its line.
@@ -125,10 +127,7 @@ pub(super) fn enable(argv: &[String]) -> Result<Vec<String>, String> {
         return Ok(argv);
     };
     if line.contains([';', '\n']) {
-        if !line.contains("set +e") {
-            *line = exit_before_and(line);
-        }
-        line.insert_str(0, "set -e; ");
+        *line = format!("set -e; {}", exit_before_and(line));
     }
     let Bars { is_open, is_quoted } = if is_decided {
         Bars::default()
@@ -224,6 +223,19 @@ mod tests {
             ("set +e; false && echo b; echo c", Some("c\n")),
             ("echo 'a && b;' \"c && d\"; :", Some("a && b; c && d\n")),
             ("cat <<END\na && b;\nEND", Some("a && b;\n")),
+            ("false && echo 'a || b'; echo c", None),
+            ("cd /nowhere && echo $((1 + 1)) ä; echo c", None),
+            ("[ -f /nowhere ] && echo a && echo b; echo c", Some("c\n")),
+            (
+                "echo a | while read d && true; do echo $d; done",
+                Some("a\n"),
+            ),
+            ("false && { echo b; } || echo a; echo c", Some("a\nc\n")),
+            (
+                "for d in false true; do $d && break; done; echo c",
+                Some("c\n"),
+            ),
+            (r#"echo "$(echo "a && b")"; :"#, Some("a && b\n")),
             ("echo $((1 && 1)); echo c", Some("1\nc\n")),
         ] {
             let result = run(&["/bin/sh", "-c", line], "/usr/bin:/bin");
