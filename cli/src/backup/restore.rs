@@ -97,10 +97,16 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
         .volumes()
         .list_backup_stores(v1::ListBackupStoresRequest {})
         .await;
-    let stores = listed
-        .map(|listed| listed.into_inner().stores)
-        .unwrap_or_default();
-    for store in stores
+    let listed = listed.map(Response::into_inner).unwrap_or_default();
+    if listed.avoids_shared_storage {
+        context.out.warn(&[
+            "tasks that may write to shared storage wait until another node of the backup returns; \
+             if the original cluster is gone for good, run `muster cluster update --replace-original`"
+                .to_owned(),
+        ]);
+    }
+    for store in listed
+        .stores
         .into_iter()
         .filter(|store| store.is_inherited && !store.is_read_only)
     {

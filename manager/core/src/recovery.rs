@@ -135,11 +135,11 @@ pub fn recovered(
 
 /// Marks a state from a backup, whose original may still run and use its stores and its shared storage.
 /// [`recovered`] must follow.
-pub fn inherit(state: &mut State, survivor: &Survivor) {
+pub fn inherit(state: &mut State) {
     for store in state.operations_mut().stores.values_mut() {
         store.is_inherited |= !store.is_read_only;
     }
-    state.operations_mut().original = crate::volumes::original::of_saved(state, &survivor.address);
+    state.operations_mut().original = crate::volumes::original::of_saved(state);
 }
 
 fn displace(state: &mut State, id: NodeId, at: Timestamp, version: Version) {

@@ -92,7 +92,7 @@ pub async fn found(
     survivor: &Survivor,
     now: Timestamp,
 ) -> Result<RecoveredCluster, RecoveryError> {
-    recovery::inherit(&mut state, survivor);
+    recovery::inherit(&mut state);
     let copy = LocalCopy {
         term: raft_term(state.applied().term),
         index: state.applied().index,

@@ -243,10 +243,13 @@ fn a_rehearsal_from_a_file_keeps_off_the_paths_of_several_replicas() {
     require!(busybox::present());
     let mut lab = BusyboxCluster::make(binary(), 2);
     let dir = lab.hosts.dir().display().to_string();
-    lab.cluster[1].ok(&["leave"]);
+    let spare = lab.cluster[1].node_id();
     for name in ["nfs", "logs"] {
         std::fs::create_dir(format!("{dir}/{name}")).expect("a directory");
-        let flags = format!("--replicas 2 --mount type=bind,source={dir}/{name},target=/s IMAGE");
+        let flags = format!(
+            "--replicas 2 --mount type=bind,source={dir}/{name},target=/s \
+             --constraint node.id!={spare} IMAGE"
+        );
         let script = "echo task >>/s/writers; exec serve";
         lab.create_with(name, &flags, &["sh", "-c", script]);
     }
@@ -261,9 +264,10 @@ fn a_rehearsal_from_a_file_keeps_off_the_paths_of_several_replicas() {
     };
     std::fs::write(format!("{dir}/key"), [7; 32]).expect("a key");
     lab.muster(&format!("backup --key-file {dir}/key {dir}/state"));
+    lab.cluster[1].ok(&["leave"]);
     lab.hosts.cut(1);
     let restore = format!("restore --force --key-file {dir}/key {dir}/state");
-    says(run(&lab.cluster[1], &restore), true, "is restored");
+    says(run(&lab.cluster[1], &restore), true, "shared storage");
     lab.cluster[1].note_cluster();
     let until = |line: &str| wait::until(line, || run(&lab.cluster[1], line));
     until(&format!("node rm --force {}", lab.cluster[0].node_id()));

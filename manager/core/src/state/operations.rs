@@ -41,7 +41,7 @@ pub struct Operations {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct OriginalCluster {
     pub nodes: BTreeSet<NodeId>,
-    /// The storage outside of its hosts that its services write to.
+    /// The storage that its services write to, and that may be outside of its hosts.
     pub shared: Vec<MountSource>,
 }
 

@@ -3,14 +3,12 @@
 //! A restore notes that storage. The note ends when the operator says that this cluster replaces
 //! the original, or when a node of the original reports to it.
 
-use std::net::SocketAddr;
-
 use muster_types::{
     host_storage::HostStorage,
     mount::{Mount, MountSource, VolumeOptions, plain_path},
     service::Service,
     task::Template,
-    volume::{SCOPE_LABEL, SCOPE_NODE, SCOPE_SHARED, scope_label},
+    volume::{ExpectedContent, Pinning, SCOPE_LABEL, SCOPE_NODE, SCOPE_SHARED, scope_label},
 };
 
 use super::of_service;
@@ -19,18 +17,10 @@ use crate::{
     state::{OriginalCluster, State},
 };
 
-/// Returns what a saved state may share with its original, once it is restored at `address`.
-pub(crate) fn of_saved(state: &State, address: &str) -> Option<OriginalCluster> {
+/// Returns what a saved state may share with its original.
+pub(crate) fn of_saved(state: &State) -> Option<OriginalCluster> {
     // The state of a rehearsal knows the first original.
-    let earlier = state.operations().original.clone();
-    let is_loopback = address
-        .parse()
-        .is_ok_and(|address: SocketAddr| address.ip().is_loopback());
-    // This host was the whole original.
-    if !is_loopback && state.nodes().all(|node| node.address == address) {
-        return earlier;
-    }
-    let mut original = earlier.unwrap_or_default();
+    let mut original = state.operations().original.clone().unwrap_or_default();
     original.nodes = state.nodes().map(|node| node.id).collect();
     for service in state.services() {
         let mounts = service.spec.task.container.mounts.iter();
@@ -59,6 +49,7 @@ pub(crate) fn written_by<'a>(
         mount.is_exclusive()
             && !is_of_each_host(service, mount)
             && shared.iter().any(|one| overlaps(one, &source))
+            && !is_pinned(state, service, mount)
     })?;
     mount.data_source()
 }
@@ -97,6 +88,16 @@ fn is_of_each_host(service: &Service, mount: &Mount) -> bool {
     HostStorage::of(&mount.source).is_some() && scope(service, mount) == Some(SCOPE_NODE)
 }
 
+/// Returns whether the mount has data that a node has found on its own disk.
+fn is_pinned(state: &State, service: &Service, mount: &Mount) -> bool {
+    of_service(state, service).any(|one| {
+        let row = state.volumes().get(&one.name);
+        one.mount.source == mount.source
+            && one.pinning != Pinning::Never
+            && row.is_some_and(|row| row.content == ExpectedContent::Marked)
+    })
+}
+
 /// The nodes inspect only the paths that a task pins. Any other path may be on a network file system.
 fn may_be_shared(state: &State, service: &Service, mount: &Mount) -> bool {
     if let MountSource::Volume { options, .. } = &mount.source
@@ -105,14 +106,11 @@ fn may_be_shared(state: &State, service: &Service, mount: &Mount) -> bool {
         let kind = options.driver_options.get("type");
         return kind.is_none_or(|kind| !["tmpfs", "none"].contains(&kind.as_str()));
     }
-    let is_pinned = || {
-        let mut mounted = of_service(state, service);
-        mounted
-            .any(|one| one.mount.source == mount.source && state.volumes().get(&one.name).is_some())
-    };
     match scope(service, mount) {
         Some(SCOPE_SHARED) => true,
         Some(SCOPE_NODE) => false,
-        Some(_) | None => HostStorage::of(&mount.source).is_some() && !is_pinned(),
+        Some(_) | None => {
+            HostStorage::of(&mount.source).is_some() && !is_pinned(state, service, mount)
+        }
     }
 }

@@ -245,8 +245,15 @@ impl Volumes for Control {
     ) -> RpcResult<v1::ReplaceOriginalResponse> {
         self.up_to_date().await?;
         let command = muster_core::command::OperationCommand::ReplaceOriginal;
-        self.propose_operation(self.context(&request)?, command)
-            .await?;
+        let is_undecided = self.handle.replica.read(|state| {
+            let operations = state.operations();
+            let mut stores = operations.stores.values();
+            operations.original.is_some() || stores.any(|store| store.is_inherited)
+        });
+        if is_undecided {
+            self.propose_operation(self.context(&request)?, command)
+                .await?;
+        }
         Ok(Response::new(v1::ReplaceOriginalResponse {}))
     }
 

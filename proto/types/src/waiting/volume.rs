@@ -115,9 +115,8 @@ impl VolumeObstacle {
             }
             Self::OfOriginal => format!(
                 "volume {name} may be shared storage, which the original of this restored cluster \
-                 still uses; run `muster cluster update --replace-original` if that is gone for \
-                 good, or else mount other storage, or give a path on the hosts' own disks the \
-                 scope node"
+                 may still use; run `muster cluster update --replace-original` if that is gone for \
+                 good, or mount other storage"
             ),
             Self::Held => format!("volume {name} is being moved, backed up or restored"),
             Self::Unconfirmed => {

@@ -179,7 +179,7 @@ impl Site {
             address: "10.0.0.1:7377".to_owned(),
             certificate: None,
         };
-        recovery::inherit(&mut saved, &survivor);
+        recovery::inherit(&mut saved);
         let term = Term(saved.applied().term.0 + 1);
         recovery::recovered(saved, &survivor, self.now, term)
             .expect("a cluster")
