@@ -302,7 +302,7 @@ fn run_row(run: &v1::RunRecord, now: Timestamp) -> Vec<String> {
 
 /// Lets the user check a new schedule.
 pub(crate) fn note_next_times(spec: &ServiceSpec, context: &mut Context<'_>) {
-    if let Ok(Some(JobSchedule { schedule, .. })) = JobSchedule::from_labels(&spec.labels) {
+    if let Some(JobSchedule { schedule, .. }) = spec.runs.schedule() {
         let times = std::iter::successors(Some(context.environment.now()), |time| {
             schedule.next_after(*time)
         });

@@ -197,6 +197,8 @@ fn service(id: ServiceId, name: &str, replicas: u32) -> Command {
         endpoint: EndpointSpec::default(),
         as_written: AsWritten::default(),
         credentials: None,
+        runs: Default::default(),
+        role: Default::default(),
     };
     Command::CreateService {
         id,

@@ -7,8 +7,7 @@ use muster_types::{
     mount::{Mount, MountSource},
     node::NodeState,
     placement::NodeField,
-    privileges,
-    runs::{self, HELD},
+    privileges, runs,
     service::{STACK_LABEL, ServiceSpec},
     stack::owner,
     validate,
@@ -44,16 +43,6 @@ pub(super) fn stack_of(service: &Value) -> &str {
     service["Spec"]["Labels"][STACK_LABEL]
         .as_str()
         .unwrap_or(name_of(service))
-}
-
-/// Returns the spec of a service that waits for its switch. Swarm has the ports meanwhile.
-pub(super) fn held(mut spec: ServiceSpec) -> ServiceSpec {
-    spec.labels.insert(HELD.to_owned(), "true".to_owned());
-    spec.labels.remove("traefik.enable");
-    spec.endpoint.ports.clear();
-    spec.endpoint.routes.clear();
-    spec.update.analysis = None;
-    spec
 }
 
 fn items_mut<'a>(
@@ -217,7 +206,7 @@ impl SwarmService {
         let runs_once = self.spec.mode.is_job()
             || self.spec.task.restart.condition != muster_types::restart::RestartCondition::Any
                 && latest.is_some_and(|task| task["Status"]["State"] == "complete");
-        if runs_once && !self.spec.labels.contains_key(runs::CRON) {
+        if runs_once && self.spec.runs.schedule().is_none() {
             self.is_finished = !tasks.iter().any(may_run);
             if self.spec.mode.is_job() {
                 self.obstacles

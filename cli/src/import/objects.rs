@@ -14,7 +14,7 @@ use muster_types::{
 use serde_json::Value;
 
 use super::{
-    convert::{SwarmService, held},
+    convert::SwarmService,
     engine::{items, labels, may_run, string},
     journal::{SwitchJournal, stacks},
     secrets,
@@ -63,7 +63,7 @@ pub(super) async fn run(
         copy_files(survey, standalone, out).await?;
         for service in ready {
             let name = &service.spec.name;
-            let created = replace_held(survey, &held(service.spec.clone()))
+            let created = replace_held(survey, &service.spec.clone().held())
                 .await
                 .map_err(|error| Error::Failed(format!("service {name}: {error}")));
             each.note(

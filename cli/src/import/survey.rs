@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use muster_proto::v1;
 use muster_types::{
     file::{FileKind, FileSpec},
-    runs::HELD,
+    runs::ServiceRole,
 };
 use serde_json::Value;
 
@@ -41,7 +41,7 @@ pub(super) struct SwarmSurvey {
 }
 
 pub(super) fn is_held(service: &Service) -> bool {
-    service.spec.labels.contains_key(HELD)
+    service.spec.role == ServiceRole::Held
 }
 
 pub(super) fn name_of(object: &Value) -> &str {

@@ -7,7 +7,7 @@ use serde_json::Value;
 use tokio::time::Instant;
 
 use super::{
-    convert::{PIN_LABEL, SwarmService, held},
+    convert::{PIN_LABEL, SwarmService},
     engine::{items, string},
     journal::{SwitchJournal, stacks},
     survey::{SwarmSurvey, is_held, name_of, own_services},
@@ -50,7 +50,7 @@ pub(super) async fn run(
             .iter()
             .filter(|saved| !own.contains_key(name_of(saved)))
         {
-            let spec = held(SwarmService::new(survey, saved).spec);
+            let spec = SwarmService::new(survey, saved).spec.held();
             if let Err(error) = daemon
                 .control()
                 .create_service(v1::CreateServiceRequest {
@@ -84,7 +84,7 @@ pub(super) async fn run(
             if !is_held(&now) {
                 daemon
                     .control()
-                    .update_service(PreparedUpdate::request(&now, &held(now.spec.clone())))
+                    .update_service(PreparedUpdate::request(&now, &now.spec.clone().held()))
                     .await?;
             }
             Ok(())

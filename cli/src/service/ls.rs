@@ -162,7 +162,7 @@ fn passes(service: &Service, filters: &Filters) -> bool {
             name == mode(service.spec.mode).replace(' ', "-")
         })
         && filters.all("label", |filter_value| {
-            filter::label(&service.spec.labels, filter_value)
+            filter::label(&service.spec.all_labels(), filter_value)
         })
 }
 
@@ -207,7 +207,7 @@ fn row(summary: &Summary, truncate: Truncate) -> Vec<String> {
         replicas(summary),
         truncate.image(&service.spec.task.container.image),
         show::ports(&service.ports),
-        text::labels(&service.spec.labels),
+        text::labels(&service.spec.all_labels()),
         service
             .rollout
             .as_ref()

@@ -40,7 +40,10 @@ pub fn text(service: &Service, networks: &[Network], now: Timestamp) -> String {
     let spec = &service.spec;
     let ServiceSpec {
         name,
-        labels,
+        // `all_labels` has these.
+        labels: _,
+        runs: _,
+        role: _,
         task,
         mode,
         // `rollouts` and `endpoint` show these.
@@ -65,7 +68,7 @@ pub fn text(service: &Service, networks: &[Network], now: Timestamp) -> String {
     lines
         .top("ID", &service.id)
         .top("Name", name)
-        .top("Labels", text::labels(labels));
+        .top("Labels", text::labels(&spec.all_labels()));
     lines.top("Service Mode", ls::mode(*mode));
     show_mode(&mut lines, *mode);
     lines

@@ -175,7 +175,13 @@ pub fn spec(
         update: UpdateConfig::default(),
         as_written: AsWritten::default(),
         credentials: None,
-    };
+        runs: Default::default(),
+        role: Default::default(),
+    }
+    .read_labels();
+    if let Some(key) = spec.role.label() {
+        return Err(Error::Usage(muster_types::runs::labels::reserved(key)));
+    }
     flags.engine.apply(&mut spec.task.container.options);
     job::apply(flags.max_concurrent, &mut spec)?;
     if flags.common.runs.has_schedule() {

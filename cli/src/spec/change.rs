@@ -152,13 +152,11 @@ pub fn apply(
     if flags.force {
         spec.task.force_update += 1;
     }
-    keyed::labels(
-        "label",
-        &mut spec.labels,
-        &flags.label_add,
-        &flags.label_rm,
-        &mut warnings,
-    )?;
+    let (role, added, removed) = (spec.role, &flags.label_add, &flags.label_rm);
+    spec.edit_labels(|labels| keyed::labels("label", labels, added, removed, &mut warnings))?;
+    if let Some(key) = spec.role.label().filter(|_| spec.role != role) {
+        return Err(Error::Usage(muster_types::runs::labels::reserved(key)));
+    }
     container(flags, &mut spec.task.container, environment, &mut warnings)?;
     let options = &mut spec.task.container.options;
     flags.engine.apply(options, &mut warnings)?;

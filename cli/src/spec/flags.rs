@@ -312,7 +312,7 @@ impl CommonFlags {
     /// Applies the flags to the spec and returns warnings.
     pub fn apply(&self, spec: &mut ServiceSpec) -> Result<Vec<String>, Error> {
         job::check(self, spec)?;
-        self.runs.apply(&mut spec.labels)?;
+        spec.edit_labels(|labels| self.runs.apply(labels))?;
         self.container.apply(&mut spec.task.container);
         self.engine.apply(&mut spec.task.container.options);
         self.resources.apply(&mut spec.task.resources);

@@ -1,11 +1,11 @@
-//! The flags for schedules and for `before_update`, which become labels.
+//! The flags for schedules and for `before_update`. They are merged with the labels that say the same.
 
 use std::collections::BTreeMap;
 
 use muster_types::{
     backup::BackupMethod,
     parse::{self, ParseError},
-    runs::{HOOK, HOOK_COMMAND, HOOK_TIMEOUT, SCHEDULE, SCHEDULE_KEYS},
+    runs::labels::{HOOK, HOOK_COMMAND, HOOK_TIMEOUT, SCHEDULE, SCHEDULE_KEYS},
 };
 
 use crate::error::Error;

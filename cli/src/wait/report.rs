@@ -74,7 +74,7 @@ pub fn removed(name: &str) -> String {
 }
 
 fn converged(service: &Service, views: &[SlotTasks<'_>]) -> String {
-    if service.spec.labels.contains_key(muster_types::runs::CRON) {
+    if service.spec.runs.schedule().is_some() {
         return format!(
             "job {} runs on its schedule; `muster job ls` shows it",
             service.spec.name

@@ -22,6 +22,7 @@ use muster_types::{
     node::{Node, NodeDescription, NodeOrders, Role},
     placeholder::PlaceholderValues,
     resources::{Limits, ResourceRequirements},
+    runs::RunKind,
     service::Service,
     task::Task,
     task_state::{DesiredState, TaskState},
@@ -215,7 +216,8 @@ pub fn assignment(state: &State, cluster: &ClusterSpec, task: &Task) -> Assignme
 fn skips_image_check(state: &State, task: &Task) -> bool {
     task.template.spec.container.health_timing.is_empty()
         && state.service(task.service_id).is_some_and(|service| {
-            service.spec.mode.is_job() && !crate::operations::verification::is_run(&service.spec)
+            service.spec.mode.is_job()
+                && service.spec.role.run_kind() != Some(RunKind::Verification)
         })
 }
 
@@ -228,11 +230,12 @@ pub fn with_values<T>(
     let node = task.node_id.and_then(|node| state.node(node));
     let description = node.and_then(|node| node.description.as_ref());
     let described = |field: fn(&NodeDescription) -> &String| description.map_or("", |it| field(it));
-    let (service, no_labels) = (state.service(task.service_id), BTreeMap::new());
+    let service = state.service(task.service_id);
+    let labels = service.map(|service| service.spec.all_labels());
     fill(PlaceholderValues {
         service_id: task.service_id,
         service_name: &task.service_name,
-        service_labels: service.map_or(&no_labels, |service| &service.spec.labels),
+        service_labels: &labels.unwrap_or_default(),
         node_id: task.node_id.unwrap_or(NodeId::from_bits(0)),
         node_hostname: described(|description| &description.hostname),
         node_os: described(|description| &description.os),

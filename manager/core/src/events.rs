@@ -124,7 +124,7 @@ pub(crate) fn of_service(
 ) {
     let event = |service: &Service, action| {
         let subject = EventSubject::Service(service.id);
-        Event::new(subject, action, &service.spec.name).labelled(&service.spec.labels)
+        Event::new(subject, action, &service.spec.name).labelled(&service.spec.all_labels())
     };
     let image = |service: &Service| service.spec.task.container.image.to_string();
     match (before, after) {

@@ -8,12 +8,10 @@ pub mod single;
 use std::{collections::BTreeSet, time::Duration};
 
 use muster_types::{
+    id::ServiceId,
     problem::{Problem, ProblemCause, SubjectKind},
     progress::SlotPhase,
-    runs::{
-        HELD, HOOK_TIMEOUT, HookState, JobSchedule, OverlapPolicy, RUN_OF, RunResult,
-        ScheduleState, hook_timeout,
-    },
+    runs::{HookState, OverlapPolicy, RunKind, RunResult, ScheduleState, ServiceRole},
     schedule::{DueRun, ScheduleCursor},
     service::Service,
     show,
@@ -70,55 +68,25 @@ pub fn agenda(state: &State, down: &Down, now: Timestamp) -> RunAgenda {
         now,
     };
     let mut with_hook = BTreeSet::new();
-    for service in state
-        .services()
-        .filter(|service| !service.spec.labels.contains_key(HELD))
-    {
-        let labels = &service.spec.labels;
-        if let Some(schedule) = service.schedule() {
-            let command = agenda.of_schedule(state, down, service, schedule);
-            agenda
-                .commands
-                .extend(command.map(|command| command.of(service.id)));
-        } else if let Some(of) = labels.get(RUN_OF).and_then(|id| id.parse().ok()) {
-            let mut active = state.operations().active.iter();
-            let is_over = verification::is_run(&service.spec)
-                && active.all(|row| verification::run_id(row) != service.id);
-            let is_obsolete = is_over
-                || state.service(of).is_none_or(|of| {
-                    labels.contains_key(HOOK_TIMEOUT)
-                        && single::hook_id(of) != service.id
-                        && state
-                            .tasks_of_service(service.id)
-                            .all(|task| task.status.state < TaskState::Starting)
-                });
-            if is_obsolete {
-                agenda
-                    .commands
-                    .push(Command::RemoveService { id: service.id });
-            } else if labels.contains_key(HOOK_TIMEOUT) {
-                with_hook.insert(of);
-                if let Some((result, detail, task)) = agenda.outcome(
-                    state,
-                    down,
-                    service,
-                    service.created_at,
-                    Some(hook_timeout(labels)),
-                ) {
-                    let task = task.map(|task| rollout_condition::failure_of(task, detail.clone()));
-                    let error = (result != RunResult::Succeeded)
-                        .then(|| format!("before_update {result}: {detail}"));
-                    agenda.commands.push(
-                        RunCommand::FinishHook {
-                            run: service.id,
-                            error,
-                            task,
-                        }
-                        .of(of),
-                    );
-                }
+    for service in state.services() {
+        let command = match (service.spec.role, service.schedule()) {
+            (ServiceRole::Ordinary, Some(schedule)) => agenda
+                .of_schedule(state, down, service, schedule)
+                .map(|command| command.of(service.id)),
+            (ServiceRole::Ordinary | ServiceRole::Held, _) => None,
+            (ServiceRole::Run { of, kind }, _) if is_obsolete(state, service, of, kind) => {
+                Some(Command::RemoveService { id: service.id })
             }
-        }
+            (ServiceRole::Run { of, kind }, _) => match kind {
+                RunKind::BeforeUpdate { timeout } => {
+                    with_hook.insert(of);
+                    let finish = agenda.of_hook(state, down, service, timeout);
+                    finish.map(|command| command.of(of))
+                }
+                RunKind::Attached | RunKind::Detached | RunKind::Verification => None,
+            },
+        };
+        agenda.commands.extend(command);
     }
     // The migration of an earlier update is not interrupted.
     let waiting = state.services().filter(|service| {
@@ -136,7 +104,40 @@ pub fn agenda(state: &State, down: &Down, now: Timestamp) -> RunAgenda {
     agenda
 }
 
+/// Returns whether nothing waits for a single run any more.
+fn is_obsolete(state: &State, run: &Service, of: ServiceId, kind: RunKind) -> bool {
+    state.service(of).is_none_or(|of| match kind {
+        RunKind::Attached | RunKind::Detached => false,
+        RunKind::BeforeUpdate { .. } => {
+            let mut tasks = state.tasks_of_service(run.id);
+            single::hook_id(of) != run.id
+                && tasks.all(|task| task.status.state < TaskState::Starting)
+        }
+        RunKind::Verification => {
+            let mut active = state.operations().active.iter();
+            active.all(|row| verification::run_id(row) != run.id)
+        }
+    })
+}
+
 impl RunAgenda {
+    fn of_hook(
+        &mut self,
+        state: &State,
+        down: &Down,
+        job: &Service,
+        timeout: Duration,
+    ) -> Option<RunCommand> {
+        let (result, detail, task) =
+            self.outcome(state, down, job, job.created_at, Some(timeout))?;
+        Some(RunCommand::FinishHook {
+            run: job.id,
+            error: (result != RunResult::Succeeded)
+                .then(|| format!("before_update {result}: {detail}")),
+            task: task.map(|task| rollout_condition::failure_of(task, detail)),
+        })
+    }
+
     fn has_reached(&mut self, time: Timestamp) -> bool {
         if time > self.now {
             self.wake_at = self.wake_at.min(time);
@@ -151,10 +152,7 @@ impl RunAgenda {
         service: &Service,
         progress: &ScheduleState,
     ) -> Option<RunCommand> {
-        let (settings, at) = (
-            JobSchedule::from_labels(&service.spec.labels).ok()??,
-            self.now,
-        );
+        let (settings, at) = (service.spec.runs.schedule()?, self.now);
         if let Some(run) = progress.running()
             && let Some((result, detail, _)) =
                 self.outcome(state, down, service, run.started_at, settings.timeout)

@@ -48,22 +48,25 @@ pub fn of_slot<'a>(
     template: &'a Template,
     slot: Slot,
 ) -> impl Iterator<Item = MountedVolume<'a>> {
-    let values = PlaceholderValues {
-        service_id: service.id,
-        service_name: &service.spec.name,
-        service_labels: &service.spec.labels,
-        node_id: NodeId::from_bits(0),
-        node_hostname: "",
-        node_os: "",
-        node_architecture: "",
-        task_id: TaskId::from_bits(0),
-        slot,
+    let fill = move |text| {
+        let values = PlaceholderValues {
+            service_id: service.id,
+            service_name: &service.spec.name,
+            service_labels: &service.spec.all_labels(),
+            node_id: NodeId::from_bits(0),
+            node_hostname: "",
+            node_os: "",
+            node_architecture: "",
+            task_id: TaskId::from_bits(0),
+            slot,
+        };
+        values.fill(text)
     };
     mounted(
         state,
         template,
         move |mount| service.spec.pinning(mount),
-        move |text| values.fill(text),
+        fill,
         move |path| host_storage::name_for_service(state, service, path),
     )
 }

@@ -46,7 +46,7 @@ impl TaskValues {
         Self {
             files: files.collect(),
             service_labels: service
-                .map(|service| service.spec.labels.clone())
+                .map(|service| service.spec.all_labels().into_owned())
                 .unwrap_or_default(),
             node: node.and_then(|node| node.description.clone()),
             node_id,

@@ -11,7 +11,7 @@ use muster_core::{command::Command, runs, state::State};
 use muster_types::{
     id::ServiceId,
     lock::MutexExt,
-    runs::{HOOK_TIMEOUT, RUN_LEASE, RUN_OF},
+    runs::{RUN_LEASE, RunKind},
 };
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
@@ -81,11 +81,7 @@ impl RunStarter {
     fn abandoned(&self, state: &State) -> Vec<Command> {
         let runs: BTreeSet<_> = state
             .services()
-            .filter(|job| {
-                job.spec.labels.contains_key(RUN_OF)
-                    && !job.spec.labels.contains_key(HOOK_TIMEOUT)
-                    && !muster_core::operations::verification::is_run(&job.spec)
-            })
+            .filter(|job| job.spec.role.run_kind() == Some(RunKind::Attached))
             .map(|job| job.id)
             .collect();
         let mut clients = self.clients.locked();

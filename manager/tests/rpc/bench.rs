@@ -451,6 +451,8 @@ pub(crate) fn replicated(name: &str, image: &str, replicas: u32) -> ServiceSpec 
         endpoint: EndpointSpec::default(),
         as_written: AsWritten::default(),
         credentials: None,
+        runs: Default::default(),
+        role: Default::default(),
     }
 }
 

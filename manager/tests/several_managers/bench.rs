@@ -522,5 +522,7 @@ fn spec(number: u64, bytes: usize) -> ServiceSpec {
         endpoint: EndpointSpec::default(),
         as_written: AsWritten::default(),
         credentials: None,
+        runs: Default::default(),
+        role: Default::default(),
     }
 }

@@ -80,7 +80,9 @@ objects! {
 pub fn write(spec: &domain::service::ServiceSpec, ids: &dyn ObjectIds) -> ServiceSpec {
     let domain::service::ServiceSpec {
         name,
-        labels,
+        labels: _,
+        runs: _,
+        role: _,
         task,
         mode,
         update,
@@ -93,7 +95,7 @@ pub fn write(spec: &domain::service::ServiceSpec, ids: &dyn ObjectIds) -> Servic
     } = spec;
     ServiceSpec {
         name: name.clone(),
-        labels: labels.clone(),
+        labels: spec.all_labels().into_owned(),
         task_template: task::write(task, ids),
         mode: Some(write_mode(*mode)),
         update_config: (!mode.is_job()).then(|| write_update_config(update)),
@@ -243,7 +245,10 @@ pub fn read(
         )?,
         as_written: AsWritten::default(),
         credentials: None,
-    };
+        runs: Default::default(),
+        role: Default::default(),
+    }
+    .read_labels();
     // Docker never starts a job's task again after it has succeeded.
     if spec.mode.is_job() && spec.task.restart.condition == RestartCondition::Any {
         spec.task.restart.condition = RestartCondition::OnFailure;

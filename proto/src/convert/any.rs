@@ -403,6 +403,8 @@ pub(crate) fn service_spec() -> impl Strategy<Value = ServiceSpec> {
                 endpoint,
                 as_written: AsWritten(written),
                 credentials: None,
+                runs: Default::default(),
+                role: Default::default(),
             },
         )
 }

@@ -17,7 +17,9 @@ impl From<&ServiceSpec> for v1::ServiceSpec {
     fn from(domain: &ServiceSpec) -> Self {
         let ServiceSpec {
             name,
-            labels,
+            labels: _,
+            runs: _,
+            role: _,
             task,
             mode,
             update,
@@ -29,7 +31,7 @@ impl From<&ServiceSpec> for v1::ServiceSpec {
         } = domain;
         Self {
             name: name.clone(),
-            labels: labels.clone(),
+            labels: domain.all_labels().into_owned(),
             task: Some((task).into()),
             mode: Some((mode).into()),
             update: Some((update).into()),
@@ -53,9 +55,11 @@ impl TryFrom<v1::ServiceSpec> for ServiceSpec {
     type Error = ConvertError;
     fn try_from(wire: v1::ServiceSpec) -> Result<Self> {
         let routing = wire.routing.unwrap_or_default();
-        Ok(Self {
+        let spec = Self {
             name: wire.name,
             labels: wire.labels,
+            runs: Default::default(),
+            role: Default::default(),
             task: field::required("task", wire.task)?,
             mode: field::required("mode", wire.mode)?,
             update: UpdateConfig {
@@ -82,7 +86,8 @@ impl TryFrom<v1::ServiceSpec> for ServiceSpec {
             },
             as_written: field::as_written(wire.as_written.unwrap_or_default())?,
             credentials: None,
-        })
+        };
+        Ok(spec.read_labels())
     }
 }
 

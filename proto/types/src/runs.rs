@@ -1,8 +1,6 @@
-//! Schedules of jobs, and single runs of services.
-//!
-//! The settings are labels of the service, as those of backups are. They replace no container, are part of a stack's
-//! revision, and pass through Docker's API and older clients.
+//! Schedules of jobs, `before_update`, and single runs of services.
 
+pub mod labels;
 mod robfig;
 
 use std::{collections::BTreeMap, time::Duration};
@@ -11,25 +9,15 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     access::named_enum,
+    id::ServiceId,
     parse::{self, ParseError},
     restart::RestartCondition,
-    rollout::UpdateConfig,
-    schedule::{Schedule, ScheduleCursor, TIME_ZONE_DEFAULT},
+    schedule::{Schedule, ScheduleCursor},
     service::{Mode, ServiceSpec},
     time::Timestamp,
     version::TemplateVersion,
 };
 
-pub const SCHEDULE: &str = "muster.schedule.";
-pub const SCHEDULE_KEYS: [&str; 5] = ["cron", "time_zone", "overlap", "timeout", "catch_up"];
-pub const CRON: &str = "muster.schedule.cron";
-pub const HOOK: &str = "muster.before_update.";
-pub const HOOK_COMMAND: &str = "muster.before_update.command";
-pub const HOOK_TIMEOUT: &str = "muster.before_update.timeout";
-/// Marks a single run, with the id of its service. Only managers set it.
-pub const RUN_OF: &str = "muster.run.of";
-/// Marks a service that has no tasks, because Docker Swarm still runs it.
-pub const HELD: &str = "muster.import.held";
 /// The first process of `service run`, which only waits. The agent mounts it.
 pub const IDLE_PATH: &str = "/dev/.muster-idle";
 
@@ -38,7 +26,67 @@ pub const RUNS_KEPT: usize = 10;
 /// Time after the last sign of its client at which a single run is removed. It covers an election.
 pub const RUN_LEASE: Duration = Duration::from_secs(30);
 
-type Labels = BTreeMap<String, String>;
+/// What runs besides a service's tasks, or in their place. A change replaces no container.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct RunSettings {
+    schedule: Option<JobSchedule>,
+    before_update: Option<BeforeUpdate>,
+    /// The same settings as the user wrote them. Output and stored data repeat this wording.
+    written: BTreeMap<String, String>,
+}
+
+impl RunSettings {
+    #[must_use]
+    pub fn schedule(&self) -> Option<&JobSchedule> {
+        self.schedule.as_ref()
+    }
+
+    #[must_use]
+    pub fn before_update(&self) -> Option<&BeforeUpdate> {
+        self.before_update.as_ref()
+    }
+}
+
+/// A command that must succeed before the tasks of a new version start.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct BeforeUpdate {
+    pub command: Vec<String>,
+    pub timeout: Duration,
+}
+
+/// Why a service exists. Users do not set it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum ServiceRole {
+    #[default]
+    Ordinary,
+    /// It has no tasks, because Docker Swarm still runs it.
+    Held,
+    /// A job that runs one command with the settings of another service.
+    Run { of: ServiceId, kind: RunKind },
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RunKind {
+    /// `service run`. Its task waits for the client's command, and is removed when the client is gone.
+    Attached,
+    /// `service run --detach`. It stays until it is removed.
+    Detached,
+    BeforeUpdate {
+        timeout: Duration,
+    },
+    /// `volume verify`.
+    Verification,
+}
+
+impl ServiceRole {
+    #[must_use]
+    pub fn run_kind(self) -> Option<RunKind> {
+        match self {
+            ServiceRole::Run { kind, .. } => Some(kind),
+            ServiceRole::Ordinary | ServiceRole::Held => None,
+        }
+    }
+}
 
 named_enum! {
     /// What a due time does while the last run has not finished.
@@ -108,95 +156,27 @@ pub enum HookState {
     Failed(String),
 }
 
-fn duration(labels: &Labels, key: &str) -> Result<Option<Duration>, ParseError> {
-    labels
-        .get(key)
-        .map(|text| parse::duration(text))
-        .transpose()
-}
-
-impl JobSchedule {
-    /// Does not parse the expression, so it is cheap.
-    pub fn from_labels(labels: &Labels) -> Result<Option<Self>, ParseError> {
-        let Some(cron) = labels.get(CRON) else {
-            return Ok(None);
-        };
-        let zone = labels
-            .get("muster.schedule.time_zone")
-            .map_or(TIME_ZONE_DEFAULT, String::as_str);
-        Ok(Some(Self {
-            schedule: Schedule {
-                cron: cron.clone(),
-                time_zone: zone.to_owned(),
-            },
-            overlap: labels
-                .get("muster.schedule.overlap")
-                .map_or(Ok(OverlapPolicy::Skip), |text| text.parse())?,
-            timeout: duration(labels, "muster.schedule.timeout")?.filter(|limit| !limit.is_zero()),
-            // An election must not cost a run.
-            catch_up: duration(labels, "muster.schedule.catch_up")?
-                .unwrap_or(Duration::from_hours(1))
-                .max(Duration::from_secs(60)),
-        }))
+impl ServiceSpec {
+    /// Returns the spec of a service that waits for its switch from Swarm. Swarm has the ports meanwhile.
+    #[must_use]
+    pub fn held(mut self) -> Self {
+        self.role = ServiceRole::Held;
+        self.labels.remove("traefik.enable");
+        self.endpoint.ports.clear();
+        self.endpoint.routes.clear();
+        self.update.analysis = None;
+        self
     }
-}
-
-/// Returns the arguments of `before_update`, whose label is a JSON array.
-#[must_use]
-pub fn hook_command(labels: &Labels) -> Option<Vec<String>> {
-    serde_json::from_str(labels.get(HOOK_COMMAND)?)
-        .ok()
-        .filter(|words: &Vec<_>| !words.is_empty())
-}
-
-#[must_use]
-pub fn hook_timeout(labels: &Labels) -> Duration {
-    duration(labels, HOOK_TIMEOUT)
-        .ok()
-        .flatten()
-        .unwrap_or(UpdateConfig::PROGRESS_DEADLINE)
-}
-
-pub(crate) fn are_in(labels: &Labels) -> bool {
-    [CRON, HOOK_COMMAND, RUN_OF, HELD]
-        .iter()
-        .any(|key| labels.contains_key(*key))
 }
 
 pub(crate) fn check(spec: &ServiceSpec) -> Result<(), String> {
-    let labels = &spec.labels;
-    for (prefix, keys) in [
-        (SCHEDULE, &SCHEDULE_KEYS[..]),
-        (HOOK, &["command", "timeout"]),
-    ] {
-        for key in labels.keys().filter_map(|key| key.strip_prefix(prefix)) {
-            if !keys.contains(&key) {
-                return Err(format!(
-                    "{prefix}{} is unknown; write one of {}",
-                    key.escape_debug(),
-                    keys.join(", ")
-                ));
-            }
-            if !labels.contains_key(&format!("{prefix}{}", keys[0])) {
-                return Err(format!(
-                    "{prefix}{key} is set without a {}; add that, or remove the setting",
-                    if prefix == HOOK {
-                        "command"
-                    } else {
-                        "schedule"
-                    }
-                ));
-            }
-        }
-    }
-    if let Some(JobSchedule { schedule, .. }) =
-        JobSchedule::from_labels(labels).map_err(|error| error.to_string())?
-    {
+    labels::check_rest(&spec.labels)?;
+    if let Some(JobSchedule { schedule, .. }) = spec.runs.schedule() {
         Schedule::new(&schedule.cron, &schedule.time_zone).map_err(|error| error.to_string())?;
         if matches!(spec.mode, Mode::ReplicatedJob { completions: 0, .. }) {
             return Err(
                 "a schedule with 0 replicas would run nothing; give it a replica, and use \
-                        `muster job pause` or `muster job stop` to keep it from running"
+                 `muster job pause` or `muster job stop` to keep it from running"
                     .to_owned(),
             );
         }
@@ -208,18 +188,10 @@ pub(crate) fn check(spec: &ServiceSpec) -> Result<(), String> {
             );
         }
     }
-    if duration(labels, HOOK_TIMEOUT).map_err(|error| error.to_string())? == Some(Duration::ZERO) {
-        return Err("before_update has no time to run; give it a timeout like 5m".to_owned());
+    if spec.runs.before_update().is_some() && spec.mode.is_job() {
+        return Err("a job has no rollouts; remove before_update".to_owned());
     }
-    match (labels.contains_key(HOOK_COMMAND), hook_command(labels)) {
-        (true, None) => Err("before_update has no command; write one like [\"rails\", \
-                             \"db:migrate\"]"
-            .to_owned()),
-        (true, Some(_)) if spec.mode.is_job() => {
-            Err("a job has no rollouts; remove before_update".to_owned())
-        }
-        (_, _) => Ok(()),
-    }
+    Ok(())
 }
 
 /// Turns a service with the labels of swarm-cronjob into a job with a schedule. That program then ignores it.
@@ -227,7 +199,7 @@ pub fn adopt_swarm_cronjob(spec: &mut ServiceSpec) -> Result<bool, ParseError> {
     let label = |key: &str| spec.labels.get(&format!("swarm.cronjob.{key}")).cloned();
     let is_on = |key| label(key).is_some_and(|value| parse::truth(&value) == Ok(true));
     let Some(written) =
-        label("schedule").filter(|_| is_on("enable") && !spec.labels.contains_key(CRON))
+        label("schedule").filter(|_| is_on("enable") && spec.runs.schedule().is_none())
     else {
         return Ok(false);
     };
@@ -240,13 +212,12 @@ pub fn adopt_swarm_cronjob(spec: &mut ServiceSpec) -> Result<bool, ParseError> {
     } else {
         OverlapPolicy::Replace
     };
-    spec.labels.remove("swarm.cronjob.enable");
-    spec.labels.extend(
-        SCHEDULE_KEYS
-            .map(|key| format!("{SCHEDULE}{key}"))
-            .into_iter()
-            .zip([schedule.cron, schedule.time_zone, overlap.to_string()]),
-    );
+    spec.edit_labels(|all| {
+        all.remove("swarm.cronjob.enable");
+        let keys = labels::SCHEDULE_KEYS.map(|key| format!("{}{key}", labels::SCHEDULE));
+        let values = [schedule.cron, schedule.time_zone, overlap.to_string()];
+        all.extend(keys.into_iter().zip(values));
+    });
     spec.mode = if spec.mode.is_global() {
         Mode::GlobalJob
     } else {

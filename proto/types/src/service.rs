@@ -1,13 +1,13 @@
 //! A service: the user's spec, and the progress of its last change.
 
 use std::{
+    borrow::Cow,
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
 };
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use crate::runs::{HELD, HookState, ScheduleState};
 use crate::{
     as_written::AsWritten,
     container::ContainerSpec,
@@ -16,6 +16,7 @@ use crate::{
     network::NetworkAddress,
     registry::ServiceCredentials,
     rollout::{Rollout, UpdateConfig},
+    runs::{HookState, RunSettings, ScheduleState, ServiceRole},
     task::{SettingsLevel, Slot, Task, TaskSpec, Template},
     time::Timestamp,
     version::{TemplateVersion, Version},
@@ -65,10 +66,15 @@ impl Mode {
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(remote = "Self")]
 pub struct ServiceSpec {
     pub name: String,
-    /// Labels of the service, not of its containers.
+    /// Labels of the service, not of its containers. Users see [`ServiceSpec::all_labels`].
     pub labels: BTreeMap<String, String>,
+    #[serde(skip)]
+    pub runs: RunSettings,
+    #[serde(skip)]
+    pub role: ServiceRole,
     pub task: TaskSpec,
     pub mode: Mode,
     pub update: UpdateConfig,
@@ -81,6 +87,28 @@ pub struct ServiceSpec {
     pub credentials: Option<Box<ServiceCredentials>>,
 }
 
+/// Stores the run settings and the role as labels, which every released version reads.
+impl Serialize for ServiceSpec {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        match self.all_labels() {
+            Cow::Borrowed(_) => ServiceSpec::serialize(self, serializer),
+            Cow::Owned(labels) => {
+                let stored = Self {
+                    labels,
+                    ..self.clone()
+                };
+                ServiceSpec::serialize(&stored, serializer)
+            }
+        }
+    }
+}
+
+impl<'de> Deserialize<'de> for ServiceSpec {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        ServiceSpec::deserialize(deserializer).map(Self::read_labels)
+    }
+}
+
 impl ServiceSpec {
     /// Creates a spec for one replica of an image, with defaults for everything else.
     #[must_use]
@@ -88,6 +116,8 @@ impl ServiceSpec {
         Self {
             name: name.into(),
             labels: BTreeMap::new(),
+            runs: RunSettings::default(),
+            role: ServiceRole::Ordinary,
             task: TaskSpec::new(ContainerSpec::new(image)),
             mode: Mode::Replicated { replicas: 1 },
             update: UpdateConfig::default(),
@@ -105,7 +135,9 @@ impl ServiceSpec {
         let ServiceSpec {
             task,
             mode,
-            labels,
+            runs,
+            role,
+            labels: _,
             name: _,
             update: _,
             rollback: _,
@@ -113,7 +145,7 @@ impl ServiceSpec {
             as_written: _,
             credentials: _,
         } = self;
-        let of_mode = if crate::runs::are_in(labels) {
+        let of_mode = if *runs != RunSettings::default() || *role != ServiceRole::Ordinary {
             SettingsLevel::Delivery
         } else if mode.is_job() {
             SettingsLevel::Applications
@@ -225,7 +257,7 @@ impl Service {
     /// Returns whether the service should have no tasks now: it waits for its schedule, or for its switch from Swarm.
     #[must_use]
     pub fn is_dormant(&self) -> bool {
-        self.spec.labels.contains_key(HELD)
+        self.spec.role == ServiceRole::Held
             || self
                 .schedule()
                 .is_some_and(|schedule| schedule.running().is_none())

@@ -102,6 +102,9 @@ fn rules(spec: &ServiceSpec) -> Result {
         update,
         rollback,
         endpoint,
+        // `runs::check` and the managers' admission check them.
+        runs: _,
+        role: _,
         // The conversion from the wire limits its length.
         as_written: _,
         // Only managers set them.
@@ -119,7 +122,7 @@ fn rules(spec: &ServiceSpec) -> Result {
         force_update: _,
     } = task;
     service_name(name)?;
-    labels::check("labels", "service", labels)?;
+    labels::check("labels", "service", &spec.all_labels())?;
     mounts::scope_labels(labels)?;
     self::mode(*mode)?;
     container::check(container, &PlaceholderValues::example(spec))?;

@@ -182,5 +182,7 @@ fn spec(id: ServiceId, chance: &SeededRng) -> ServiceSpec {
         endpoint: EndpointSpec::default(),
         as_written: AsWritten::default(),
         credentials: None,
+        runs: Default::default(),
+        role: Default::default(),
     }
 }

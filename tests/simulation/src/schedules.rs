@@ -7,7 +7,7 @@ use muster_manager::platform::clock::Clock;
 use muster_types::{
     assignment::TaskReport,
     id::{ServiceId, TaskId},
-    runs::{CRON, RunRecord, RunResult},
+    runs::{RunRecord, RunResult, labels::CRON},
     service::{Mode, ServiceSpec},
     task::TaskStatus,
     task_state::TaskState,
@@ -108,7 +108,8 @@ pub async fn run(seed: u64, days: Range<u32>) -> Result<String, String> {
         },
         labels: labels.into(),
         ..ServiceSpec::new("nightly", "app:1")
-    };
+    }
+    .read_labels();
     cluster
         .propose(Command::CreateService {
             id: JOB,

@@ -69,7 +69,7 @@ fn passes(filters: &Filters, service: &Service) -> bool {
         && filters.passes("name", |name| service.spec.name.starts_with(name))
         && filters.passes("mode", |mode| mode_name(service.spec.mode) == mode)
         && filters.passes("runtime", |runtime| runtime == "container")
-        && filters.passes_labels("label", &service.spec.labels)
+        && filters.passes_labels("label", &service.spec.all_labels())
 }
 
 pub(crate) async fn inspect(api: &Api, call: &Call, id: &str) -> Outcome {
@@ -211,6 +211,12 @@ fn read_spec(
     state: &State,
 ) -> Result<ParsedService, ApiError> {
     let mut parsed = docker::read(written, base)?;
+    let role = parsed.spec.role;
+    let is_new = base.is_none_or(|base| base.spec.role != role);
+    if let Some(key) = role.label().filter(|_| is_new) {
+        let why = muster_types::runs::labels::reserved(key);
+        return Err(tonic::Status::invalid_argument(why).into());
+    }
     for attachment in &mut parsed.spec.task.networks {
         let id = attachment.network.parse().ok();
         if let Some(network) = id.and_then(|id| state.network(id)) {

@@ -139,8 +139,9 @@ impl TaskFilters {
             && filters.passes("name", |name| full_name(task).starts_with(name))
             && filters.passes("runtime", |runtime| runtime == "container")
             && (filters.values("label").is_empty()
-                || service()
-                    .is_some_and(|service| filters.passes_labels("label", &service.spec.labels)))
+                || service().is_some_and(|service| {
+                    filters.passes_labels("label", &service.spec.all_labels())
+                }))
     }
 }
 

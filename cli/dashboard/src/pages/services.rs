@@ -322,7 +322,7 @@ fn details(Service { spec, ports, .. }: &Service) -> Markup {
         (
             "Labels",
             parts::lines(
-                spec.labels
+                spec.all_labels()
                     .iter()
                     .map(|(key, value)| format!("{key}={value}")),
             ),

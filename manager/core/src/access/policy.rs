@@ -204,7 +204,10 @@ impl<'a> PolicyCheck<'a> {
             // The guard checks the name, and drops what a client of Docker's API would have written.
             name: _,
             as_written: _,
+            // The admission checks it.
+            role: _,
             // These affect only the service's own tasks.
+            runs: _,
             mode: _,
             update: _,
             rollback: _,

@@ -3,7 +3,6 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use muster_types::runs::CRON;
 use muster_types::{
     id::NodeId,
     service::{JobRun, Mode, Service, ServiceSpec},
@@ -53,7 +52,7 @@ pub(super) fn run_after(
 ) -> Option<Arc<JobRun>> {
     let run = before.run.as_ref()?;
     // With a schedule, a change waits for the next run.
-    let goes_on = spec.labels.contains_key(CRON) || template.has_container_of(&before.template);
+    let goes_on = spec.runs.schedule().is_some() || template.has_container_of(&before.template);
     Some(with_schedule(
         if goes_on {
             Arc::clone(run)
@@ -65,7 +64,7 @@ pub(super) fn run_after(
 }
 
 fn with_schedule(mut run: Arc<JobRun>, spec: &ServiceSpec) -> Arc<JobRun> {
-    let is_scheduled = spec.labels.contains_key(CRON);
+    let is_scheduled = spec.runs.schedule().is_some();
     if is_scheduled != run.schedule.is_some() {
         Arc::make_mut(&mut run).schedule = is_scheduled.then(Box::default);
     }

@@ -5,10 +5,7 @@ use std::sync::Arc;
 use muster_types::{
     id::ServiceId,
     rollout::{Rollout, RolloutState},
-    runs::{
-        self, HELD, HookState, JobSchedule, OverlapPolicy, RUNS_KEPT, RunRecord, RunResult,
-        ScheduleState,
-    },
+    runs::{HookState, OverlapPolicy, RUNS_KEPT, RunRecord, RunResult, ScheduleState, ServiceRole},
     schedule::DueRun,
     service::{Service, ServiceSpec},
     time::Timestamp,
@@ -35,7 +32,7 @@ pub(super) fn hold(rollout: &mut Rollout, before: Option<&Service>, spec: &Servi
                 .as_ref()
                 .is_some_and(|running| running.template_version == rollout.target)
     });
-    if runs::hook_command(&spec.labels).is_none() || is_reverted {
+    if spec.runs.before_update().is_none() || is_reverted {
         rollout.hook = None;
     } else if is_new && rollout.hook.is_none() && rollout.state == RolloutState::Updating {
         rollout.hook = Some(HookState::Pending);
@@ -70,7 +67,8 @@ pub(super) fn apply(
             let rollout = pending
                 .filter(|_| state.service(hook_id).is_none())
                 .ok_or(RunError::Stale)?;
-            let spec = single::hook(state, &before);
+            let settings = before.spec.runs.before_update().ok_or(RunError::Stale)?;
+            let spec = single::hook(state, &before, settings);
             match service::create(state, stamp, hook_id, &spec, touched) {
                 Ok(_) => rollout.message = format!("running before_update as job {}", spec.name),
                 Err(why) => {
@@ -145,7 +143,7 @@ pub(super) fn apply(
 }
 
 fn schedule_of(service: &mut Service) -> Result<&mut ScheduleState, RunError> {
-    if service.spec.labels.contains_key(HELD) {
+    if service.spec.role == ServiceRole::Held {
         return Err(RunError::Held(service.spec.name.clone()));
     }
     let schedule = service
@@ -181,9 +179,10 @@ fn start(
     due: Option<DueRun>,
     at: Timestamp,
 ) -> Result<(), RunError> {
-    let overlap = JobSchedule::from_labels(&service.spec.labels)
-        .ok()
-        .flatten()
+    let overlap = service
+        .spec
+        .runs
+        .schedule()
         .map_or(OverlapPolicy::Skip, |settings| settings.overlap);
     let (name, since) = (
         service.spec.name.clone(),

@@ -3,11 +3,11 @@
 
 use std::sync::Arc;
 
-use muster_types::runs::{HOOK_COMMAND, HOOK_TIMEOUT, HookState};
 use muster_types::{
     canary::AnalysisState,
     id::{ServiceId, TaskId},
     rollout::{PauseReason, Rollout, RolloutState},
+    runs::HookState,
     service::{PreviousSpec, Service, ServiceSpec},
     task::Template,
     task_state::DesiredState,
@@ -292,9 +292,7 @@ fn rollout_after(
     // Canaries have to be promoted. An update that changes nothing does not release them.
     let unchanged = does_the_same(&before.spec, spec) && rollout.hold != Some(PauseReason::Canary);
     let corrects_hook = matches!(rollout.hook, Some(HookState::Failed(_)))
-        && [HOOK_COMMAND, HOOK_TIMEOUT]
-            .iter()
-            .any(|key| before.spec.labels.get(*key) != spec.labels.get(*key));
+        && before.spec.runs.before_update() != spec.runs.before_update();
     if unchanged || rolls_out_otherwise || corrects_hook {
         Some(Box::new(taken_up_again(&rollout, at)))
     } else {
@@ -308,6 +306,8 @@ fn does_the_same(before: &ServiceSpec, after: &ServiceSpec) -> bool {
     let ServiceSpec {
         name,
         labels,
+        runs,
+        role,
         task,
         mode,
         update,
@@ -317,6 +317,7 @@ fn does_the_same(before: &ServiceSpec, after: &ServiceSpec) -> bool {
         credentials: _,
     } = before;
     (name, labels, task, mode) == (&after.name, &after.labels, &after.task, &after.mode)
+        && (runs, role) == (&after.runs, &after.role)
         && (update, rollback, endpoint) == (&after.update, &after.rollback, &after.endpoint)
 }
 

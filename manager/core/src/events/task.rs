@@ -92,7 +92,7 @@ pub(super) fn event(state: &State, task: &Task, action: Action) -> Event {
         },
     });
     match state.service(task.service_id) {
-        Some(service) => event.labelled(&service.spec.labels),
+        Some(service) => event.labelled(&service.spec.all_labels()),
         None => event,
     }
 }

@@ -15,7 +15,7 @@ use muster_types::{
     mount::{Mount, MountSource, VolumeOptions},
     node::{Availability, NodeState},
     parse,
-    runs::RUN_OF,
+    runs::RunKind,
     schedule::DueRun,
     service::{Service, ServiceSpec},
     stack::owner,
@@ -203,11 +203,6 @@ pub fn run_id(row: &VolumeOperation) -> ServiceId {
 }
 
 #[must_use]
-pub fn is_run(spec: &ServiceSpec) -> bool {
-    spec.labels.contains_key(RUN_OF) && spec.task.container.has_no_network()
-}
-
-#[must_use]
 pub fn task<'a>(state: &'a State, row: &VolumeOperation) -> Option<&'a Task> {
     state
         .tasks_of_service(run_id(row))
@@ -224,10 +219,9 @@ pub(crate) fn run_spec(state: &State, row: &VolumeOperation) -> Option<ServiceSp
     let mounted = volumes::distinct_slots(of)
         .map(of_slot)
         .find(|all| all.iter().any(|one| one.name == *first))?;
-    let mut spec = single::spec(state, of, run_id(row));
+    let mut spec = single::spec(state, of, run_id(row), RunKind::Verification);
     let (task, original) = (&mut spec.task, &of.spec.task.container);
     task.networks.clear();
-    task.resources.reservations = Default::default();
     task.placement.constraints = Vec::from_iter(parse::constraint(&format!("node.id=={node}")));
     let container = &mut task.container;
     container

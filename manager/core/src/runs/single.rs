@@ -6,7 +6,7 @@ use muster_types::{
     mount::{MountSource, plain_path},
     network::EndpointMode,
     restart::{RestartCondition, RestartPolicy},
-    runs::{self, HOOK_TIMEOUT, IDLE_PATH, RUN_OF},
+    runs::{BeforeUpdate, IDLE_PATH, RunKind, ServiceRole},
     service::{Mode, Service, ServiceSpec},
     volume::{Pinning, SCOPE_LABEL, SCOPE_NODE, scope_label},
 };
@@ -16,11 +16,12 @@ use crate::state::State;
 /// Leaves room for the suffix in a name of 63 bytes.
 const NAME_CHARS_MAX: usize = 50;
 
-/// Returns a job without traffic, ports or health check.
-pub(crate) fn spec(state: &State, of: &Service, id: ServiceId) -> ServiceSpec {
+/// Returns a job without traffic, ports, health check or reservations. It must start on a full node too.
+pub(crate) fn spec(state: &State, of: &Service, id: ServiceId, kind: RunKind) -> ServiceSpec {
     let name: String = of.spec.name.chars().take(NAME_CHARS_MAX).collect();
     let mut spec = ServiceSpec {
         labels: of.spec.labels.clone(),
+        role: ServiceRole::Run { of: of.id, kind },
         task: of.spec.task.clone(),
         credentials: of.spec.credentials.clone(),
         mode: Mode::ReplicatedJob {
@@ -30,6 +31,7 @@ pub(crate) fn spec(state: &State, of: &Service, id: ServiceId) -> ServiceSpec {
         ..ServiceSpec::new(format!("{name}-run-{:06x}", id.bits() & 0xff_ffff), "")
     };
     spec.endpoint.mode = EndpointMode::RoundRobin;
+    spec.task.resources.reservations = Default::default();
     spec.task.restart = RestartPolicy {
         condition: RestartCondition::None,
         ..RestartPolicy::default()
@@ -90,14 +92,13 @@ pub(crate) fn spec(state: &State, of: &Service, id: ServiceId) -> ServiceSpec {
         });
     }
     spec.labels.extend(scopes);
-    spec.labels.insert(RUN_OF.to_owned(), of.id.to_string());
     spec
 }
 
 /// Returns the job of `service run`.
 #[must_use]
 pub fn idle(state: &State, of: &Service, id: ServiceId) -> ServiceSpec {
-    let mut spec = spec(state, of, id);
+    let mut spec = spec(state, of, id, RunKind::Attached);
     let container = &mut spec.task.container;
     (container.entrypoint, container.args, container.stop_signal) = (
         vec![IDLE_PATH.to_owned()],
@@ -108,16 +109,12 @@ pub fn idle(state: &State, of: &Service, id: ServiceId) -> ServiceSpec {
 }
 
 /// Returns the job of `before_update`.
-pub(crate) fn hook(state: &State, of: &Service) -> ServiceSpec {
-    let mut spec = spec(state, of, hook_id(of));
+pub(crate) fn hook(state: &State, of: &Service, settings: &BeforeUpdate) -> ServiceSpec {
+    let timeout = settings.timeout;
+    let mut spec = spec(state, of, hook_id(of), RunKind::BeforeUpdate { timeout });
     // The old tasks keep theirs until it has finished.
     spec.task.container.options.privileges.resources.clear();
-    spec.task.resources.reservations = Default::default();
-    spec.task.container.args = runs::hook_command(&of.spec.labels).unwrap_or_default();
-    spec.labels.insert(
-        HOOK_TIMEOUT.to_owned(),
-        format!("{}ms", runs::hook_timeout(&of.spec.labels).as_millis()),
-    );
+    spec.task.container.args.clone_from(&settings.command);
     spec
 }
 

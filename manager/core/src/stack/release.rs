@@ -49,7 +49,7 @@ pub(crate) fn current(state: &State, stack: &str) -> Release {
         services: state
             .services()
             .filter(|service| owner(&service.spec.labels) == Some(stack))
-            .filter(|service| !service.spec.labels.contains_key(muster_types::runs::RUN_OF))
+            .filter(|service| service.spec.role.run_kind().is_none())
             .map(of_service)
             .collect(),
         networks: state

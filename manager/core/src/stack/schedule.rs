@@ -219,9 +219,7 @@ impl Comparison<'_> {
     fn service(&self, service: &ReleaseService, difference: &mut Difference) -> PlannedChange {
         let spec = release::resolved(self.state, service, self.target, self.is_rollback);
         let existing = self.state.service_named(&spec.name);
-        let is_skipped = self.is_rollback
-            && spec.mode.is_job()
-            && !spec.labels.contains_key(muster_types::runs::CRON);
+        let is_skipped = self.is_rollback && spec.mode.is_job() && spec.runs.schedule().is_none();
         let operation = match existing {
             _ if is_skipped && service.is_unfinished => Operation::Keep,
             Some(existing) if is_skipped && existing.spec == spec => Operation::Keep,

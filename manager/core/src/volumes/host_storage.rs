@@ -10,7 +10,7 @@ use muster_types::{
     host_storage::HostStorage,
     id::NodeId,
     mount::plain_path,
-    runs::RUN_OF,
+    runs::ServiceRole,
     service::{Mode, Service},
     task::Task,
     volume::{Pinning, Volume},
@@ -25,9 +25,10 @@ use crate::{
 
 /// Returns the service whose data this one uses: itself, unless it is a single run.
 pub(crate) fn principal<'a>(state: &'a State, service: &'a Service) -> &'a Service {
-    let of = service.spec.labels.get(RUN_OF);
-    of.and_then(|id| state.service(id.parse().ok()?))
-        .unwrap_or(service)
+    match service.spec.role {
+        ServiceRole::Run { of, .. } => state.service(of).unwrap_or(service),
+        ServiceRole::Ordinary | ServiceRole::Held => service,
+    }
 }
 
 /// Returns the name of the volume that the service has at this path, or would get.

@@ -43,6 +43,8 @@ pub(crate) fn base(name: &str) -> ServiceSpec {
         endpoint: EndpointSpec::default(),
         as_written: AsWritten::default(),
         credentials: None,
+        runs: Default::default(),
+        role: Default::default(),
     }
 }
 

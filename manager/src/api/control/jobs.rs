@@ -12,7 +12,7 @@ use muster_proto::v1::{
 use muster_types::{
     id::ServiceId,
     lock::MutexExt,
-    runs::{HELD, JobSchedule, RUN_OF, RunResult},
+    runs::{RunResult, ServiceRole},
     service::Service,
     time::Timestamp,
     version::{TemplateVersion, Version},
@@ -37,10 +37,7 @@ impl Handle {
 }
 
 fn show(state: &State, service: &Service, with_tasks: bool) -> Option<v1::ScheduledJob> {
-    let (progress, settings) = (
-        service.schedule()?,
-        JobSchedule::from_labels(&service.spec.labels).ok()??,
-    );
+    let (progress, settings) = (service.schedule()?, service.spec.runs.schedule()?);
     let mut tasks: Vec<_> = state.tasks_of_service(service.id).collect();
     tasks.sort_by_key(|task| task.created_at);
     let runs = progress.records.iter().rev().map(|run| {
@@ -169,7 +166,7 @@ impl Jobs for Control {
         let context = self.context(&request)?;
         let spec = self.read(|state| {
             let service = lookup::service(state, &request.get_ref().service)?;
-            if service.spec.labels.contains_key(HELD) {
+            if service.spec.role == ServiceRole::Held {
                 return Err(status::rejected(
                     &RunError::Held(service.spec.name.clone()).into(),
                 ));
@@ -192,7 +189,7 @@ impl Jobs for Control {
         let run = self
             .read(|state| {
                 lookup::service(state, &request.get_ref().service)
-                    .map(|job| job.spec.labels.contains_key(RUN_OF).then_some(job.id))
+                    .map(|job| job.spec.role.run_kind().map(|_| job.id))
             })
             .await?
             .into_inner()?;

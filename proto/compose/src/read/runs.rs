@@ -1,9 +1,9 @@
-//! `x-muster.schedule` and `x-muster.before_update`, which become labels.
+//! `x-muster.schedule` and `x-muster.before_update`. They are merged with the labels that say the same.
 
 use muster_types::{
     backup::BackupMethod,
     restart::RestartCondition,
-    runs::{CRON, HOOK_COMMAND, HOOK_TIMEOUT, SCHEDULE, SCHEDULE_KEYS},
+    runs::labels::{CRON, HOOK_COMMAND, HOOK_TIMEOUT, SCHEDULE, SCHEDULE_KEYS},
     service::ServiceSpec,
 };
 

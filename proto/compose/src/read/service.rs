@@ -84,6 +84,8 @@ pub(super) fn read(
         credentials: None,
         // `deploy::read` and `ports::all` set these.
         labels: BTreeMap::new(),
+        runs: Default::default(),
+        role: Default::default(),
         mode: Mode::Replicated { replicas: 1 },
         update: UpdateConfig::default(),
         rollback: UpdateConfig {
@@ -114,6 +116,7 @@ pub(super) fn read(
             .constraints
             .extend(platform_constraints(platform));
     }
+    let spec = spec.read_labels();
     check(&fields, &spec, findings);
     Some(StackService {
         at: node.key,

@@ -26,6 +26,12 @@ fn a_small_service_has_defaults() {
                             "com.docker.stack.image": "nginx:1.29",
                             "com.docker.stack.namespace": "shop",
                         },
+                        runs: RunSettings {
+                            schedule: None,
+                            before_update: None,
+                            written: {},
+                        },
+                        role: Ordinary,
                         task: TaskSpec {
                             container: ContainerSpec {
                                 image: "nginx:1.29",
@@ -281,6 +287,12 @@ fn every_key_reaches_the_spec() {
                             "com.docker.stack.namespace": "shop",
                             "tier": "front",
                         },
+                        runs: RunSettings {
+                            schedule: None,
+                            before_update: None,
+                            written: {},
+                        },
+                        role: Ordinary,
                         task: TaskSpec {
                             container: ContainerSpec {
                                 image: "myapp:1.0",

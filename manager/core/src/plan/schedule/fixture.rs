@@ -116,6 +116,8 @@ pub(crate) fn service(number: u128) -> Service {
             endpoint: EndpointSpec::default(),
             as_written: AsWritten::default(),
             credentials: None,
+            runs: Default::default(),
+            role: Default::default(),
         },
         template: Arc::new(template),
         template_version: TemplateVersion(1),

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use muster_core::{runs::RunError, state::State};
 use muster_types::{
     privileges::Privilege,
-    runs::{self, HELD, RUN_OF},
+    runs::{self, ServiceRole, labels::RUN_OF},
     service::{Service, ServiceSpec},
 };
 use tonic::Status;
@@ -80,11 +80,11 @@ pub(crate) fn check(
     spec: &ServiceSpec,
     current: Option<&Service>,
 ) -> Result<(), Status> {
-    if current.is_some_and(|service| service.spec.labels.contains_key(HELD)) {
+    if current.is_some_and(|service| service.spec.role == ServiceRole::Held) {
         return Err(status::rejected(&RunError::Held(spec.name.clone()).into()));
     }
-    if spec.labels.contains_key(RUN_OF)
-        || current.is_some_and(|service| service.spec.labels.contains_key(RUN_OF))
+    if spec.role.run_kind().is_some()
+        || current.is_some_and(|service| service.spec.role.run_kind().is_some())
     {
         return Err(Status::invalid_argument(format!(
             "the label {RUN_OF} is for single runs, which cannot be changed; start one with \

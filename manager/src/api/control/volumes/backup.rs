@@ -6,10 +6,7 @@ use muster_core::{
     volumes,
 };
 use muster_proto::v1;
-use muster_types::{
-    backup::{BackupMethod, BackupPolicy, Retention},
-    runs::RUN_OF,
-};
+use muster_types::backup::{BackupMethod, BackupPolicy, Retention};
 use tonic::Status;
 
 use super::{Control, operations::readable, stores};
@@ -160,7 +157,7 @@ pub(super) fn command_service(
 ) -> Result<Option<String>, Status> {
     let users = state
         .services()
-        .filter(|service| !service.spec.labels.contains_key(RUN_OF));
+        .filter(|service| service.spec.role.run_kind().is_none());
     let mounts = users.flat_map(|service| {
         volumes::of_service(state, service).map(move |mounted| (service, mounted))
     });
