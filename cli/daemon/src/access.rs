@@ -224,7 +224,7 @@ impl AccessGateway {
         }
         // The client has proved itself, even if this call is denied.
         client.anonymous.cancel();
-        if path != INFO || !rights::allows(token.role, "Local/Info") {
+        if path != INFO || !rights::Rpc::Info.allows(token.role) {
             authorization::decide(path, Caller::Token(token.id))
                 .map_err(|denied| denied.status())?;
         }

@@ -2,7 +2,7 @@
 
 use maud::{Markup, html};
 use muster_cli::{connect::Daemon, error::Error, service::update::PreparedUpdate};
-use muster_proto::v1;
+use muster_proto::{rights::Rpc, v1};
 use muster_types::{service::Mode, show::shell_word};
 use serde::{Deserialize, Serialize};
 
@@ -33,51 +33,51 @@ pub(crate) fn button(view: &View<'_>, kind: ActionKind, name: &str, number: u64)
     let word = shell_word(name);
     let (rpc, label, command, consequence) = match kind {
         ActionKind::Scale => (
-            "Control/UpdateService",
+            Rpc::UpdateService,
             "Scale",
             format!("service scale {word}="),
             "Tasks start or stop until this many run. With zero, the service is offline.",
         ),
         ActionKind::Restart => (
-            "Control/UpdateService",
+            Rpc::UpdateService,
             "Restart",
             format!("service update --force {word}"),
             "Every task is replaced. A service whose only task has a volume is offline meanwhile.",
         ),
         ActionKind::Promote => (
-            "Control/PromoteService",
+            Rpc::PromoteService,
             "Promote",
             format!("service promote {word}"),
             "The version of the canaries replaces all other tasks.",
         ),
         ActionKind::RollBack => (
-            "Control/RollbackService",
+            Rpc::RollbackService,
             "Roll back",
             format!("service rollback {word}"),
             "The service returns to its previous spec. The data in its volumes stays as it is.",
         ),
         ActionKind::RollBackStack => (
-            "Stacks/DeployStack",
+            Rpc::DeployStack,
             "Roll back",
             format!("stack rollback {word} {number}"),
             "Services, secrets and configs return to this revision, and later ones are removed. \
              The data in volumes stays as it is.",
         ),
         ActionKind::Drain => (
-            "Control/UpdateNode",
+            Rpc::UpdateNode,
             "Drain",
             format!("node update --availability drain {word}"),
             "Its tasks and their volumes move to other nodes. A task with a volume stops for the \
              last part of the copy.",
         ),
         ActionKind::Activate => (
-            "Control/UpdateNode",
+            Rpc::UpdateNode,
             "Activate",
             format!("node update --availability active {word}"),
             "The node takes new tasks again.",
         ),
         ActionKind::BackUp => (
-            "Volumes/BackUpVolume",
+            Rpc::BackUpVolume,
             "Back up",
             format!("volume backup {word}"),
             "The volume is copied to its store. Its backup method may pause or stop the task \

@@ -1,6 +1,7 @@
 //! The document that every URL returns, and the navigation around a page.
 
 use maud::{DOCTYPE, Markup, html};
+use muster_proto::rights::Rpc;
 use muster_types::access::AccessRole;
 
 use crate::{location::path, view::View};
@@ -73,7 +74,7 @@ pub(crate) fn around(view: &View<'_>, page: &Markup) -> Markup {
             }
             nav aria-label="Sections" {
                 @for (segment, title) in SECTIONS {
-                    @if segment != "audit" || view.may("Audit/ListAudit") {
+                    @if segment != "audit" || view.may(Rpc::ListAudit) {
                         a href=(path(&[segment])) aria-current=[(segment == current).then_some("page")] {
                             (title)
                             @if segment.is_empty() && !view.problems.is_empty() {

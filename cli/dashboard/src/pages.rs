@@ -9,6 +9,7 @@ mod stacks;
 mod volumes;
 
 use maud::{Markup, html};
+use muster_proto::rights::Rpc;
 use muster_types::show::counted;
 
 use crate::{
@@ -31,7 +32,7 @@ pub(crate) fn render(view: &View<'_>) -> Markup {
         ["volumes", name] => volumes::one(view, name),
         ["routes"] => Some(routes::list(view)),
         ["events"] => Some(history::events(view)),
-        ["audit"] if view.may("Audit/ListAudit") => Some(history::audit(view)),
+        ["audit"] if view.may(Rpc::ListAudit) => Some(history::audit(view)),
         _ => None,
     };
     page.unwrap_or_else(|| html! {

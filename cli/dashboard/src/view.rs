@@ -19,7 +19,7 @@ use muster_cli::{
     environment::{CommandEnvironment, ProcessEnvironment},
     error::Error,
 };
-use muster_proto::{rights, v1};
+use muster_proto::{rights::Rpc, v1};
 use muster_types::{access::AccessRole, lock::MutexExt, problem::Problem, time::Timestamp};
 use serde_json::{Value, json};
 use tokio::{
@@ -185,8 +185,8 @@ impl ResultSlot {
 }
 
 impl View<'_> {
-    pub(crate) fn may(&self, rpc: &str) -> bool {
-        AccessRole::try_from(self.access.role()).is_ok_and(|role| rights::allows(role, rpc))
+    pub(crate) fn may(&self, rpc: Rpc) -> bool {
+        AccessRole::try_from(self.access.role()).is_ok_and(|role| rpc.allows(role))
     }
 
     /// Returns the newest result of the job with this key, and starts the job unless it runs.

@@ -221,7 +221,7 @@ pub fn rpcs() -> impl Iterator<Item = String> {
         .map(|(service, method, _)| format!("{service}/{method}"))
         .chain(
             rights::all()
-                .map(|right| format!("muster.v1.{}", right.rpc))
+                .map(|right| format!("muster.v1.{}", right.rpc.name()))
                 .filter(|rpc| audience(rpc) == Some(Audience::Users)),
         )
 }

@@ -11,6 +11,7 @@ mod responses;
 
 use std::{
     convert::Infallible,
+    ops::ControlFlow,
     sync::Arc,
     task::{Context, Poll},
 };
@@ -28,7 +29,7 @@ use muster_types::{
 use tonic::{Code, Status, body::Body, server::NamedService};
 use tower::{Service, ServiceExt, util::BoxCloneSyncService};
 
-use self::objects::RequestCheck;
+use self::{objects::RequestCheck, requests::CheckedRequest};
 use super::{
     audit::Auditor,
     authorization::{Caller, CallerName},
@@ -102,7 +103,8 @@ impl Auditor {
         Box::pin(async move {
             let mut call = self.handle.new_call("", right.action);
             let request = match self.admit(&mut right, request, &mut call).await {
-                Ok(request) => request,
+                Ok(ControlFlow::Continue(request)) => request,
+                Ok(ControlFlow::Break(response)) => return Ok(response),
                 Err(rejection) => {
                     if rejection.code() == Code::PermissionDenied {
                         self.deny(call, rejection.message()).await;
@@ -152,13 +154,13 @@ impl Auditor {
         })
     }
 
-    /// Describes the call, and returns the request as its handler may see it.
+    /// Describes the call, and returns the request as its handler may see it, or the response to a repetition.
     async fn admit(
         &self,
         right: &mut Right,
         request: http::Request<Body>,
         call: &mut AuditedCall,
-    ) -> Result<http::Request<Body>, Status> {
+    ) -> Result<ControlFlow<http::Response<Body>, http::Request<Body>>, Status> {
         let (mut parts, body) = request.into_parts();
         let (message, rest) = frames::first(body).await?;
         let name = parts
@@ -204,12 +206,11 @@ impl Auditor {
             .headers
             .get(REQUEST_ID_METADATA)
             .and_then(|id| id.to_str().ok()?.parse().ok());
-        let message = replica.read(|state| {
-            let is_repeated = id.is_some_and(|id| state.first_outcome(id).is_some());
-            let checked = requests::check(
-                &mut RequestCheck::new(state, token.as_ref(), right, call, is_repeated),
-                message,
-            );
+        let checked = replica.read(|state| {
+            let first = id.and_then(|id| state.first_outcome(id));
+            let is_repeated = first.is_some();
+            let mut check = RequestCheck::new(state, token.as_ref(), right, call);
+            let checked = requests::check(&mut check, message, first);
             if is_repeated && right.effect == CallEffect::Change {
                 // The first attempt has the record. A further command carries its own.
                 right.effect = CallEffect::Read;
@@ -219,9 +220,12 @@ impl Auditor {
         if let Some(token) = token {
             parts.extensions.insert(token);
         }
-        Ok(http::Request::from_parts(
-            parts,
-            frames::prepend(&message, rest),
-        ))
+        Ok(match checked {
+            CheckedRequest::Passed(message) => {
+                let body = frames::prepend(&message, rest);
+                ControlFlow::Continue(http::Request::from_parts(parts, body))
+            }
+            CheckedRequest::Repeated(message) => ControlFlow::Break(frames::response(&message)),
+        })
     }
 }

@@ -2,6 +2,7 @@
 
 use http::{Method, Request, StatusCode};
 use hyper::body::Incoming;
+use muster_proto::rights::Rpc;
 use muster_types::file::FileKind;
 
 use crate::{
@@ -60,31 +61,29 @@ fn reads(call: &Call) -> bool {
             "containers" | "exec" | "images" | "volumes" | "plugins" | "system",
             ..,
         ] if !is_plain => return false,
-        ["containers", _, "logs"] | ["services" | "tasks", _, "logs"] => "Control/ServiceLogs",
-        ["containers", _, "stats" | "top"] | ["system", "df"] | ["metrics", ..] => {
-            "Containers/Stats"
-        }
+        ["containers", _, "logs"] | ["services" | "tasks", _, "logs"] => Rpc::ServiceLogs,
+        ["containers", _, "stats" | "top"] | ["system", "df"] | ["metrics", ..] => Rpc::Stats,
         ["containers", "json"]
         | ["containers", _, "json" | "changes"]
         | ["exec", _, "json"]
-        | ["tasks", ..] => "Control/ListTasks",
+        | ["tasks", ..] => Rpc::ListTasks,
         ["images" | "plugins", .., "json"]
         | ["images", .., "history"]
         | ["plugins"]
-        | ["nodes", ..] => "Control/GetNode",
-        ["volumes"] | ["volumes", _] => "Volumes/ListVolumes",
-        ["swarm", "unlockkey"] => "Control/GetUnlockKey",
-        ["swarm", ..] => "Control/GetCluster",
-        ["_ping" | "version" | "info", ..] => "Local/Info",
-        ["events", ..] => "Events/Watch",
-        ["services", ..] => "Control/ListServices",
-        ["networks", ..] => "Control/ListNetworks",
-        ["secrets" | "configs", ..] => "Control/ListFiles",
+        | ["nodes", ..] => Rpc::GetNode,
+        ["volumes"] | ["volumes", _] => Rpc::ListVolumes,
+        ["swarm", "unlockkey"] => Rpc::GetUnlockKey,
+        ["swarm", ..] => Rpc::GetCluster,
+        ["_ping" | "version" | "info", ..] => Rpc::Info,
+        ["events", ..] => Rpc::Watch,
+        ["services", ..] => Rpc::ListServices,
+        ["networks", ..] => Rpc::ListNetworks,
+        ["secrets" | "configs", ..] => Rpc::ListFiles,
         // The rest reads files of containers, or uses the cluster's registry credentials.
         _ => return false,
     };
     matches!(call.method, Method::GET | Method::HEAD)
-        && muster_proto::rights::allows(muster_types::access::AccessRole::Viewer, rpc)
+        && rpc.allows(muster_types::access::AccessRole::Viewer)
 }
 
 fn begins_with(call: &Call, known: &[&str]) -> bool {

@@ -7,6 +7,7 @@ use muster_cli::{
     format::text::Truncate,
     object::{service::Service, task::Task},
 };
+use muster_proto::rights::Rpc;
 use muster_proto::v1::{self, task_overview::Phase};
 use muster_types::{
     mount::MountSource, problem::SubjectKind, rollout::RolloutState, service::Mode, show,
@@ -149,10 +150,7 @@ pub(super) fn one(view: &View<'_>, name: &str, tab: &[&str]) -> Option<Markup> {
             is_summary,
         )
     };
-    let (concerns, may_exec) = (
-        is_about(SubjectKind::Service, name),
-        view.may("Containers/Exec"),
-    );
+    let (concerns, may_exec) = (is_about(SubjectKind::Service, name), view.may(Rpc::Exec));
     let body = match tab {
         [] => html! {
             @let usage = chart::usage(view, &[summary], "");

@@ -58,6 +58,21 @@ pub(super) fn prepend(message: &[u8], BodyRest(buffered, body): BodyRest) -> Bod
     ))
 }
 
+/// Returns the successful response of a call with one message.
+pub(super) fn response(message: &[u8]) -> http::Response<Body> {
+    let (mut data, mut trailers) = (BytesMut::new(), http::HeaderMap::new());
+    put(&mut data, message);
+    trailers.insert(Status::GRPC_STATUS, http::HeaderValue::from_static("0"));
+    let frames = [Frame::data(data.freeze()), Frame::trailers(trailers)];
+    let body = StreamBody::new(stream::iter(frames.map(Ok::<_, Status>)));
+    let mut response = http::Response::new(Body::new(body));
+    let kind = http::HeaderValue::from_static("application/grpc");
+    response
+        .headers_mut()
+        .insert(http::header::CONTENT_TYPE, kind);
+    response
+}
+
 pub(super) fn map(
     body: Body,
     change: impl Fn(Bytes) -> Result<Bytes, Status> + Send + 'static,

@@ -39,8 +39,6 @@ pub(super) struct RequestCheck<'a> {
     pub(super) token: Option<&'a AccessToken>,
     pub(super) right: &'a mut Right,
     pub(super) call: &'a mut AuditedCall,
-    /// Whether the request's id has an outcome. The handler of a change then only returns that.
-    pub(super) is_repeated: bool,
     policy: Option<PolicyCheck<'a>>,
 }
 
@@ -64,14 +62,12 @@ impl<'a> RequestCheck<'a> {
         token: Option<&'a AccessToken>,
         right: &'a mut Right,
         call: &'a mut AuditedCall,
-        is_repeated: bool,
     ) -> Self {
         Self {
             state,
             token: token.filter(|token| token.role < AccessRole::Admin),
             right,
             call,
-            is_repeated,
             policy: None,
         }
     }

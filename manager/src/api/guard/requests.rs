@@ -1,8 +1,8 @@
 //! The check of each RPC's request. An RPC without an arm here is denied to every role but admin.
 
 use bytes::Bytes;
-use muster_core::{operations::backups, state::BackupSubject};
-use muster_proto::{rights::CallEffect, v1};
+use muster_core::{command::CommandOutcome, operations::backups, state::BackupSubject};
+use muster_proto::{rights::Rpc, v1};
 use muster_types::{
     access::{AccessRole, EVERY_STACK, Grant, GrantKind},
     stack::owner,
@@ -16,51 +16,43 @@ use crate::{
     status,
 };
 
-/// Returns the message for the handler.
-pub(super) fn check(check: &mut RequestCheck<'_>, mut message: Bytes) -> Result<Bytes, Status> {
-    let verdict = dispatch(check, &mut message);
-    check.role(check.right.role, &format!("`{}`", check.call.action))?;
-    match verdict {
-        // The handler reports the mistakes of a caller that may do everything.
-        _ if check.token.is_none() => {}
-        // The first attempt has removed or changed the object. The empty request cannot reach another one.
-        Err(error)
-            if check.is_repeated
-                && check.right.effect == CallEffect::Change
-                && matches!(error.code(), Code::NotFound | Code::Aborted) =>
-        {
-            return repetition(check.right.rpc).ok_or(error);
-        }
-        verdict => verdict.and_then(|()| check.check_grants())?,
-    }
-    Ok(message)
+#[derive(Debug)]
+pub(super) enum CheckedRequest {
+    /// The message for the handler.
+    Passed(Bytes),
+    /// The response of the first attempt, which has removed or changed the object.
+    Repeated(Bytes),
 }
 
-/// Returns a request that names no object, and for which the handler returns the outcome of the first attempt.
-fn repetition(rpc: &str) -> Option<Bytes> {
-    let spec = Some((&muster_types::service::ServiceSpec::new("none", "none")).into());
-    match rpc {
-        "Control/RemoveService" | "Control/RollbackService" | "Control/RemoveNetwork" => {
-            Some(Bytes::new())
+pub(super) fn check(
+    check: &mut RequestCheck<'_>,
+    mut message: Bytes,
+    first: Option<CommandOutcome>,
+) -> Result<CheckedRequest, Status> {
+    let verdict = dispatch(check, &mut message);
+    check.role(check.right.role, &format!("`{}`", check.call.action))?;
+    match (verdict, first) {
+        // The handler reports the mistakes of a caller that may do everything.
+        _ if check.token.is_none() => {}
+        (Err(error), Some(first)) if matches!(error.code(), Code::NotFound | Code::Aborted) => {
+            return repetition(check.right.rpc, first).unwrap_or(Err(error));
         }
-        "Control/RemoveFile" => Some(
-            v1::RemoveFileRequest {
-                kind: v1::FileKind::Secret.into(),
-                file: String::new(),
-            }
-            .encode_to_vec()
-            .into(),
-        ),
-        "Control/UpdateService" => Some(
-            v1::UpdateServiceRequest {
-                spec,
-                ..Default::default()
-            }
-            .encode_to_vec()
-            .into(),
-        ),
-        _ => None,
+        (verdict, _) => verdict.and_then(|()| check.check_grants())?,
     }
+    Ok(CheckedRequest::Passed(message))
+}
+
+fn repetition(rpc: Rpc, first: CommandOutcome) -> Option<Result<CheckedRequest, Status>> {
+    let response: fn(u64) -> Vec<u8> = match rpc {
+        Rpc::RemoveService | Rpc::RemoveNetwork | Rpc::RemoveFile => |_| Vec::new(),
+        Rpc::UpdateService | Rpc::RollbackService => |version| {
+            let warnings = Vec::new();
+            v1::UpdateServiceResponse { version, warnings }.encode_to_vec()
+        },
+        _ => return None,
+    };
+    let version = status::accepted(first);
+    Some(version.map(|version| CheckedRequest::Repeated(response(version.0).into())))
 }
 
 #[expect(clippy::too_many_lines, reason = "one arm for each RPC")]
@@ -76,79 +68,79 @@ fn dispatch(check: &mut RequestCheck<'_>, message: &mut Bytes) -> Verdict {
         }};
     }
     match check.right.rpc {
-        "Control/CreateService" => with!(|it: CreateServiceRequest| check.create_service(it)),
-        "Control/UpdateService" => with!(|it: UpdateServiceRequest| check.update_service(it)),
-        "Control/RollbackService" => {
+        Rpc::CreateService => with!(|it: CreateServiceRequest| check.create_service(it)),
+        Rpc::UpdateService => with!(|it: UpdateServiceRequest| check.update_service(it)),
+        Rpc::RollbackService => {
             with!(|it: RollbackServiceRequest| check.roll_back_service(it))
         }
-        "Control/PreviewServices" => with!(|it: PreviewServicesRequest| preview(check, it)),
-        "Control/PauseRollout" | "Control/ResumeRollout" | "Control/PromoteService" => {
+        Rpc::PreviewServices => with!(|it: PreviewServicesRequest| preview(check, it)),
+        Rpc::PauseRollout | Rpc::ResumeRollout | Rpc::PromoteService => {
             with!(|it: SteerRolloutRequest| check.service(&mut it.id))
         }
-        "Control/RemoveService" => with!(|it: RemoveServiceRequest| check.service(&mut it.id)),
-        "Control/GetService" => with!(|it: GetServiceRequest| check.service(&mut it.service)),
-        "Control/WatchService" => with!(|it: WatchServiceRequest| check.service(&mut it.service)),
-        "Control/ListTasks" => with!(|it: ListTasksRequest| (!it.service_id.is_empty())
+        Rpc::RemoveService => with!(|it: RemoveServiceRequest| check.service(&mut it.id)),
+        Rpc::GetService => with!(|it: GetServiceRequest| check.service(&mut it.service)),
+        Rpc::WatchService => with!(|it: WatchServiceRequest| check.service(&mut it.service)),
+        Rpc::ListTasks => with!(|it: ListTasksRequest| (!it.service_id.is_empty())
             .then(|| check.service(&mut it.service_id))
             .transpose()),
-        "Control/ServiceLogs" => with!(|it: ServiceLogsRequest| if it.stack.is_empty() {
+        Rpc::ServiceLogs => with!(|it: ServiceLogsRequest| if it.stack.is_empty() {
             check.service(&mut it.service_id).map(drop)
         } else {
             check.stack(&it.stack)
         }),
-        "Control/CreateNetwork" => with!(|it: CreateNetworkRequest| {
+        Rpc::CreateNetwork => with!(|it: CreateNetworkRequest| {
             let spec = it.spec.get_or_insert_default();
             check.new_object(&spec.name, &mut spec.labels)?;
             check.new_network(spec)
         }),
-        "Control/RemoveNetwork" => {
+        Rpc::RemoveNetwork => {
             with!(|it: RemoveNetworkRequest| network(check, &mut it.network))
         }
-        "Control/GetNetwork" => with!(|it: GetNetworkRequest| network(check, &mut it.network)),
-        "Control/CreateFile" => with!(|it: CreateFileRequest| {
+        Rpc::GetNetwork => with!(|it: GetNetworkRequest| network(check, &mut it.network)),
+        Rpc::CreateFile => with!(|it: CreateFileRequest| {
             let spec = it.spec.get_or_insert_default();
             check.file_kind(spec.kind())?;
             check.new_object(&spec.name, &mut spec.labels)
         }),
-        "Control/UpdateFile" => {
+        Rpc::UpdateFile => {
             with!(|it: UpdateFileRequest| check.file(it.kind(), &mut it.file, Some(&it.labels)))
         }
-        "Control/RemoveFile" => {
+        Rpc::RemoveFile => {
             with!(|it: RemoveFileRequest| check.file(it.kind(), &mut it.file, None))
         }
-        "Control/GetFile" => with!(|it: GetFileRequest| check.file(it.kind(), &mut it.file, None)),
-        "Jobs/ListJobs" => with!(|it: JobRequest| (!it.service.is_empty())
+        Rpc::GetFile => with!(|it: GetFileRequest| check.file(it.kind(), &mut it.file, None)),
+        Rpc::ListJobs => with!(|it: JobRequest| (!it.service.is_empty())
             .then(|| check.service(&mut it.service))
             .transpose()),
-        "Jobs/StartJob" | "Jobs/StopJob" | "Jobs/PauseJob" | "Jobs/ResumeJob" | "Jobs/KeepRun" => {
+        Rpc::StartJob | Rpc::StopJob | Rpc::PauseJob | Rpc::ResumeJob | Rpc::KeepRun => {
             with!(|it: JobRequest| check.service(&mut it.service))
         }
-        "Jobs/CreateRun" => with!(|it: JobRequest| check
+        Rpc::CreateRun => with!(|it: JobRequest| check
             .service(&mut it.service)
             .map(|service| check.policy().map(|policy| policy.present(&service.spec)))),
-        "ClusterImages/BeginPush" | "ClusterImages/FinishPush" => with!(|it: PushRequest| {
+        Rpc::BeginPush | Rpc::FinishPush => with!(|it: PushRequest| {
             check
                 .policy()
                 .into_iter()
                 .for_each(|policy| policy.image(&it.name));
             check.name(&it.name)
         }),
-        "ClusterImages/RemoveClusterImages" => {
+        Rpc::RemoveClusterImages => {
             with!(|it: ImageNames| check.name(&it.names.join(" ")))
         }
-        "Containers/Exec" => with!(|it: ExecInput| command(check, it)),
-        "Stacks/PlanStack" | "Stacks/DeployStack" => {
+        Rpc::Exec => with!(|it: ExecInput| command(check, it)),
+        Rpc::PlanStack | Rpc::DeployStack => {
             with!(|it: DeployStackRequest| check.deploy(it))
         }
-        "Stacks/WatchStack" => with!(|it: WatchStackRequest| check.stack(&it.stack)),
-        "Stacks/ForgetStack" => with!(|it: ForgetStackRequest| check.stack(&it.stack)),
-        "Overview/CompareRevision" => with!(|it: CompareRevisionRequest| check.stack(&it.stack)),
-        "Overview/GetUsage" => with!(|it: UsageRequest| it
+        Rpc::WatchStack => with!(|it: WatchStackRequest| check.stack(&it.stack)),
+        Rpc::ForgetStack => with!(|it: ForgetStackRequest| check.stack(&it.stack)),
+        Rpc::CompareRevision => with!(|it: CompareRevisionRequest| check.stack(&it.stack)),
+        Rpc::GetUsage => with!(|it: UsageRequest| it
             .service_ids
             .iter_mut()
             .try_for_each(|id| check.service(id).map(drop))),
-        "Access/ListGrants" => with!(|it: AccessObjectName| check.stack(&it.name)),
-        "Volumes/CreateVolume" => with!(|it: CreateClusterVolumeRequest| {
+        Rpc::ListGrants => with!(|it: AccessObjectName| check.stack(&it.name)),
+        Rpc::CreateVolume => with!(|it: CreateClusterVolumeRequest| {
             let verdict = check.new_object(&it.name, &mut it.labels);
             // A service of another stack may be about to create it.
             check.policy().into_iter().for_each(|policy| {
@@ -156,10 +148,10 @@ fn dispatch(check: &mut RequestCheck<'_>, message: &mut Bytes) -> Verdict {
             });
             verdict
         }),
-        "Volumes/DeleteVolume" => with!(|it: DeleteVolumeRequest| check.volume(&it.name)),
-        "Volumes/ListBackups" => with!(|it: ListBackupsRequest| check.volume(&it.name)),
-        "Volumes/BackUpVolume" => with!(|it: BackUpVolumeRequest| backup(check, it)),
-        "Volumes/GetVolumeOperation" => with!(|it: GetVolumeOperationRequest| {
+        Rpc::DeleteVolume => with!(|it: DeleteVolumeRequest| check.volume(&it.name)),
+        Rpc::ListBackups => with!(|it: ListBackupsRequest| check.volume(&it.name)),
+        Rpc::BackUpVolume => with!(|it: BackUpVolumeRequest| backup(check, it)),
+        Rpc::GetVolumeOperation => with!(|it: GetVolumeOperationRequest| {
             let row = it
                 .id
                 .parse()
@@ -171,46 +163,46 @@ fn dispatch(check: &mut RequestCheck<'_>, message: &mut Bytes) -> Verdict {
         }),
 
         // These name no object of a stack. Their responses are filtered.
-        "Control/ListServices"
-        | "Control/ListNetworks"
-        | "Control/ListFiles"
-        | "Control/ListProblems"
-        | "Control/GetNode"
-        | "Control/ListNodes"
-        | "Control/GetCluster"
-        | "Containers/Stats"
-        | "ClusterImages/ListClusterImages"
-        | "ClusterImages/LocateImages"
-        | "ImageData/PutBlob"
-        | "Events/Watch"
-        | "Stacks/ListStacks"
-        | "Volumes/ListVolumes"
-        | "Routes/ListRoutes"
-        | "Routes/GetRoutingSettings"
-        | "Routes/ListCertificates"
-        | "Routes/GetLocalRoot"
-        | "Overview/WatchOverview"
-        | "Access/GetAccess"
-        | "Access/CreateLogin"
-        | "Access/OpenSession"
-        | "Access/CloseSession" => {}
+        Rpc::ListServices
+        | Rpc::ListNetworks
+        | Rpc::ListFiles
+        | Rpc::ListProblems
+        | Rpc::GetNode
+        | Rpc::ListNodes
+        | Rpc::GetCluster
+        | Rpc::Stats
+        | Rpc::ListClusterImages
+        | Rpc::LocateImages
+        | Rpc::PutBlob
+        | Rpc::Watch
+        | Rpc::ListStacks
+        | Rpc::ListVolumes
+        | Rpc::ListRoutes
+        | Rpc::GetRoutingSettings
+        | Rpc::ListCertificates
+        | Rpc::GetLocalRoot
+        | Rpc::WatchOverview
+        | Rpc::GetAccess
+        | Rpc::CreateLogin
+        | Rpc::OpenSession
+        | Rpc::CloseSession => {}
 
         // These are for admins, and are only described.
-        "Control/UpdateNode" => with!(|it: UpdateNodeRequest| {
+        Rpc::UpdateNode => with!(|it: UpdateNodeRequest| {
             let availability = muster_types::node::Availability::try_from(it.availability());
             check.call.detail = availability
                 .map(|it| format!("availability {it}"))
                 .unwrap_or_default();
             check.node(&it.node)
         }),
-        "Control/RemoveNode" => with!(|it: RemoveNodeRequest| check.node(&it.node)),
-        "Control/StoreLogin" => {
+        Rpc::RemoveNode => with!(|it: RemoveNodeRequest| check.node(&it.node)),
+        Rpc::StoreLogin => {
             with!(|it: StoreLoginRequest| check.name(&it.login.get_or_insert_default().registry))
         }
-        "Control/RemoveLogin" => with!(|it: RemoveLoginRequest| check.name(&it.registry)),
-        "Control/Rebalance" => with!(|it: RebalanceRequest| check.read_only_if(it.dry_run)),
-        "Control/RotateCa" => with!(|it: RotateCaRequest| check.read_only_if(!it.begin)),
-        "Control/GetJoinToken" => with!(|it: GetJoinTokenRequest| {
+        Rpc::RemoveLogin => with!(|it: RemoveLoginRequest| check.name(&it.registry)),
+        Rpc::Rebalance => with!(|it: RebalanceRequest| check.read_only_if(it.dry_run)),
+        Rpc::RotateCa => with!(|it: RotateCaRequest| check.read_only_if(!it.begin)),
+        Rpc::GetJoinToken => with!(|it: GetJoinTokenRequest| {
             check.call.detail.extend(it.rotate.then_some("rotated"));
             check.name(if it.role() == v1::Role::Manager {
                 "manager"
@@ -218,32 +210,32 @@ fn dispatch(check: &mut RequestCheck<'_>, message: &mut Bytes) -> Verdict {
                 "worker"
             })
         }),
-        "Control/GetUnlockKey" => with!(|it: GetUnlockKeyRequest| check.name(match it.change() {
+        Rpc::GetUnlockKey => with!(|it: GetUnlockKeyRequest| check.name(match it.change() {
             v1::LockChange::Unspecified => "",
             v1::LockChange::On => "autolock on",
             v1::LockChange::Off => "autolock off",
             v1::LockChange::Rotate => "rotation",
         })),
-        "Routes/RemoveCertificate" | "Routes/RenewCertificate" => {
+        Rpc::RemoveCertificate | Rpc::RenewCertificate => {
             with!(|it: CertificateRequest| check.name(&it.name))
         }
-        "Routes/UpdateRoutingSettings" => check.name("routes")?,
-        "Volumes/ReplaceVolume" => with!(|it: ReplaceVolumeRequest| check.volume(&it.name)),
-        "Volumes/UpdateVolumes" => {
+        Rpc::UpdateRoutingSettings => check.name("routes")?,
+        Rpc::ReplaceVolume => with!(|it: ReplaceVolumeRequest| check.volume(&it.name)),
+        Rpc::UpdateVolumes => {
             with!(|it: UpdateVolumesRequest| check.name(&it.names.join(",")))
         }
-        "Volumes/MoveVolume" => with!(|it: MoveVolumeRequest| check.volume(&it.name)),
-        "Volumes/RestoreVolume" => with!(|it: RestoreVolumeRequest| check.volume(&it.name)),
-        "Volumes/VerifyVolume" => with!(|it: VerifyVolumeRequest| verification(check, it)),
-        "Volumes/CancelVolumeOperation" => {
+        Rpc::MoveVolume => with!(|it: MoveVolumeRequest| check.volume(&it.name)),
+        Rpc::RestoreVolume => with!(|it: RestoreVolumeRequest| check.volume(&it.name)),
+        Rpc::VerifyVolume => with!(|it: VerifyVolumeRequest| verification(check, it)),
+        Rpc::CancelVolumeOperation => {
             with!(|it: CancelVolumeOperationRequest| check.volume(&it.name))
         }
-        "Volumes/PutBackupStore" => with!(|it: PutBackupStoreRequest| check.name(&it.name)),
-        "Volumes/ReplaceOriginal" => check.name("original")?,
-        "Volumes/DeleteBackupStore" => with!(|it: DeleteBackupStoreRequest| check.name(&it.name)),
-        "VolumeData/Export" => with!(|it: ExportVolumeRequest| check.volume(&it.name)),
-        "VolumeData/Upload" => with!(|it: UploadVolumeRequest| check.volume(&it.name)),
-        "Access/UpdateAccessSettings" => with!(|it: AccessSettings| {
+        Rpc::PutBackupStore => with!(|it: PutBackupStoreRequest| check.name(&it.name)),
+        Rpc::ReplaceOriginal => check.name("original")?,
+        Rpc::DeleteBackupStore => with!(|it: DeleteBackupStoreRequest| check.name(&it.name)),
+        Rpc::Export => with!(|it: ExportVolumeRequest| check.volume(&it.name)),
+        Rpc::Upload => with!(|it: UploadVolumeRequest| check.volume(&it.name)),
+        Rpc::UpdateAccessSettings => with!(|it: AccessSettings| {
             check.call.detail.extend(
                 it.privileges
                     .as_ref()
@@ -251,13 +243,13 @@ fn dispatch(check: &mut RequestCheck<'_>, message: &mut Bytes) -> Verdict {
             );
             check.name("access")
         }),
-        "Access/CreateToken" => with!(|it: CreateTokenRequest| {
+        Rpc::CreateToken => with!(|it: CreateTokenRequest| {
             check.call.detail = AccessRole::try_from(it.role())
                 .map(|role| format!("{role} {}", it.stacks.join(",")))
                 .unwrap_or_default();
             check.name(&it.name)
         }),
-        "Access/UpdateGrants" => with!(|it: UpdateGrantsRequest| {
+        Rpc::UpdateGrants => with!(|it: UpdateGrantsRequest| {
             let grants = it
                 .grants
                 .iter()
@@ -272,8 +264,8 @@ fn dispatch(check: &mut RequestCheck<'_>, message: &mut Bytes) -> Verdict {
             .join(" ");
             check.stack(&it.stack)
         }),
-        "Access/AddWebhook" => with!(|it: Webhook| check.name(&it.name)),
-        "Access/RemoveToken" | "Access/RemoveWebhook" | "Access/TestWebhook" => {
+        Rpc::AddWebhook => with!(|it: Webhook| check.name(&it.name)),
+        Rpc::RemoveToken | Rpc::RemoveWebhook | Rpc::TestWebhook => {
             with!(|it: AccessObjectName| {
                 // A user may have pasted a token or a URL instead of its name.
                 check.name(&muster_types::access::check_name(&it.name).unwrap_or_default())

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use muster_core::state::State;
-use muster_proto::v1;
+use muster_proto::{rights::Rpc, v1};
 use muster_types::{
     access::{AccessRole, AccessToken},
     route::wildcard_of,
@@ -18,7 +18,7 @@ use crate::replica::Replica;
 const HIDDEN: &str = "(hidden)";
 
 pub(super) fn filter(
-    rpc: &str,
+    rpc: Rpc,
     message: Bytes,
     token: &AccessToken,
     replica: &Replica,
@@ -35,79 +35,79 @@ pub(super) fn filter(
         }};
     }
     Ok(match rpc {
-        "Control/GetService" => with!(|view, it: GetServiceResponse| view.service(&mut it.service)),
-        "Control/ListServices" => with!(|view, it: ListServicesResponse| it
+        Rpc::GetService => with!(|view, it: GetServiceResponse| view.service(&mut it.service)),
+        Rpc::ListServices => with!(|view, it: ListServicesResponse| it
             .services
             .retain_mut(|one| view.service(&mut one.service))),
-        "Control/WatchService" => with!(|view, it: WatchServiceResponse| {
+        Rpc::WatchService => with!(|view, it: WatchServiceResponse| {
             view.service(&mut it.service);
             view.tasks(&mut it.tasks)
         }),
-        "Control/ListTasks" => with!(|view, it: ListTasksResponse| view.tasks(&mut it.tasks)),
-        "Control/PreviewServices" => with!(|view, it: PreviewResponse| {
+        Rpc::ListTasks => with!(|view, it: ListTasksResponse| view.tasks(&mut it.tasks)),
+        Rpc::PreviewServices => with!(|view, it: PreviewResponse| {
             it.specs.iter_mut().for_each(|spec| redact(spec, token));
             view.preview(&mut it.preview)
         }),
-        "Control/GetFile" => with!(|view, it: GetFileResponse| {
+        Rpc::GetFile => with!(|view, it: GetFileResponse| {
             it.content.take_if(|_| token.role < AccessRole::Deployer);
             it.uses.retain(|user| view.has_named(&user.service_name))
         }),
-        "Stacks/PlanStack" => with!(|view, it: StackPlan| view.plan(it)),
-        "Stacks/DeployStack" => with!(|view, it: DeployStackResponse| it
+        Rpc::PlanStack => with!(|view, it: StackPlan| view.plan(it)),
+        Rpc::DeployStack => with!(|view, it: DeployStackResponse| it
             .plan
             .iter_mut()
             .for_each(|plan| view.plan(plan))),
-        "Overview/CompareRevision" => {
+        Rpc::CompareRevision => {
             with!(|view, it: CompareRevisionResponse| view.changes(&mut it.changes))
         }
-        "Events/Watch" => {
+        Rpc::Watch => {
             with!(|view, it: WatchEventsResponse| it.events.retain_mut(|event| view.event(event)))
         }
         // The remaining responses have no values.
         _ if token.stacks.is_empty() => message,
-        "Jobs/ListJobs" => {
+        Rpc::ListJobs => {
             with!(|view, it: ListJobsResponse| it.jobs.retain(|job| view.has_id(&job.id)))
         }
-        "ClusterImages/ListClusterImages" => with!(|view, it: ListClusterImagesResponse| it
+        Rpc::ListClusterImages => with!(|view, it: ListClusterImagesResponse| it
             .images
             .retain_mut(|image| {
                 let is_unused = image.services.is_empty();
                 image.services.retain(|name| view.has_named(name));
                 is_unused || !image.services.is_empty()
             })),
-        "Control/UpdateFile" => {
+        Rpc::UpdateFile => {
             with!(|view, it: UpdateFileResponse| it.services.retain(|id| view.has_id(id)))
         }
-        "Control/ListFiles" => with!(|view, it: ListFilesResponse| it
+        Rpc::ListFiles => with!(|view, it: ListFilesResponse| it
             .files
             .retain(|file| file.spec.iter().all(|spec| view.has(&spec.labels)))),
-        "Control/ListNetworks" => with!(|view, it: ListNetworksResponse| it
+        Rpc::ListNetworks => with!(|view, it: ListNetworksResponse| it
             .networks
             .retain(|one| one.spec.iter().all(|spec| view.has(&spec.labels)))),
-        "Control/GetNetwork" => with!(|view, it: GetNetworkResponse| it
+        Rpc::GetNetwork => with!(|view, it: GetNetworkResponse| it
             .services
             .retain(|one| view.has_id(&one.service_id))),
-        "Control/ListProblems" => with!(|view, it: ListProblemsResponse| {
+        Rpc::ListProblems => with!(|view, it: ListProblemsResponse| {
             view.problems(&mut it.problems);
             it.checked.iter_mut().for_each(|counts| view.counts(counts))
         }),
-        "Containers/Stats" => {
+        Rpc::Stats => {
             with!(|view, it: StatsResponse| it.tasks.retain(|usage| view.has_task(&usage.task_id)))
         }
-        "Stacks/ListStacks" => with!(|view, it: ListStacksResponse| view.stacks(&mut it.stacks)),
-        "Volumes/ListVolumes" => with!(|view, it: ListClusterVolumesResponse| it
+        Rpc::ListStacks => with!(|view, it: ListStacksResponse| view.stacks(&mut it.stacks)),
+        Rpc::ListVolumes => with!(|view, it: ListClusterVolumesResponse| it
             .volumes
             .retain_mut(|volume| view.volume(volume))),
-        "Routes/ListRoutes" => with!(|view, it: ListRoutesResponse| it
+        Rpc::ListRoutes => with!(|view, it: ListRoutesResponse| it
             .routes
             .retain(|route| view.has_named(&route.service))),
-        "Routes/ListCertificates" => {
+        Rpc::ListCertificates => {
             with!(|view, it: ListCertificatesResponse| view.certificates(&mut it.certificates))
         }
-        "Overview/GetUsage" => {
+        Rpc::GetUsage => {
             with!(|view, it: UsageHistory| it.services.retain(|id, _| view.has_id(id)))
         }
-        "Overview/WatchOverview" => with!(|view, it: ClusterOverview| {
+        Rpc::WatchOverview => with!(|view, it: ClusterOverview| {
             it.services
                 .retain(|service| token.covers(service.stack.as_deref()));
             view.stacks(&mut it.stacks);
