@@ -41,7 +41,9 @@ pub fn error(status: Status) -> Error {
 #[must_use]
 pub fn lines(preview: &v1::Preview) -> Vec<String> {
     let services = preview.tasks.chunk_by(|a, b| a.service == b.service);
-    let mut lines: Vec<String> = services.flat_map(service_lines).collect();
+    let hooks = preview.before_update.iter();
+    let hooks = hooks.map(|service| format!("run     before_update of {}", one_line(service)));
+    let mut lines: Vec<String> = hooks.chain(services.flat_map(service_lines)).collect();
     if preview.is_partial {
         lines.push("the change is too large to simulate completely; more tasks may change".into());
     } else if lines.is_empty() {
@@ -117,7 +119,11 @@ mod tests {
     }
 
     fn shown(tasks: Vec<v1::TaskChange>, is_partial: bool) -> Vec<String> {
-        lines(&v1::Preview { tasks, is_partial })
+        lines(&v1::Preview {
+            tasks,
+            is_partial,
+            before_update: Vec::new(),
+        })
     }
 
     #[test]

@@ -209,6 +209,9 @@ impl AccessGateway {
                 .or_else(|_| text.parse().map(|token: PrintedToken| token.bearer))
                 .ok()
         });
+        if let Some(name) = bearer.and_then(|bearer| self.manager.name_of(bearer)) {
+            call.by = name;
+        }
         let token = self.manager.authenticate(bearer).await?;
         call.by.clone_from(&token.name);
         let expected = match (client.is_dashboard, path) {

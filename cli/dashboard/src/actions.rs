@@ -172,6 +172,7 @@ pub(crate) async fn run(
             let request = v1::DeployStackRequest {
                 stack: name,
                 target: Some(v1::deploy_stack_request::Target::RollbackTo(number)),
+                restore_secrets: false,
             };
             (
                 "rollback",

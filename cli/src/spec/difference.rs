@@ -4,6 +4,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use muster_types::{
     endpoint::{PortConfig, PublishMode},
+    pin,
     service::ServiceSpec,
     show,
 };
@@ -16,7 +17,17 @@ const VALUE_CHARS_MAX: usize = 60;
 
 #[must_use]
 pub fn services(before: &ServiceSpec, after: &ServiceSpec) -> Vec<String> {
-    differences(&leaves(before), &leaves(after))
+    let mut lines = differences(&leaves(before), &leaves(after));
+    // Another name says enough, and a dry run may not know its digest.
+    let (old, new) = (&before.task.container, &after.task.container);
+    if old.image == new.image && old.pin != new.pin {
+        let [old, new] = [old, new].map(|container| {
+            let digest = pin::digest_of(container);
+            digest.map(|digest| pin::short_digest(&digest).to_owned())
+        });
+        lines.push(line("Digest", old.as_ref(), new.as_ref()));
+    }
+    lines
 }
 
 fn differences(before: &BTreeMap<String, String>, after: &BTreeMap<String, String>) -> Vec<String> {

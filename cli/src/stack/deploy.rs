@@ -103,6 +103,7 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     let request = v1::DeployStackRequest {
         stack: stack.name.clone(),
         target: Some(Target::Spec(spec(&stack, &args, &credentials))),
+        restore_secrets: false,
     };
     if request.encoded_len() > REQUEST_BYTES_MAX {
         let [size, max] =

@@ -4,7 +4,7 @@ use muster_proto::v1::{
     self,
     stack_revision::{Cause, Status},
 };
-use muster_types::time::Timestamp;
+use muster_types::{pin::short_digest, time::Timestamp};
 
 use super::objects;
 use crate::{
@@ -26,7 +26,7 @@ use crate::{
 pub struct Args {
     #[command(flatten)]
     pub shape: ListFlags,
-    /// Show all changed services and whole errors
+    /// Show all changed services, all digests and whole errors
     #[arg(long)]
     pub no_trunc: bool,
     /// Name of the stack
@@ -40,12 +40,15 @@ const COLUMNS: &[Column] = &[
     Column::new("Cause", "CAUSE"),
     Column::new("Status", "STATUS"),
     Column::new("Changed", "CHANGED"),
+    Column::new("Author", "AUTHOR"),
+    Column::new("Digests", "DIGESTS"),
     Column::new("Error", "ERROR"),
     Column::on_request("Images", "IMAGES"),
 ];
 
 /// Limits of a cell in the table for people.
 const CHANGED_MAX: usize = 4;
+const DIGESTS_MAX: usize = 2;
 const ERROR_CHARS_MAX: usize = 60;
 
 pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
@@ -70,10 +73,9 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     }
     let now = context.environment.now();
     let rows = |is_short| {
-        stack
-            .revisions
-            .iter()
-            .map(move |one| row(name, one, now, is_short))
+        let earlier = std::iter::once(None).chain(stack.revisions.iter().map(Some));
+        let pairs = stack.revisions.iter().zip(earlier);
+        pairs.map(move |(one, earlier)| row(name, one, earlier, now, is_short))
     };
     let table = rows(!args.no_trunc).map(|row| list::in_table(COLUMNS, row));
     let table = std::iter::once(list::in_table(COLUMNS, list::titles(COLUMNS))).chain(table);
@@ -94,19 +96,38 @@ pub fn status(revision: &v1::StackRevision) -> &'static str {
     }
 }
 
-fn row(stack: &str, revision: &v1::StackRevision, now: Timestamp, is_short: bool) -> Vec<String> {
+/// The short form has only the digests that differ from the revision before.
+fn row(
+    stack: &str,
+    revision: &v1::StackRevision,
+    earlier: Option<&v1::StackRevision>,
+    now: Timestamp,
+    is_short: bool,
+) -> Vec<String> {
     let failure = revision.failure.as_ref();
     let error = text::one_line(failure.map_or("", |failure| &failure.summary));
-    let (changed, error) = if is_short {
+    let digest = |name: &str, digest: &str, pushed_at: Option<u64>| {
+        let pushed = pushed_at.map(|time| ago(Timestamp::from_millis(time), now));
+        let pushed = pushed.map(|age| format!(" (pushed {age})"));
+        format!("{name}={digest}{}", pushed.unwrap_or_default())
+    };
+    let digests = revision.digests.iter();
+    let (changed, digests, error) = if is_short {
         let prefix = format!("{stack}_");
         let short = |name: &String| name.strip_prefix(&prefix).unwrap_or(name).to_owned();
         let names: Vec<String> = revision.changed.iter().map(short).collect();
+        let new = digests
+            .filter(|(name, one)| earlier.is_none_or(|old| old.digests.get(*name) != Some(*one)))
+            .map(|(name, one)| digest(&short(name), short_digest(&one.digest), one.pushed_at));
         (
             listed(&names, CHANGED_MAX),
+            listed(&Vec::from_iter(new), DIGESTS_MAX),
             text::cut(&error, ERROR_CHARS_MAX),
         )
     } else {
-        (revision.changed.join(", "), error)
+        let all = digests.map(|(name, one)| digest(name, &one.digest, one.pushed_at));
+        let digests = Vec::from_iter(all).join(", ");
+        (revision.changed.join(", "), digests, error)
     };
     vec![
         revision.number.to_string(),
@@ -114,6 +135,8 @@ fn row(stack: &str, revision: &v1::StackRevision, now: Timestamp, is_short: bool
         cause(revision),
         status(revision).to_owned(),
         changed,
+        text::one_line(&revision.author),
+        digests,
         error,
         text::labels(&revision.images),
     ]

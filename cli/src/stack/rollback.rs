@@ -17,6 +17,9 @@ use crate::{context::Context, error::Error};
 pub struct Args {
     #[command(flatten)]
     pub flags: DeploymentFlags,
+    /// Also bring back content that `muster secret update` has replaced
+    #[arg(long)]
+    pub restore_secrets: bool,
     /// Name of the stack
     #[arg(value_name = "STACK")]
     pub stack: String,
@@ -31,6 +34,7 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
         request: v1::DeployStackRequest {
             stack: args.stack,
             target: Some(Target::RollbackTo(args.revision.unwrap_or_default())),
+            restore_secrets: args.restore_secrets,
         },
         flags: args.flags,
         notes: Vec::new(),

@@ -42,6 +42,7 @@ use crate::{
     operations::settings,
     rejection::Rejection,
     state::State,
+    volumes::owners,
 };
 
 /// Position and time of the entry that is being applied.
@@ -82,6 +83,7 @@ pub fn apply_with_events(
     if entry.format >= LAST_SEEN && entry.format > state.newest_entry {
         state.newest_entry = entry.format;
         settings::follow_labels(state);
+        owners::follow_mounts(state);
     }
     if is_new_leader {
         emitted.extend(events::of_leader(state, at.term));
@@ -96,6 +98,7 @@ pub fn apply_with_events(
             state.files.collect();
             if std::mem::take(&mut touched.backup_labels) {
                 settings::follow_labels(state);
+                owners::follow_mounts(state);
             }
             touched.nodes_of_scopes(state, stamp.version());
             before.compare(state, emitted);
@@ -128,6 +131,22 @@ pub fn check_first(state: &State, command: &Command) -> Result<(), Rejection> {
     match apply(&mut state.clone(), at, &entry).0 {
         CommandOutcome::Rejected(rejection) => Err(rejection),
         CommandOutcome::Done { .. } | CommandOutcome::Partly { .. } => Ok(()),
+    }
+}
+
+/// Rejects the removal of a network, secret or config that is in use, as `apply` would. A client repeats it until the
+/// last task has stopped, and these attempts need no entries.
+pub fn check_removal(state: &State, command: &Command) -> Result<(), Rejection> {
+    if let Command::RemoveNetwork { id } = command
+        && let Some(row) = state.network(*id)
+    {
+        network::check_unused(state, row)
+    } else if let Command::RemoveFile { id } = command
+        && let Some(row) = state.file(*id)
+    {
+        file::check_unused(state, row)
+    } else {
+        Ok(())
     }
 }
 

@@ -346,6 +346,12 @@ impl Command {
             Command::Run { command, .. } if matches!(**command, RunCommand::Stop { .. }) => {
                 PROVENANCE
             }
+            Command::Stack(StackCommand::Begin(begin))
+                if !begin.author.is_empty()
+                    || matches!(begin.source, ReleaseSource::RevisionWithSecrets(..)) =>
+            {
+                PROVENANCE
+            }
             Command::Images(_) | Command::Run { .. } => DELIVERY,
             command if delivery::are_in(command) => DELIVERY,
             Command::Access(_) => ACCESS,

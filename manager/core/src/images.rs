@@ -8,8 +8,10 @@ use muster_types::{
     node::{Availability, Role},
     pin::{self, ImagePin, Resolution},
     problem::{Problem, ProblemCause, SubjectKind},
-    stack::owner,
+    service::ServiceSpec,
+    stack::{RevisionStatus, owner},
     task::TaskSpec,
+    time::Timestamp,
 };
 use serde::{Deserialize, Serialize};
 
@@ -54,6 +56,31 @@ pub fn resolve(state: &State, name: &str) -> Option<Resolution> {
             .collect(),
         ..ImagePin::Cluster(image.digest.clone()).into()
     })
+}
+
+/// Returns the image of the service's name if a revision has run it since its push, and the service was taken off it.
+#[must_use]
+pub fn rolled_back<'a>(state: &'a State, service: &ServiceSpec) -> Option<&'a ClusterImage> {
+    let image = named(state, &service.task.container.image)?;
+    let has_it = |spec: &ServiceSpec| digest_in(&spec.task) == Some(&image.digest);
+    let mut revisions = state.stack(owner(&service.labels)?)?.revisions.iter();
+    let has_run = revisions.any(|revision| {
+        // A deployment that has failed is repeated with its image, because the cause may lie elsewhere.
+        let was_wanted = [RevisionStatus::Deployed, RevisionStatus::Cancelled];
+        let earlier = revision.release.services.get(&service.name);
+        was_wanted.contains(&revision.status)
+            && revision.created_at >= image.pushed_at
+            && earlier.is_some_and(|earlier| has_it(&earlier.spec))
+    });
+    (has_run && !has_it(service)).then_some(image)
+}
+
+/// Returns the time of the last push of the image that the task runs.
+#[must_use]
+pub fn pushed_at(state: &State, task: &TaskSpec) -> Option<Timestamp> {
+    let digest = digest_in(task)?;
+    let image = state.images().iter().rfind(|image| image.digest == digest);
+    image.map(|image| image.pushed_at)
 }
 
 fn digest_in(task: &TaskSpec) -> Option<&str> {

@@ -13,8 +13,10 @@
 
 pub mod access;
 pub mod action;
+pub mod admission;
 pub mod apply;
 pub mod assign;
+pub mod change;
 pub mod cleanup;
 pub mod command;
 mod effect;

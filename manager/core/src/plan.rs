@@ -46,7 +46,7 @@ pub mod schedule;
 pub mod shutdown;
 mod slot;
 mod slot_state;
-mod unplaceable;
+pub(crate) mod unplaceable;
 mod update;
 mod view;
 pub(crate) mod words;

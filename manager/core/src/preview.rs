@@ -23,6 +23,7 @@ use std::{
 use muster_types::{
     id::{NodeId, ServiceId, TaskId},
     preview::Preview,
+    runs::HookState,
     task::{Slot, Task},
     time::Timestamp,
     version::Version,
@@ -32,7 +33,8 @@ use self::{changes::SlotChanges, timers::Timers};
 use crate::{
     apply::{TouchedObjects, apply},
     command::{
-        Command, CommandEntry, CommandOutcome, LogPosition, OperationCommand, VolumeCommand,
+        Command, CommandEntry, CommandOutcome, LogPosition, OperationCommand, RunCommand,
+        VolumeCommand,
     },
     liveness::Liveness,
     operations::{
@@ -45,6 +47,7 @@ use crate::{
         plan,
     },
     rejection::Rejection,
+    runs::{self, single},
     stack::ClusterView,
     state::State,
 };
@@ -92,6 +95,8 @@ pub struct Simulation {
     changed_services: BTreeSet<ServiceId>,
     /// The last task that completed in each slot of a job. The planner may delete its row.
     completed: BTreeMap<(ServiceId, Slot), Task>,
+    /// The job of `before_update` for each target that runs one.
+    hooks: BTreeMap<ServiceId, ServiceId>,
     work_left: usize,
     is_partial: bool,
 }
@@ -116,6 +121,7 @@ impl Simulation {
             changed_nodes: BTreeSet::new(),
             changed_services: BTreeSet::new(),
             completed: BTreeMap::new(),
+            hooks: BTreeMap::new(),
             work_left: WORK_MAX,
             is_partial: false,
         }
@@ -141,7 +147,12 @@ impl Simulation {
             let service = self.state.service(*id);
             service.is_none_or(|service| service.version == entry)
         };
-        let targets = touched.services.into_iter().filter(is_target);
+        let targets = Vec::from_iter(touched.services.into_iter().filter(is_target));
+        for service in targets.iter().filter_map(|id| self.state.service(*id)) {
+            if service.hook() == Some(&HookState::Pending) && !service.is_dormant() {
+                self.hooks.insert(service.id, single::hook_id(service));
+            }
+        }
         self.targets.extend(targets);
         match outcome {
             CommandOutcome::Done { version } | CommandOutcome::Partly { version, .. } => {
@@ -162,6 +173,8 @@ impl Simulation {
                 planned.add(self.plan_dirty());
             } else if !planned.is_nothing() {
                 self.run_agents(&mem::take(&mut planned));
+            } else if self.run_hooks() {
+                // Their commands have made services dirty.
             } else if let Some((at, due)) = self.timers.next_due(&self.state) {
                 self.now = self.now.max(at);
                 self.dirty = due;
@@ -169,6 +182,24 @@ impl Simulation {
                 break;
             }
         }
+    }
+
+    /// Takes the next step of each `before_update`, whose command succeeds. Returns false if none is due.
+    fn run_hooks(&mut self) -> bool {
+        let mut services = self.hooks.keys().filter_map(|id| self.state.service(*id));
+        if !services.any(|service| service.hook() == Some(&HookState::Pending)) {
+            return false;
+        }
+        let down = self.liveness.all_down().map(|(node, _)| node).collect();
+        let mut has_stepped = false;
+        for command in runs::agenda(&self.state, &down, self.now).commands {
+            let is_hook = matches!(&command, Command::Run { service, command }
+                if self.hooks.contains_key(service)
+                    && matches!(**command, RunCommand::StartHook | RunCommand::FinishHook { .. }));
+            has_stepped |=
+                is_hook && !matches!(self.commit(command).0, CommandOutcome::Rejected(_));
+        }
+        has_stepped
     }
 
     /// Takes the next step of the moves that a drain causes. Every copy succeeds. Returns false if none is left.
@@ -218,8 +249,13 @@ impl Simulation {
     #[must_use]
     pub fn finish(mut self) -> Preview {
         let mut changes = changes::of(&self);
+        // The job of a `before_update` is listed only if it cannot start.
+        let jobs = BTreeSet::from_iter(self.hooks.values());
+        changes.retain(|(id, _), _| !jobs.contains(id) || self.state.service(*id).is_some());
         self.remove_unrelated(&mut changes);
+        let with_hook = self.hooks.keys().filter_map(|id| self.state.service(*id));
         Preview {
+            before_update: with_hook.map(|service| service.spec.name.clone()).collect(),
             tasks: changes::named(&self, changes),
             is_partial: self.is_partial,
         }

@@ -17,13 +17,13 @@ mod driver;
 mod order;
 mod plan;
 pub(crate) mod release;
+pub(crate) mod rotation;
 mod schedule;
 mod verdict;
 
 pub use self::{
     conflict::{Conflict, PlanNote},
     driver::DeploymentDriver,
-    plan::{ClusterView, DeployRequest, StackPlan, plan_deploy, plan_rollback, rollback_target},
+    plan::{ClusterView, DeployRequest, RollbackRequest, StackPlan, plan_deploy, plan_rollback},
     release::next_pin,
-    schedule::{ObjectKind, Operation, PlannedChange},
 };

@@ -3,6 +3,7 @@
 pub mod effects;
 pub mod host_storage;
 pub(crate) mod original;
+pub mod owners;
 pub mod removal;
 
 use std::{

@@ -99,7 +99,7 @@ impl Auditor {
 
     async fn propose(&self, call: AuditedCall) -> Result<(), Status> {
         let proposed = self.handle.replica.propose_as(call.id, Command::NOTHING);
-        current_call::scope(call, proposed)
+        current_call::scope(call, None, proposed)
             .await
             .0
             .map(drop)

@@ -5,11 +5,12 @@
 //! that was acknowledged before. The read that prepares a change at a given version may skip it,
 //! because `apply` checks the version again. This module makes no decisions.
 //! [`muster_types::validate`] checks a spec, [`admission`] checks it where this host must be queried,
-//! and [`muster_core::apply`] has the final word.
+//! [`muster_core::admission`] judges each change, and [`muster_core::apply`] has the final word.
 
 mod access;
 mod admission;
 mod backup;
+mod changes;
 mod closed_ports;
 mod cluster;
 mod draining;
@@ -23,7 +24,6 @@ mod networks;
 mod nodes;
 mod older_clients;
 mod overview;
-mod practices;
 mod preview;
 mod problems;
 mod rebalance;

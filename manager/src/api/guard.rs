@@ -1,8 +1,8 @@
 //! Enforces the role and the stacks of a token, and audits the calls of all users.
 //!
 //! It wraps each service for users on the manager that serves the call, so a forwarded call is judged by the leader's
-//! state. [`requests`] checks the first message of a call, and [`responses`] removes what the token may not see. The
-//! handlers know nothing of tokens.
+//! state. [`requests`] checks the first message of a call, and [`responses`] removes what the token may not see. A
+//! change of services or stacks is only screened here. [`muster_core::admission`] judges it once it is complete.
 
 mod frames;
 mod objects;
@@ -19,6 +19,7 @@ use std::{
 use futures_util::future::BoxFuture;
 use muster_proto::{
     metadata::REQUEST_ID_METADATA,
+    rejection::RejectionReason,
     rights::{self, CallEffect, Right},
 };
 use muster_types::{
@@ -122,14 +123,18 @@ impl Auditor {
                 self.record(call.clone()).await;
             }
             let (Ok(response), has_proposed) =
-                current_call::scope(call.clone(), inner.oneshot(request)).await;
+                current_call::scope(call.clone(), token.clone(), inner.oneshot(request)).await;
             // The status is among the headers only if the call has failed.
             if let Some(failure) = Status::from_header_map(response.headers()) {
-                // The client repeats a call that has found no leader. A message can quote a value.
-                if has_token
+                // The client repeats a call that has found no leader, or that waits for tasks. A message can quote a
+                // value.
+                if failure.code() == Code::PermissionDenied && token.is_some() {
+                    self.deny(call, failure.message()).await;
+                } else if has_token
                     && right.effect != CallEffect::Read
                     && !has_proposed
                     && failure.code() != Code::Unavailable
+                    && RejectionReason::of(&failure) != Some(RejectionReason::TasksStopping)
                 {
                     self.record(AuditedCall {
                         result: AuditResult::Failed,

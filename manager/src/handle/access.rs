@@ -84,6 +84,15 @@ impl Handle {
             .unwrap_or_else(|_| Err(unknown_token()))
     }
 
+    /// Returns the name of a token whose secret is right, even if it has expired.
+    #[must_use]
+    pub fn name_of(&self, Bearer { id, secret }: Bearer) -> Option<String> {
+        self.replica.read(|state| {
+            let token = state.access().tokens.get(&id)?;
+            secret.has_hash(&token.hash).then(|| token.name.clone())
+        })
+    }
+
     /// Returns when the calls of this token have to end, with the reason.
     pub async fn revoked(&self, id: TokenId) -> Status {
         let (mut changes, mut led_at) = (self.replica.changes(), Instant::now());

@@ -9,6 +9,7 @@ impl From<&Preview> for v1::Preview {
         Self {
             tasks: domain.tasks.iter().map(Into::into).collect(),
             is_partial: domain.is_partial,
+            before_update: domain.before_update.clone(),
         }
     }
 }

@@ -87,6 +87,9 @@ pub struct StoredFile {
     /// The revision that counts as the newest, because the rollback of a stack has returned to it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restored: Option<Revision>,
+    /// The revision that `secret update` has stored last. The earlier ones may have leaked.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rotated: Option<Revision>,
 }
 
 impl StoredFile {

@@ -71,6 +71,13 @@ pub fn digest_of(spec: &ContainerSpec) -> Option<String> {
     spec.pin.as_ref().map(ToString::to_string).or_else(written)
 }
 
+/// Returns the first 12 digits of a digest.
+#[must_use]
+pub fn short_digest(digest: &str) -> &str {
+    let digits = digest.rsplit(':').next().unwrap_or(digest);
+    digits.get(..12).unwrap_or(digits)
+}
+
 /// Returns `REGISTRY/PATH:TAG`, which is equal for all spellings of an image's tag.
 #[must_use]
 pub fn full_tag(image: &str) -> String {

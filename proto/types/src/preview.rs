@@ -4,6 +4,8 @@ use crate::{task::Slot, waiting::WaitingOn};
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Preview {
+    /// The services whose `before_update` runs first. Their tasks change as listed if it succeeds.
+    pub before_update: Vec<String>,
     /// One entry for each slot that changes, in order of service name and slot. Tasks that keep
     /// their container have no entry.
     pub tasks: Vec<TaskChange>,

@@ -15,7 +15,7 @@ use crate::{
     id::ServiceId,
     network::NetworkAddress,
     registry::ServiceCredentials,
-    rollout::{Rollout, UpdateConfig},
+    rollout::{Rollout, RolloutState, UpdateConfig},
     runs::{HookState, RunSettings, ScheduleState, ServiceRole},
     task::{SettingsLevel, Slot, Task, TaskSpec, Template},
     time::Timestamp,
@@ -261,6 +261,22 @@ impl Service {
             || self
                 .schedule()
                 .is_some_and(|schedule| schedule.running().is_none())
+    }
+
+    /// Returns the service's spec, and the previous one while a rollout can still fail and restore it.
+    pub fn specs_in_use(&self) -> impl Iterator<Item = &ServiceSpec> {
+        let may_go_back = self
+            .rollout
+            .as_deref()
+            .is_some_and(|rollout| match rollout.state {
+                RolloutState::Updating | RolloutState::Paused => true,
+                RolloutState::Completed
+                | RolloutState::RollbackStarted
+                | RolloutState::RollbackPaused
+                | RolloutState::RollbackCompleted => false,
+            });
+        let previous = self.previous.as_deref().filter(|_| may_go_back);
+        std::iter::once(&self.spec).chain(previous.map(|previous| &previous.spec))
     }
 
     /// While this is set, no task of the present template starts.

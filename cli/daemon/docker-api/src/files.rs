@@ -270,6 +270,7 @@ mod tests {
     fn stored(spec: FileSpec) -> StoredFile {
         StoredFile {
             restored: None,
+            rotated: None,
             id: FileId::from_bits(7),
             version: Version(12),
             created_at: Timestamp::from_millis(1_795_305_600_000),

@@ -172,6 +172,7 @@ fn revisions(view: &View<'_>, name: &str, all: &[v1::StackRevision]) -> Markup {
             Cell::Custom(one.number, link),
             Cell::status(revision_state(one)),
             Cell::text(history::cause(one)),
+            Cell::text(one.author.clone()),
             Cell::Ago(Some(one.created_at)),
             Cell::Message(
                 one.failure
@@ -207,8 +208,11 @@ fn revisions(view: &View<'_>, name: &str, all: &[v1::StackRevision]) -> Markup {
         )
     });
     let if_empty = "Another client has deployed this stack. The next `muster stack deploy` records a revision.";
+    let columns = [
+        "Number", "Status", "Cause", "Author", "Created", "Reason", "",
+    ];
     html! {
-        (table(view, "Revisions", &["Number", "Status", "Cause", "Created", "Reason", ""], if_empty, rows.collect()))
+        (table(view, "Revisions", &columns, if_empty, rows.collect()))
         (compared.unwrap_or_default())
     }
 }

@@ -6,7 +6,7 @@ use muster_proto::v1::{
     self, TaskEffect,
     stack_change::{Kind, Operation},
 };
-use muster_types::service::ServiceSpec;
+use muster_types::{service::ServiceSpec, time::Timestamp};
 
 use crate::{
     error::Error,
@@ -47,9 +47,14 @@ pub(super) fn lines(
         let fields = before
             .zip(after)
             .map(|(before, after)| difference::services(&before, &after));
+        let pushed = change.image_pushed_at.map(Timestamp::from_millis);
+        let has_hook =
+            change.kind() == Kind::Service && preview.before_update.contains(&change.name);
         let details = fields
             .unwrap_or_default()
             .into_iter()
+            .chain(pushed.map(|time| format!("the image was pushed at {time}")))
+            .chain(has_hook.then(|| "run before_update".to_owned()))
             .chain(effects(&of_service));
         lines.extend(details.map(|detail| format!("{INDENT}{}", one_line(&detail))));
     }

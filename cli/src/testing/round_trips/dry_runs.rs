@@ -27,6 +27,7 @@ fn previewing() -> DaemonState {
     world.services.push(service("--name db db:1"));
     world.preview = Some(v1::PreviewResponse {
         preview: Some(v1::Preview {
+            before_update: Vec::new(),
             tasks: vec![task],
             is_partial: false,
         }),

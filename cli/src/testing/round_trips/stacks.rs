@@ -200,7 +200,7 @@ fn stacks_are_listed_and_removed_under_an_older_leader() {
         sshop_web000   shop_web   replicated   2/3        app:1
         exit code 0
         $ stack history shop
-        REVISION   CREATED   CAUSE     STATUS    CHANGED   ERROR
+        REVISION   CREATED   CAUSE     STATUS    CHANGED   AUTHOR    DIGESTS   ERROR
         stderr: stack shop has no revisions yet, because another client or an earlier version deployed it; the next `muster stack deploy` takes it over
         exit code 0
         $ stack rollback shop

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use muster_types::{access::AccessToken, route::wildcard_of, stack::owner};
+use muster_types::{access::AccessToken, route::wildcard_of, service::ServiceSpec, stack::owner};
 
 use crate::state::State;
 
@@ -12,6 +12,15 @@ pub(super) struct ForeignNames<'a> {
     /// In lower case. Short names are left out, because each stack resolves its own first.
     names: BTreeSet<String>,
     hosts: BTreeSet<String>,
+    specs: Vec<&'a ServiceSpec>,
+}
+
+/// Returns the names that a service has in all its networks besides its own: its short name and its host name.
+pub(super) fn implicit_names(spec: &ServiceSpec) -> impl Iterator<Item = &str> {
+    let short = spec.name_in_stack().map(|(_, short)| short);
+    short
+        .into_iter()
+        .chain(spec.task.container.hostname.as_deref())
 }
 
 impl<'a> ForeignNames<'a> {
@@ -19,6 +28,7 @@ impl<'a> ForeignNames<'a> {
         let mut all = Self::default();
         let specs = state.services().map(|service| &service.spec);
         for spec in specs.filter(|spec| !token.covers(owner(&spec.labels))) {
+            all.specs.push(spec);
             for attachment in &spec.task.networks {
                 all.networks.insert(&attachment.network);
                 let aliases = attachment
@@ -42,6 +52,24 @@ impl<'a> ForeignNames<'a> {
 
     pub(super) fn has_name(&self, name: &str) -> bool {
         self.names.contains(&name.to_ascii_lowercase())
+    }
+
+    /// Returns whether a client in the network finds one of these services under its short name or host name. A client
+    /// of the same stack is left out, because it resolves its own names first.
+    pub(super) fn resolves(&self, network: &str, name: &str) -> bool {
+        let is_in =
+            |spec: &ServiceSpec, network: &str| spec.task.network_names().any(|own| own == network);
+        let has_name =
+            |spec: &&&ServiceSpec| implicit_names(spec).any(|own| own.eq_ignore_ascii_case(name));
+        self.specs.iter().filter(has_name).any(|holder| {
+            is_in(holder, network)
+                || self.specs.iter().any(|client| {
+                    is_in(client, network)
+                        && owner(&client.labels)
+                            .is_none_or(|own| Some(own) != owner(&holder.labels))
+                        && client.task.network_names().any(|own| is_in(holder, own))
+                })
+        })
     }
 
     /// Returns the hosts whose requests a route for `host` would share.

@@ -6,31 +6,30 @@
 //!
 //! An object belongs to the stack in its label, which tokens cannot change. Its name counts only when it is created.
 
+mod exposure;
+mod missing;
 mod mounts;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use muster_types::privileges::Privileges;
 use muster_types::{
     access::{AccessToken, EVERY_STACK, Grant, GrantKind, GuardedSetting},
-    backup,
+    cluster_image::short_name,
     container::ContainerSpec,
-    endpoint::EndpointSpec,
     engine_options::EngineOptions,
     file::FileKind,
     mount::MountSource,
     network::{NetworkAttachment, NetworkSpec},
-    route::Route,
-    service::ServiceSpec,
-    show::shell_word,
+    pin::full_tag,
+    privileges::Privileges,
+    service::{Service, ServiceSpec},
     stack::owner,
     task::TaskSpec,
 };
-use muster_types::{cluster_image::short_name, pin::full_tag};
 
-use self::mounts::volume_name;
+pub use self::missing::MissingGrants;
 use super::{foreign::ForeignNames, is_cluster_secret};
-use crate::state::State;
+use crate::{state::State, volumes::owners::volume_name};
 
 /// Sysctls that apply to a container's own namespaces.
 const NAMESPACED_SYSCTLS: [&str; 5] = [
@@ -40,8 +39,6 @@ const NAMESPACED_SYSCTLS: [&str; 5] = [
     "kernel.sem",
     "fs.mqueue.",
 ];
-/// Maximum number of grants in one message.
-const SHOWN_MAX: usize = 20;
 
 /// Collects the missing grants of one request.
 #[derive(Debug)]
@@ -50,12 +47,17 @@ pub struct PolicyCheck<'a> {
     token: &'a AccessToken,
     /// In lower case.
     known_stacks: BTreeSet<String>,
-    /// The named volumes of all services.
+    /// The specs that run, or that a failure would bring back without anybody's request.
+    in_use: Vec<&'a ServiceSpec>,
+    /// The named volumes of those specs.
     mounts: Vec<(String, &'a ServiceSpec)>,
     foreign: ForeignNames<'a>,
-    visited: BTreeSet<&'a str>,
-    /// By stack.
-    pub missing: BTreeMap<String, BTreeSet<Grant>>,
+    /// The addresses of the specs in use that were checked.
+    visited: BTreeSet<usize>,
+    /// The service that is being checked.
+    subject: Option<String>,
+    /// By stack, each with the first service that needs it.
+    missing: BTreeMap<String, BTreeMap<Grant, Option<String>>>,
 }
 
 #[must_use]
@@ -83,19 +85,19 @@ impl<'a> PolicyCheck<'a> {
             .services()
             .map(|service| &service.spec.labels)
             .chain(state.volumes().pinned().map(|volume| &volume.labels));
-        let mounts = state.services().flat_map(|service| {
-            service
-                .spec
-                .task
-                .container
-                .mounts
-                .iter()
-                .filter_map(|mount| match &mount.source {
-                    MountSource::Volume { name, .. } => {
-                        Some((volume_name(&service.spec, name), &service.spec))
-                    }
-                    MountSource::Bind { .. } | MountSource::Tmpfs { .. } => None,
-                })
+        let deploying = state.stacks().filter(|stack| stack.is_active());
+        let baselines = deploying.filter_map(|stack| stack.deployment.baseline.as_ref());
+        let in_use: Vec<&ServiceSpec> = baselines
+            .flat_map(|release| release.services.values())
+            .map(|service| &service.spec)
+            .chain(state.services().flat_map(Service::specs_in_use))
+            .collect();
+        let mounts = in_use.iter().flat_map(|spec| {
+            let mounts = spec.task.container.mounts.iter();
+            mounts.filter_map(move |mount| match &mount.source {
+                MountSource::Volume { name, .. } => Some((volume_name(spec, name), *spec)),
+                MountSource::Bind { .. } | MountSource::Tmpfs { .. } => None,
+            })
         });
         Self {
             state,
@@ -107,26 +109,22 @@ impl<'a> PolicyCheck<'a> {
                 .map(str::to_ascii_lowercase)
                 .collect(),
             mounts: mounts.collect(),
+            in_use,
+            subject: None,
             foreign: ForeignNames::new(state, token),
             visited: BTreeSet::new(),
             missing: BTreeMap::new(),
         }
     }
 
-    /// Returns the command that grants what is missing, if anything is.
+    /// Returns the grants that the first stack lacks, if any does.
     #[must_use]
-    pub fn remedy(&self) -> Option<String> {
+    pub fn missing(&self) -> Option<MissingGrants> {
         let (stack, grants) = self.missing.iter().find(|(_, grants)| !grants.is_empty())?;
-        let flags: Vec<String> = grants
-            .iter()
-            .take(SHOWN_MAX)
-            .map(ToString::to_string)
-            .collect();
-        Some(format!(
-            "muster stack allow {} {}",
-            shell_word(stack),
-            flags.join(" ")
-        ))
+        Some(MissingGrants {
+            stack: stack.clone(),
+            grants: grants.clone(),
+        })
     }
 
     /// Returns whether the stack may give a new object this name. `shop_x_db` is not for `shop` once `shop_x` is known.
@@ -142,17 +140,22 @@ impl<'a> PolicyCheck<'a> {
     }
 
     pub fn need(&mut self, stack: &str, grant: Grant) {
-        if !self
-            .state
-            .access()
-            .grants_of(stack)
-            .any(|granted| granted.includes(&grant))
-        {
-            self.missing
-                .entry(stack.to_owned())
-                .or_default()
-                .insert(grant);
+        let mut granted = self.state.access().grants_of(stack);
+        if !granted.any(|granted| granted.includes(&grant)) {
+            self.lack(stack, grant);
         }
+    }
+
+    fn lack(&mut self, stack: &str, grant: Grant) {
+        let of_stack = self.missing.entry(stack.to_owned()).or_default();
+        of_stack.entry(grant).or_insert(self.subject.clone());
+    }
+
+    /// Attributes what `check` finds to the service.
+    fn about(&mut self, service: &ServiceSpec, check: impl FnOnce(&mut Self)) {
+        let outer = self.subject.replace(service.name.clone());
+        check(self);
+        self.subject = outer;
     }
 
     fn need_if(&mut self, is_used: bool, stack: &str, setting: GuardedSetting) {
@@ -190,131 +193,52 @@ impl<'a> PolicyCheck<'a> {
         self.reference(stack, Grant::new(kind_of(kind), name), labels);
     }
 
-    /// Checks a spec that the token sends.
-    pub fn spec(&mut self, spec: &ServiceSpec) {
-        let ServiceSpec {
-            labels,
-            task,
-            endpoint:
-                EndpointSpec {
-                    ports,
-                    routes,
-                    mode: _,
-                },
-            // The guard checks the name, and drops what a client of Docker's API would have written.
-            name: _,
-            as_written: _,
-            // The admission checks it.
-            role: _,
-            // These affect only the service's own tasks.
-            runs: _,
-            mode: _,
-            update: _,
-            rollback: _,
-            credentials: _,
-        } = spec;
-        let stack = stack_of(spec);
-        self.task(spec, task);
-        self.backup_settings(spec);
-        for port in ports {
-            let (first, last) = EndpointSpec::DYNAMIC_PORTS.into_inner();
-            let value = if port.published == 0 {
-                format!("{first}-{last}")
-            } else {
-                port.published.to_string()
-            };
-            self.need(stack, Grant::new(GrantKind::Port, &value));
-        }
-        routes.iter().for_each(|route| self.route(stack, route));
-        for (key, value) in labels.iter().chain(&task.container.labels) {
-            self.need_if(
-                key.to_ascii_lowercase().starts_with("traefik."),
-                stack,
-                GuardedSetting::TraefikLabels,
-            );
-            if key.starts_with(backup::LABEL_PREFIX) && key.ends_with(".store") {
-                self.need(stack, Grant::new(GrantKind::BackupStore, value));
-            }
-        }
+    /// Checks the spec that a service gets: all that its containers reach, and what is new of how it is reached.
+    pub fn spec(&mut self, before: Option<&ServiceSpec>, spec: &ServiceSpec) {
+        self.task(spec, &spec.task);
+        self.about(spec, |this| this.exposure(before, spec));
     }
 
-    /// Checks what `spec` needs and `present` does not.
+    /// Checks what `spec` needs and `present` does not. That is missing even if the rest of the spec is not final.
     pub fn beyond(&mut self, present: &ServiceSpec, spec: &ServiceSpec) {
         let earlier = std::mem::take(&mut self.missing);
         let [held, needed] = [present, spec].map(|spec| {
             self.visited.clear();
-            self.spec(spec);
+            self.spec(Some(present), spec);
             std::mem::take(&mut self.missing)
         });
         self.visited.clear();
         self.missing = earlier;
         for (stack, mut grants) in needed {
-            grants.retain(|grant| held.get(&stack).is_none_or(|held| !held.contains(grant)));
+            grants.retain(|grant, _| {
+                held.get(&stack)
+                    .is_none_or(|held| !held.contains_key(grant))
+            });
             self.missing.entry(stack).or_default().append(&mut grants);
         }
     }
 
-    fn route(&mut self, stack: &str, route: &Route) {
-        // The other fields apply within the host.
-        let Route {
-            host,
-            basic_auth,
-            path: _,
-            port: _,
-            protocol: _,
-            strip_path: _,
-            redirect: _,
-            tls: _,
-            allow: _,
-            sticky: _,
-        } = route;
-        basic_auth
-            .iter()
-            .for_each(|secret| self.file(stack, FileKind::Secret, secret));
-        // A wildcard does not grant the hosts of other stacks, because a longer path would take their requests.
-        for shared in self.foreign.hosts_shared_with(host) {
-            let grant = Grant::new(GrantKind::Route, shared);
-            if !self
-                .state
-                .access()
-                .grants_of(stack)
-                .any(|granted| *granted == grant)
-            {
-                self.missing
-                    .entry(stack.to_owned())
-                    .or_default()
-                    .insert(grant);
-            }
-        }
-        self.need(stack, Grant::new(GrantKind::Route, host));
-    }
-
     /// Checks a running service over which the request gives control. An admin may have deployed it.
     pub fn present(&mut self, spec: &'a ServiceSpec) {
-        if self.token.covers(owner(&spec.labels)) && self.visited.insert(&spec.name) {
+        let address = std::ptr::from_ref(spec).addr();
+        if self.token.covers(owner(&spec.labels)) && self.visited.insert(address) {
             self.task(spec, &spec.task);
         }
     }
 
     /// Checks the services that read a secret or config.
     pub fn readers(&mut self, kind: FileKind, name: &str) {
-        for service in self.state.services() {
-            if service
-                .spec
-                .task
-                .container
-                .files
-                .iter()
-                .any(|file| file.kind == kind && file.name == name)
-            {
-                self.present(&service.spec);
+        for spec in self.in_use.clone() {
+            let mut files = spec.task.container.files.iter();
+            if files.any(|file| file.kind == kind && file.name == name) {
+                self.present(spec);
             }
         }
     }
 
     /// Checks a task of the service, and the services that read what it writes to volumes.
     pub fn task(&mut self, service: &ServiceSpec, task: &TaskSpec) {
-        self.own_task(service, task);
+        self.about(service, |this| this.own_task(service, task));
         for mount in task
             .container
             .mounts

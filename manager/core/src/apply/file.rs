@@ -12,8 +12,8 @@ use muster_types::{
     version::{Revision, Version},
 };
 
-use super::{EntryStamp, TouchedObjects, network::specs_in_use, service, stack, steer};
-use crate::{operations::OperationError, rejection::Rejection, state::State};
+use super::{EntryStamp, TouchedObjects, service, stack, steer};
+use crate::{change, operations::OperationError, rejection::Rejection, state::State};
 
 /// Maximum size of all secrets and configs together. Every manager has them in memory, and every
 /// snapshot contains them.
@@ -46,6 +46,7 @@ pub(super) fn create(
         revisions: [(Revision::FIRST, content.clone())].into(),
         next: Revision(Revision::FIRST.0 + 1),
         restored: None,
+        rotated: None,
     });
     Ok(stamp.version())
 }
@@ -75,6 +76,9 @@ pub(super) fn update(
         check_room(state, content)?;
         after.revisions.insert(before.next, content.clone());
         after.restored = None;
+        if before.spec.kind == FileKind::Secret && state.uses_provenance() {
+            after.rotated = Some(before.next);
+        }
         after.next = Revision(before.next.0.saturating_add(1));
     }
     let services = match content {
@@ -96,25 +100,10 @@ pub(super) fn update(
     Ok(stamp.version())
 }
 
-/// Returns the services that use another revision of the file, updated to `newest`. A job keeps
-/// its revision until a user runs it again.
+/// Returns the services that use another revision of the file, updated to `newest`.
 fn behind(state: &State, stamp: EntryStamp, newest: FilePin) -> Result<Vec<Service>, Rejection> {
-    let is_behind = |mount: &FileMount| {
-        mount
-            .pin
-            .is_some_and(|pin| pin.file_id == newest.file_id && pin.revision != newest.revision)
-    };
     let mut updated = Vec::new();
-    for service in state.services() {
-        let is_job = service.run.is_some();
-        if is_job || !service.spec.task.container.files.iter().any(is_behind) {
-            continue;
-        }
-        let mut spec = service.spec.clone();
-        let mounts = spec.task.container.files.iter_mut();
-        for mount in mounts.filter(|mount| is_behind(mount)) {
-            mount.pin = Some(newest);
-        }
+    for (service, spec) in change::following(state, newest) {
         let after = service::updated(state, stamp, service, &spec)?;
         updated.extend(after.map(|after| still_paused(service, after)));
     }
@@ -178,7 +167,7 @@ pub(super) fn check_unused(state: &State, file: &StoredFile) -> Result<(), Rejec
     };
     if let Some(spec) = state
         .services()
-        .flat_map(specs_in_use)
+        .flat_map(Service::specs_in_use)
         .find(|spec| protects(spec))
     {
         return Err(crate::routing::RoutingError::SecretInUse {
@@ -191,8 +180,11 @@ pub(super) fn check_unused(state: &State, file: &StoredFile) -> Result<(), Rejec
         let mut pins = files.iter().filter_map(|file| file.pin);
         pins.any(|pin| pin.file_id == file.id)
     };
-    let needs =
-        |service: &&Service| specs_in_use(service).any(|spec| has_it(&spec.task.container.files));
+    let needs = |service: &&Service| {
+        service
+            .specs_in_use()
+            .any(|spec| has_it(&spec.task.container.files))
+    };
     if let Some(service) = state.services().find(needs) {
         let service = service.spec.name.clone();
         return Err(Rejection::FileInUse {

@@ -5,8 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use muster_types::{
     id::{NetworkId, NodeId},
     network::{Network, NetworkAddress, NetworkSpec},
-    rollout::RolloutState,
-    service::{Service, ServiceSpec},
+    service::Service,
     version::Version,
 };
 
@@ -90,24 +89,10 @@ pub(super) fn check_unused(state: &State, network: &Network) -> Result<(), Rejec
 
 /// Returns whether the service is in the network, or may go back to a spec that is.
 fn needs(service: &Service, network: &str) -> bool {
-    let mut names = specs_in_use(service).flat_map(|spec| spec.task.network_names());
+    let mut names = service
+        .specs_in_use()
+        .flat_map(|spec| spec.task.network_names());
     names.any(|name| name == network)
-}
-
-/// Returns the service's spec, and the previous one while a rollout can still fail and restore it.
-pub(super) fn specs_in_use(service: &Service) -> impl Iterator<Item = &ServiceSpec> {
-    let may_go_back = service
-        .rollout
-        .as_deref()
-        .is_some_and(|rollout| match rollout.state {
-            RolloutState::Updating | RolloutState::Paused => true,
-            RolloutState::Completed
-            | RolloutState::RollbackStarted
-            | RolloutState::RollbackPaused
-            | RolloutState::RollbackCompleted => false,
-        });
-    let previous = service.previous.as_deref().filter(|_| may_go_back);
-    std::iter::once(&service.spec).chain(previous.map(|previous| &previous.spec))
 }
 
 /// Takes the addresses of a task that is assigned to `node`. Rejects the plan's choice if somebody

@@ -7,7 +7,7 @@ use muster_types::{
     canary::AnalysisState,
     id::{ServiceId, TaskId},
     rollout::{PauseReason, Rollout, RolloutState},
-    runs::HookState,
+    runs::{HookState, ServiceRole},
     service::{PreviousSpec, Service, ServiceSpec},
     task::Template,
     task_state::DesiredState,
@@ -16,7 +16,7 @@ use muster_types::{
 };
 
 use super::{EntryStamp, TouchedObjects, file, job, stack};
-use crate::{effect, plan::allocate, rejection::Rejection, state::State};
+use crate::{effect, plan::allocate, rejection::Rejection, runs::RunError, state::State};
 
 pub(super) fn create(
     state: &mut State,
@@ -100,6 +100,13 @@ pub(super) fn updated(
     spec: &ServiceSpec,
 ) -> Result<Option<Service>, Rejection> {
     check_identity(&before.spec, spec)?;
+    // The admission has seen the service before the undo of its import, and a step of a deployment comes later.
+    if before.spec.role == ServiceRole::Held
+        && spec.role != ServiceRole::Held
+        && state.uses_provenance()
+    {
+        return Err(RunError::Held(spec.name.clone()).into());
+    }
     let allocation = allocate::service(state, before.id, spec)?;
     let (template, template_version) = number_template(before, spec, stamp);
     let mut rollout = match &before.run {

@@ -9,8 +9,8 @@ use muster_types::{
     file::StoredFile,
     id::RequestId,
     stack::{
-        Deployment, DeploymentStage, FailureReason, Release, RevisionCause, RevisionStatus, Stack,
-        StackRevision, StepAction, StepFailure, StepState, owner,
+        Deployment, DeploymentStage, FailureReason, Release, ReleaseFile, RevisionCause,
+        RevisionStatus, Stack, StackRevision, StepAction, StepFailure, StepState, owner,
     },
     version::Version,
 };
@@ -21,7 +21,7 @@ use crate::{
     command::{BeginDeployment, ReleasePart, ReleaseSource, Schedule, StackCommand},
     events,
     rejection::Rejection,
-    stack::release,
+    stack::{release, rotation},
     state::State,
 };
 
@@ -177,6 +177,7 @@ fn begin(
 ) -> Result<(), Rejection> {
     let BeginDeployment {
         stack,
+        author,
         basis,
         source,
         takes_over,
@@ -192,7 +193,9 @@ fn begin(
     if row.is_active() {
         match source {
             ReleaseSource::New { .. } => return Err(Rejection::StackDeploying(stack.clone())),
-            ReleaseSource::Revision(_) => set_status(&mut row, RevisionStatus::Cancelled, None),
+            ReleaseSource::Revision(_) | ReleaseSource::RevisionWithSecrets(..) => {
+                set_status(&mut row, RevisionStatus::Cancelled, None);
+            }
         }
     }
     let is_newer =
@@ -202,14 +205,13 @@ fn begin(
         return Err(changed());
     }
     let mut parts = Vec::new();
+    let earlier = |to: u64, kept: &[ReleaseFile]| {
+        let release = rotation::with_secrets(&row.revision(to)?.release, kept);
+        Some((RevisionCause::Rollback { to }, release))
+    };
     let (cause, release) = match source {
-        ReleaseSource::Revision(to) => {
-            let revision = row.revision(*to).ok_or_else(changed)?;
-            (
-                RevisionCause::Rollback { to: *to },
-                Arc::clone(&revision.release),
-            )
-        }
+        ReleaseSource::Revision(to) => earlier(*to, &[]).ok_or_else(changed)?,
+        ReleaseSource::RevisionWithSecrets(to, kept) => earlier(*to, kept).ok_or_else(changed)?,
         ReleaseSource::New {
             upload,
             parts: last,
@@ -252,6 +254,9 @@ fn begin(
         release,
         changed.map(|step| step.name.clone()).collect(),
     );
+    if let Some(latest) = row.revisions.last_mut() {
+        latest.author.clone_from(author);
+    }
     row.deployment.baseline = Some(baseline);
     contents::update(state, &mut row, &parts);
     start(state, stamp, row, schedule, touched)
@@ -294,6 +299,7 @@ fn record(
             .map_or(1, |latest| latest.number.saturating_add(1)),
         version: stamp.version(),
         created_at: stamp.at,
+        author: String::new(),
         cause,
         status: RevisionStatus::Deploying,
         failure: None,

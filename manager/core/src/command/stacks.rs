@@ -44,6 +44,9 @@ pub enum StackCommand {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct BeginDeployment {
     pub stack: String,
+    /// The caller, as in the audit log.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub author: String,
     /// Last command of the state that the plan was made from. Rejected if the stack or one of its secrets and
     /// configs has changed since.
     pub basis: Version,
@@ -63,6 +66,8 @@ pub enum ReleaseSource {
     },
     /// A rollback. It supersedes a deployment in progress.
     Revision(u64),
+    /// A rollback in which these secrets keep their present content.
+    RevisionWithSecrets(u64, Vec<ReleaseFile>),
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

@@ -62,6 +62,17 @@ pub(super) fn may_get_room(pass: &PlanPass<'_, '_>, service: &Service) -> bool {
     rows.any(|task| task.holds_resources() && !task.is_active() && !pass.is_down(task.node_id))
 }
 
+/// Returns whether no node takes the task because of what its version requires, and the previous one did not.
+pub(crate) fn is_fault_of_version(service: &Service, task: &Task) -> bool {
+    let is_waiting = task.is_active() && task.template_version == service.template_version;
+    let Some(waiting @ WaitingOn::NoSuitableNode { rejections, .. }) = &task.waiting else {
+        return false;
+    };
+    // A node that a new leader has not seen yet may take it.
+    let is_unknown = |(_, why): &(u32, FilterFailure)| *why == FilterFailure::NodeUnknown;
+    is_waiting && !rejections.iter().any(is_unknown) && !is_no_fault(service, waiting)
+}
+
 fn is_no_fault(service: &Service, waiting: &WaitingOn) -> bool {
     let before = service
         .previous

@@ -5,7 +5,6 @@ use std::{collections::BTreeSet, fmt};
 use muster_types::{
     file::FileKind,
     network::NetworkSpec,
-    practice,
     stack::{Release, owner},
 };
 
@@ -79,9 +78,6 @@ pub enum Conflict {
     },
     #[error("the services {} depend on each other; remove one of the dependencies", .0.join(", "))]
     DependencyCycle(Vec<String>),
-    /// A sentence about a practice that the cluster requires.
-    #[error("{0}")]
-    Practice(String),
     /// The simulated deployment failed at this object.
     #[error("{name}: {rejection}")]
     Rejected { name: String, rejection: String },
@@ -147,6 +143,11 @@ pub enum PlanNote {
     InProgress(u64),
     #[error("the stack runs revision {0} already; name an earlier revision to go further back")]
     AlreadyRunning(u64),
+    #[error(
+        "secret {0} keeps its content, because `muster secret update` has replaced that of the \
+         revision; --restore-secrets brings that back"
+    )]
+    SecretKept(String),
 }
 
 /// Returns the conflicts that only a request can have.
@@ -157,13 +158,6 @@ pub(super) fn of_request(state: &State, request: &DeployRequest) -> Vec<Conflict
             let (kind, name) = (*kind, name.clone());
             conflicts.push(Conflict::NoExternalFile { kind, name });
         }
-    }
-    let required = state.cluster().map(|cluster| cluster.spec.required.clone());
-    let required = required.unwrap_or_default();
-    for service in &request.services {
-        let before = state.service_named(&service.spec.name);
-        let broken = practice::rejections(&required, before.map(|one| &one.spec), &service.spec);
-        conflicts.extend(broken.iter().map(|one| Conflict::Practice(one.to_string())));
     }
     conflicts
 }

@@ -1,13 +1,17 @@
 //! Plans of deployments and rollbacks. A plan is tried on a copy of the state, with the real `apply` and the
 //! real planner. That finds its rejections, and the tasks that it replaces.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use muster_types::{
     file::{FileKind, FilePin, SealedContent},
     id::ServiceId,
     network::NetworkSpec,
     preview::Preview,
+    runs::ServiceRole,
     stack::{
         DeploymentStage, DeploymentStep, OnFailure, Release, ReleaseFile, ReleaseService,
         RevisionStatus, Stack, StackRevision,
@@ -17,10 +21,11 @@ use muster_types::{
 };
 
 use super::{
-    Conflict, PlanNote, PlannedChange, conflict, release,
+    Conflict, PlanNote, conflict, release, rotation,
     schedule::{Comparison, Difference},
 };
 use crate::{
+    change::{Change, PlannedChange},
     command::{
         BeginDeployment, Command, ReleasePart, ReleaseSource, StackCommand, StepEvent,
         VolumeCommand,
@@ -47,6 +52,16 @@ pub struct DeployRequest {
     pub prunes: bool,
 }
 
+#[derive(Clone, Debug, Default)]
+pub struct RollbackRequest {
+    pub stack: String,
+    /// After a failed deployment, the default is the last one that worked. Otherwise it is the last one that differs
+    /// from what runs now.
+    pub revision: Option<u64>,
+    /// Content that `secret update` has replaced returns too.
+    pub restores_secrets: bool,
+}
+
 /// The cluster as the leader knows it.
 #[derive(Clone, Copy, Debug)]
 pub struct ClusterView<'a> {
@@ -57,8 +72,7 @@ pub struct ClusterView<'a> {
 
 #[derive(Clone, Debug)]
 pub struct StackPlan {
-    /// In the order of the deployment.
-    pub changes: Vec<PlannedChange>,
+    pub change: Change,
     pub tasks: Preview,
     pub notes: Vec<PlanNote>,
     pub data_effects: Vec<DataEffect>,
@@ -127,23 +141,21 @@ pub fn plan_deploy(
     complete(input, &comparison, difference, source)
 }
 
-/// Plans the return to a revision. After a failed deployment, the default is the last one that worked. Otherwise it is
-/// the last one that differs from what runs now.
 pub fn plan_rollback(
     input: ClusterView<'_>,
-    stack: &str,
-    number: Option<u64>,
+    request: &RollbackRequest,
     ids: &mut dyn IdSource,
 ) -> Result<StackPlan, Vec<Conflict>> {
-    let state = input.state;
+    let (state, stack) = (input.state, request.stack.as_str());
     let current = release::current(state, stack);
-    let revision = chosen(state, stack, number, &current).map_err(|conflict| vec![conflict])?;
+    let revision = chosen(state, request, &current).map_err(|conflict| vec![conflict])?;
+    let (target, kept) = restored(state, request, revision);
     let comparison = Comparison {
         state,
         down: &down(input.liveness),
         stack,
         current: &current,
-        target: &revision.release,
+        target: &target,
         leftovers: BTreeSet::new(),
         is_rollback: true,
     };
@@ -153,20 +165,28 @@ pub fn plan_rollback(
             .notes
             .push(PlanNote::AlreadyRunning(revision.number));
     }
-    let source = ReleaseSource::Revision(revision.number);
+    let names = kept.iter().map(|secret| secret.spec.name.clone());
+    difference.notes.extend(names.map(PlanNote::SecretKept));
+    let source = if kept.is_empty() {
+        ReleaseSource::Revision(revision.number)
+    } else {
+        ReleaseSource::RevisionWithSecrets(revision.number, kept)
+    };
     Ok(StackPlan {
         returns_to: Some(revision.number),
         ..complete(input, &comparison, difference, Some(source))?
     })
 }
 
-/// Returns the revision to which [`plan_rollback`] would return.
-pub fn rollback_target<'a>(
-    state: &'a State,
-    stack: &str,
-    number: Option<u64>,
-) -> Result<&'a StackRevision, Conflict> {
-    chosen(state, stack, number, &release::current(state, stack))
+/// Returns the release that a rollback to the revision leads to, and the secrets that it keeps.
+fn restored(
+    state: &State,
+    request: &RollbackRequest,
+    revision: &StackRevision,
+) -> (Arc<Release>, Vec<ReleaseFile>) {
+    let mut kept = rotation::kept_secrets(state, &revision.release);
+    kept.retain(|_| !request.restores_secrets);
+    (rotation::with_secrets(&revision.release, &kept), kept)
 }
 
 pub(super) fn down(liveness: &Liveness) -> Down {
@@ -175,21 +195,26 @@ pub(super) fn down(liveness: &Liveness) -> Down {
 
 fn chosen<'a>(
     state: &'a State,
-    stack: &str,
-    number: Option<u64>,
+    request: &RollbackRequest,
     current: &Release,
 ) -> Result<&'a StackRevision, Conflict> {
-    let name = stack.to_owned();
+    let name = request.stack.clone();
     let row = state
-        .stack(stack)
+        .stack(&name)
         .ok_or_else(|| Conflict::NoRevisions(name.clone()))?;
     let is_deployed = |revision: &&StackRevision| revision.status == RevisionStatus::Deployed;
-    let Some(number) = number else {
-        let mut candidates = row.revisions.iter().rev().filter(is_deployed);
+    let Some(number) = request.revision else {
+        // Earlier versions have recorded held services.
+        let has_no_held = |revision: &&StackRevision| {
+            let mut services = revision.release.services.values();
+            services.all(|service| service.spec.role != ServiceRole::Held)
+        };
+        let newest_first = row.revisions.iter().rev();
+        let mut candidates = newest_first.filter(is_deployed).filter(has_no_held);
         let has_failed = row.latest().is_some_and(|latest| !is_deployed(&latest));
         let found = candidates.find(|one| {
             has_failed
-                || !release::is_running(state, &one.release, current)
+                || !release::is_running(state, &restored(state, request, one).0, current)
                 || row
                     .latest()
                     .is_some_and(|latest| release::has_other_scale(&one.release, &latest.release))
@@ -282,7 +307,12 @@ fn complete(
             ) && worked.is_some_and(|worked| !release::is_running(state, &worked.release, current))
         });
     let skipped_jobs = schedule.skipped_jobs.clone();
+    let networks = schedule.networks.iter();
+    let new_networks = networks
+        .filter_map(|(_, name)| comparison.target.networks.get(name).cloned())
+        .collect();
     let begin = source.map(|source| BeginDeployment {
+        author: String::new(),
         stack: stack.to_owned(),
         basis: Version(state.applied().index),
         source,
@@ -296,7 +326,12 @@ fn complete(
     let [before, after] = [current, comparison.target]
         .map(|release| Vec::from_iter(release.services.values().map(|one| &one.spec)));
     Ok(StackPlan {
-        changes,
+        change: Change {
+            stack: Some(stack.to_owned()),
+            is_rollback: comparison.is_rollback,
+            objects: changes,
+            new_networks,
+        },
         tasks,
         notes,
         data_effects: effects::of_change(state, &before, &after, comparison.is_rollback),

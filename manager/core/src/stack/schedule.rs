@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use muster_types::{
-    file::FileKind,
     id::NetworkId,
     service::{Service, ServiceSpec},
     stack::{
@@ -17,63 +16,12 @@ use super::{
     release,
 };
 use crate::{
+    change::{ObjectKind, Operation, PlannedChange},
     command::Schedule,
     plan::IdSource,
     progress::{self, Down},
     state::State,
 };
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ObjectKind {
-    Service,
-    Network,
-    File(FileKind),
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Operation {
-    Create,
-    Update,
-    /// A secret or config gets other content.
-    NewContent,
-    /// The spec needs no other containers, but the service has given up. Its tasks start again.
-    Restart,
-    /// A job gets an earlier spec, and does not run.
-    Restore,
-    Keep,
-    /// The service is unchanged, and some of its tasks are not ready.
-    KeepUnsettled,
-    /// The service is removed before any other changes.
-    Vacate,
-    Remove,
-}
-
-#[derive(Clone, Debug, PartialEq)]
-pub struct PlannedChange {
-    pub kind: ObjectKind,
-    pub name: String,
-    pub operation: Operation,
-    /// The specs of a service that changes.
-    pub before: Option<Box<ServiceSpec>>,
-    pub after: Option<Box<ServiceSpec>>,
-}
-
-impl PlannedChange {
-    fn new(kind: ObjectKind, name: &str, operation: Operation) -> Self {
-        Self {
-            kind,
-            name: name.to_owned(),
-            operation,
-            before: None,
-            after: None,
-        }
-    }
-
-    #[must_use]
-    pub fn is_kept(&self) -> bool {
-        matches!(self.operation, Operation::Keep | Operation::KeepUnsettled)
-    }
-}
 
 #[derive(Debug, Default)]
 pub(super) struct Difference {
@@ -305,11 +253,7 @@ impl Comparison<'_> {
             // A service that has rolled back from the present content would fail with it again.
             let is_new = continues || spec != release::repinned(&service.spec, self.current);
             if is_new && spec != service.spec {
-                let change = PlannedChange {
-                    before: Some(Box::new(service.spec.clone())),
-                    after: Some(Box::new(spec)),
-                    ..PlannedChange::new(ObjectKind::Service, &service.spec.name, Operation::Update)
-                };
+                let change = PlannedChange::of_service(Some(&service.spec), spec);
                 difference.add(change, StepAction::RepinService);
             }
         }

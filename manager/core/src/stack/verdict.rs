@@ -15,7 +15,8 @@ use muster_types::{
 use crate::{
     command::StepEvent,
     liveness::Liveness,
-    progress::{Down, ServiceJudge, ServiceView},
+    plan::unplaceable,
+    progress::{BLOCKED_MAX, Down, ServiceJudge, ServiceView},
     state::State,
 };
 
@@ -36,6 +37,8 @@ pub(super) struct StepMonitor {
     /// The most slots that were ready at once, and the time at which the step last made progress.
     ready_max: usize,
     progressed_at: Duration,
+    /// Since when no node takes the new version.
+    blocked_since: Option<Duration>,
 }
 
 impl StepMonitor {
@@ -45,6 +48,7 @@ impl StepMonitor {
             judge: None,
             ready_max: 0,
             progressed_at: elapsed,
+            blocked_since: None,
         }
     }
 
@@ -97,6 +101,7 @@ impl StepMonitor {
         let is_unconfirmed = tasks
             .iter()
             .any(|task| task.is_active() && is_on(task, NodeState::Unknown));
+        let is_blocked = self.is_blocked(view, service, &tasks);
         let is_resumed = self.is_resumed;
         let judge = self.judge.get_or_insert_with(|| {
             ServiceJudge::new(ServiceChange {
@@ -120,6 +125,7 @@ impl StepMonitor {
         match is_awaited_in_vain
             .then_some(ServiceOutcome::RolloutFailed)
             .or(progress.outcome)
+            .or(is_blocked.then_some(ServiceOutcome::Blocked))
         {
             _ if is_unconfirmed => None,
             Some(outcome) if outcome.is_success() => Some(StepEvent::Done),
@@ -133,6 +139,26 @@ impl StepMonitor {
                 .is_overdue(service, &progress, view.elapsed)
                 .then(|| failed(failure(view.state, service, &progress, None))),
         }
+    }
+
+    /// Returns whether no node has taken the tasks of an update for as long as those of a new service may wait. A task
+    /// that stops may make room.
+    fn is_blocked(&mut self, view: &StepView<'_>, service: &Service, tasks: &[&Task]) -> bool {
+        let is_updating = service
+            .rollout
+            .as_ref()
+            .is_some_and(|rollout| rollout.state == RolloutState::Updating);
+        let is_stopping = |task: &&Task| {
+            let is_up = task.node_id.is_some_and(|node| !view.down.contains(&node));
+            is_up && task.holds_resources() && !task.is_active()
+        };
+        let is_refused = |task: &&Task| unplaceable::is_fault_of_version(service, task);
+        if !is_updating || tasks.iter().any(is_stopping) || !tasks.iter().any(is_refused) {
+            self.blocked_since = None;
+            return false;
+        }
+        let since = *self.blocked_since.get_or_insert(view.elapsed);
+        view.elapsed.saturating_sub(since) >= BLOCKED_MAX
     }
 
     /// A rollout has its own deadline, and a job may run for any time. This deadline is for new tasks that
@@ -198,7 +224,11 @@ fn failure(
         let slots = progress.slots.iter();
         slots.filter(|slot| !matches!(slot.phase, SlotPhase::Running | SlotPhase::Complete))
     };
-    let pending = open().find_map(|slot| state.task(slot.task?).filter(|task| task.is_active()));
+    let refused = state
+        .tasks_of_service(service.id)
+        .find(|task| unplaceable::is_fault_of_version(service, task));
+    let pending = refused
+        .or_else(|| open().find_map(|slot| state.task(slot.task?).filter(|task| task.is_active())));
     let detail = match (reason, pending) {
         (FailureReason::NoNode, None) => "no node is active and meets its constraints".to_owned(),
         (FailureReason::NoNode | FailureReason::DeadlineExceeded, Some(task)) => {

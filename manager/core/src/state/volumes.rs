@@ -27,6 +27,9 @@ pub struct Volumes {
     /// Nodes whose agents back up one volume at a time.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(crate) earlier_agents: BTreeSet<NodeId>,
+    /// The stacks of volumes without a row, by the names that their services mount.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) owners: BTreeMap<String, String>,
     /// A node may have a newer generation than `rows` knows, or data that no row has.
     pub(crate) is_unconfirmed: bool,
     /// The latest confirmation. Tasks that got their node before it may have bound no volumes.

@@ -9,9 +9,9 @@ mod routes;
 use std::time::Duration;
 
 use muster_core::{
+    change::Operation,
     command::{Command, CommandOutcome},
     rejection::Rejection,
-    stack::Operation,
 };
 use muster_types::{
     preview::TaskEffect,
@@ -193,7 +193,7 @@ fn a_renamed_service_takes_volume_and_alias_after_the_old_one_has_stopped() {
         "{conflicts:?}"
     );
     let plan = world.plan(&file("postgres").pruning()).expect("a plan");
-    assert_eq!(plan.changes[0].operation, Operation::Vacate);
+    assert_eq!(plan.change.objects[0].operation, Operation::Vacate);
     assert_eq!(
         world.deploy(&file("postgres").pruning()),
         RevisionStatus::Deployed

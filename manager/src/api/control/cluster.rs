@@ -6,7 +6,7 @@ use muster_types::{cluster::ClusterSpec, validate, version::Version};
 use tonic::Status;
 
 use super::{Control, networks, request::RequestContext};
-use crate::{api::control::request::Repetition, status};
+use crate::{api::control::request::Repetition, replica::current_call, status};
 
 impl Control {
     pub(super) async fn change_cluster(
@@ -50,12 +50,13 @@ impl Control {
             Repetition::Done(version) => version,
             Repetition::New(current) => {
                 if keeps_required {
-                    spec.required = current.required;
+                    spec.required.clone_from(&current.required);
                 }
                 if keeps_as_written {
-                    spec.as_written = current.as_written;
+                    spec.as_written.clone_from(&current.as_written);
                 }
                 spec.no_new_privileges = no_new_privileges.unwrap_or(current.no_new_privileges);
+                current_call::describe(changed_settings(&current, &spec));
                 let version = Version(request.version);
                 self.propose(
                     context.first(),
@@ -69,4 +70,27 @@ impl Control {
         };
         Ok(v1::UpdateClusterResponse { version: version.0 })
     }
+}
+
+fn changed_settings(before: &ClusterSpec, after: &ClusterSpec) -> String {
+    macro_rules! changed {
+        ($($field:ident),*) => {{
+            // A new setting does not compile until it is named here.
+            let ClusterSpec { $($field,)* as_written: _ } = after;
+            [$((before.$field != *$field).then_some(stringify!($field)),)*]
+        }};
+    }
+    let names = changed!(
+        task_history_limit,
+        heartbeat,
+        lease,
+        default_memory_limit_bytes,
+        default_pids_limit,
+        certificate_validity,
+        auto_rebalance,
+        address_pool,
+        required,
+        no_new_privileges
+    );
+    Vec::from_iter(names.into_iter().flatten()).join(", ")
 }

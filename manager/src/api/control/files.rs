@@ -1,18 +1,19 @@
 //! Secrets and configs: creation, new revisions, removal and display. Content is encrypted before it
 //! is proposed, and only configs are shown.
 
-use muster_core::{command::Command, rejection::Rejection, state::State};
+use muster_core::{apply, command::Command, rejection::Rejection, state::State};
 use muster_proto::v1;
 use muster_types::{
     file::{ContentChange, FileKind, FilePin, FileSpec, StoredFile},
     placeholder::content,
     service::ServiceSpec,
+    stack::owner,
     validate,
     version::{Revision, Version},
 };
 use tonic::{Request, Response, Status};
 
-use super::{Control, RpcResult, lookup, request::Repetition};
+use super::{Control, RpcResult, changes, lookup, request::Repetition};
 use crate::{
     ca::{SealError, files},
     status,
@@ -121,6 +122,14 @@ impl Control {
                     labels: spec.labels,
                     content: self.compared(&file, content)?,
                 };
+                let has_history = self.handle.replica.read(|state| {
+                    changes::admit_command(state, &command)?;
+                    let stack = owner(&file.spec.labels).and_then(|stack| state.stack(stack));
+                    Ok::<_, Status>(stack.is_some())
+                })?;
+                if kind == FileKind::Secret && has_history {
+                    self.try_provenance().await?;
+                }
                 self.propose(context.first(), command).await?
             }
         };
@@ -177,10 +186,14 @@ impl Control {
         let request = request.into_inner();
         let kind = kind(request.kind)?;
         self.up_to_date().await?;
-        let inspect = |state: &State| lookup::file(state, kind, &request.file).map(|file| file.id);
-        if let Repetition::New(id) = self.inspect(context.first(), inspect)? {
-            self.propose(context.first(), Command::RemoveFile { id })
-                .await?;
+        let inspect = |state: &State| {
+            let id = lookup::file(state, kind, &request.file)?.id;
+            let command = Command::RemoveFile { id };
+            apply::check_removal(state, &command).map_err(|why| status::rejected(&why))?;
+            Ok(command)
+        };
+        if let Repetition::New(command) = self.inspect(context.first(), inspect)? {
+            self.propose(context.first(), command).await?;
         }
         Ok(Response::new(v1::RemoveFileResponse {}))
     }

@@ -84,14 +84,15 @@ impl Control {
         wanted: &str,
     ) -> Result<v1::RemoveNetworkResponse, Status> {
         self.up_to_date().await?;
-        match self.inspect(context.first(), |state| {
-            lookup::network(state, wanted).map(|network| network.id)
-        })? {
-            Repetition::Done(_) => {}
-            Repetition::New(id) => {
-                self.propose(context.first(), Command::RemoveNetwork { id })
-                    .await?;
-            }
+        let inspect = |state: &State| {
+            let id = lookup::network(state, wanted)?.id;
+            let command = Command::RemoveNetwork { id };
+            muster_core::apply::check_removal(state, &command)
+                .map_err(|why| status::rejected(&why))?;
+            Ok(command)
+        };
+        if let Repetition::New(command) = self.inspect(context.first(), inspect)? {
+            self.propose(context.first(), command).await?;
         }
         Ok(v1::RemoveNetworkResponse {})
     }

@@ -207,8 +207,7 @@ fn changes(before: &Release, after: &Release) -> Vec<v1::StackChange> {
             kind: kind.into(),
             name: name.to_owned(),
             operation: operation.into(),
-            before: None,
-            after: None,
+            ..v1::StackChange::default()
         })
     }
     let (both, mut changes) = ([before, after], Vec::new());

@@ -1,32 +1,27 @@
 //! Changes to services: admit, propose, respond.
 
 mod credentials;
-pub(super) mod delivery;
 mod network_warnings;
+mod settings;
 
 use muster_core::{
     apply,
+    change::Change,
     command::{COMPATIBILITY, Command, RolloutControl},
     plan,
     rejection::Rejection,
     state::State,
 };
 use muster_proto::v1;
-use muster_types::{
-    id::ServiceId,
-    service::{Service, ServiceSpec},
-    validate,
-    version::Version,
-};
+use muster_types::{id::ServiceId, service::Service, validate, version::Version};
 use prost::Message as _;
 use tonic::Status;
 
 use super::{
     Control,
     admission::{self, AdmissionHost, AdmittedSpec, Candidate, ResolvePolicy},
-    files, lookup, networks,
+    changes, files, lookup, networks,
     older_clients::{self, KnownFields},
-    practices,
     request::RequestContext,
     steering,
 };
@@ -114,7 +109,7 @@ impl Control {
                     None => {
                         files::check_named(state, &spec)?;
                         self.check_passwords(state, &spec.endpoint.routes)?;
-                        practices::check(&practices::required(state), None, &spec)?;
+                        changes::screen(state, &Change::of_service(None, &spec))?;
                         Ok(networks::named(state, &spec.task.networks))
                     }
                 }
@@ -136,11 +131,7 @@ impl Control {
             })
             .await?;
         let spec = Box::new(admitted.spec);
-        Ok(Repetition::New(AdmittedChange {
-            id,
-            command: Command::CreateService { id, spec },
-            warnings: admitted.warnings,
-        }))
+        self.admit_command(id, Command::CreateService { id, spec }, admitted.warnings)
     }
 
     pub(super) async fn admit_update(
@@ -165,9 +156,9 @@ impl Control {
             self.check_passwords(state, &spec.endpoint.routes)?;
             let networks = networks::named(state, &spec.task.networks);
             let current = current(state, &request.id, read)?;
-            Ok((current, networks, practices::required(state)))
+            Ok((current, networks))
         };
-        let (current, networks, required) = match self.rest_on(context.first(), inspect).await? {
+        let (current, networks) = match self.rest_on(context.first(), inspect).await? {
             Repetition::Done(version) => return Ok(Repetition::Done(version)),
             Repetition::New(found) => found,
         };
@@ -191,7 +182,10 @@ impl Control {
         // The client's settings may not go with those that it does not know.
         let bytes = v1::ServiceSpec::from(&spec).encoded_len();
         validate::service_spec(&spec, bytes).map_err(|error| status::malformed(&error))?;
-        practices::check(&required, Some(&current.spec), &spec)?;
+        let change = Change::of_service(Some(&current.spec), &spec);
+        self.handle
+            .replica
+            .read(|state| changes::screen(state, &change))?;
         let resolve = if request.resolve_image {
             ResolvePolicy::Always
         } else {
@@ -208,19 +202,25 @@ impl Control {
                 is_dry_run,
             })
             .await?;
-        let mut warnings = self
-            .handle
-            .replica
-            .read(|state| data_effects(state, &current.spec, &admitted.spec, false));
-        warnings.extend(admitted.warnings);
         let spec = Box::new(admitted.spec);
         let command = Command::UpdateService {
             id: current.id,
             version: current.version,
             spec,
         };
+        self.admit_command(current.id, command, admitted.warnings)
+    }
+
+    fn admit_command(
+        &self,
+        id: ServiceId,
+        command: Command,
+        of_spec: Vec<String>,
+    ) -> Result<Repetition<AdmittedChange>, Status> {
+        let admit = |state: &State| changes::admit_command(state, &command);
+        let warnings = [self.handle.replica.read(admit)?, of_spec].concat();
         Ok(Repetition::New(AdmittedChange {
-            id: current.id,
+            id,
             command,
             warnings,
         }))
@@ -246,7 +246,7 @@ impl Control {
             is_dry_run,
         } = candidate;
         let replica = &self.handle.replica;
-        let of_privileges = replica.read(|state| delivery::admit(state, &mut spec, current))?;
+        let of_privileges = replica.read(|state| settings::complete(state, &mut spec, current));
         let of_routes = self.admit_routes(&spec, current, preflight).await?;
         let mut warnings = self.admit_volumes(id, &spec, current, is_dry_run).await?;
         let credentials = self
@@ -292,17 +292,13 @@ impl Control {
         request: v1::RollbackServiceRequest,
     ) -> Result<Repetition<AdmittedChange>, Status> {
         let inspect = |state: &State| {
-            let service = current(state, &request.id, Version(request.version))?;
-            let mut warnings = Vec::new();
-            if let Some(previous) = &service.previous {
-                delivery::check(state, &previous.spec, Some(&service))?;
-                warnings = data_effects(state, &service.spec, &previous.spec, true);
-            }
-            let Service { id, version, .. } = service;
+            let Service { id, version, .. } =
+                current(state, &request.id, Version(request.version))?;
+            let command = Command::RollbackService { id, version };
             Ok(AdmittedChange {
                 id,
-                command: Command::RollbackService { id, version },
-                warnings,
+                warnings: changes::admit_command(state, &command)?,
+                command,
             })
         };
         self.rest_on(context.first(), inspect).await
@@ -371,14 +367,4 @@ fn current(state: &State, wanted: &str, read: Version) -> Result<Service, Status
             now: current.version,
         }))
     }
-}
-
-fn data_effects(
-    state: &State,
-    before: &ServiceSpec,
-    after: &ServiceSpec,
-    is_rollback: bool,
-) -> Vec<String> {
-    let effects = muster_core::volumes::effects::of_change(state, &[before], &[after], is_rollback);
-    effects.iter().map(ToString::to_string).collect()
 }

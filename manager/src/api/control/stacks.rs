@@ -7,9 +7,10 @@ pub(super) mod show;
 use std::{sync::Arc, time::Duration};
 
 use muster_core::{
+    admission::check_stack,
     command::{BeginDeployment, Command, ReleaseSource, STACKS, StackCommand},
     rejection::Rejection,
-    stack::{self, ClusterView, Conflict, DeployRequest, StackPlan},
+    stack::{self, ClusterView, DeployRequest, RollbackRequest, StackPlan},
     state::State,
 };
 use muster_proto::v1::{self, deploy_stack_request::Target, stacks_server::Stacks};
@@ -18,16 +19,14 @@ use tokio::time::timeout;
 use tonic::{Request, Response, Status};
 
 use super::{
-    Control, RpcResult, Streamed, lookup,
+    Control, RpcResult, Streamed, changes, lookup,
     request::{Repetition, RequestContext},
     watch::Watch,
 };
-use crate::{leader::ids::RandomIds, raft::proposer, raft_types, status};
+use crate::{leader::ids::RandomIds, raft::proposer, raft_types, replica::current_call, status};
 
 /// Size of the parts of a release in one command. The rest of the command is far smaller.
 const UPLOAD_BYTES_MAX: usize = proposer::COMMAND_BYTES_MAX - (8 << 10);
-/// Maximum number of conflicts in an error. gRPC carries the message in a header of limited size.
-const CONFLICTS_SHOWN_MAX: usize = 12;
 /// Time in which a manager that was just upgraded reports its log format.
 const UPGRADE_WAIT: Duration = Duration::from_secs(5);
 
@@ -35,7 +34,7 @@ const UPGRADE_WAIT: Duration = Duration::from_secs(5);
 #[derive(Debug)]
 enum DeployTarget {
     Spec(Box<DeployRequest>),
-    Rollback(Option<u64>),
+    Rollback(RollbackRequest),
 }
 
 #[tonic::async_trait]
@@ -46,7 +45,8 @@ impl Stacks for Control {
     ) -> RpcResult<v1::StackPlan> {
         self.up_to_date().await?;
         let (plan, warnings) = self.planned(request.into_inner(), true).await?;
-        Ok(Response::new(show::plan(&plan, warnings)))
+        let show = |state: &State| show::plan(state, &plan, warnings);
+        Ok(Response::new(self.handle.replica.read(show)))
     }
 
     async fn deploy_stack(
@@ -74,7 +74,8 @@ impl Stacks for Control {
                     Some(begin) => Some(self.begin(context, begin).await?),
                     None => None,
                 };
-                (Some(show::plan(&plan, warnings)), version)
+                let show = |state: &State| show::plan(state, &plan, warnings);
+                (Some(self.handle.replica.read(show)), version)
             }
         };
         let revision = self.handle.replica.read(|state| {
@@ -98,12 +99,15 @@ impl Stacks for Control {
         let name = request.into_inner().stack;
         let stacks = self.handle.replica.read(|state| {
             if name.is_empty() {
-                state.stacks().map(|stack| show::stack(stack, 1)).collect()
+                state
+                    .stacks()
+                    .map(|stack| show::stack(state, stack, 1))
+                    .collect()
             } else {
                 Vec::from_iter(
                     state
                         .stack(&name)
-                        .map(|stack| show::stack(stack, usize::MAX)),
+                        .map(|stack| show::stack(state, stack, usize::MAX)),
                 )
             }
         });
@@ -166,7 +170,11 @@ impl Control {
         request: v1::DeployStackRequest,
         is_dry_run: bool,
     ) -> Result<(StackPlan, Vec<String>), Status> {
-        let v1::DeployStackRequest { stack, target } = request;
+        let v1::DeployStackRequest {
+            stack,
+            target,
+            restore_secrets,
+        } = request;
         admission::check_name(&stack)?;
         if !is_dry_run {
             self.check_managers().await?;
@@ -181,9 +189,11 @@ impl Control {
                     "the request has neither a spec nor a revision; send one",
                 ));
             }
-            Some(Target::RollbackTo(number)) => {
-                DeployTarget::Rollback(Some(number).filter(|number| *number != 0))
-            }
+            Some(Target::RollbackTo(number)) => DeployTarget::Rollback(RollbackRequest {
+                stack: stack.clone(),
+                revision: Some(number).filter(|number| *number != 0),
+                restores_secrets: restore_secrets,
+            }),
             Some(Target::Spec(spec)) => DeployTarget::Spec(Box::new(
                 self.admit_stack(&stack, spec, is_dry_run, &mut warnings)
                     .await?,
@@ -201,17 +211,20 @@ impl Control {
                 liveness: &liveness,
                 now,
             };
-            match goal {
+            let planned = match goal {
                 DeployTarget::Spec(request) => stack::plan_deploy(view, &request, &mut ids),
-                DeployTarget::Rollback(number) => {
-                    stack::plan_rollback(view, &stack, number, &mut ids)
-                }
-            }
+                DeployTarget::Rollback(request) => stack::plan_rollback(view, &request, &mut ids),
+            };
+            (state, planned)
         });
-        let planned = planning
+        let (state, planned) = planning
             .await
             .map_err(|error| Status::internal(error.to_string()))?;
-        let mut plan = planned.map_err(|conflicts| rejected(&conflicts))?;
+        let mut plan = planned.map_err(|conflicts| match check_stack(&state, &stack) {
+            Ok(()) => Status::failed_precondition(changes::nothing_changed(&conflicts)),
+            Err(denials) => changes::denied(true, &denials),
+        })?;
+        changes::admit(&state, &plan.change)?;
         if let Some(begin) = &mut plan.begin {
             // The admission has chosen the revisions of new content from this earlier state.
             begin.basis = Version(basis);
@@ -253,6 +266,9 @@ impl Control {
         // The log format of stacks includes those of networks and volumes, whose first use needs preparation.
         self.describe_hosts(None).await?;
         self.begin_volumes().await?;
+        if self.try_provenance().await? {
+            begin.author = current_call::author();
+        }
         let fits = raft_types::encoded_len(&begin) <= UPLOAD_BYTES_MAX;
         if let (ReleaseSource::New { upload, parts, .. }, false) = (&mut begin.source, fits) {
             let id = RequestId::from_bits(self.handle.platform.random.wide_bits());
@@ -277,19 +293,4 @@ impl Control {
         self.handle.deployments.notify_one();
         begun
     }
-}
-
-fn rejected(conflicts: &[Conflict]) -> Status {
-    let mut lines: Vec<String> = conflicts
-        .iter()
-        .take(CONFLICTS_SHOWN_MAX)
-        .map(ToString::to_string)
-        .collect();
-    if conflicts.len() > lines.len() {
-        lines.push(format!("and {} more", conflicts.len() - lines.len()));
-    }
-    Status::failed_precondition(match lines.as_slice() {
-        [only] => format!("nothing was changed: {only}"),
-        _ => format!("nothing was changed:\n  {}", lines.join("\n  ")),
-    })
 }

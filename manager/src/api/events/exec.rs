@@ -130,7 +130,7 @@ pub(super) async fn propose(handle: &Handle, request: v1::NoteExecRequest) -> Re
     let noted = if by.is_empty() {
         proposed.await
     } else {
-        current_call::scope(call, proposed).await.0
+        current_call::scope(call, None, proposed).await.0
     };
     status::accepted(noted.map_err(|error| status::unproposed(&error))?).map(drop)
 }

@@ -9,8 +9,10 @@ use muster_core::{
         is_cluster_secret,
         policy::{PolicyCheck, kind_of},
     },
+    admission::{self, MissingRight},
     rejection::Rejection,
     state::State,
+    volumes::owners,
 };
 use muster_proto::{
     rights::{CallEffect, Right},
@@ -72,7 +74,7 @@ impl<'a> RequestCheck<'a> {
         }
     }
 
-    pub(super) fn deny(&self, why: &str) -> Verdict {
+    pub(super) fn deny(&self, why: impl std::fmt::Display) -> Verdict {
         self.token.map_or(Ok(()), |token| {
             Err(Status::permission_denied(format!(
                 "token {} {why}",
@@ -83,10 +85,11 @@ impl<'a> RequestCheck<'a> {
 
     pub(super) fn role(&self, needed: AccessRole, what: &str) -> Verdict {
         match self.token.filter(|token| token.role < needed) {
-            Some(token) => self.deny(&format!(
-                "has the role {}, and {what} needs the role {needed}; use a token with that role",
-                token.role
-            )),
+            Some(token) => self.deny(MissingRight::Role {
+                has: token.role,
+                needs: needed,
+                what: what.to_owned(),
+            }),
             None => Ok(()),
         }
     }
@@ -101,13 +104,8 @@ impl<'a> RequestCheck<'a> {
     }
 
     pub(super) fn check_grants(&self) -> Verdict {
-        let remedy = self.policy.as_ref().and_then(PolicyCheck::remedy);
-        remedy.map_or(Ok(()), |remedy| {
-            self.deny(&format!(
-                "may not reach the host or another stack without a grant; an admin can run \
-                 `{remedy}`"
-            ))
-        })
+        let missing = self.policy.as_ref().and_then(PolicyCheck::missing);
+        missing.map_or(Ok(()), |missing| self.deny(missing))
     }
 
     pub(super) fn name(&mut self, object: &str) -> Verdict {
@@ -126,7 +124,7 @@ impl<'a> RequestCheck<'a> {
         (self.call.object, self.call.stack) =
             (name.to_owned(), stack.unwrap_or_default().to_owned());
         match self.token.filter(|token| !token.covers(stack)) {
-            Some(token) => self.deny(&format!(
+            Some(token) => self.deny(format!(
                 "applies only to the stack {}; name something of that stack, or use another token",
                 Vec::from_iter(token.stacks.iter().cloned()).join(" or ")
             )),
@@ -166,13 +164,7 @@ impl<'a> RequestCheck<'a> {
 
     pub(super) fn volume(&mut self, wanted: &str) -> Verdict {
         let name = &lookup::volume_name(self.state, wanted.to_owned());
-        self.owned(
-            name,
-            self.state
-                .volumes()
-                .get(name)
-                .and_then(|volume| owner(&volume.labels)),
-        )
+        self.owned(name, owners::of(self.state, name))
     }
 
     pub(super) fn file_kind(&mut self, kind: v1::FileKind) -> Result<FileKind, Status> {
@@ -191,28 +183,11 @@ impl<'a> RequestCheck<'a> {
         let file = found(lookup::file(self.state, self.file_kind(kind)?, wanted))?;
         self.owned(&file.spec.name, owner(&file.spec.labels))?;
         *wanted = file.id.to_string();
-        let Some(labels) = labels else { return Ok(()) };
-        self.same_owner(&file.spec.labels, labels)?;
-        self.new_content(file.spec.kind, &file.spec.name)
-    }
-
-    fn new_content(&mut self, kind: FileKind, name: &str) -> Verdict {
-        if kind == FileKind::Secret && is_cluster_secret(self.state, name) {
-            self.role(AccessRole::Admin, "the secret of a webhook or backup store")?;
+        if labels.is_some_and(|labels| owner(labels) != owner(&file.spec.labels)) {
+            let object = format!("{} {}", file.spec.kind, file.spec.name);
+            return self.deny(MissingRight::OtherStack(object));
         }
-        self.policy()
-            .into_iter()
-            .for_each(|policy| policy.readers(kind, name));
         Ok(())
-    }
-
-    fn same_owner(&self, before: &Labels, after: &Labels) -> Verdict {
-        if owner(before) == owner(after) {
-            return Ok(());
-        }
-        self.deny(&format!(
-            "may not move anything to another stack; leave the label {STACK_LABEL} as it is"
-        ))
     }
 
     /// Checks the name of a new object. Adds the label of its stack if only the name has the stack.
@@ -239,24 +214,23 @@ impl<'a> RequestCheck<'a> {
         {
             return Ok(());
         }
-        self.deny(&format!(
-            "may not create {name:?}; begin the name with {stack}_, and not with the name of \
-             another stack"
-        ))
+        let (name, stack) = (name.to_owned(), stack.to_owned());
+        self.deny(MissingRight::OtherName { name, stack })
     }
 
-    fn new_spec(&mut self, spec: &mut v1::ServiceSpec) -> Verdict {
+    /// Denies what a spec asks for beyond the present one, before a handler queries hosts and registries about it.
+    fn screen(&mut self, present: Option<&ServiceSpec>, spec: &mut v1::ServiceSpec) -> Verdict {
         // Docker's API would show it in place of the spec that was checked.
         spec.as_written = None;
         let Some(policy) = self.policy() else {
             return Ok(());
         };
         let spec = read_spec(spec)?;
-        policy.spec(&spec);
-        if spec.task.container.labels.contains_key(STACK_LABEL) {
-            self.same_owner(&spec.labels, &spec.task.container.labels)?;
+        match present {
+            Some(present) => policy.beyond(present, &spec),
+            None => policy.spec(None, &spec),
         }
-        Ok(())
+        admission::check_owner(present, &spec).or_else(|lack| self.deny(lack))
     }
 
     pub(super) fn new_network(&mut self, spec: &mut v1::NetworkSpec) -> Verdict {
@@ -273,7 +247,7 @@ impl<'a> RequestCheck<'a> {
         let spec = request.spec.get_or_insert_default();
         self.new_object(&spec.name, &mut spec.labels)?;
         self.role(AccessRole::Deployer, "a new service")?;
-        self.new_spec(spec)
+        self.screen(None, spec)
     }
 
     pub(super) fn update_service(&mut self, request: &mut v1::UpdateServiceRequest) -> Verdict {
@@ -299,92 +273,31 @@ impl<'a> RequestCheck<'a> {
             return Ok(());
         }
         self.role(AccessRole::Deployer, "any change but a scale or restart")?;
-        self.same_owner(&present.labels, &spec.labels)?;
-        self.policy()
-            .into_iter()
-            .for_each(|policy| policy.task(present, &present.task));
-        self.new_spec(spec)
+        self.screen(Some(present), spec)
     }
 
     pub(super) fn roll_back_service(
         &mut self,
         request: &mut v1::RollbackServiceRequest,
     ) -> Verdict {
-        let service = self.service_at(&mut request.id, request.version)?;
-        let Some(previous) = &service.previous else {
-            return Ok(());
-        };
-        self.roll_back([&service.spec], [&previous.spec]);
-        self.same_owner(&service.spec.labels, &previous.spec.labels)
-    }
-
-    /// A rollback needs the grants for what the earlier specs have beyond the present ones.
-    fn roll_back<'s>(
-        &mut self,
-        present: impl IntoIterator<Item = &'s ServiceSpec>,
-        earlier: impl IntoIterator<Item = &'s ServiceSpec>,
-    ) {
-        let Some(policy) = self.policy() else { return };
-        let present: BTreeMap<_, _> = present.into_iter().map(|spec| (&spec.name, spec)).collect();
-        for spec in earlier {
-            match present.get(&spec.name) {
-                Some(present) => policy.beyond(present, spec),
-                None => policy.spec(spec),
-            }
-        }
+        self.service_at(&mut request.id, request.version).map(drop)
     }
 
     pub(super) fn deploy(&mut self, request: &mut v1::DeployStackRequest) -> Verdict {
         use v1::deploy_stack_request::Target;
-        let (state, stack) = (self.state, request.stack.as_str());
         if let Some(Target::RollbackTo(_)) = request.target {
             "stack rollback".clone_into(&mut self.call.action);
         }
-        self.stack(stack)?;
-        let present = state
-            .services()
-            .map(|service| &service.spec)
-            .filter(|spec| owner(&spec.labels) == Some(stack));
-        match request.target.as_mut().filter(|_| self.token.is_some()) {
-            None => Ok(()),
-            Some(Target::RollbackTo(number)) => {
-                let revision = muster_core::stack::rollback_target(
-                    state,
-                    stack,
-                    Some(*number).filter(|number| *number != 0),
-                );
-                let revision = revision.map_err(|conflict| {
-                    Status::failed_precondition(format!("nothing was changed: {conflict}"))
-                })?;
-                *number = revision.number;
-                for file in &revision.release.files {
-                    let (kind, name) = file.key();
-                    if kind == FileKind::Secret
-                        && is_cluster_secret(state, name)
-                        && state
-                            .file_named(kind, name)
-                            .is_some_and(|now| now.newest_pin() != file.pin)
-                    {
-                        self.new_content(kind, name)?;
-                    }
-                }
-                self.roll_back(
-                    present,
-                    revision
-                        .release
-                        .services
-                        .values()
-                        .map(|service| &service.spec),
-                );
-                Ok(())
-            }
-            Some(Target::Spec(spec)) => {
+        self.stack(&request.stack)?;
+        if request.restore_secrets {
+            self.role(AccessRole::Deployer, "--restore-secrets")?;
+        }
+        match &mut request.target {
+            Some(Target::Spec(spec)) if self.token.is_some() => {
                 self.role(AccessRole::Deployer, "`stack deploy`")?;
-                if let Some(policy) = self.policy() {
-                    present.for_each(|spec| policy.present(spec));
-                }
-                self.stack_spec(stack, spec)
+                self.stack_spec(&request.stack, spec)
             }
+            Some(Target::Spec(_) | Target::RollbackTo(_)) | None => Ok(()),
         }
     }
 
@@ -411,14 +324,12 @@ impl<'a> RequestCheck<'a> {
             .filter_map(|service| service.spec.as_mut())
         {
             spec.labels.insert(STACK_LABEL.to_owned(), stack.to_owned());
-            if !is_own(
-                state
-                    .service_named(&spec.name)
-                    .map(|service| &service.spec.labels),
-            ) {
+            let present = state.service_named(&spec.name).map(|service| &service.spec);
+            let present = present.filter(|present| is_own(Some(&present.labels)));
+            if present.is_none() {
                 self.new_name(stack, &spec.name)?;
             }
-            self.new_spec(spec)?;
+            self.screen(present, spec)?;
         }
         // A name without the stack's prefix needs a grant, as that of an existing object does.
         let declare = |this: &mut Self, kind, name: &str, labels: Option<&Labels>| {
@@ -441,7 +352,10 @@ impl<'a> RequestCheck<'a> {
                     .network_named(&network.name)
                     .map(|known| &known.spec.labels),
             );
-            self.new_network(network)?;
+            if state.network_named(&network.name).is_none() {
+                self.new_network(network)?;
+            }
+            network.as_written.clear();
         }
         for file in files
             .iter()
@@ -457,7 +371,10 @@ impl<'a> RequestCheck<'a> {
                     .file_named(kind, &file.name)
                     .map(|known| &known.spec.labels),
             );
-            self.new_content(kind, &file.name)?;
+            // A plan would show whether the content is the same.
+            if kind == FileKind::Secret && is_cluster_secret(state, &file.name) {
+                self.role(AccessRole::Admin, "the secret of a webhook or backup store")?;
+            }
         }
         Ok(())
     }

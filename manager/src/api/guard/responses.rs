@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use muster_core::state::State;
+use muster_core::{state::State, volumes::owners};
 use muster_proto::{rights::Rpc, v1};
 use muster_types::{
     access::{AccessRole, AccessToken},
@@ -222,9 +222,10 @@ impl TokenView<'_> {
 
     fn preview(&self, preview: &mut Option<v1::Preview>) {
         if let Some(preview) = preview {
-            preview.tasks.retain(|task| {
-                self.state.service_named(&task.service).is_none() || self.has_named(&task.service)
-            });
+            let is_visible =
+                |name: &str| self.state.service_named(name).is_none() || self.has_named(name);
+            preview.tasks.retain(|task| is_visible(&task.service));
+            preview.before_update.retain(|name| is_visible(name));
         }
     }
 
@@ -281,7 +282,9 @@ impl TokenView<'_> {
 
     fn volume(&self, volume: &mut v1::Volume) -> bool {
         volume.services.retain(|service| self.has_named(service));
-        self.has(&volume.labels) || !volume.services.is_empty()
+        self.token.covers(owners::of(self.state, &volume.name))
+            || self.has(&volume.labels)
+            || !volume.services.is_empty()
     }
 
     fn certificates(&self, certificates: &mut Vec<v1::CertificateInfo>) {

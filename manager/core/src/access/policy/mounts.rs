@@ -11,7 +11,10 @@ use muster_types::{
 };
 
 use super::{PolicyCheck, stack_of};
-use crate::volumes::host_storage;
+use crate::volumes::{
+    host_storage,
+    owners::{self, can_become, volume_name},
+};
 
 /// Placeholders whose values a deployer does not choose.
 const SAFE_PLACEHOLDERS: [&str; 4] = [
@@ -20,21 +23,6 @@ const SAFE_PLACEHOLDERS: [&str; 4] = [
     "{{.Node.ID}}",
     "{{.Node.Hostname}}",
 ];
-
-/// Fills in the placeholder whose value is known before a task exists.
-pub(super) fn volume_name(spec: &ServiceSpec, source: &str) -> String {
-    source
-        .replace(' ', "")
-        .replace("{{.Service.Name}}", &spec.name)
-}
-
-/// Returns whether a name of a volume can become the other one when its placeholders are filled.
-fn can_become(name: &str, other: &str) -> bool {
-    name == other
-        || name
-            .split_once("{{")
-            .is_some_and(|(start, _)| !start.is_empty() && other.starts_with(start))
-}
 
 impl<'a> PolicyCheck<'a> {
     pub(super) fn mount(&mut self, service: &ServiceSpec, mount: &Mount) {
@@ -176,7 +164,9 @@ impl<'a> PolicyCheck<'a> {
                 || match (volumes.get(name), self.users_of(name).as_slice()) {
                     (Some(pinned), _) => self.token.covers(owner(&pinned.labels)),
                     (None, []) => {
-                        volumes.copies(name).next().is_none() && self.may_name(stack, name)
+                        let is_new = volumes.copies(name).next().is_none();
+                        self.may_name(stack, name)
+                            && (is_new || self.token.covers(owners::of(self.state, name)))
                     }
                     (None, users) => {
                         self.may_name(stack, name)

@@ -97,6 +97,7 @@ pub(super) fn put_file(
         revisions: BTreeMap::new(),
         next: Revision::FIRST,
         restored: None,
+        rotated: None,
     });
     if after
         .revisions

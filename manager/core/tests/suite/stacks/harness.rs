@@ -5,7 +5,9 @@ use std::{collections::BTreeSet, time::Duration};
 use muster_core::{
     command::{Command, CommandOutcome, StackCommand},
     plan::IdSource,
-    stack::{self, ClusterView, Conflict, DeployRequest, DeploymentDriver, StackPlan},
+    stack::{
+        self, ClusterView, Conflict, DeployRequest, DeploymentDriver, RollbackRequest, StackPlan,
+    },
 };
 use muster_types::{
     cluster::ClusterSpec,
@@ -208,7 +210,20 @@ impl StackWorld {
     }
 
     pub(crate) fn plan_rollback(&mut self, revision: Option<u64>) -> StackPlan {
-        stack::plan_rollback(view(&self.world), "shop", revision, &mut self.ids).expect("a plan")
+        self.plan_return(revision, false)
+    }
+
+    pub(crate) fn plan_return(
+        &mut self,
+        revision: Option<u64>,
+        restores_secrets: bool,
+    ) -> StackPlan {
+        let request = RollbackRequest {
+            stack: "shop".to_owned(),
+            revision,
+            restores_secrets,
+        };
+        stack::plan_rollback(view(&self.world), &request, &mut self.ids).expect("a plan")
     }
 
     pub(crate) fn roll_back(&mut self, revision: Option<u64>) -> RevisionStatus {
@@ -216,7 +231,7 @@ impl StackWorld {
         self.carry_out(plan)
     }
 
-    fn carry_out(&mut self, plan: StackPlan) -> RevisionStatus {
+    pub(crate) fn carry_out(&mut self, plan: StackPlan) -> RevisionStatus {
         self.started.clear();
         if plan.begin.is_some() {
             let outcome = self.begin(plan);

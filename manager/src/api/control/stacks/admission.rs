@@ -7,7 +7,12 @@ use std::{
 
 use async_trait::async_trait;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use muster_core::stack::{DeployRequest, next_pin};
+use muster_core::{
+    admission::{check_stack, privileges},
+    images,
+    stack::{DeployRequest, next_pin},
+    state::State,
+};
 use muster_proto::v1::{self, stack_spec::ResolveImages};
 use muster_types::{
     endpoint::Protocol,
@@ -15,9 +20,9 @@ use muster_types::{
     id::{FileId, ServiceId},
     network::NetworkSpec,
     parse::QuotedInput,
-    pin::{Resolution, ResolveError},
+    pin::{self, Resolution, ResolveError},
     registry::{CredentialsError, RegistryCredentials},
-    service::{Mode, STACK_LABEL},
+    service::{Mode, STACK_LABEL, ServiceSpec},
     stack::{self, OnFailure, ReleaseFile, ReleaseService, SERVICES_MAX},
     validate,
 };
@@ -27,7 +32,7 @@ use tonic::Status;
 use super::super::{
     Control,
     admission::{self, Candidate, ResolvePolicy},
-    files,
+    changes, files,
 };
 use crate::{ca, platform::preflight::Preflight, status};
 
@@ -79,6 +84,9 @@ impl Control {
         is_dry_run: bool,
         warnings: &mut Vec<String>,
     ) -> Result<DeployRequest, Status> {
+        // Swarm has the ports of a held stack, which would be the first error otherwise.
+        let checked = self.handle.replica.read(|state| check_stack(state, stack));
+        checked.map_err(|denials| changes::denied(true, &denials))?;
         let resolve = match spec.resolve_images() {
             ResolveImages::Changed => ResolvePolicy::IfChanged,
             ResolveImages::Always => ResolvePolicy::Always,
@@ -180,22 +188,13 @@ impl Control {
         ) {
             service.spec.mode = mode;
         }
-        let (dropped, is_pushed) = self.handle.replica.read(|state| {
-            (
-                super::super::services::delivery::drop_forbidden(
-                    state,
-                    &mut service.spec,
-                    current.as_ref(),
-                ),
-                muster_core::images::named(state, &service.spec.task.container.image).is_some(),
-            )
+        let before = current.as_ref().map(|current| &current.spec);
+        let (resolve, warnings) = self.handle.replica.read(|state| {
+            let dropped = privileges::drop_forbidden(state, before, &mut service.spec)
+                .map(|why| format!("some keys of service {name} have no effect, because {why}"));
+            let (resolve, kept) = for_pushed_image(state, before, &service.spec, resolve);
+            (resolve, Vec::from_iter(dropped.into_iter().chain(kept)))
         });
-        // A new build keeps its name.
-        let resolve = if is_pushed && resolve == ResolvePolicy::IfChanged {
-            ResolvePolicy::Always
-        } else {
-            resolve
-        };
         let candidate = Candidate {
             id: current
                 .as_ref()
@@ -210,10 +209,7 @@ impl Control {
         let admitted = self.admit(candidate).await;
         let admitted = admitted.map_err(|error| about(&format!("service {name}"), &error))?;
         service.spec = admitted.spec;
-        Ok((
-            service,
-            dropped.into_iter().chain(admitted.warnings).collect(),
-        ))
+        Ok((service, [warnings, admitted.warnings].concat()))
     }
 
     /// Content that equals the newest revision keeps that revision.
@@ -257,6 +253,30 @@ impl Control {
         request.files.push(ReleaseFile { spec, pin });
         Ok(())
     }
+}
+
+/// A new build keeps its name, so the name is resolved again. A build that was rolled back stays out, with a warning.
+fn for_pushed_image(
+    state: &State,
+    before: Option<&ServiceSpec>,
+    spec: &ServiceSpec,
+    resolve: ResolvePolicy,
+) -> (ResolvePolicy, Option<String>) {
+    let image = &spec.task.container.image;
+    if resolve != ResolvePolicy::IfChanged || images::named(state, image).is_none() {
+        return (resolve, None);
+    }
+    let before = before.filter(|before| before.task.container.image == *image);
+    let Some(pushed) = before.and_then(|before| images::rolled_back(state, before)) else {
+        return (ResolvePolicy::Always, None);
+    };
+    let warning = format!(
+        "service {} keeps its image, because the last push of {image} ({}) was rolled back; push a \
+         new one, or add --resolve-image always",
+        spec.name,
+        pin::short_digest(&pushed.digest)
+    );
+    (resolve, Some(warning))
 }
 
 fn read_services(

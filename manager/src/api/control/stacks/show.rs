@@ -1,8 +1,10 @@
 //! Plans, revisions and steps of stacks as messages.
 
 use muster_core::{
+    change::{ObjectKind, Operation, PlannedChange},
+    images,
     progress::{self, Down},
-    stack::{ObjectKind, Operation, PlannedChange, StackPlan},
+    stack::StackPlan,
     state::State,
 };
 use muster_proto::v1::{
@@ -13,7 +15,9 @@ use muster_proto::v1::{
 };
 use muster_types::{
     file::FileKind,
+    pin,
     rollout::{PauseReason, Rollout},
+    service::ServiceSpec,
     stack::{
         DeploymentStep, FailureReason, RevisionCause, RevisionStatus, Stack, StackRevision,
         StepAction, StepFailure, StepState,
@@ -21,9 +25,10 @@ use muster_types::{
     task::Task,
 };
 
-pub(super) fn plan(plan: &StackPlan, warnings: Vec<String>) -> v1::StackPlan {
+pub(super) fn plan(state: &State, plan: &StackPlan, warnings: Vec<String>) -> v1::StackPlan {
+    let objects = plan.change.objects.iter();
     v1::StackPlan {
-        changes: plan.changes.iter().map(change).collect(),
+        changes: objects.map(|one| change(state, one)).collect(),
         tasks: Some((&plan.tasks).into()),
         notes: plan.notes.iter().map(ToString::to_string).collect(),
         warnings: plan
@@ -47,7 +52,7 @@ fn kind(kind: ObjectKind) -> i32 {
     .into()
 }
 
-fn change(change: &PlannedChange) -> v1::StackChange {
+fn change(state: &State, change: &PlannedChange) -> v1::StackChange {
     let operation = match change.operation {
         Operation::Create => stack_change::Operation::Create,
         Operation::Update => stack_change::Operation::Update,
@@ -59,7 +64,13 @@ fn change(change: &PlannedChange) -> v1::StackChange {
         Operation::Vacate => stack_change::Operation::Vacate,
         Operation::Remove => stack_change::Operation::Remove,
     };
+    let has_other_image = |after: &&ServiceSpec| {
+        let before = change.before.as_deref();
+        before.is_none_or(|before| before.task.container.pin != after.task.container.pin)
+    };
+    let after = change.after.as_deref().filter(has_other_image);
     v1::StackChange {
+        image_pushed_at: after.and_then(|after| pushed_at(state, after)),
         kind: kind(change.kind),
         name: change.name.clone(),
         operation: operation.into(),
@@ -68,8 +79,12 @@ fn change(change: &PlannedChange) -> v1::StackChange {
     }
 }
 
+fn pushed_at(state: &State, spec: &ServiceSpec) -> Option<u64> {
+    images::pushed_at(state, &spec.task).map(|time| time.millis())
+}
+
 /// Returns the stack with at most this many of its newest revisions.
-pub(super) fn stack(stack: &Stack, revisions: usize) -> v1::Stack {
+pub(super) fn stack(state: &State, stack: &Stack, revisions: usize) -> v1::Stack {
     let shown = stack
         .revisions
         .iter()
@@ -78,7 +93,15 @@ pub(super) fn stack(stack: &Stack, revisions: usize) -> v1::Stack {
         let services = one.release.services.iter();
         let images = services
             .map(|(name, service)| (name.clone(), service.spec.task.container.image.clone()));
+        let digests = one.release.services.iter().filter_map(|(name, service)| {
+            let digest = v1::ImageDigest {
+                digest: pin::digest_of(&service.spec.task.container)?,
+                pushed_at: pushed_at(state, &service.spec),
+            };
+            Some((name.clone(), digest))
+        });
         v1::StackRevision {
+            digests: digests.collect(),
             images: images.collect(),
             ..revision(one)
         }
@@ -112,7 +135,9 @@ pub(crate) fn revision(revision: &StackRevision) -> v1::StackRevision {
         status: status.into(),
         failure: revision.failure.as_deref().map(failure),
         changed: revision.changed.clone(),
+        author: revision.author.clone(),
         images: [].into(),
+        digests: [].into(),
     }
 }
 

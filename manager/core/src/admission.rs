@@ -1,0 +1,273 @@
+//! Decides whether a [`Change`] may be made: the rules for everybody, and the rights of its author.
+//!
+//! The API calls [`admit`] with the complete change before it proposes the command, and for every dry run. The verdict
+//! depends on the result, so no path reaches what another one is denied. There are two differences, by design: a
+//! rollback needs no role above operator, and it may return to a spec from before a required practice.
+//!
+//! Deliberately absent: what `apply` rejects, such as a port that is taken, and checks that need a host or a registry.
+
+pub mod privileges;
+
+use muster_types::{
+    access::{AccessRole, AccessToken, EVERY_STACK, Grant, GrantKind},
+    file::{FileKind, FileMount},
+    practice,
+    runs::{ServiceRole, labels},
+    service::{STACK_LABEL, ServiceSpec},
+    stack::owner,
+};
+
+use self::privileges::ForbiddenPrivileges;
+use crate::{
+    access::{
+        is_cluster_secret,
+        policy::{MissingGrants, PolicyCheck, kind_of},
+    },
+    change::{Change, ObjectKind, Operation},
+    runs::RunError,
+    state::State,
+};
+
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Denial {
+    #[error("{}", RunError::Held(.0.clone()))]
+    Held(String),
+    #[error("service {service}: {}", labels::reserved(.key))]
+    ReservedLabel { service: String, key: &'static str },
+    #[error(
+        "service {0} is a single run, which cannot be changed; start another with \
+         `muster service run`"
+    )]
+    SingleRun(String),
+    #[error("service {service}: {forbidden}")]
+    Privileges {
+        service: String,
+        forbidden: ForbiddenPrivileges,
+    },
+    /// A sentence about a practice that the cluster requires.
+    #[error("{0}")]
+    Practice(String),
+    #[error("token {token} {lack}")]
+    Token { token: String, lack: MissingRight },
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum MissingRight {
+    #[error("has the role {has}, and {what} needs the role {needs}; use a token with that role")]
+    Role {
+        has: AccessRole,
+        needs: AccessRole,
+        what: String,
+    },
+    #[error("may not move {0} to another stack; leave the label {STACK_LABEL} as it is")]
+    OtherStack(String),
+    #[error(
+        "may not create {name:?}; begin the name with {stack}_, and not with the name of another \
+         stack"
+    )]
+    OtherName { name: String, stack: String },
+    #[error("{0}")]
+    Grants(MissingGrants),
+}
+
+/// `token` is `None` for a local user. Returns all reasons, or only the first right that the token lacks.
+pub fn admit(
+    state: &State,
+    change: &Change,
+    token: Option<&AccessToken>,
+) -> Result<(), Vec<Denial>> {
+    if let Some(token) = token.filter(|token| token.role < AccessRole::Admin) {
+        check_rights(state, change, token).map_err(|lack| {
+            let token = token.name.clone();
+            vec![Denial::Token { token, lack }]
+        })?;
+    }
+    if let Some(stack) = &change.stack {
+        check_stack(state, stack)?;
+    }
+    let required = state.cluster().map(|cluster| &cluster.spec.required);
+    let mut denials = Vec::new();
+    for (before, after) in change.services() {
+        denials.extend(check_role(change, before, after).err());
+        denials.extend(
+            privileges::forbidden(state, before, after).map(|forbidden| {
+                let service = after.name.clone();
+                Denial::Privileges { service, forbidden }
+            }),
+        );
+        if let Some(required) = required.filter(|_| !change.is_rollback) {
+            let broken = practice::rejections(required, before, after);
+            denials.extend(broken.iter().map(|one| Denial::Practice(one.to_string())));
+        }
+    }
+    if denials.is_empty() {
+        Ok(())
+    } else {
+        Err(denials)
+    }
+}
+
+/// A stack that Swarm still runs is not deployed, so no revision records a held service.
+pub fn check_stack(state: &State, stack: &str) -> Result<(), Vec<Denial>> {
+    let mut specs = state.services().map(|service| &service.spec);
+    specs
+        .find(|spec| spec.role == ServiceRole::Held && owner(&spec.labels) == Some(stack))
+        .map_or(Ok(()), |held| Err(vec![Denial::Held(held.name.clone())]))
+}
+
+/// The import creates held services, and its undo holds a service without any other change.
+fn check_role(
+    change: &Change,
+    before: Option<&ServiceSpec>,
+    after: &ServiceSpec,
+) -> Result<(), Denial> {
+    let service = after.name.clone();
+    let is_direct = change.stack.is_none() && !change.is_rollback;
+    let only_holds = |before: &ServiceSpec| {
+        let held = before.clone().held();
+        (&held.labels, &held.endpoint) == (&after.labels, &after.endpoint)
+    };
+    match (before.map(|before| before.role), after.role) {
+        (None | Some(ServiceRole::Ordinary), ServiceRole::Ordinary) => Ok(()),
+        // It follows new content of a secret or config.
+        _ if change.objects.len() > 1 && extent(before, after) == ChangeExtent::Content => Ok(()),
+        (Some(ServiceRole::Held), _) => Err(Denial::Held(service)),
+        (Some(ServiceRole::Run { .. }), _) => Err(Denial::SingleRun(service)),
+        (_, ServiceRole::Held) if is_direct && before.is_none_or(only_holds) => Ok(()),
+        (_, ServiceRole::Held) => Err(Denial::ReservedLabel {
+            service,
+            key: labels::HELD,
+        }),
+        (_, ServiceRole::Run { .. }) => Err(Denial::ReservedLabel {
+            service,
+            key: labels::RUN_OF,
+        }),
+    }
+}
+
+/// How much of a service changes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum ChangeExtent {
+    /// The same containers, in another number or restarted.
+    Scale,
+    /// Other revisions of its secrets and configs.
+    Content,
+    Spec,
+}
+
+fn extent(before: Option<&ServiceSpec>, after: &ServiceSpec) -> ChangeExtent {
+    let Some(before) = before else {
+        return ChangeExtent::Spec;
+    };
+    let mut rest = ServiceSpec {
+        mode: before.mode,
+        as_written: before.as_written.clone(),
+        credentials: before.credentials.clone(),
+        ..after.clone()
+    };
+    rest.task.force_update = before.task.force_update;
+    let platforms = &before.task.placement.platforms;
+    rest.task.placement.platforms.clone_from(platforms);
+    if rest == *before {
+        return ChangeExtent::Scale;
+    }
+    let files = rest.task.container.files.iter_mut();
+    files
+        .zip(&before.task.container.files)
+        .for_each(|(file, old)| file.pin = old.pin);
+    if rest == *before {
+        ChangeExtent::Content
+    } else {
+        ChangeExtent::Spec
+    }
+}
+
+/// Checks that a service and its containers stay in their stack.
+pub fn check_owner(before: Option<&ServiceSpec>, after: &ServiceSpec) -> Result<(), MissingRight> {
+    let stack = owner(&after.labels);
+    let of_containers = |spec: &ServiceSpec| owner(&spec.task.container.labels).map(str::to_owned);
+    let moves_containers = of_containers(after).is_some_and(|own| Some(own.as_str()) != stack)
+        && before.is_none_or(|before| of_containers(before) != of_containers(after));
+    if moves_containers || before.is_some_and(|before| owner(&before.labels) != stack) {
+        return Err(MissingRight::OtherStack(format!("service {}", after.name)));
+    }
+    Ok(())
+}
+
+fn check_rights(state: &State, change: &Change, token: &AccessToken) -> Result<(), MissingRight> {
+    let role = |needs: AccessRole, what: String| {
+        let has = token.role;
+        (has >= needs)
+            .then_some(())
+            .ok_or(MissingRight::Role { has, needs, what })
+    };
+    let mut policy = PolicyCheck::new(state, token);
+    for (before, after) in change.services() {
+        let (name, stack) = (&after.name, owner(&after.labels));
+        check_owner(before, after)?;
+        match extent(before, after) {
+            ChangeExtent::Scale => continue,
+            // An admin has given it a secret or config of the token's stack.
+            ChangeExtent::Content if !token.covers(stack) => continue,
+            ChangeExtent::Content | ChangeExtent::Spec => policy.spec(before, after),
+        }
+        let stack = stack.unwrap_or(EVERY_STACK);
+        if before.is_none() && !policy.may_name(stack, name) {
+            let (name, stack) = (name.clone(), stack.to_owned());
+            return Err(MissingRight::OtherName { name, stack });
+        }
+        if after.role == ServiceRole::Held && before.is_none_or(|old| old.role != after.role) {
+            role(AccessRole::Admin, format!("the import of service {name}"))?;
+        }
+        if let Some(secret) = replaced_secret(state, before, after) {
+            let what = format!("the replaced content of secret {secret} in service {name}");
+            role(AccessRole::Deployer, what)?;
+        }
+    }
+    let stack = change.stack.as_deref().unwrap_or(EVERY_STACK);
+    for object in &change.objects {
+        let (name, is_new) = (&object.name, object.operation == Operation::Create);
+        let kind = match object.kind {
+            ObjectKind::Service => continue,
+            ObjectKind::Network => GrantKind::Network,
+            ObjectKind::File(kind) => kind_of(kind),
+        };
+        if is_new && !policy.may_name(stack, name) {
+            policy.need(stack, Grant::new(kind, name));
+        }
+        if let ObjectKind::File(kind) = object.kind
+            && (is_new || object.operation == Operation::NewContent)
+        {
+            if kind == FileKind::Secret && is_cluster_secret(state, name) {
+                let what = format!("secret {name}, which a webhook or backup store uses,");
+                role(AccessRole::Admin, what)?;
+            }
+            policy.readers(kind, name);
+        }
+    }
+    for network in &change.new_networks {
+        policy.network(stack, network);
+    }
+    policy
+        .missing()
+        .map_or(Ok(()), |missing| Err(MissingRight::Grants(missing)))
+}
+
+/// Returns a secret of which the service gets back content that `secret update` has replaced.
+#[must_use]
+pub fn replaced_secret<'a>(
+    state: &State,
+    before: Option<&ServiceSpec>,
+    after: &'a ServiceSpec,
+) -> Option<&'a str> {
+    let had = |mount: &FileMount| {
+        let mut mounts = before.iter().flat_map(|spec| &spec.task.container.files);
+        mounts.any(|old| old.pin == mount.pin)
+    };
+    let is_replaced = |mount: &&FileMount| {
+        let pin = mount.pin.filter(|_| !had(mount) && !after.mode.is_job());
+        pin.is_some_and(|pin| crate::stack::rotation::is_replaced(state, pin))
+    };
+    let found = after.task.container.files.iter().find(is_replaced);
+    found.map(|mount| mount.name.as_str())
+}

@@ -1,0 +1,54 @@
+//! A rollback keeps the content that `secret update` has given a secret, because the earlier one may have leaked.
+
+use std::sync::Arc;
+
+use muster_types::{
+    file::FilePin,
+    stack::{Release, ReleaseFile},
+};
+
+use crate::state::State;
+
+/// Returns whether `secret update` has replaced this content, and no rollback has brought it back.
+pub(crate) fn is_replaced(state: &State, pin: FilePin) -> bool {
+    state.file(pin.file_id).is_some_and(|file| {
+        file.rotated.is_some_and(|since| pin.revision < since) && file.newest() != pin.revision
+    })
+}
+
+/// Returns the secrets of the release whose content was replaced, with their present content.
+pub(super) fn kept_secrets(state: &State, release: &Release) -> Vec<ReleaseFile> {
+    let files = release.files.iter();
+    let kept = files
+        .filter(|file| is_replaced(state, file.pin))
+        .filter_map(|file| {
+            Some(ReleaseFile {
+                spec: file.spec.clone(),
+                pin: state.file(file.pin.file_id)?.newest_pin(),
+            })
+        });
+    kept.collect()
+}
+
+/// Returns the release with these secrets in place of its own. A job that does not run again stays as it is.
+pub(crate) fn with_secrets(release: &Arc<Release>, kept: &[ReleaseFile]) -> Arc<Release> {
+    let mut release = Arc::clone(release);
+    for secret in kept {
+        let (release, id) = (Arc::make_mut(&mut release), secret.pin.file_id);
+        let files = release.files.iter_mut();
+        files
+            .filter(|file| file.pin.file_id == id)
+            .for_each(|file| file.pin = secret.pin);
+        for service in release.services.values_mut() {
+            if service.spec.mode.is_job() && service.spec.runs.schedule().is_none() {
+                continue;
+            }
+            let mounts = Arc::make_mut(service).spec.task.container.files.iter_mut();
+            mounts
+                .filter_map(|mount| mount.pin.as_mut())
+                .filter(|pin| pin.file_id == id)
+                .for_each(|pin| *pin = secret.pin);
+        }
+    }
+    release
+}

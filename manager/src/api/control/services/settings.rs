@@ -1,0 +1,46 @@
+//! Adopts the schedules of swarm-cronjob, and warns of privileges.
+
+use muster_core::state::State;
+use muster_types::{
+    runs,
+    service::{Service, ServiceSpec},
+};
+
+/// Returns warnings.
+pub(super) fn complete(
+    state: &State,
+    spec: &mut ServiceSpec,
+    current: Option<&Service>,
+) -> Vec<String> {
+    let (mut warnings, name) = (Vec::new(), spec.name.clone());
+    // A service that swarm-cronjob starts already stays as it is.
+    if current.is_none_or(|service| service.schedule().is_some())
+        && state.log_format() >= muster_core::command::DELIVERY
+    {
+        match runs::adopt_swarm_cronjob(spec) {
+            Ok(true) if current.is_none() => warnings.push(format!(
+                "service {name} gets its swarm.cronjob schedule; see `muster job ls`"
+            )),
+            Ok(_) => {}
+            Err(error) => warnings.push(format!(
+                "only swarm-cronjob can start service {name}: {error}"
+            )),
+        }
+    }
+    let privileges = &spec.task.container.options.privileges;
+    if !privileges.is_empty()
+        && current
+            .is_none_or(|service| service.spec.task.container.options.privileges != *privileges)
+    {
+        warnings.push(format!(
+            "service {name} gets this of its hosts: {privileges}"
+        ));
+    }
+    if privileges.is_privileged && !spec.task.container.cap_drop.is_empty() {
+        warnings.push(format!(
+            "service {name} is privileged, so it keeps the capabilities that it drops; remove one \
+             of the two settings"
+        ));
+    }
+    warnings
+}
