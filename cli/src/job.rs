@@ -112,6 +112,7 @@ impl JobName {
     fn request(&self) -> v1::JobRequest {
         v1::JobRequest {
             service: self.service.clone(),
+            detached: None,
         }
     }
 

@@ -164,6 +164,11 @@ pub(crate) async fn send(
         image.blobs.len(),
         show::bytes(sent)
     ));
+    if stored.holders.len() == 1 && daemon.nodes().await?.len() > 1 {
+        out.warn(&[format!(
+            "only one node has image {name} until another one is up; keep it on this machine too"
+        )]);
+    }
     Ok(stored.digest)
 }
 

@@ -26,6 +26,12 @@ const UNPLACED_MAX: Duration = Duration::from_secs(30);
   muster service run -it shop_web -- rails console
   muster service run -e DAYS=7 shop_web -- rake report")]
 pub struct Args {
+    /// Pass the command to the entrypoint, print the name of the job and return
+    ///
+    /// The job does not depend on this client. It stays, with its logs, until `muster service rm`.
+    #[arg(short, long, conflicts_with_all = ["interactive", "tty"])]
+    detach: bool,
+
     /// Pass the standard input to the command
     #[arg(short, long)]
     interactive: bool,
@@ -61,7 +67,11 @@ pub struct Args {
 }
 
 pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
+    if args.detach {
+        return detach(args, context).await;
+    }
     let Args {
+        detach: _,
         interactive,
         tty,
         env,
@@ -73,7 +83,10 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     let daemon = context.connect().await?;
     let id = daemon
         .jobs()
-        .create_run(v1::JobRequest { service })
+        .create_run(v1::JobRequest {
+            service,
+            detached: None,
+        })
         .await?
         .into_inner()
         .service_id;
@@ -113,6 +126,34 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     result
 }
 
+async fn detach(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
+    let (env, warnings) = crate::spec::env::collect(&[], &args.env, context.environment)?;
+    context.out.warn(&warnings);
+    let request = v1::JobRequest {
+        service: args.service,
+        detached: Some(v1::DetachedRun {
+            command: args.command,
+            env,
+            user: args.user,
+            workdir: args.workdir,
+        }),
+    };
+    let daemon = context.connect().await?;
+    let created = daemon.jobs().create_run(request).await?.into_inner();
+    let name = created.detached_name;
+    if name.is_empty() {
+        return Err(Error::Failed(
+            "the command was not run, because the leader runs an older muster; upgrade all \
+             managers, or leave out --detach"
+                .to_owned(),
+        ));
+    }
+    context.out.note(format_args!(
+        "`muster service ps {name}` shows its result, and `muster service logs {name}` its output"
+    ));
+    context.out.line(name)
+}
+
 async fn keep(daemon: &Daemon, id: &str) -> Infallible {
     loop {
         sleep(RUN_LEASE / 6).await;
@@ -121,6 +162,7 @@ async fn keep(daemon: &Daemon, id: &str) -> Infallible {
                 .jobs()
                 .keep_run(v1::JobRequest {
                     service: id.to_owned(),
+                    detached: None,
                 })
                 .await,
         );

@@ -1,11 +1,13 @@
 //! Sends a deployment or a rollback to the managers, shows their plan, and follows it. The managers complete
 //! it without this client.
 
+mod hook_output;
 mod plan;
 mod progress;
 
 use std::collections::BTreeMap;
 
+use futures_util::future::OptionFuture;
 use muster_proto::{
     rejection::RejectionReason,
     v1::{self, stack_change::Operation, stack_revision, stack_step},
@@ -13,7 +15,7 @@ use muster_proto::{
 use muster_types::stack::owner;
 use tonic::Status;
 
-use self::progress::StepProgress;
+use self::{hook_output::HookOutput, progress::StepProgress};
 use super::objects;
 use crate::{
     connect::Daemon,
@@ -74,7 +76,7 @@ impl Deployment {
             let last = tokio::select! {
                 biased;
                 _ = tokio::signal::ctrl_c() => Err(Error::Failed("interrupted".to_owned())),
-                last = self.follow(revision, &mut progress, context) => last,
+                last = self.follow(revision, &mut progress, daemon, context) => last,
             };
             context.out.leave_live(&[]);
             let last = last.map_err(|error| {
@@ -139,7 +141,7 @@ impl Deployment {
                 "waiting for another deployment of stack {stack}; `muster stack rollback {stack}` \
                  cancels that one"
             ));
-            watch(stack, 0, context, |_, _| false).await?;
+            watch(stack, 0, None, context, |_, _| false).await?;
         }
     }
 
@@ -147,11 +149,13 @@ impl Deployment {
         &self,
         revision: u64,
         progress: &mut StepProgress,
+        daemon: &Daemon,
         context: &mut Context<'_>,
     ) -> Result<v1::WatchStackResponse, Error> {
         watch(
             &self.request.stack,
             revision,
+            (!self.flags.quiet && !self.flags.detach).then(|| HookOutput::new(daemon)),
             context,
             |response, context| {
                 progress.show(response, context.out);
@@ -227,6 +231,7 @@ fn status(response: &v1::WatchStackResponse) -> Option<stack_revision::Status> {
 async fn watch(
     stack: &str,
     revision: u64,
+    mut hooks: Option<HookOutput<'_>>,
     context: &mut Context<'_>,
     mut is_enough: impl FnMut(&v1::WatchStackResponse, &mut Context<'_>) -> bool,
 ) -> Result<v1::WatchStackResponse, Error> {
@@ -240,17 +245,31 @@ async fn watch(
         Ok(daemon.stacks().watch_stack(request).await?.into_inner())
     });
     loop {
-        let response = match responses.next(context.out).await? {
-            StreamEvent::Response(response) => response,
-            StreamEvent::Gone => return Ok(v1::WatchStackResponse::default()),
-            StreamEvent::Unsupported => return Err(older_leader()),
+        let event = tokio::select! {
+            event = responses.next(context.out) => Ok(event?),
+            Some(line) = OptionFuture::from(hooks.as_mut().map(HookOutput::next)) => Err(line),
+        };
+        let response = match event {
+            Err(line) => {
+                context.out.note(line);
+                continue;
+            }
+            Ok(StreamEvent::Response(response)) => response,
+            Ok(StreamEvent::Gone) => return Ok(v1::WatchStackResponse::default()),
+            Ok(StreamEvent::Unsupported) => return Err(older_leader()),
         };
         let is_active = matches!(
             status(&response),
             Some(stack_revision::Status::Deploying | stack_revision::Status::RollingBack)
         );
         if is_enough(&response, context) || !is_active {
+            if let Some(hooks) = hooks {
+                hooks.finish(context.out).await;
+            }
             return Ok(response);
+        }
+        if let Some(hooks) = &mut hooks {
+            hooks.follow(&response.steps);
         }
     }
 }

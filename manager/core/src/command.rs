@@ -22,6 +22,7 @@ use muster_types::{
     network::{AddressPool, ForeignContainer, NetworkSpec},
     node::{NodeDescription, NodeSpec, Role},
     registry::Registry,
+    runs::RunKind,
     service::ServiceSpec,
     time::Timestamp,
     trust::{CertificateAuthority, NodeCertificate, Token},
@@ -349,6 +350,11 @@ impl Command {
             Command::Stack(StackCommand::Begin(begin))
                 if !begin.author.is_empty()
                     || matches!(begin.source, ReleaseSource::RevisionWithSecrets(..)) =>
+            {
+                PROVENANCE
+            }
+            Command::CreateService { spec, .. }
+                if spec.role.run_kind() == Some(RunKind::Detached) =>
             {
                 PROVENANCE
             }

@@ -139,6 +139,11 @@ fn plan_service(pass: &mut PlanPass<'_, '_>, id: ServiceId, part: &PlanScope) {
             if let Some(until) = view.outage_end(pass) {
                 pass.wake_at(id, until);
             }
+            for task in view.current() {
+                if let Some(until) = disruption::awaited_until(pass, &service, &task) {
+                    pass.wake_at(id, until);
+                }
+            }
             pass.is_guessing |= view.has_unseen_node(pass);
         }
         let slots = slot_state::classify(pass, &service, &wanted.slots);

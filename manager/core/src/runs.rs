@@ -9,6 +9,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 use muster_types::{
     id::ServiceId,
+    node::{Availability, Node},
     problem::{Problem, ProblemCause, SubjectKind},
     progress::SlotPhase,
     runs::{HookState, OverlapPolicy, RunKind, RunResult, ScheduleState, ServiceRole},
@@ -35,6 +36,8 @@ use crate::{
 
 /// A clock that goes back further was wrong, and schedules follow it. Below that, no due time repeats.
 const CLOCK_STEP_MAX: Duration = Duration::from_hours(3);
+/// Time for which a drain waits for a run, from the last change of the node.
+const DRAIN_WAIT: Duration = Duration::from_hours(1);
 /// Time in which the planner gives a global job its tasks.
 const SETTLE_TIME: Duration = Duration::from_secs(2);
 
@@ -102,6 +105,33 @@ pub fn agenda(state: &State, down: &Down, now: Timestamp) -> RunAgenda {
         .commands
         .extend(waiting.map(|service| RunCommand::StartHook.of(service.id)));
     agenda
+}
+
+/// Returns the jobs of the service's `before_update` that may have logs, oldest first.
+pub fn hooks(state: &State, service: ServiceId) -> impl Iterator<Item = ServiceId> {
+    let present = state.service(service).map(single::hook_id);
+    let finished = state.finished_hooks.get(&service).into_iter().flatten();
+    finished
+        .copied()
+        .chain(present.filter(|id| state.service(*id).is_some()))
+}
+
+/// Returns the job of `before_update` for the service's present rollout, once it has begun.
+#[must_use]
+pub fn present_hook(state: &State, service: &Service) -> Option<ServiceId> {
+    let id = single::hook_id(service);
+    hooks(state, service.id).find(|known| *known == id)
+}
+
+/// Returns until when the drain of its node waits for a task, if it is a run that has started. Another task would begin
+/// its work again.
+pub(crate) fn awaited_until(service: &Service, task: &Task, node: &Node) -> Option<Timestamp> {
+    let is_run = service.schedule().is_some() || service.spec.role.run_kind().is_some();
+    let is_awaited = is_run
+        && task.is_active()
+        && (TaskState::Starting..=TaskState::Running).contains(&task.status.state)
+        && node.spec.availability == Availability::Drain;
+    is_awaited.then(|| node.updated_at + DRAIN_WAIT)
 }
 
 /// Returns whether nothing waits for a single run any more.

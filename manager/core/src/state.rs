@@ -83,6 +83,8 @@ pub struct State {
     /// In the order of their pushes.
     pub(crate) images: Arc<Vec<ClusterImage>>,
     pub(crate) stacks: stacks::Stacks,
+    /// The last jobs of each service's `before_update`, oldest first. They have no row, and their tasks keep the logs.
+    pub(crate) finished_hooks: BTreeMap<ServiceId, Vec<ServiceId>>,
     pub(crate) authority: Option<CertificateAuthority>,
     pub(crate) tokens: Tokens,
     /// Removed nodes. Each is remembered until its last certificate has lost its use.

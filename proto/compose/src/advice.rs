@@ -32,6 +32,9 @@ pub fn add(stack: &Stack, findings: &mut Findings) {
         for (key, text) in differences(&service.spec) {
             findings.warning(service.at, &format!("services.{name}.{key}"), text);
         }
+        if let Some(text) = before_migration(stack, name) {
+            findings.advice(service.at, None, &format!("services.{name}"), text);
+        }
         if let Some(text) = read_only_socket(&service.spec) {
             findings.advice(service.at, None, &format!("services.{name}.volumes"), text);
         }
@@ -60,6 +63,34 @@ pub fn add(stack: &Stack, findings: &mut Findings) {
             }
         }
     }
+}
+
+/// Finds a service with the same image whose `before_update` this one does not wait for.
+fn before_migration(stack: &Stack, name: &str) -> Option<String> {
+    let own = &stack.services.get(name)?.spec;
+    let mut migrating = stack.services.iter().filter(|(_, other)| {
+        other.spec.runs.before_update().is_some()
+            && other.spec.task.container.image == own.task.container.image
+    });
+    if own.runs.before_update().is_some() {
+        return None;
+    }
+    let is_ordered = |other: &str| waits_for(stack, name, other) || waits_for(stack, other, name);
+    let (other, _) = migrating.find(|(other, _)| !is_ordered(other))?;
+    Some(format!(
+        "the new image starts before the before_update of {other} has succeeded; add \
+         depends_on: [{other}] if it needs that"
+    ))
+}
+
+fn waits_for(stack: &Stack, service: &str, other: &str) -> bool {
+    let (mut seen, mut next) = (BTreeSet::new(), vec![service]);
+    while let Some(name) = next.pop() {
+        let service = stack.services.get(name).filter(|_| seen.insert(name));
+        let dependencies = service.into_iter().flat_map(|one| &one.depends_on);
+        next.extend(dependencies.map(|on| on.service.as_str()));
+    }
+    seen.contains(other)
 }
 
 /// Returns the settings that work otherwise than in Swarm on some or all nodes, with their keys.

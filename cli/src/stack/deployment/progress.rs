@@ -115,6 +115,7 @@ fn line(step: &v1::StackStep) -> Option<String> {
         (State::Running, Action::Remove) => format!("{name}: waiting until its tasks have stopped"),
         (State::Running, _) => format!("{name}: {}", counts(step)),
         (State::Done, Action::Remove) => format!("removed {noun} {name}"),
+        (State::Done, _) if step.is_scheduled => format!("job {name} runs on its schedule"),
         (State::Done, _) if step.is_job => format!("job {name} is complete: {tasks} succeeded"),
         (State::Done, _) if !step.rollout.is_empty() => {
             format!("service {name}: {}", one_line(&step.rollout))

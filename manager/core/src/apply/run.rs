@@ -8,6 +8,7 @@ use muster_types::{
     runs::{HookState, OverlapPolicy, RUNS_KEPT, RunRecord, RunResult, ScheduleState, ServiceRole},
     schedule::DueRun,
     service::{Service, ServiceSpec},
+    task_state::DesiredState,
     time::Timestamp,
     version::{TemplateVersion, Version},
 };
@@ -19,6 +20,9 @@ use crate::{
     runs::{RunError, single},
     state::State,
 };
+
+/// The number of `before_update` runs of a service whose logs are kept.
+const HOOKS_KEPT: usize = 3;
 
 /// Holds a rollout for `before_update` if the spec has that, and its container is new or has not passed it yet.
 pub(super) fn hold(rollout: &mut Rollout, before: Option<&Service>, spec: &ServiceSpec) {
@@ -80,7 +84,7 @@ pub(super) fn apply(
         }
         RunCommand::FinishHook { run, .. } if *run == id => return Err(RunError::Stale.into()),
         RunCommand::FinishHook { run, error, task } => {
-            service::remove(state, stamp, *run, touched)?;
+            retire_hook(state, stamp, id, *run, touched)?;
             if let Some(rollout) = pending.filter(|_| *run == hook_id) {
                 (rollout.hook, rollout.progressed_at) =
                     (error.clone().map(HookState::Failed), stamp.at);
@@ -140,6 +144,31 @@ pub(super) fn apply(
     touched.service(Some(&before), Some(&after));
     state.put_service(after);
     Ok(stamp.version())
+}
+
+/// Removes the job of a `before_update`. The tasks of the last ones stay for their logs.
+fn retire_hook(
+    state: &mut State,
+    stamp: EntryStamp,
+    of: ServiceId,
+    run: ServiceId,
+    touched: &mut TouchedObjects,
+) -> Result<(), Rejection> {
+    if !state.uses_provenance() {
+        return service::remove(state, stamp, run, touched).map(drop);
+    }
+    let job = state
+        .remove_service(run)
+        .ok_or(Rejection::NoSuchService(run))?;
+    touched.service(Some(&job), None);
+    service::dismiss_tasks(state, stamp, run, DesiredState::Shutdown, touched);
+    let kept = state.finished_hooks.entry(of).or_default();
+    kept.push(run);
+    if kept.len() > HOOKS_KEPT {
+        let oldest = kept.remove(0);
+        service::dismiss_tasks(state, stamp, oldest, DesiredState::Remove, touched);
+    }
+    Ok(())
 }
 
 fn schedule_of(service: &mut Service) -> Result<&mut ScheduleState, RunError> {

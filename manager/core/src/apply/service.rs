@@ -205,21 +205,37 @@ pub(super) fn remove(
     id: ServiceId,
     touched: &mut TouchedObjects,
 ) -> Result<Version, Rejection> {
-    let tasks: Vec<TaskId> = state.tasks_of_service(id).map(|task| task.id).collect();
     let service = state
         .remove_service(id)
         .ok_or(Rejection::NoSuchService(id))?;
     touched.service(Some(&service), None);
+    let hooks = state.finished_hooks.remove(&id).unwrap_or_default();
+    for id in hooks.into_iter().chain([id]) {
+        dismiss_tasks(state, stamp, id, DesiredState::Remove, touched);
+    }
+    Ok(stamp.version())
+}
+
+pub(super) fn dismiss_tasks(
+    state: &mut State,
+    stamp: EntryStamp,
+    service: ServiceId,
+    desired: DesiredState,
+    touched: &mut TouchedObjects,
+) {
+    let tasks: Vec<TaskId> = state
+        .tasks_of_service(service)
+        .map(|task| task.id)
+        .collect();
     for task in tasks {
         let edited = state.edit_task(task, |task| {
             task.version = stamp.version();
-            effect::desire(task, DesiredState::Remove);
+            effect::desire(task, desired);
         });
         if let Some((before, after)) = edited {
             touched.task(state, Some(&before), Some(&after));
         }
     }
-    Ok(stamp.version())
 }
 
 pub(super) fn read_at(state: &State, id: ServiceId, read: Version) -> Result<&Service, Rejection> {

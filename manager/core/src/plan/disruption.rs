@@ -2,10 +2,10 @@
 //! follows from each: a restart, a replacement, a migration or a wait. Each task of a slot is
 //! classified once, when the slot is read ([`super::view`]).
 
-use muster_types::{node::Availability, service::Service, task::Task};
+use muster_types::{node::Availability, service::Service, task::Task, time::Timestamp};
 
 use super::pass::PlanPass;
-use crate::volumes;
+use crate::{runs, volumes};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Disruption {
@@ -40,7 +40,18 @@ pub(super) fn disruption(
     }
     let node = task.node_id.and_then(|node| pass.draft.node(node));
     let is_drained = node.is_some_and(|node| node.spec.availability == Availability::Drain)
-        && !volumes::leaves_with_volume(pass.draft.state(), task);
+        && !volumes::leaves_with_volume(pass.draft.state(), task)
+        && awaited_until(pass, service, task).is_none();
     let must_leave = is_drained || pass.is_shutting_down(task.node_id);
     (must_leave || pass.destination(task).is_some()).then_some(Disruption::Migration)
+}
+
+/// Returns until when the drain of its node lets a run go on, if it still does.
+pub(super) fn awaited_until(
+    pass: &PlanPass<'_, '_>,
+    service: &Service,
+    task: &Task,
+) -> Option<Timestamp> {
+    let node = pass.draft.node(task.node_id?)?;
+    runs::awaited_until(service, task, node).filter(|until| *until > pass.now)
 }

@@ -17,6 +17,7 @@ use muster_types::{
 use super::{
     canary,
     dirty::PlanScope,
+    disruption::awaited_until,
     output::ACTIONS_MAX,
     pass::PlanPass,
     reap, schedule,
@@ -267,7 +268,11 @@ fn global<'a>(
         let view = rest.remove(&slot).unwrap_or_else(|| SlotView::empty(slot));
         let stays = match schedule::eligible(pass.draft.state(), pass.liveness, service, node) {
             Ok(()) => true,
-            Err(rejection) => view.exists() && !is_for_good(&rejection),
+            Err(rejection) => {
+                let mut tasks = view.current();
+                view.exists() && !is_for_good(&rejection)
+                    || tasks.any(|task| awaited_until(pass, service, &task).is_some())
+            }
         };
         if stays {
             wanted.slots.insert(slot, view);

@@ -97,10 +97,12 @@ pub(super) fn reap(pass: &mut PlanPass<'_, '_>, service: ServiceId, rows: &[&Tas
     }
 }
 
-/// Returns the number of terminated tasks to keep per slot. A removed service has no history.
+/// Returns the number of terminated tasks to keep per slot. A removed service has no history, unless it was the job of
+/// a `before_update`.
 fn history_limit(pass: &PlanPass<'_, '_>, service: ServiceId) -> usize {
     if pass.draft.service(service).is_none() {
-        return 0;
+        let mut hooks = pass.draft.state().finished_hooks.values();
+        return usize::from(hooks.any(|kept| kept.contains(&service)));
     }
     let cluster = pass.draft.state().cluster();
     let limit = cluster.map_or_else(

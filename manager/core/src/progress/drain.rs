@@ -15,7 +15,9 @@ use super::{
     BLOCKED_MAX, Down, FAILURES_MAX, held,
     task::{failure, is_blocked, is_serving, waits_to_restart},
 };
-use crate::{liveness::Liveness, operations::moves, stack::ClusterView, state::State, volumes};
+use crate::{
+    liveness::Liveness, operations::moves, runs, stack::ClusterView, state::State, volumes,
+};
 
 /// Reason for a task without a better one.
 const LOST: &str = "its node is down, so it is not known whether it still runs";
@@ -168,6 +170,16 @@ fn leaving(
             other.node_id != Some(node) && (other.created_at, other.id) > (task.created_at, task.id)
         });
     let Some(next) = later.max_by_key(|other| (other.created_at, other.id)) else {
+        let awaited = state
+            .service(task.service_id)
+            .zip(state.node(node))
+            .and_then(|(service, node)| runs::awaited_until(service, task, node));
+        if let Some(until) = awaited.filter(|_| task.waiting.is_none()) {
+            let why = format!(
+                "this run may finish until {until}; `muster job stop` ends one of a schedule"
+            );
+            return (ProgressState::Waiting, why);
+        }
         return match &task.waiting {
             Some(waiting) if waiting.reason() == WaitingReason::Turn => turn(),
             Some(waiting) => (ProgressState::Waiting, waiting.to_string()),

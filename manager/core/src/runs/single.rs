@@ -108,6 +108,12 @@ pub fn idle(state: &State, of: &Service, id: ServiceId) -> ServiceSpec {
     spec
 }
 
+/// Returns the job of `service run --detach`, without its command.
+#[must_use]
+pub fn detached(state: &State, of: &Service, id: ServiceId) -> ServiceSpec {
+    spec(state, of, id, RunKind::Detached)
+}
+
 /// Returns the job of `before_update`.
 pub(crate) fn hook(state: &State, of: &Service, settings: &BeforeUpdate) -> ServiceSpec {
     let timeout = settings.timeout;

@@ -137,6 +137,8 @@ pub struct Snapshot {
     access: Arc<super::AccessState>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     images: Arc<Vec<muster_types::cluster_image::ClusterImage>>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    finished_hooks: BTreeMap<ServiceId, Vec<ServiceId>>,
 }
 
 fn is_zero(format: &u16) -> bool {
@@ -225,6 +227,7 @@ impl Snapshot {
             routing: Arc::clone(&state.routing),
             access: Arc::clone(&state.access),
             images: Arc::clone(&state.images),
+            finished_hooks: state.finished_hooks.clone(),
         }
     }
 
@@ -253,6 +256,7 @@ impl Snapshot {
             routing: self.routing,
             access: self.access,
             images: self.images,
+            finished_hooks: self.finished_hooks,
             ..State::default()
         };
         for node in self.nodes {

@@ -175,10 +175,12 @@ impl ClusterImages for ImageService {
                 .map_err(|error| status::malformed(&error))?,
         );
         let copies = self.replicate(&state, &image).await;
-        if copies.holders.len() < state.nodes().count().min(2) {
-            let why = copies.failures.into_values().next().unwrap_or_else(|| {
-                "no second node is up; start one, or remove those that are lost".to_owned()
-            });
+        // A fix has to be shipped also while the other nodes are down. They get the image when they return.
+        let down = self.control.handle.leases.down_now();
+        let up = state.nodes().filter(|node| !down.contains(&node.id));
+        if copies.holders.len() < up.count().clamp(1, 2) {
+            let why = copies.failures.into_values().next();
+            let why = why.unwrap_or_else(|| "a node has gone down; try again".to_owned());
             return Err(Status::failed_precondition(format!(
                 "too few nodes have stored the image: {why}"
             )));

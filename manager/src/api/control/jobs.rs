@@ -13,8 +13,9 @@ use muster_types::{
     id::ServiceId,
     lock::MutexExt,
     runs::{RunResult, ServiceRole},
-    service::Service,
+    service::{Service, ServiceSpec},
     time::Timestamp,
+    validate,
     version::{TemplateVersion, Version},
 };
 use tokio::time::Instant;
@@ -24,7 +25,7 @@ use super::{Control, RpcResult, lookup};
 use crate::{api::forward::PassedOn, handle::Handle, status};
 
 impl PassedOn for JobsServer<Control> {
-    const REQUEST_BYTES_MAX: usize = 4 << 10;
+    const REQUEST_BYTES_MAX: usize = 64 << 10;
 }
 
 impl Handle {
@@ -75,6 +76,26 @@ fn show(state: &State, service: &Service, with_tasks: bool) -> Option<v1::Schedu
         next: progress.cursor.as_ref().map(|cursor| cursor.next.millis()),
         runs,
     })
+}
+
+fn with_command(mut spec: ServiceSpec, run: &v1::DetachedRun) -> Result<ServiceSpec, Status> {
+    let v1::DetachedRun {
+        command,
+        env,
+        user,
+        workdir,
+    } = run.clone();
+    let container = &mut spec.task.container;
+    let name = |variable: &str| variable.split('=').next().map(str::to_owned);
+    container
+        .env
+        .retain(|old| env.iter().all(|new| name(new) != name(old)));
+    container.env.extend(env);
+    container.args = command;
+    container.user = user.or(container.user.take());
+    container.workdir = workdir.or(container.workdir.take());
+    validate::service_spec(&spec, 0).map_err(|error| status::malformed(&error))?;
+    Ok(spec)
 }
 
 impl Control {
@@ -171,18 +192,27 @@ impl Jobs for Control {
                     &RunError::Held(service.spec.name.clone()).into(),
                 ));
             }
-            Ok(Box::new(single::idle(state, service, context.service())))
+            Ok(match &request.get_ref().detached {
+                None => single::idle(state, service, context.service()),
+                Some(run) => {
+                    with_command(single::detached(state, service, context.service()), run)?
+                }
+            })
         });
-        let command = Command::CreateService {
-            id: context.service(),
-            spec: spec.await?.into_inner()?,
-        };
-        self.prepare_format(&command).await?;
-        self.propose(context.first(), command).await?;
-        Ok(Response::new(v1::JobChanged {
+        let spec = Box::new(spec.await?.into_inner()?);
+        let mut response = v1::JobChanged {
             service_id: context.service().to_string(),
             ..Default::default()
-        }))
+        };
+        if request.get_ref().detached.is_some() {
+            response.detached_name.clone_from(&spec.name);
+            self.try_provenance().await?;
+        }
+        let id = context.service();
+        let command = Command::CreateService { id, spec };
+        self.prepare_format(&command).await?;
+        self.propose(context.first(), command).await?;
+        Ok(Response::new(response))
     }
 
     async fn keep_run(&self, request: Request<v1::JobRequest>) -> RpcResult<v1::JobChanged> {

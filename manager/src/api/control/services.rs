@@ -78,6 +78,13 @@ impl Control {
                 if change.command.format() >= muster_core::command::DELIVERY {
                     self.prepare_format(&change.command).await?;
                 }
+                if let Command::CreateService { spec, .. } | Command::UpdateService { spec, .. } =
+                    &change.command
+                    && spec.runs.before_update().is_some()
+                {
+                    // Its logs are kept from this format on.
+                    self.try_provenance().await?;
+                }
                 let version = self.propose(context.first(), change.command).await?;
                 Ok(updated(version, change.warnings))
             }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use muster_core::{apply::TouchedObjects, state::State};
+use muster_core::{apply::TouchedObjects, runs, state::State};
 use muster_types::{
     id::{ServiceId, TaskId},
     service::STACK_LABEL,
@@ -42,6 +42,8 @@ impl LogScope {
 
     pub(super) fn tasks<'a>(&self, state: &'a State) -> Vec<&'a Task> {
         let ids = self.service_ids(state).into_iter();
+        let ids = BTreeSet::from_iter(ids.flat_map(|id| runs::hooks(state, id).chain([id])));
+        let ids = ids.into_iter();
         ids.flat_map(|id| state.tasks_of_service(id))
             .filter(|task| self.only_task().is_none_or(|id| id == task.id))
             .collect()

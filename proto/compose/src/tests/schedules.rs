@@ -40,3 +40,19 @@ fn a_schedule_needs_a_replica() {
         "{said}"
     );
 }
+
+#[test]
+fn a_worker_is_advised_to_wait_for_the_migration() {
+    for (keys, is_advised) in [
+        ("image: 'app:1'", true),
+        ("image: 'app:1', depends_on: [web]", false),
+        ("image: 'other:1'", false),
+    ] {
+        let web = "{image: 'app:1', x-muster: {before_update: {command: [migrate]}}}";
+        let text = format!("services: {{web: {web}, worker: {{{keys}}}}}");
+        let (stack, mut findings) = FakeInputs::of(&text).stack();
+        crate::advice::add(&stack, &mut findings);
+        let said = shown(&findings);
+        assert_eq!(said.contains("depends_on: [web]"), is_advised, "{said}");
+    }
+}

@@ -4,6 +4,7 @@ use muster_core::{
     change::{ObjectKind, Operation, PlannedChange},
     images,
     progress::{self, Down},
+    runs,
     stack::StackPlan,
     state::State,
 };
@@ -222,6 +223,7 @@ fn step(state: &State, down: &Down, step: &DeploymentStep) -> v1::StackStep {
         let count = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
         let is_notable = |rollout: &&Rollout| {
             rollout.hold == Some(PauseReason::Canary)
+                || rollout.hook.is_some() && step_state == WireState::Running
                 || rollout.analysis.is_some() && step_state == WireState::Running
                 || rollout.state.is_rollback()
                     && !rollout.failures.is_empty()
@@ -232,6 +234,11 @@ fn step(state: &State, down: &Down, step: &DeploymentStep) -> v1::StackStep {
             count(summary.ready),
             service.run.is_some(),
         );
+        shown.is_scheduled = service.schedule().is_some();
+        shown.before_update_id = runs::present_hook(state, service)
+            .filter(|_| action == Action::Change && step_state == WireState::Running)
+            .map(|id| id.to_string())
+            .unwrap_or_default();
         shown.obstacle = summary.obstacle.map(obstacle).unwrap_or_default();
         shown.rollout = service
             .rollout
