@@ -124,6 +124,15 @@ fn images_get_from_a_dockerfile_to_every_node_and_outlive_a_holder() {
          box --mode global box:1"
     ));
     assert_eq!(laptop.ok("muster exec shop_web cat /version"), "1");
+    laptop.ok("muster stack history shop | grep 'rollback to 1.* ci .*web=[0-9a-f]* (pushed'");
+    laptop.ok(
+        "muster stack deploy -c compose.yml shop 2>&1 | grep 'was rolled back; push a new one'",
+    );
+    assert_eq!(laptop.ok("muster exec shop_web cat /version"), "1");
+    laptop.ok(
+        "muster stack deploy --dry-run --resolve-image always -c compose.yml shop >plan; grep \
+         'Digest: .* -> ' plan; grep 'was pushed at' plan",
+    );
     laptop.ok("admin image rm --cluster box:1; admin image ls --cluster | grep 'box:<none>'");
 }
 
@@ -163,7 +172,12 @@ fn jobs_run_on_their_schedule_by_hand_and_before_an_update() {
     laptop.until("grep up said");
     drop(client);
 
-    laptop.ok("VERSION=2 admin stack deploy -c compose.yml shop");
+    laptop.ok(
+        "VERSION=2 admin stack deploy --dry-run -c compose.yml shop >plan; grep 'run before_update' \
+         plan; grep 'replace shop_web.1' plan",
+    );
+    let said = laptop.ok("VERSION=2 admin stack deploy -c compose.yml shop 2>&1");
+    assert!(said.contains("shop_web | migrating to 2"), "{said}");
     let running = "admin service ps -q --filter desired-state=running shop_web";
     let task = laptop.ok(running);
     let said = laptop.fails(
@@ -172,7 +186,13 @@ fn jobs_run_on_their_schedule_by_hand_and_before_an_update() {
     );
     assert!(said.contains("migrating to bad"), "{said}");
     assert_eq!(laptop.ok(running), task);
+    laptop.ok(
+        "admin service logs shop_web >logs; grep 'migrating to 2' logs; grep 'migrating to bad' logs",
+    );
     laptop.ok("admin stack rollback shop 1");
+    laptop.ok("admin service run -d -e WHO=me shop_web -- sh -c 'echo $WHO $VERSION' >name");
+    laptop.until("admin service logs --raw $(cat name) | grep -x 'me 1'");
+    laptop.ok("admin service rm $(cat name)");
     assert_eq!(
         laptop.ok(
             "echo in | admin service run -i shop_web -- sh -c 'cat - /data/schema \
@@ -317,4 +337,39 @@ fn privileges_need_the_consent_of_the_cluster_and_each_card_goes_to_one_task() {
         "0 /dev/card0 /driver\n1 /dev/card1 /driver"
     );
     laptop.ok("admin service rm cards");
+}
+
+#[muster_lab::test(full(embedded), lease = 5)]
+fn an_image_is_pushed_while_the_second_node_is_down() {
+    require!(busybox::present());
+    let mut laptop = laptop(1);
+    laptop.ok("muster -H $SOCKET2 leave");
+    laptop.cluster[1].stop();
+    laptop.until("admin node ls --format {{.Status}} | grep -v Down | wc -l | grep -x 1");
+    laptop.ok("admin image push --archive image.tar box:1 2>&1 | grep 'only one node has image'");
+    laptop.ok("admin service create -q --name box box:1");
+    laptop.cluster[1].restart();
+    laptop.until("admin image ls --cluster --format '{{.Holders}}' | grep ,");
+}
+
+#[muster_lab::test(full(embedded, docker))]
+fn a_stack_keeps_its_unpinned_volumes_after_its_removal() {
+    require!(busybox::present());
+    let laptop = Laptop::with_nodes(binary(), &engine::real(), 1, 1);
+    laptop.write(
+        "compose.yml",
+        "services: {web: {image: 'box:1', volumes: ['cache:/cache'], deploy: {replicas: 2}}}\n\
+         volumes: {cache: {}}",
+    );
+    let image = ImageFiles::default().into_image("box:1", &serde_json::json!({}));
+    let archive = image.archive("box:1").expect("an archive");
+    fs::write(laptop.home().join("image.tar"), archive).expect("a file");
+    laptop.add_token("ci", "--role deployer --stack shop");
+    laptop.ok("admin image load image.tar; muster context use ci");
+    for _ in 0..2 {
+        laptop.ok("muster stack deploy -c compose.yml shop; muster stack rm shop");
+        laptop.ok("muster volume ls | grep shop_cache");
+    }
+    laptop.until("muster volume rm shop_cache");
+    laptop.ok("! admin audit | grep 'network rm.*failed'");
 }

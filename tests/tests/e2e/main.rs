@@ -1,6 +1,7 @@
 //! End-to-end tests with real daemons, the real command line and real containers.
 
 mod acme;
+mod admission;
 mod at_most_one;
 mod backup_faults;
 mod backup_groups;

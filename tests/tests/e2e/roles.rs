@@ -398,6 +398,7 @@ fn a_deployer_reaches_neither_the_host_nor_another_stack_without_a_grant() {
             "service create --name shop_x --secret shop_hook app:1",
             "--secret shop_hook",
         ),
+        // The old version, which a failure brings back, would read what the new one writes to the volume.
         (
             "service update --image app:2 --mount-rm /host shop_agent",
             "--bind /",

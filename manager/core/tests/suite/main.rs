@@ -12,6 +12,7 @@ mod progress;
 mod promises;
 mod properties;
 mod rebalancing;
+mod runs;
 mod scenario;
 mod spec;
 mod stacks;

@@ -21,7 +21,7 @@ use crate::{
 /// Longer than each rollout of these tests, and shorter than the progress deadline.
 const REST: Duration = Duration::from_secs(300);
 
-fn create(world: &mut World, name: &str, words: &str) -> Command {
+pub(crate) fn create(world: &mut World, name: &str, words: &str) -> Command {
     let mut spec = Box::new(spec::base(name));
     let words = words.split_whitespace();
     words.for_each(|word| spec::set(&mut spec, word));
@@ -29,7 +29,7 @@ fn create(world: &mut World, name: &str, words: &str) -> Command {
     Command::CreateService { id, spec }
 }
 
-fn update(state: &State, name: &str, words: &str) -> Command {
+pub(crate) fn update(state: &State, name: &str, words: &str) -> Command {
     let service = state.service_named(name).expect("a service");
     let (id, version, mut spec) = (service.id, service.version, Box::new(service.spec.clone()));
     let words = words.split_whitespace();
@@ -44,7 +44,7 @@ fn change_node(world: &World, number: u32, change: impl FnOnce(&mut NodeSpec)) -
     Command::UpdateNode { id, version, spec }
 }
 
-fn drain(world: &World, number: u32) -> Command {
+pub(crate) fn drain(world: &World, number: u32) -> Command {
     change_node(world, number, |spec| {
         spec.availability = Availability::Drain
     })
@@ -56,13 +56,14 @@ fn label(world: &World, number: u32) -> Command {
     })
 }
 
-fn run(world: &mut World, command: Command, span: Duration) {
+pub(crate) fn run(world: &mut World, command: Command, span: Duration) {
     world.commit(command);
+    crate::runs::finish_hooks(world);
     world.run_until(world.now + span);
 }
 
 /// Three nodes, of which the last is in zone a, with these services.
-fn cluster(services: &[(&str, &str)]) -> World {
+pub(crate) fn cluster(services: &[(&str, &str)]) -> World {
     let mut world = world(3);
     world.commit(label(&world, 3));
     for (name, words) in services {
@@ -151,6 +152,20 @@ fn tasks_start_stop_are_replaced_and_move() {
     assert!(check_update(&mut world, "web", "grace=3s").is_empty());
     let stopped = check_update(&mut world, "web", "replicas=1");
     assert!(stopped.len() == 1 && stopped[0].contains("Stop"));
+}
+
+#[test]
+fn before_update_runs_and_then_the_tasks_are_replaced() {
+    let mut world = cluster(&[("web", "replicas=2 before-update")]);
+    let command = update(&world.state, "web", "image=v2");
+    assert_eq!(preview(&world, command.clone()).before_update, ["web"]);
+    let replaced = check(&mut world, command);
+    assert!(
+        replaced.len() == 2 && replaced.iter().all(|line| line.contains("Replace")),
+        "{replaced:?}"
+    );
+    let scale = update(&world.state, "web", "replicas=3");
+    assert!(preview(&world, scale).before_update.is_empty());
 }
 
 #[test]
@@ -278,6 +293,8 @@ fn words() -> impl Strategy<Value = String> {
         "max-per-node=1",
         "reserve-cpu=2",
         "host-port=80",
+        "before-update",
+        "image=v2",
     ];
     prop::sample::subsequence(all, 0..4).prop_map(|words| words.join(" "))
 }

@@ -2,6 +2,7 @@
 
 use muster_types::{
     mount::VolumeOptions,
+    runs::labels,
     volume::{SCOPE_LABEL, SCOPE_NODE},
 };
 use std::{collections::BTreeMap, time::Duration};
@@ -118,6 +119,20 @@ pub(crate) fn set(spec: &mut ServiceSpec, word: &str) {
         "global-job" => {
             spec.task.restart.condition = RestartCondition::OnFailure;
             spec.mode = Mode::GlobalJob;
+        }
+        "before-update" => spec.edit_labels(|labels| {
+            labels.insert(labels::HOOK_COMMAND.to_owned(), r#"["migrate"]"#.to_owned());
+        }),
+        "schedule" => spec.edit_labels(|labels| {
+            labels.insert(labels::CRON.to_owned(), value.to_owned());
+        }),
+        "held" => *spec = spec.clone().held(),
+        "cap" => spec.task.container.cap_add.push(value.to_owned()),
+        "host-pid" => spec.task.container.options.privileges.host_pid = true,
+        "hostname" => spec.task.container.hostname = Some(value.to_owned()),
+        "stack" => {
+            let key = muster_types::service::STACK_LABEL.to_owned();
+            spec.labels.insert(key, value.to_owned());
         }
         "force" => spec.task.force_update += 1,
         "network" => {

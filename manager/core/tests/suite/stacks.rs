@@ -1,5 +1,6 @@
 //! Deployments of stacks, with the real planner and fake agents.
 
+mod admission;
 mod data;
 mod harness;
 mod paths;

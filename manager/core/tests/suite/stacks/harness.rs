@@ -67,7 +67,7 @@ fn labels() -> std::collections::BTreeMap<String, String> {
     [(STACK_LABEL.to_owned(), "shop".to_owned())].into()
 }
 
-fn service(line: &str) -> ReleaseService {
+pub(crate) fn service(line: &str) -> ReleaseService {
     let mut words = line.split_whitespace();
     let mut service = ReleaseService {
         spec: spec::base(words.next().expect("a name")),

@@ -1,0 +1,60 @@
+//! The admission of changes through the daemon's API, and their records.
+
+use muster_lab::{hosts, require};
+use muster_tests::{binary, daemon::Engine, laptop::Laptop};
+
+const COMPOSE: &str = r#"
+services:
+  web:
+    image: app:$VERSION
+    secrets: [key]
+    volumes: ["$BIND:/srv:ro"]
+    deploy: {update_config: {monitor: 1ms}, rollback_config: {monitor: 1ms}}
+secrets: {key: {file: key}}
+"#;
+
+#[muster_lab::test(gate)]
+fn a_rollback_is_denied_what_the_direct_command_is_and_records_say_what_changed() {
+    require!(hosts::present());
+    let laptop = Laptop::with_nodes(binary(), &Engine::Sim, 1, 1);
+    laptop.write("compose.yml", COMPOSE);
+    laptop.add_token("ci", "--role deployer --stack shop");
+    laptop.add_token("olga", "--role operator --stack shop");
+    laptop.ok(
+        "export BIND=/srv; echo leaked >key; admin stack allow shop --bind /srv:ro
+        for version in 1 2; do VERSION=$version muster --context ci stack deploy -c compose.yml shop; done
+        admin stack allow shop --revoke --bind /srv:ro; muster context use olga",
+    );
+    for command in [
+        "stack rollback shop",
+        "stack rollback --dry-run shop",
+        "service rollback shop_web",
+    ] {
+        laptop.fails(&format!("muster {command}"), "service shop_web for volumes");
+    }
+    laptop.ok("admin audit | grep 'olga.*stack rollback.*denied'");
+
+    laptop.ok(
+        "admin stack allow shop --bind /srv:ro; echo new >key; admin secret update shop_key key
+        muster stack rollback shop 2>&1 | grep 'secret shop_key keeps its content'
+        muster service inspect shop_web | grep app:1
+        muster stack history shop | grep 'rollback to 1.* olga '",
+    );
+    laptop.fails(
+        "muster stack rollback --restore-secrets shop 2",
+        "needs the role deployer",
+    );
+    laptop.ok(
+        "muster service scale shop_web=2; admin cluster update --require pinned-images
+        admin audit --format '{{.By}} {{.Action}} {{.Detail}}' >records
+        grep 'olga service update replicas 1 -> 2' records
+        grep 'ci stack deploy shop_web: image app:1.* -> app:2' records
+        grep 'cluster update required' records",
+    );
+    for label in ["import.held=1", "import.held=true", "run.of=x"] {
+        laptop.fails(
+            &format!("admin service update --label-add muster.{label} shop_web"),
+            "only Muster sets the label",
+        );
+    }
+}
