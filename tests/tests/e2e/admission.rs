@@ -16,7 +16,7 @@ secrets: {key: {file: key}}
 #[muster_lab::test(gate)]
 fn a_rollback_is_denied_what_the_direct_command_is_and_records_say_what_changed() {
     require!(hosts::present());
-    let laptop = Laptop::with_nodes(binary(), &Engine::Sim, 1, 1);
+    let laptop = Laptop::new(binary(), &Engine::Sim, 1);
     laptop.write("compose.yml", COMPOSE);
     laptop.add_token("ci", "--role deployer --stack shop");
     laptop.add_token("olga", "--role operator --stack shop");

@@ -355,17 +355,14 @@ fn an_image_is_pushed_while_the_second_node_is_down() {
 #[muster_lab::test(full(embedded, docker))]
 fn a_stack_keeps_its_unpinned_volumes_after_its_removal() {
     require!(busybox::present());
-    let laptop = Laptop::with_nodes(binary(), &engine::real(), 1, 1);
+    let laptop = laptop(1);
     laptop.write(
         "compose.yml",
         "services: {web: {image: 'box:1', volumes: ['cache:/cache'], deploy: {replicas: 2}}}\n\
          volumes: {cache: {}}",
     );
-    let image = ImageFiles::default().into_image("box:1", &serde_json::json!({}));
-    let archive = image.archive("box:1").expect("an archive");
-    fs::write(laptop.home().join("image.tar"), archive).expect("a file");
     laptop.add_token("ci", "--role deployer --stack shop");
-    laptop.ok("admin image load image.tar; muster context use ci");
+    laptop.ok("admin image push --archive image.tar box:1; muster context use ci");
     for _ in 0..2 {
         laptop.ok("muster stack deploy -c compose.yml shop; muster stack rm shop");
         laptop.ok("muster volume ls | grep shop_cache");
