@@ -125,7 +125,14 @@ fn check_role(
     let is_direct = change.stack.is_none() && !change.is_rollback;
     let only_holds = |before: &ServiceSpec| {
         let held = before.clone().held();
-        (&held.labels, &held.endpoint) == (&after.labels, &after.endpoint)
+        // A request has no pin before its image is resolved.
+        let mut pinned = after.clone();
+        pinned
+            .task
+            .container
+            .pin
+            .clone_from(&held.task.container.pin);
+        extent(Some(&held), &pinned) == ChangeExtent::Scale
     };
     match (before.map(|before| before.role), after.role) {
         (None | Some(ServiceRole::Ordinary), ServiceRole::Ordinary) => Ok(()),
@@ -166,8 +173,11 @@ fn extent(before: Option<&ServiceSpec>, after: &ServiceSpec) -> ChangeExtent {
         ..after.clone()
     };
     rest.task.force_update = before.task.force_update;
-    let platforms = &before.task.placement.platforms;
-    rest.task.placement.platforms.clone_from(platforms);
+    // Managers drop the platforms that exclude no node.
+    if rest.task.placement.platforms.is_empty() {
+        let platforms = &before.task.placement.platforms;
+        rest.task.placement.platforms.clone_from(platforms);
+    }
     if rest == *before {
         return ChangeExtent::Scale;
     }

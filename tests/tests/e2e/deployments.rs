@@ -338,9 +338,9 @@ networks: {proxy: {external: true}}
     expect![[r#"
         muster: nothing was changed:
           the external secret key does not exist; create it with `muster secret create key FILE`
-          service shop_web breaks memory-limits, which this cluster requires: there is no memory limit in its settings; add --limit-memory, or deploy.resources.limits.memory to the Compose file
           the external network proxy does not exist; create it with `muster network create proxy`
           service shop_db exists already and was created without a stack; remove it, or choose another name for the stack
+          service shop_web breaks memory-limits, which this cluster requires: there is no memory limit in its settings; add --limit-memory, or deploy.resources.limits.memory to the Compose file
     "#]].assert_eq(&printed);
     assert_eq!(daemon.ok(&["network", "ls", "--quiet"]), "");
     assert_eq!(daemon.ok(&["stack", "ls", "--format", "{{.Name}}"]), "");

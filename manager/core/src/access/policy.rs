@@ -48,9 +48,9 @@ pub struct PolicyCheck<'a> {
     /// In lower case.
     known_stacks: BTreeSet<String>,
     /// The specs that run, or that a failure would bring back without anybody's request.
-    in_use: Vec<&'a ServiceSpec>,
+    in_use: Vec<SpecInUse<'a>>,
     /// The named volumes of those specs.
-    mounts: Vec<(String, &'a ServiceSpec)>,
+    mounts: Vec<(String, SpecInUse<'a>)>,
     foreign: ForeignNames<'a>,
     /// The addresses of the specs in use that were checked.
     visited: BTreeSet<usize>,
@@ -59,6 +59,9 @@ pub struct PolicyCheck<'a> {
     /// By stack, each with the first service that needs it.
     missing: BTreeMap<String, BTreeMap<Grant, Option<String>>>,
 }
+
+/// A service, and what some of its tasks are made of.
+type SpecInUse<'a> = (&'a ServiceSpec, &'a TaskSpec);
 
 #[must_use]
 pub fn kind_of(file: FileKind) -> GrantKind {
@@ -87,15 +90,26 @@ impl<'a> PolicyCheck<'a> {
             .chain(state.volumes().pinned().map(|volume| &volume.labels));
         let deploying = state.stacks().filter(|stack| stack.is_active());
         let baselines = deploying.filter_map(|stack| stack.deployment.baseline.as_ref());
-        let in_use: Vec<&ServiceSpec> = baselines
+        // The run of a schedule outlasts an update of its service.
+        let of_older_tasks = state.services().flat_map(|service| {
+            let older = state.tasks_of_service(service.id).filter(|task| {
+                task.holds_resources() && task.template_version != service.template_version
+            });
+            let specs = older.map(|task| (task.template_version, &task.template.spec));
+            let specs = BTreeMap::from_iter(specs).into_values();
+            specs.map(move |task| (&service.spec, task))
+        });
+        let in_use: Vec<SpecInUse<'a>> = baselines
             .flat_map(|release| release.services.values())
             .map(|service| &service.spec)
             .chain(state.services().flat_map(Service::specs_in_use))
+            .map(|spec| (spec, &spec.task))
+            .chain(of_older_tasks)
             .collect();
-        let mounts = in_use.iter().flat_map(|spec| {
-            let mounts = spec.task.container.mounts.iter();
+        let mounts = in_use.iter().flat_map(|&(spec, task)| {
+            let mounts = task.container.mounts.iter();
             mounts.filter_map(move |mount| match &mount.source {
-                MountSource::Volume { name, .. } => Some((volume_name(spec, name), *spec)),
+                MountSource::Volume { name, .. } => Some((volume_name(spec, name), (spec, task))),
                 MountSource::Bind { .. } | MountSource::Tmpfs { .. } => None,
             })
         });
@@ -220,18 +234,22 @@ impl<'a> PolicyCheck<'a> {
 
     /// Checks a running service over which the request gives control. An admin may have deployed it.
     pub fn present(&mut self, spec: &'a ServiceSpec) {
-        let address = std::ptr::from_ref(spec).addr();
+        self.controlled((spec, &spec.task));
+    }
+
+    fn controlled(&mut self, (spec, task): SpecInUse<'a>) {
+        let address = std::ptr::from_ref(task).addr();
         if self.token.covers(owner(&spec.labels)) && self.visited.insert(address) {
-            self.task(spec, &spec.task);
+            self.task(spec, task);
         }
     }
 
     /// Checks the services that read a secret or config.
     pub fn readers(&mut self, kind: FileKind, name: &str) {
-        for spec in self.in_use.clone() {
-            let mut files = spec.task.container.files.iter();
+        for (spec, task) in self.in_use.clone() {
+            let mut files = task.container.files.iter();
             if files.any(|file| file.kind == kind && file.name == name) {
-                self.present(spec);
+                self.controlled((spec, task));
             }
         }
     }
@@ -248,7 +266,7 @@ impl<'a> PolicyCheck<'a> {
             if let MountSource::Volume { name, .. } = &mount.source {
                 self.users_of(&volume_name(service, name))
                     .into_iter()
-                    .for_each(|user| self.present(user));
+                    .for_each(|user| self.controlled(user));
             }
         }
     }

@@ -315,7 +315,7 @@ fn rollout_after(
     // Canaries have to be promoted. An update that changes nothing does not release them.
     let unchanged = does_the_same(&before.spec, spec) && rollout.hold != Some(PauseReason::Canary);
     let corrects_hook = matches!(rollout.hook, Some(HookState::Failed(_)))
-        && before.spec.runs.before_update() != spec.runs.before_update();
+        && before.spec.runs.hook_as_written() != spec.runs.hook_as_written();
     if unchanged || rolls_out_otherwise || corrects_hook {
         Some(Box::new(taken_up_again(&rollout, at)))
     } else {

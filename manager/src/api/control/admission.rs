@@ -11,6 +11,7 @@ use muster_types::{
     parse,
     pin::{ImagePin, Resolution, ResolveError},
     registry::{Registry, RegistryCredentials},
+    runs::labels::{HELD, reserved},
     service::{Service, ServiceSpec},
     task::TaskSpec,
     validate,
@@ -72,6 +73,10 @@ pub(super) fn read_spec(wire: Option<v1::ServiceSpec>) -> Result<ServiceSpec, St
     // Only managers pin images. A pin from a client is ignored.
     if let Some(container) = wire.task.as_mut().and_then(|task| task.container.as_mut()) {
         container.pin = None;
+    }
+    // No import writes another value.
+    if wire.labels.get(HELD).is_some_and(|value| value != "true") {
+        return Err(Status::invalid_argument(reserved(HELD)));
     }
     let bytes = wire.encoded_len();
     let spec = ServiceSpec::try_from(wire).map_err(|error| status::malformed(&error))?;

@@ -7,10 +7,11 @@ pub(super) mod show;
 use std::{sync::Arc, time::Duration};
 
 use muster_core::{
-    admission::check_stack,
+    admission::{admit, check_stack},
+    change::Change,
     command::{BeginDeployment, Command, ReleaseSource, STACKS, StackCommand},
     rejection::Rejection,
-    stack::{self, ClusterView, DeployRequest, RollbackRequest, StackPlan},
+    stack::{self, ClusterView, Conflict, DeployRequest, RollbackRequest, StackPlan},
     state::State,
 };
 use muster_proto::v1::{self, deploy_stack_request::Target, stacks_server::Stacks};
@@ -211,19 +212,17 @@ impl Control {
                 liveness: &liveness,
                 now,
             };
-            let planned = match goal {
-                DeployTarget::Spec(request) => stack::plan_deploy(view, &request, &mut ids),
-                DeployTarget::Rollback(request) => stack::plan_rollback(view, &request, &mut ids),
+            let planned = match &goal {
+                DeployTarget::Spec(request) => stack::plan_deploy(view, request, &mut ids),
+                DeployTarget::Rollback(request) => stack::plan_rollback(view, request, &mut ids),
             };
+            let planned = planned.map_err(|conflicts| rejected(&state, &stack, &goal, &conflicts));
             (state, planned)
         });
         let (state, planned) = planning
             .await
             .map_err(|error| Status::internal(error.to_string()))?;
-        let mut plan = planned.map_err(|conflicts| match check_stack(&state, &stack) {
-            Ok(()) => Status::failed_precondition(changes::nothing_changed(&conflicts)),
-            Err(denials) => changes::denied(true, &denials),
-        })?;
+        let mut plan = planned?;
         changes::admit(&state, &plan.change)?;
         if let Some(begin) = &mut plan.begin {
             // The admission has chosen the revisions of new content from this earlier state.
@@ -293,4 +292,20 @@ impl Control {
         self.handle.deployments.notify_one();
         begun
     }
+}
+
+/// Lists what the admission would deny beside the conflicts, so one correction of the file is enough.
+fn rejected(state: &State, stack: &str, goal: &DeployTarget, conflicts: &[Conflict]) -> Status {
+    if let Err(denials) = check_stack(state, stack) {
+        return changes::denied(true, &denials);
+    }
+    let mut reasons = Vec::from_iter(conflicts.iter().map(ToString::to_string));
+    if let DeployTarget::Spec(request) = goal {
+        for spec in request.services.iter().map(|service| &service.spec) {
+            let before = state.service_named(&spec.name).map(|service| &service.spec);
+            let denials = admit(state, &Change::of_service(before, spec), None).err();
+            reasons.extend(denials.iter().flatten().map(ToString::to_string));
+        }
+    }
+    Status::failed_precondition(changes::nothing_changed(&reasons))
 }

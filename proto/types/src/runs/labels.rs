@@ -70,6 +70,14 @@ impl ServiceSpec {
     }
 }
 
+impl RunSettings {
+    /// Released versions count another wording of `before_update` as a change, and `apply` must agree with them.
+    #[must_use]
+    pub fn hook_as_written(&self) -> [Option<&String>; 2] {
+        [HOOK_COMMAND, HOOK_TIMEOUT].map(|key| self.written.get(key))
+    }
+}
+
 impl ServiceRole {
     /// Returns the label that shows this role.
     #[must_use]
@@ -93,7 +101,7 @@ pub fn reserved(key: &str) -> String {
 
 /// Checks the labels that [`ServiceSpec::read_labels`] has left.
 pub(super) fn check_rest(labels: &Labels) -> Result<(), String> {
-    let mut own = [HELD, RUN_OF, RUN_KIND].into_iter();
+    let mut own = [RUN_OF, RUN_KIND].into_iter();
     if let Some(key) = own.find(|key| labels.contains_key(*key)) {
         return Err(reserved(key));
     }
@@ -121,8 +129,7 @@ fn write_role(role: ServiceRole, labels: &mut Labels) {
 }
 
 fn take_role(labels: &mut Labels) -> ServiceRole {
-    if labels.get(HELD).is_some_and(|value| value == "true") {
-        labels.remove(HELD);
+    if labels.remove(HELD).is_some() {
         return ServiceRole::Held;
     }
     let Some(of) = labels.get(RUN_OF).and_then(|id| id.parse().ok()) else {
@@ -266,8 +273,7 @@ mod tests {
     #[test]
     fn labels_that_do_not_parse_are_kept_and_rejected() {
         for (labels, said) in [
-            (&[(HELD, "1")][..], "only Muster sets"),
-            (&[(RUN_OF, "web")], "only Muster sets"),
+            (&[(RUN_OF, "web")][..], "only Muster sets"),
             (&[("muster.schedule.overlap", "skip")], "without a schedule"),
             (&[(CRON, "@daily"), ("muster.schedule.x", "")], "unknown"),
             (&[(HOOK_COMMAND, "true")], "has no command"),

@@ -10,7 +10,7 @@ use muster_types::{
     volume::VolumeCopy,
 };
 
-use super::{PolicyCheck, stack_of};
+use super::{PolicyCheck, SpecInUse, stack_of};
 use crate::volumes::{
     host_storage,
     owners::{self, can_become, volume_name},
@@ -85,7 +85,7 @@ impl<'a> PolicyCheck<'a> {
         }
     }
 
-    pub(super) fn users_of(&self, volume: &str) -> Vec<&'a ServiceSpec> {
+    pub(super) fn users_of(&self, volume: &str) -> Vec<SpecInUse<'a>> {
         let users = self
             .mounts
             .iter()
@@ -172,7 +172,7 @@ impl<'a> PolicyCheck<'a> {
                         self.may_name(stack, name)
                             && users
                                 .iter()
-                                .all(|user| self.token.covers(owner(&user.labels)))
+                                .all(|(user, _)| self.token.covers(owner(&user.labels)))
                     }
                 };
         }

@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, time::Duration};
 use muster_core::{
     admission::{self, Denial, MissingRight},
     change::Change,
-    command::{AccessCommand, Command, PROVENANCE},
+    command::{AccessCommand, Command, PROVENANCE, RunCommand},
     stack::PlanNote,
 };
 use muster_types::{
@@ -260,6 +260,28 @@ fn a_service_stays_closed_while_a_failure_would_bring_its_mount_back() {
     assert!(said(admit(&world, &writer, AccessRole::Deployer)).contains("--bind /srv:ro"));
     world.run_for(Duration::from_secs(30));
     assert_eq!(admit(&world, &writer, AccessRole::Deployer), Ok(()));
+}
+
+#[test]
+fn a_schedule_stays_closed_while_its_run_has_the_mount() {
+    let mut world = world();
+    let job = "shop_cron job=1 schedule=@yearly";
+    world.create_by_hand(&format!("{job} reads=/srv volume=shop_spool"), true);
+    let (id, at) = (world.service("shop_cron").id, world.world.now);
+    world
+        .world
+        .commit(RunCommand::Start { due: None, at }.of(id));
+    world.run_for(Duration::from_secs(10));
+    let (version, spec) = (
+        world.service("shop_cron").version,
+        Box::new(service(job).spec),
+    );
+    world
+        .world
+        .commit(Command::UpdateService { id, version, spec });
+    world.run_for(Duration::from_secs(10));
+    let writer = Change::of_service(None, &service("shop_x volume=shop_spool").spec);
+    assert!(said(admit(&world, &writer, AccessRole::Deployer)).contains("--bind /srv:ro"));
 }
 
 #[test]
