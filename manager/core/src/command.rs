@@ -358,6 +358,7 @@ impl Command {
             {
                 PROVENANCE
             }
+            command if services::any(command, |spec| spec.runs.origin().is_some()) => PROVENANCE,
             Command::Images(_) | Command::Run { .. } => DELIVERY,
             command if delivery::are_in(command) => DELIVERY,
             Command::Access(_) => ACCESS,

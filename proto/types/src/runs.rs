@@ -1,12 +1,14 @@
 //! Schedules of jobs, `before_update`, and single runs of services.
 
 pub mod labels;
+mod origin;
 mod robfig;
 
 use std::{collections::BTreeMap, time::Duration};
 
 use serde::{Deserialize, Serialize};
 
+pub use self::origin::SwarmOrigin;
 use crate::{
     access::named_enum,
     id::ServiceId,
@@ -31,6 +33,7 @@ pub const RUN_LEASE: Duration = Duration::from_secs(30);
 pub struct RunSettings {
     schedule: Option<JobSchedule>,
     before_update: Option<BeforeUpdate>,
+    origin: Option<Box<SwarmOrigin>>,
     /// The same settings as the user wrote them. Output and stored data repeat this wording.
     written: BTreeMap<String, String>,
 }
@@ -44,6 +47,12 @@ impl RunSettings {
     #[must_use]
     pub fn before_update(&self) -> Option<&BeforeUpdate> {
         self.before_update.as_ref()
+    }
+
+    /// Set for a service that was switched from Docker Swarm.
+    #[must_use]
+    pub fn origin(&self) -> Option<&SwarmOrigin> {
+        self.origin.as_deref()
     }
 }
 

@@ -56,7 +56,7 @@ pub(super) fn created(
     }
     let spec = &*file::pinned(state, spec)?;
     let allocation = allocate::service(state, id, spec)?;
-    Ok(Service {
+    let mut service = Service {
         id,
         version: stamp.version(),
         created_at: stamp.at,
@@ -69,7 +69,11 @@ pub(super) fn created(
         previous: None,
         rollout: first_rollout(spec, stamp),
         run: job::first_run(spec, stamp),
-    })
+    };
+    if spec.runs.origin().is_some_and(|origin| origin.is_complete) {
+        job::count_as_complete(state, &mut service);
+    }
+    Ok(service)
 }
 
 pub(super) fn update(

@@ -20,6 +20,8 @@ pub const HOOK: &str = "muster.before_update.";
 pub const HOOK_COMMAND: &str = "muster.before_update.command";
 pub const HOOK_TIMEOUT: &str = "muster.before_update.timeout";
 pub const HELD: &str = "muster.import.held";
+/// A [`super::SwarmOrigin`] in JSON.
+pub const ORIGIN: &str = "muster.import.origin";
 /// The id of the service that a single run belongs to.
 pub const RUN_OF: &str = "muster.run.of";
 /// Set for the kinds of run that released versions do not have.
@@ -57,6 +59,10 @@ impl ServiceSpec {
             self.runs.before_update = hook;
             let own = all.extract_if(.., |key, _| key.starts_with(HOOK));
             self.runs.written.extend(own);
+        }
+        if let Some(Ok(origin)) = all.get(ORIGIN).map(|json| serde_json::from_str(json)) {
+            self.runs.origin = Some(origin);
+            self.runs.written.extend(all.remove_entry(ORIGIN));
         }
         self.labels = all;
         result

@@ -90,8 +90,17 @@ impl Pins<'_> {
         let ran = state.tasks_of_slot(service.id, slot).filter(|task| {
             has_started(task) && volumes::of_task(state, task).any(|mounted| mounted.name == name)
         });
-        let node = ran.max_by_key(|task| (task.created_at, task.id))?.node_id?;
-        state.node(node).map(|_| node)
+        let Some(last) = ran.max_by_key(|task| (task.created_at, task.id)) else {
+            return self.node_in_swarm(service, slot);
+        };
+        last.node_id.filter(|node| state.node(*node).is_some())
+    }
+
+    /// Returns the node on whose host Swarm ran the slot, until a task of the slot has started.
+    pub(in crate::plan) fn node_in_swarm(&self, service: &Service, slot: Slot) -> Option<NodeId> {
+        let node = service.node_in_swarm(slot)?;
+        let has_run = self.state.tasks_of_slot(service.id, slot).any(has_started);
+        (!has_run && self.state.node(node).is_some()).then_some(node)
     }
 
     pub(super) fn may_be_elsewhere(&self, mounted: &MountedVolume<'_>, node: NodeId) -> bool {

@@ -21,6 +21,14 @@ impl Placer<'_> {
         slot: Slot,
         start: StartCondition,
     ) -> Result<NodeId, WaitingOn> {
+        if let Some(node) = pins.node_in_swarm(service, slot) {
+            let placed = self.decide_among(service, template, slot, Some((node, false)), start);
+            // On another node, it would start without its data.
+            let mut mounts = template.spec.container.mounts.iter();
+            if placed.is_ok() || mounts.any(|mount| service.spec.pinning(mount).is_some()) {
+                return placed;
+            }
+        }
         let candidates = pins.candidates(service, template, slot);
         let has_paths = |node: &NodeId| {
             candidates

@@ -181,6 +181,15 @@ impl Control {
             .handle
             .replica
             .read(|state| state.service_named(&name).cloned());
+        if let Some(current) = &current {
+            let image = &service.spec.task.container.image;
+            let replica = &self.handle.replica;
+            let is_pushed = replica.read(|state| images::named(state, image).is_some());
+            let keeps_digest = resolve != ResolvePolicy::Always && !is_pushed;
+            if service.spec.follow_import(&current.spec, keeps_digest) {
+                service.keeps_scale = false;
+            }
+        }
         if let (Some(mode @ Mode::Replicated { .. }), Mode::Replicated { .. }, true) = (
             current.as_ref().map(|one| one.spec.mode),
             service.spec.mode,
