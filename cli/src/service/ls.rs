@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use muster_proto::v1;
-use muster_types::{rollout::RolloutState, service::Mode, show};
+use muster_types::{rollout::RolloutState, runs::ServiceRole, service::Mode, show};
 
 use crate::{
     context::Context,
@@ -184,6 +184,9 @@ fn replicas(
         desired,
     }: &Summary,
 ) -> String {
+    if service.spec.role == ServiceRole::Held {
+        return format!("{running}/{desired} (waits for its switch)");
+    }
     let completed = service.run.map_or(0, |run| run.completed);
     let total = match service.spec.mode {
         Mode::ReplicatedJob { completions, .. } => completions,

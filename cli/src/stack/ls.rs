@@ -37,6 +37,7 @@ const COLUMNS: &[Column] = &[
 #[derive(Debug, Default)]
 struct StackRow {
     services: usize,
+    is_held: bool,
     problems: usize,
     latest: Option<v1::StackRevision>,
 }
@@ -46,8 +47,11 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     let mut stacks: BTreeMap<String, StackRow> = BTreeMap::new();
     // A deployment that stopped early may have left no service.
     for object in objects::all(&daemon).await? {
-        let is_service = matches!(object.kind, ObjectKind::Service { .. });
-        stacks.entry(object.stack).or_default().services += usize::from(is_service);
+        let row = stacks.entry(object.stack).or_default();
+        if let ObjectKind::Service { is_held, .. } = object.kind {
+            row.services += 1;
+            row.is_held |= is_held;
+        }
     }
     for mut stack in objects::revisions(&daemon, "").await? {
         stacks.entry(stack.name).or_default().latest = stack.revisions.pop();
@@ -104,6 +108,7 @@ impl StackRow {
             .filter(|latest| matches!(latest.status(), Status::Deploying | Status::RollingBack));
         match (active, self.problems) {
             (Some(active), _) => history::status(active).to_owned(),
+            (None, 0) if self.is_held => "waits for its switch".to_owned(),
             (None, 0) if knows_problems => "healthy".to_owned(),
             (None, 0) => "unknown".to_owned(),
             (None, count) => counted(count, "problem"),

@@ -1,7 +1,7 @@
 //! The objects of stacks, found by their label. This includes stacks that other clients have deployed.
 
 use muster_proto::v1;
-use muster_types::{file::FileKind, stack::owner};
+use muster_types::{file::FileKind, runs::ServiceRole, stack::owner};
 use tonic::Code;
 
 use crate::{
@@ -12,7 +12,7 @@ use crate::{
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum ObjectKind {
-    Service { id: String },
+    Service { id: String, is_held: bool },
     File(FileKind),
     Network,
 }
@@ -35,7 +35,8 @@ pub(super) async fn all(daemon: &Daemon) -> Result<Vec<StackObject>, Error> {
         }));
     };
     for Service { id, spec, .. } in services(daemon).await? {
-        add(spec.labels, ObjectKind::Service { id }, &spec.name);
+        let is_held = spec.role == ServiceRole::Held;
+        add(spec.labels, ObjectKind::Service { id, is_held }, &spec.name);
     }
     for kind in [FileKind::Secret, FileKind::Config] {
         let files = match daemon.files(kind).await {

@@ -60,7 +60,7 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
 
 async fn remove(object: &StackObject, daemon: &Daemon, out: &mut Out) -> Result<(), Error> {
     match &object.kind {
-        ObjectKind::Service { id } => {
+        ObjectKind::Service { id, .. } => {
             let request = v1::RemoveServiceRequest { id: id.clone() };
             daemon.control().remove_service(request).await?;
             Ok(())

@@ -49,7 +49,10 @@ pub enum RunError {
     Running(String),
     #[error("job {0} has no run in progress; `muster job runs {0}` lists its runs")]
     NotRunning(String),
-    #[error("service {0} still runs in Docker Swarm; take it over with `muster import switch`")]
+    #[error(
+        "service {0} is held, because it still runs in Docker Swarm or did at its import; take it \
+         over with `muster import switch`, or run `muster service rm {0}` if Swarm no longer has it"
+    )]
     Held(String),
     #[error("the run has changed meanwhile; try again")]
     Stale,
