@@ -29,6 +29,7 @@ fn a_small_service_has_defaults() {
                         runs: RunSettings {
                             schedule: None,
                             before_update: None,
+                            origin: None,
                             written: {},
                         },
                         role: Ordinary,
@@ -290,6 +291,7 @@ fn every_key_reaches_the_spec() {
                         runs: RunSettings {
                             schedule: None,
                             before_update: None,
+                            origin: None,
                             written: {},
                         },
                         role: Ordinary,
