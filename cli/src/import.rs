@@ -1,14 +1,17 @@
 //! `muster import`: takes over a running Docker Swarm.
 //!
-//! Each step reads what both clusters have and does what is missing, so a command that was killed continues when it is
-//! repeated. A service starts in one cluster only after all tasks of its group have stopped in the other.
+//! The `survey` reads both clusters, the pure `plan` decides, and `copy`, `switch` and `undo` carry that out.
+//! A plan names only what is missing, so a command that was killed continues when it is repeated. A service starts in
+//! one cluster only after all tasks of its group have stopped in the other.
 
-mod convert;
+mod copy;
 mod engine;
 mod journal;
-mod objects;
+mod plan;
+mod probes;
 mod secrets;
 mod survey;
+mod swarm;
 mod switch;
 mod undo;
 
@@ -17,21 +20,29 @@ use std::{path::PathBuf, time::Duration};
 use muster_types::{parse, task::SettingsLevel};
 use tokio::time::{Instant, sleep};
 
-use self::{engine::SwarmEngine, survey::SwarmSurvey};
+use self::{engine::SwarmEngine, plan::AnonymousVolumes};
 use crate::{
+    connect::Daemon,
     context::Context,
     error::Error,
     spec::managers,
     standalone::{StandaloneCommands, daemon::DOCKER_SOCKET},
 };
 
-const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// Each wait of a switch adds up to this to its pause.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Maximum number of simultaneous requests to one cluster.
+const CONCURRENT_MAX: usize = 16;
 
 #[derive(clap::Args, Clone, Debug)]
 pub struct ImportFlags {
     /// Only show what would happen
     #[arg(long)]
     dry_run: bool,
+
+    /// Accept that the switch deletes volumes without a name, such as those that an image declares
+    #[arg(long)]
+    discard_anonymous_volumes: bool,
 
     /// Socket of Docker Engine on a Swarm manager
     #[arg(long, value_name = "PATH", default_value = DOCKER_SOCKET, value_parser = crate::connect::socket)]
@@ -53,6 +64,9 @@ pub enum Command {
         /// Give it back to Swarm, with the specs that it had there
         #[arg(long)]
         undo: bool,
+        /// Undo the switch although the services have changed since
+        #[arg(long, requires = "undo")]
+        discard_changes: bool,
         /// Time for the tasks to start
         #[arg(long, value_name = "DURATION", default_value = "2m", value_parser = parse::duration)]
         timeout: Duration,
@@ -64,39 +78,55 @@ pub enum Command {
     },
 }
 
+/// The clients of both clusters.
+struct Clusters {
+    engine: SwarmEngine,
+    daemon: Daemon,
+}
+
+impl ImportFlags {
+    fn anonymous_volumes(&self) -> AnonymousVolumes {
+        if self.discard_anonymous_volumes {
+            AnonymousVolumes::Discard
+        } else {
+            AnonymousVolumes::Protect
+        }
+    }
+}
+
 pub async fn run(
     command: Command,
     standalone: &dyn StandaloneCommands,
     context: &mut Context<'_>,
 ) -> Result<(), Error> {
     let (Command::Swarm(flags) | Command::Switch { flags, .. }) = &command;
-    let (engine, daemon) = (
-        SwarmEngine::open(&flags.docker_socket).await?,
-        context.connect().await?,
-    );
-    managers::check_settings(&daemon, SettingsLevel::Delivery).await?;
-    let survey = SwarmSurvey::take(engine, daemon).await?;
+    let clusters = Clusters {
+        engine: SwarmEngine::open(&flags.docker_socket).await?,
+        daemon: context.connect().await?,
+    };
+    managers::check_settings(&clusters.daemon, SettingsLevel::Delivery).await?;
     match &command {
-        Command::Swarm(_) => objects::run(&survey, flags.dry_run, standalone, context).await,
+        Command::Swarm(_) => copy::run(&clusters, flags, standalone, context.out).await,
         Command::Switch {
             undo: false,
             stack,
             timeout,
             ..
-        } => switch::run(&survey, stack, *timeout, flags.dry_run, context).await,
+        } => switch::run(&clusters, stack, *timeout, flags, context).await,
         Command::Switch {
             undo: true,
+            discard_changes,
             stack,
             timeout,
             ..
         } => {
-            let journal = journal::SwitchJournal::find(&survey, stack)?.ok_or_else(|| {
-                Error::Failed(format!(
-                    "{stack} was not switched; `muster import swarm --dry-run` shows the state of \
-                     each stack"
-                ))
-            })?;
-            undo::run(&survey, &journal, *timeout, flags.dry_run, context.out).await
+            let request = undo::UndoRequest {
+                stack,
+                timeout: *timeout,
+                is_dry_run: flags.dry_run,
+                discards_changes: *discard_changes,
+            };
+            undo::run(&clusters, &request, context.out).await
         }
     }
 }

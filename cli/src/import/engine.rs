@@ -1,8 +1,6 @@
-//! A client of Docker Engine on a Swarm manager. Objects stay JSON, so Swarm gets back the fields
-//! that Muster does not know.
+//! A client of Docker Engine on a Swarm manager.
 
 use std::{
-    collections::BTreeMap,
     fs::File,
     path::{Path, PathBuf},
     time::Duration,
@@ -11,9 +9,11 @@ use std::{
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::Bytes;
 use hyper_util::rt::TokioIo;
+use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tower::BoxError;
 
+use super::swarm::{EngineError, EngineInfo, ObjectId};
 use crate::{error::Error, format::text::one_line};
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(60);
@@ -26,26 +26,6 @@ pub(super) struct SwarmEngine {
     pub(super) cluster_id: String,
     /// Keeps a second import on this host out.
     _lock: Option<File>,
-}
-
-pub(super) fn string(value: &Value) -> &str {
-    value.as_str().unwrap_or_default()
-}
-
-pub(super) fn items(value: &Value) -> &[Value] {
-    value.as_array().map_or(&[], Vec::as_slice)
-}
-
-pub(super) fn labels(spec: &Value) -> BTreeMap<String, String> {
-    serde_json::from_value(spec["Labels"].clone()).unwrap_or_default()
-}
-
-/// Returns whether a task of Swarm has a container that runs or is about to.
-pub(super) fn may_run(task: &Value) -> bool {
-    matches!(
-        string(&task["Status"]["State"]),
-        "assigned" | "accepted" | "preparing" | "ready" | "starting" | "running"
-    )
 }
 
 impl SwarmEngine {
@@ -65,15 +45,15 @@ impl SwarmEngine {
             cluster_id: String::new(),
             _lock: lock,
         };
-        let swarm = &engine.get("/info").await?["Swarm"];
-        if swarm["ControlAvailable"] != true {
+        let swarm = engine.get::<EngineInfo>("/info").await?.swarm;
+        if !swarm.control_available {
             return Err(Error::Failed(
                 "this Docker Engine is not a Swarm manager; run the command on one".to_owned(),
             ));
         }
         Ok(Self {
-            node_id: string(&swarm["NodeID"]).to_owned(),
-            cluster_id: string(&swarm["Cluster"]["ID"]).to_owned(),
+            node_id: swarm.node_id,
+            cluster_id: swarm.cluster.id,
             ..engine
         })
     }
@@ -116,12 +96,14 @@ impl SwarmEngine {
             Ok((status, body)) if status.is_success() || status == 404 && method == "DELETE" => {
                 Ok(body)
             }
-            Ok((_, body)) => Err(Error::Failed(format!(
-                "Docker Engine has rejected {method} {path}: {}; fix that, and repeat the command",
-                one_line(string(
-                    &serde_json::from_slice::<Value>(&body).unwrap_or_default()["message"]
-                ))
-            ))),
+            Ok((_, body)) => {
+                let error: EngineError = serde_json::from_slice(&body).unwrap_or_default();
+                Err(Error::Failed(format!(
+                    "Docker Engine has rejected {method} {path}: {}; fix that, and repeat the \
+                     command",
+                    one_line(&error.message)
+                )))
+            }
             Err(error) => Err(Error::Failed(format!(
                 "cannot reach Docker Engine at {}: {error}; run this as root on a Swarm manager, \
                  or use --docker-socket",
@@ -130,7 +112,12 @@ impl SwarmEngine {
         }
     }
 
-    async fn json(&self, method: &str, path: &str, body: Vec<u8>) -> Result<Value, Error> {
+    async fn json<T: DeserializeOwned>(
+        &self,
+        method: &str,
+        path: &str,
+        body: Vec<u8>,
+    ) -> Result<T, Error> {
         serde_json::from_slice(&self.call(method, path, body).await?).map_err(|_| {
             Error::Failed(format!(
                 "{} does not respond like Docker Engine; check --docker-socket",
@@ -139,16 +126,18 @@ impl SwarmEngine {
         })
     }
 
-    pub(super) async fn get(&self, path: &str) -> Result<Value, Error> {
+    pub(super) async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, Error> {
         self.json("GET", path, Vec::new()).await
     }
 
-    pub(super) async fn list(&self, path: &str) -> Result<Vec<Value>, Error> {
-        Ok(items(&self.get(path).await?).to_vec())
+    pub(super) async fn list<T: DeserializeOwned>(&self, path: &str) -> Result<Vec<T>, Error> {
+        Ok(self.get::<Option<Vec<T>>>(path).await?.unwrap_or_default())
     }
 
-    pub(super) async fn post(&self, path: &str, body: &Value) -> Result<Value, Error> {
-        self.json("POST", path, body.to_string().into_bytes()).await
+    /// Returns the id of the new object.
+    pub(super) async fn create(&self, path: &str, body: &Value) -> Result<String, Error> {
+        let body = body.to_string().into_bytes();
+        Ok(self.json::<ObjectId>("POST", path, body).await?.id)
     }
 
     pub(super) async fn delete(&self, kind: &str, id: &str) -> Result<(), Error> {

@@ -1,93 +1,96 @@
-//! The specs that Swarm had before a switch. They are a config in Swarm, so any of its managers can resume or undo it.
+//! What Swarm had before a switch. It is a config in Swarm, so any of its managers can resume or undo the switch.
+//!
+//! The content is a JSON list in gzip. Released versions wrote only `ID` and `Spec` of each service.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io::{self, Write as _},
+    time::Duration,
+};
 
 use base64::{Engine, prelude::BASE64_STANDARD};
-use muster_types::file::FileKind;
+use flate2::{Compression, read::GzDecoder, write::GzEncoder};
+use muster_types::file::FilePin;
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::{
-    convert::stack_of,
-    engine::string,
-    survey::{OWN_PREFIX, SwarmSurvey, name_of},
-};
-use crate::error::Error;
+use super::swarm::{SwarmFile, SwarmSpec};
 
+/// Begins the names of the objects that the import itself creates in Swarm.
+pub(super) const OWN_PREFIX: &str = "muster-import-";
 /// Time for a task to stop, beyond its grace period.
 const STOP_MARGIN: Duration = Duration::from_secs(120);
 
+#[derive(Clone, Debug)]
 pub(super) struct SwitchJournal {
-    id: String,
-    pub(super) services: Vec<Value>,
+    /// Id of the config.
+    pub(super) id: String,
+    pub(super) services: Vec<SavedService>,
 }
 
-pub(super) fn stacks<'a>(services: impl IntoIterator<Item = &'a Value>) -> String {
-    Vec::from_iter(services.into_iter().map(stack_of).collect::<BTreeSet<_>>()).join(", ")
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub(super) struct SavedService {
+    #[serde(rename = "ID")]
+    pub(super) id: String,
+    pub(super) spec: SwarmSpec,
+    pub(super) activity: Option<SwarmActivity>,
+    /// The revisions of its secrets and configs in Muster at the switch.
+    pub(super) file_pins: Option<Vec<FilePin>>,
+    /// What its image was pinned to in Muster at the switch.
+    pub(super) digest: Option<String>,
+}
+
+/// What the tasks of a service did in Swarm.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub(super) struct SwarmActivity {
+    /// Swarm's node for each of Muster's slots. Empty unless the service is replicated.
+    pub(super) hosts: BTreeMap<u32, String>,
+    /// Swarm's node of each task that kept running.
+    pub(super) running: Vec<String>,
+    /// It has run to completion. Swarm keeps it, because an undo would run it again.
+    pub(super) is_complete: bool,
+}
+
+impl SavedService {
+    pub(super) fn is_complete(&self) -> bool {
+        self.activity.as_ref().is_some_and(|one| one.is_complete)
+    }
+}
+
+pub(super) fn stacks<'a>(services: impl IntoIterator<Item = &'a SavedService>) -> String {
+    let names: BTreeSet<_> = services.into_iter().map(|one| one.spec.stack()).collect();
+    Vec::from_iter(names).join(", ")
 }
 
 impl SwitchJournal {
-    pub(super) fn all(survey: &SwarmSurvey) -> Result<Vec<Self>, Error> {
-        let own = survey.files.iter().filter(|(kind, file)| {
-            *kind == FileKind::Config && name_of(file).starts_with(OWN_PREFIX)
-        });
-        own.map(|(_, file)| {
-            let bytes = BASE64_STANDARD
-                .decode(string(&file["Spec"]["Data"]))
-                .unwrap_or_default();
-            let services = serde_json::from_reader(flate2::read::GzDecoder::new(&bytes[..]))
-                .map_err(|_| {
-                    Error::Failed(format!(
-                        "Swarm's config {} is not the record of a switch; remove it",
-                        name_of(file)
-                    ))
-                })?;
-            Ok(Self {
-                id: string(&file["ID"]).to_owned(),
-                services,
-            })
-        })
-        .collect()
-    }
-
-    pub(super) fn find(survey: &SwarmSurvey, stack: &str) -> Result<Option<Self>, Error> {
-        Ok(Self::all(survey)?.into_iter().find(|journal| {
-            journal
-                .services
-                .iter()
-                .any(|service| stack_of(service) == stack)
-        }))
-    }
-
-    /// Swarm rejects a second journal for the same services.
-    pub(super) async fn write(survey: &SwarmSurvey, services: Vec<Value>) -> Result<Self, Error> {
-        let mut packed = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::default());
-        let saved: Value = services
-            .iter()
-            .map(|service| json!({"ID": service["ID"], "Spec": service["Spec"]}))
-            .collect();
-        std::io::Write::write_all(&mut packed, saved.to_string().as_bytes())?;
-        let config = json!({
-            "Name": format!("{OWN_PREFIX}{}", string(&saved[0]["ID"])),
-            "Data": BASE64_STANDARD.encode(packed.finish()?)
-        });
-        Ok(Self {
-            id: string(&survey.engine.post("/configs/create", &config).await?["ID"]).to_owned(),
-            services,
+    pub(super) fn read(config: &SwarmFile) -> Option<Self> {
+        let bytes = BASE64_STANDARD.decode(&config.spec.data).ok()?;
+        Some(Self {
+            id: config.id.clone(),
+            services: serde_json::from_reader(GzDecoder::new(&bytes[..])).ok()?,
         })
     }
 
-    pub(super) async fn remove(&self, survey: &SwarmSurvey) -> Result<(), Error> {
-        survey.engine.delete("configs", &self.id).await
+    /// Returns the spec of the config. Its name makes Swarm reject a second journal for the same services.
+    pub(super) fn config(services: &[SavedService]) -> io::Result<Value> {
+        let mut packed = GzEncoder::new(Vec::new(), Compression::default());
+        packed.write_all(&serde_json::to_vec(services)?)?;
+        let first = services.first().map_or("", |saved| saved.id.as_str());
+        let data = BASE64_STANDARD.encode(packed.finish()?);
+        Ok(json!({"Name": format!("{OWN_PREFIX}{first}"), "Data": data}))
     }
 
     pub(super) fn has(&self, name: &str) -> bool {
-        self.services.iter().any(|service| name_of(service) == name)
+        self.services.iter().any(|saved| saved.spec.name() == name)
     }
 
     pub(super) fn stop_timeout(&self) -> Duration {
-        let periods = self.services.iter().filter_map(|service| {
-            service["Spec"]["TaskTemplate"]["ContainerSpec"]["StopGracePeriod"].as_u64()
+        let periods = self.services.iter().filter_map(|saved| {
+            let container = &saved.spec.typed.task_template.container_spec;
+            muster_docker::duration(container.stop_grace_period?)
         });
-        STOP_MARGIN + Duration::from_nanos(periods.max().unwrap_or(0))
+        STOP_MARGIN + periods.max().unwrap_or_default()
     }
 }

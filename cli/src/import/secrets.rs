@@ -2,11 +2,11 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::{
-    engine::{SwarmEngine, string},
-    survey::name_of,
+    engine::SwarmEngine,
+    swarm::{ExecDetails, SwarmFile, SwarmTask, SwarmTaskState},
     wait,
 };
 use crate::{error::Error, standalone::StandaloneCommands};
@@ -18,7 +18,7 @@ const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// Returns the values by the ids of their secrets.
 pub(super) async fn read(
     engine: &SwarmEngine,
-    secrets: &[&Value],
+    secrets: &[&SwarmFile],
     standalone: &dyn StandaloneCommands,
 ) -> Result<BTreeMap<String, Vec<u8>>, Error> {
     // An import that was killed has left it.
@@ -40,80 +40,72 @@ pub(super) async fn read(
 
 async fn from_task(
     engine: &SwarmEngine,
-    secrets: &[&Value],
+    secrets: &[&SwarmFile],
 ) -> Result<BTreeMap<String, Vec<u8>>, Error> {
     let mounts: Vec<_> = secrets
         .iter()
         .map(|secret| {
-            let file = json!({"Name": secret["ID"], "UID": "0", "GID": "0", "Mode": 0o400});
-            json!({"SecretID": secret["ID"], "SecretName": name_of(secret), "File": file})
+            let file = json!({"Name": secret.id, "UID": "0", "GID": "0", "Mode": 0o400});
+            json!({"SecretID": secret.id, "SecretName": secret.spec.name, "File": file})
         })
         .collect();
     let template = json!({
         "ContainerSpec": {"Image": IMAGE, "Args": ["idle"], "Secrets": mounts},
         "Placement": {"Constraints": [format!("node.id=={}", engine.node_id)]},
     });
-    let (service, mut container) = (
-        engine
-            .post(
-                "/services/create",
-                &json!({"Name": SERVICE, "TaskTemplate": template}),
-            )
-            .await?,
-        String::new(),
-    );
+    let spec = json!({"Name": SERVICE, "TaskTemplate": template});
+    let service = engine.create("/services/create", &spec).await?;
+    let mut container = String::new();
     wait(START_TIMEOUT, async || {
-        let tasks = engine.list("/tasks").await?;
-        let status = tasks
-            .iter()
-            .filter(|task| task["ServiceID"] == service["ID"])
-            .map(|task| &task["Status"])
-            .max_by_key(|status| (status["State"] == "running", string(&status["Err"])))
-            .unwrap_or(&Value::Null);
-        string(&status["ContainerStatus"]["ContainerID"]).clone_into(&mut container);
-        Ok((status["State"] != "running").then(|| {
-            format!(
-                "Swarm does not start the task that reads the secrets ({}); run this on a manager \
-                 that is not drained",
-                string(&status["Err"])
-            )
-        }))
+        let mut tasks: Vec<SwarmTask> = engine.list("/tasks").await?;
+        tasks.retain(|task| task.service_id == service);
+        let is_running = |task: &&SwarmTask| task.status.state == SwarmTaskState::Running;
+        if let Some(task) = tasks.iter().find(is_running) {
+            container.clone_from(&task.status.container_status.container_id);
+            return Ok(None);
+        }
+        let error = tasks.iter().map(|task| task.status.err.as_str()).max();
+        Ok(Some(format!(
+            "Swarm does not start the task that reads the secrets ({}); run this on a manager that \
+             is not drained",
+            error.unwrap_or_default()
+        )))
     })
     .await?;
     let mut values = BTreeMap::new();
     for secret in secrets {
-        let id = string(&secret["ID"]);
-        // `docker cp` returns nothing for a secret, without an error.
-        let exec = engine
-            .post(
-                &format!("/containers/{container}/exec"),
-                &json!({
-                    "AttachStdout": true, "Cmd": ["/demo-app", "cat", format!("/run/secrets/{id}")]
-                }),
-            )
-            .await?;
-        let (exec, failure) = (
-            string(&exec["Id"]),
-            format!("cannot read secret {}; repeat the command", name_of(secret)),
-        );
-        let output = engine
-            .call("POST", &format!("/exec/{exec}/start"), b"{}".into())
-            .await?;
-        wait(START_TIMEOUT, async || {
-            Ok(
-                (engine.get(&format!("/exec/{exec}/json")).await?["ExitCode"] != 0)
-                    .then(|| failure.clone()),
-            )
-        })
-        .await?;
-        values.insert(
-            id.to_owned(),
-            payload(&output)
-                .filter(|value| !value.is_empty())
-                .ok_or(Error::Failed(failure))?,
-        );
+        let value = read_one(engine, &container, secret).await?;
+        values.insert(secret.id.clone(), value);
     }
     Ok(values)
+}
+
+/// `docker cp` returns nothing for a secret, without an error.
+async fn read_one(
+    engine: &SwarmEngine,
+    container: &str,
+    secret: &SwarmFile,
+) -> Result<Vec<u8>, Error> {
+    let path = format!("/run/secrets/{}", secret.id);
+    let command = json!({"AttachStdout": true, "Cmd": ["/demo-app", "cat", path]});
+    let exec = engine
+        .create(&format!("/containers/{container}/exec"), &command)
+        .await?;
+    let output = engine
+        .call("POST", &format!("/exec/{exec}/start"), b"{}".into())
+        .await?;
+    let failure = format!(
+        "cannot read secret {}; repeat the command",
+        secret.spec.name
+    );
+    wait(START_TIMEOUT, async || {
+        let details: ExecDetails = engine.get(&format!("/exec/{exec}/json")).await?;
+        Ok((details.exit_code != Some(0)).then(|| failure.clone()))
+    })
+    .await?;
+    payload(&output)
+        .filter(|value| !value.is_empty())
+        .ok_or(Error::Failed(failure))
 }
 
 /// Joins the frames of Docker's stream, each of which has its length in a header of eight bytes.

@@ -1,172 +1,222 @@
-//! What both clusters have at the start of a command, and the groups of services that must switch together.
+//! What both clusters have at the start of a command, as values for the plan.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::BTreeMap,
+    time::{Duration, UNIX_EPOCH},
+};
 
 use muster_proto::v1;
 use muster_types::{
     file::{FileKind, FileSpec},
+    node::NodeState,
     runs::ServiceRole,
 };
-use serde_json::Value;
 
 use super::{
-    convert::SwarmService,
-    engine::{SwarmEngine, items, string},
+    Clusters,
+    engine::SwarmEngine,
+    journal::{OWN_PREFIX, SwitchJournal},
+    swarm::{
+        ContainerDetails, ImageDetails, SwarmFile, SwarmNetwork, SwarmNode, SwarmService, SwarmTask,
+    },
 };
 use crate::{
     connect::Daemon,
     error::Error,
-    object::{node::Node, service::Service},
+    object::{Node, Service, Task},
 };
 
-/// Begins the names of the objects that the import itself creates in Swarm.
-pub(super) const OWN_PREFIX: &str = "muster-import-";
-/// The label of an imported secret or config, with its id in Swarm.
-pub(super) const ORIGIN_LABEL: &str = "muster.import.id";
+/// Begins the names of the jobs that pull images before a switch.
+pub(super) const PROBE_PREFIX: &str = "muster-import-probe-";
 
+/// Fields that begin with `own` are Muster's, and the others are Swarm's.
+#[derive(Debug, Default)]
 pub(super) struct SwarmSurvey {
-    pub(super) engine: SwarmEngine,
-    pub(super) daemon: Daemon,
-    pub(super) services: Vec<Value>,
-    /// By the id of their service.
-    pub(super) tasks: BTreeMap<String, Vec<Value>>,
+    /// Time since the Unix epoch.
+    pub(super) now: Duration,
+    /// In order of their names.
+    pub(super) services: Vec<SwarmService>,
+    pub(super) tasks: Vec<SwarmTask>,
+    /// By the id of a task that has a container. It is missing if neither that nor its image is on this host.
+    pub(super) container_volumes: BTreeMap<String, ContainerVolumes>,
     /// By id.
-    pub(super) networks: BTreeMap<String, Value>,
-    pub(super) files: Vec<(FileKind, Value)>,
+    pub(super) networks: BTreeMap<String, SwarmNetwork>,
+    pub(super) files: Vec<(FileKind, SwarmFile)>,
+    pub(super) journals: Vec<SwitchJournal>,
     /// By id, each with Muster's node on the same host.
-    pub(super) nodes: BTreeMap<String, (Value, Option<Node>)>,
-    /// Muster's, by name.
+    pub(super) nodes: BTreeMap<String, (SwarmNode, Option<Node>)>,
+    /// By name.
     pub(super) own_services: BTreeMap<String, Service>,
+    pub(super) own_tasks: Vec<Task>,
     pub(super) own_files: BTreeMap<(FileKind, String), FileSpec>,
+    pub(super) own_networks: Vec<String>,
+    pub(super) own_volumes: Vec<v1::Volume>,
+    pub(super) own_memory_limit_bytes: u64,
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct ContainerVolumes {
+    /// The paths at which the container has volumes. Those of its spec may be missing.
+    pub(super) targets: Vec<String>,
+    /// They are those of this host's image under the same tag.
+    pub(super) is_guess: bool,
 }
 
 pub(super) fn is_held(service: &Service) -> bool {
     service.spec.role == ServiceRole::Held
 }
 
-pub(super) fn name_of(object: &Value) -> &str {
-    string(&object["Spec"]["Name"])
-}
-
-pub(super) async fn own_services(daemon: &Daemon) -> Result<BTreeMap<String, Service>, Error> {
-    let listed = daemon
-        .control()
-        .list_services(v1::ListServicesRequest::default())
-        .await?
-        .into_inner()
-        .services;
-    listed
-        .into_iter()
-        .filter_map(|one| one.service)
-        .map(|service| {
-            Service::try_from(service).map(|service| (service.spec.name.clone(), service))
-        })
-        .collect()
+pub(super) async fn own_services(daemon: &Daemon) -> Result<Vec<Service>, Error> {
+    let request = v1::ListServicesRequest::default();
+    let listed = daemon.control().list_services(request).await?.into_inner();
+    let services = listed.services.into_iter().filter_map(|one| one.service);
+    services.map(Service::try_from).collect()
 }
 
 /// Matches by address, or else by host name, if that is unique.
-fn counterpart(of: &Value, nodes: &[Node]) -> Option<Node> {
-    let host = |address: &'_ str| {
-        address
-            .rsplit_once(':')
-            .map(|(host, _)| host.trim_matches(['[', ']']).to_owned())
+fn counterpart(of: &SwarmNode, nodes: &[Node]) -> Option<Node> {
+    let host = |address: &str| {
+        let (host, _) = address.rsplit_once(':')?;
+        Some(host.trim_matches(['[', ']']).to_owned())
     };
-    let addresses = [
-        Some(string(&of["Status"]["Addr"]).to_owned()),
-        host(string(&of["ManagerStatus"]["Addr"])),
-    ];
+    let addresses = [Some(of.status.addr.clone()), host(&of.manager_status.addr)];
     let only = |test: &dyn Fn(&&Node) -> bool| match Vec::from_iter(nodes.iter().filter(test))[..] {
         [node] => Some(node.clone()),
         _ => None,
     };
-    only(&|node| addresses.contains(&host(&node.address)))
-        .or_else(|| only(&|node| of["Description"]["Hostname"] == node.hostname()))
+    only(&|node| host(&node.address).is_some_and(|own| addresses.contains(&Some(own))))
+        .or_else(|| only(&|node| of.description.hostname == node.hostname()))
 }
 
 impl SwarmSurvey {
-    pub(super) async fn take(engine: SwarmEngine, daemon: Daemon) -> Result<Self, Error> {
-        if daemon.cluster().await?.id == engine.cluster_id {
+    pub(super) async fn take(Clusters { engine, daemon }: &Clusters) -> Result<Self, Error> {
+        let cluster = daemon.cluster().await?;
+        if cluster.id == engine.cluster_id {
             return Err(Error::Failed(
                 "that socket is Muster's own; name that of Docker Engine with --docker-socket"
                     .to_owned(),
             ));
         }
-        let (mut services, own_nodes) = (engine.list("/services").await?, daemon.nodes().await?);
-        services.retain(|service| !name_of(service).starts_with(OWN_PREFIX));
-        services.sort_by(|one, other| name_of(one).cmp(name_of(other)));
-        let (mut tasks, mut files, mut own_files) =
-            (BTreeMap::<_, Vec<_>>::new(), Vec::new(), BTreeMap::new());
-        for task in engine.list("/tasks").await? {
-            tasks
-                .entry(string(&task["ServiceID"]).to_owned())
-                .or_default()
-                .push(task);
-        }
-        for kind in [FileKind::Secret, FileKind::Config] {
-            files.extend(
-                engine
-                    .list(&format!("/{kind}s"))
-                    .await?
-                    .into_iter()
-                    .map(|file| (kind, file)),
-            );
-            own_files.extend(
-                daemon
-                    .files(kind)
-                    .await?
-                    .into_iter()
-                    .map(|file| ((kind, file.spec.name.clone()), file.spec)),
-            );
-        }
-        let nodes = engine
-            .list("/nodes")
-            .await?
-            .into_iter()
-            .map(|node| {
-                let own = counterpart(&node, &own_nodes);
-                (string(&node["ID"]).to_owned(), (node, own))
-            })
-            .collect();
-        let networks = engine
-            .list("/networks")
-            .await?
-            .into_iter()
-            .map(|network| (string(&network["Id"]).to_owned(), network))
-            .collect();
         let mut survey = Self {
-            own_services: own_services(&daemon).await?,
-            engine,
-            daemon,
-            services,
-            tasks,
-            networks,
-            files,
-            nodes,
-            own_files,
+            now: UNIX_EPOCH.elapsed().unwrap_or_default(),
+            services: engine.list("/services").await?,
+            tasks: engine.list("/tasks").await?,
+            own_tasks: daemon.tasks(v1::ListTasksRequest::default()).await?,
+            own_volumes: daemon.list_volumes(Vec::new(), false).await?,
+            own_memory_limit_bytes: cluster.spec.default_memory_limit_bytes,
+            ..Self::default()
         };
-        // The list leaves out the network `host` of the Swarm.
-        let saved = super::journal::SwitchJournal::all(&survey)?
-            .into_iter()
-            .flat_map(|journal| journal.services);
-        for service in saved.chain(survey.services.clone()) {
-            for id in items(&service["Spec"]["TaskTemplate"]["Networks"])
-                .iter()
-                .map(|network| string(&network["Target"]))
-            {
-                if !survey.networks.contains_key(id)
-                    && let Ok(network) = survey.engine.get(&format!("/networks/{id}")).await
-                {
-                    survey.networks.insert(id.to_owned(), network);
-                }
+        let services = &mut survey.services;
+        services.retain(|service| !service.spec.name().starts_with(OWN_PREFIX));
+        services.sort_by(|one, other| one.spec.name().cmp(other.spec.name()));
+        for own in own_services(daemon).await? {
+            if !own.spec.name.starts_with(PROBE_PREFIX) {
+                survey.own_services.insert(own.spec.name.clone(), own);
             }
         }
+        let (own_nodes, own_networks) = (daemon.nodes().await?, daemon.networks().await?);
+        survey.own_networks = own_networks.into_iter().map(|one| one.spec.name).collect();
+        for node in engine.list::<SwarmNode>("/nodes").await? {
+            let own = counterpart(&node, &own_nodes);
+            survey.nodes.insert(node.id.clone(), (node, own));
+        }
+        survey.read_files(engine, daemon).await?;
+        survey.read_networks(engine).await?;
+        survey.read_containers(engine).await;
         Ok(survey)
     }
 
+    async fn read_files(&mut self, engine: &SwarmEngine, daemon: &Daemon) -> Result<(), Error> {
+        for kind in [FileKind::Secret, FileKind::Config] {
+            for file in engine.list::<SwarmFile>(&format!("/{kind}s")).await? {
+                if kind == FileKind::Secret || !file.spec.name.starts_with(OWN_PREFIX) {
+                    self.files.push((kind, file));
+                    continue;
+                }
+                let journal = SwitchJournal::read(&file).ok_or_else(|| {
+                    Error::Failed(format!(
+                        "Swarm's config {} is not the record of a switch; remove it",
+                        file.spec.name
+                    ))
+                })?;
+                self.journals.push(journal);
+            }
+            for own in daemon.files(kind).await? {
+                let key = (kind, own.spec.name.clone());
+                self.own_files.insert(key, own.spec);
+            }
+        }
+        Ok(())
+    }
+
+    async fn read_networks(&mut self, engine: &SwarmEngine) -> Result<(), Error> {
+        for network in engine.list::<SwarmNetwork>("/networks").await? {
+            self.networks.insert(network.id.clone(), network);
+        }
+        // The list leaves out the network `host` of the Swarm.
+        let saved = self.journals.iter().flat_map(|journal| &journal.services);
+        let live = self.services.iter().map(|service| &service.spec);
+        let specs = saved.map(|saved| &saved.spec).chain(live);
+        let ids: Vec<&str> = specs.flat_map(|spec| spec.network_ids()).collect();
+        for id in ids {
+            if !self.networks.contains_key(id)
+                && let Ok(network) = engine.get::<SwarmNetwork>(&format!("/networks/{id}")).await
+            {
+                self.networks.insert(id.to_owned(), network);
+            }
+        }
+        Ok(())
+    }
+
+    /// Docker Engine shows only the containers of its own host. For the others, their image stands in.
+    async fn read_containers(&mut self, engine: &SwarmEngine) {
+        let mut images: BTreeMap<&str, Option<ContainerVolumes>> = BTreeMap::new();
+        for task in &self.tasks {
+            if !task.may_run() || !task.has_container() || task.service_id.is_empty() {
+                continue;
+            }
+            let container = &task.status.container_status.container_id;
+            let path = format!("/containers/{container}/json");
+            if task.node_id == engine.node_id
+                && let Ok(details) = engine.get::<ContainerDetails>(&path).await
+            {
+                let mounts = details.mounts.into_iter();
+                let volumes = mounts.filter(|mount| mount.kind == "volume");
+                let found = ContainerVolumes {
+                    targets: volumes.map(|mount| mount.destination).collect(),
+                    is_guess: false,
+                };
+                self.container_volumes.insert(task.id.clone(), found);
+                continue;
+            }
+            let image = task.spec.container_spec.image.as_str();
+            let found = match images.get(image) {
+                Some(known) => known.clone(),
+                None => image_volumes(engine, image).await,
+            };
+            images.insert(image, found.clone());
+            let found = found.map(|found| (task.id.clone(), found));
+            self.container_volumes.extend(found);
+        }
+    }
+
+    pub(super) fn service(&self, name: &str) -> Option<&SwarmService> {
+        self.services.iter().find(|one| one.spec.name() == name)
+    }
+
+    pub(super) fn journal(&self, stack: &str) -> Option<&SwitchJournal> {
+        let mut journals = self.journals.iter();
+        journals.find(|journal| journal.services.iter().any(|one| one.spec.stack() == stack))
+    }
+
+    /// Returns Muster's service, unless it is held.
+    pub(super) fn active(&self, name: &str) -> Option<&Service> {
+        self.own_services.get(name).filter(|own| !is_held(own))
+    }
+
     pub(super) fn hostname<'a>(&'a self, node: &'a str) -> &'a str {
-        self.nodes
-            .get(node)
-            .map_or(node, |(node, _)| string(&node["Description"]["Hostname"]))
+        let known = self.nodes.get(node);
+        known.map_or(node, |(node, _)| node.description.hostname.as_str())
     }
 
     pub(super) fn own_node(&self, node: &str) -> Option<&Node> {
@@ -174,29 +224,23 @@ impl SwarmSurvey {
     }
 
     pub(super) fn is_ready(&self, node: &str) -> bool {
-        self.nodes
-            .get(node)
-            .is_some_and(|(node, _)| node["Status"]["State"] == "ready")
+        let known = self.nodes.get(node);
+        known.is_some_and(|(node, _)| node.status.state == "ready")
     }
 
-    /// Returns the services that are connected by a stack, a network or a volume.
-    pub(super) fn groups(&self) -> Vec<Vec<SwarmService>> {
-        let mut groups: Vec<(BTreeSet<String>, Vec<SwarmService>)> = Vec::new();
-        for service in self
-            .services
-            .iter()
-            .map(|service| SwarmService::new(self, service))
-        {
-            let (mut links, mut members) = (service.links.clone(), Vec::new());
-            for (mut more, mut others) in
-                groups.extract_if(.., |(known, _)| !known.is_disjoint(&service.links))
-            {
-                links.append(&mut more);
-                members.append(&mut others);
-            }
-            members.push(service);
-            groups.push((links, members));
-        }
-        groups.into_iter().map(|(_, members)| members).collect()
+    /// Returns Muster's node on the host if it is up and has the same volumes as Swarm's.
+    pub(super) fn engine_sharer(&self, node: &str) -> Option<&Node> {
+        self.own_node(node).filter(|own| {
+            let description = own.description.as_ref();
+            own.state != NodeState::Down && description.is_some_and(|one| one.engine == "docker")
+        })
     }
+}
+
+async fn image_volumes(engine: &SwarmEngine, image: &str) -> Option<ContainerVolumes> {
+    let details: ImageDetails = engine.get(&format!("/images/{image}/json")).await.ok()?;
+    Some(ContainerVolumes {
+        targets: details.config.volumes.into_keys().collect(),
+        is_guess: !image.contains('@'),
+    })
 }

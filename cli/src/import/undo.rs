@@ -1,91 +1,118 @@
-//! Gives switched services back to Swarm: holds them in Muster, and creates them there with their saved specs.
+//! Carries out `muster import switch --undo`: holds the services in Muster, and creates them in Swarm again.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::time::Duration;
 
 use muster_proto::v1;
-use serde_json::Value;
 use tokio::time::Instant;
 
 use super::{
-    convert::{PIN_LABEL, SwarmService},
-    engine::{items, string},
+    Clusters, copy,
+    engine::SwarmEngine,
     journal::{SwitchJournal, stacks},
-    survey::{SwarmSurvey, is_held, name_of, own_services},
+    plan::{service::ImportedService, undo::UndoPlan},
+    survey::{SwarmSurvey, is_held},
+    swarm::{ObjectId, SwarmService},
     switch, wait,
 };
-use crate::{error::Error, out::Out, retry, service::update::PreparedUpdate};
+use crate::{
+    connect::Daemon, error::Error, format::text::one_line, out::Out, retry,
+    service::update::PreparedUpdate,
+};
 
-/// Describes a service whose tasks Swarm does not run yet.
-async fn late_service(
-    survey: &SwarmSurvey,
-    journal: &SwitchJournal,
-) -> Result<Option<String>, Error> {
-    let services = survey.engine.list("/services?status=true").await?;
-    let late = services.iter().find(|one| {
-        journal.has(name_of(one))
-            && one["ServiceStatus"]["RunningTasks"].as_u64()
-                < one["ServiceStatus"]["DesiredTasks"].as_u64()
-    });
-    Ok(late.map(name_of).map(|name| {
-        format!(
-            "Swarm has the services again, but some tasks do not run; read \
-             `docker service ps {name}`"
-        )
-    }))
+#[derive(Debug)]
+pub(super) struct UndoRequest<'a> {
+    pub(super) stack: &'a str,
+    pub(super) timeout: Duration,
+    pub(super) is_dry_run: bool,
+    pub(super) discards_changes: bool,
+}
+
+fn unchanged(why: &str) -> Error {
+    Error::Failed(format!("nothing was given back: {why}"))
 }
 
 pub(super) async fn run(
-    survey: &SwarmSurvey,
-    journal: &SwitchJournal,
-    timeout: Duration,
-    is_dry_run: bool,
+    clusters: &Clusters,
+    request: &UndoRequest<'_>,
     out: &mut Out,
 ) -> Result<(), Error> {
-    let (daemon, names) = (&survey.daemon, stacks(&journal.services));
-    let own = own_services(daemon).await?;
-    if !is_dry_run {
-        // A switch was interrupted between the removal and the creation. The service leads to its volumes.
-        for saved in journal
-            .services
-            .iter()
-            .filter(|saved| !own.contains_key(name_of(saved)))
-        {
-            let spec = SwarmService::new(survey, saved).spec.held();
-            if let Err(error) = daemon
-                .control()
-                .create_service(v1::CreateServiceRequest {
-                    spec: Some((&spec).into()),
-                    login: None,
-                })
-                .await
-            {
-                out.warn(&[format!(
-                    "service {} is no longer imported: {}",
-                    spec.name,
-                    Error::from(error)
-                )]);
-            }
-        }
+    let Clusters { engine, daemon } = clusters;
+    let mut survey = SwarmSurvey::take(clusters).await?;
+    let journal = survey.journal(request.stack).cloned().ok_or_else(|| {
+        Error::Failed(format!(
+            "{} was not switched; `muster import swarm --dry-run` shows the state of each stack",
+            request.stack
+        ))
+    })?;
+    if !request.is_dry_run && restore_held(daemon, &survey, &journal, out).await {
+        survey = SwarmSurvey::take(clusters).await?;
     }
-    let nodes = check(survey, journal)
-        .await
-        .map_err(|error| Error::Failed(format!("nothing was given back: {error}")))?;
-    if is_dry_run {
+    let plan = UndoPlan::new(&survey, &journal).map_err(|why| unchanged(&why))?;
+    for change in &plan.changes {
+        out.line(format_args!("since the switch: {}", one_line(change)))?;
+    }
+    if !plan.changes.is_empty() && !request.discards_changes {
+        return Err(unchanged(
+            "Swarm would run the specs, secrets and configs from before these changes on the \
+             present data; add --discard-changes to accept that",
+        ));
+    }
+    let names = stacks(&journal.services);
+    if request.is_dry_run {
         return out.line(format_args!("Swarm can take {names} back"));
     }
     let began = Instant::now();
     out.note(format_args!("stopping {names} in Muster"));
-    for service in own
-        .values()
-        .filter(|service| journal.has(&service.spec.name) && !is_held(service))
-    {
+    hold(daemon, &plan, &journal).await?;
+    switch::stopped(engine, &survey, &journal).await?;
+    out.note(format_args!("starting {names} in Swarm"));
+    for (name, spec) in &plan.creations {
+        if let Err(error) = engine.create("/services/create", spec).await {
+            // The switch has not removed it, or a killed command has created it.
+            let path = format!("/services/{name}");
+            engine.get::<ObjectId>(&path).await.map_err(|_| error)?;
+        }
+    }
+    wait(request.timeout, async || {
+        late_service(engine, &journal).await
+    })
+    .await?;
+    engine.delete("configs", &journal.id).await?;
+    out.line(format_args!(
+        "Swarm runs {names} again after a pause of {:.1} s",
+        began.elapsed().as_secs_f64()
+    ))
+}
+
+/// Creates the held services that a switch has removed before it was interrupted, because they lead to their volumes.
+/// Returns whether any was missing.
+async fn restore_held(
+    daemon: &Daemon,
+    survey: &SwarmSurvey,
+    journal: &SwitchJournal,
+    out: &mut Out,
+) -> bool {
+    let mut missing = journal.services.clone();
+    missing.retain(|saved| !survey.own_services.contains_key(saved.spec.name()));
+    let is_any_missing = !missing.is_empty();
+    for saved in missing {
+        let spec = ImportedService::from_journal(survey, saved).spec.held();
+        if let Err(error) = copy::create(daemon, &spec).await {
+            let name = &spec.name;
+            out.warn(&[format!("service {name} is no longer imported: {error}")]);
+        }
+    }
+    is_any_missing
+}
+
+/// Holds Muster's services, and waits until their tasks have stopped.
+async fn hold(daemon: &Daemon, plan: &UndoPlan, journal: &SwitchJournal) -> Result<(), Error> {
+    for id in &plan.holds {
         retry::when_overtaken(async || {
-            let now = daemon.service(&service.id).await?;
+            let now = daemon.service(id).await?;
             if !is_held(&now) {
-                daemon
-                    .control()
-                    .update_service(PreparedUpdate::request(&now, &now.spec.clone().held()))
-                    .await?;
+                let request = PreparedUpdate::request(&now, &now.spec.clone().held());
+                daemon.control().update_service(request).await?;
             }
             Ok(())
         })
@@ -105,133 +132,28 @@ pub(super) async fn run(
             )
         }))
     })
-    .await?;
-    switch::stopped(survey, journal).await?;
-    out.note(format_args!("starting {names} in Swarm"));
-    let present = survey.engine.list("/services").await?;
-    for saved in journal
-        .services
-        .iter()
-        .filter(|saved| present.iter().all(|other| name_of(other) != name_of(saved)))
-    {
-        let mut spec = saved["Spec"].clone();
-        if let Some(node) = nodes.get(name_of(saved)) {
-            // Swarm would start it on any node, with an empty volume.
-            let (constraint, all) = (
-                Value::from(format!("node.id=={node}")),
-                &mut spec["TaskTemplate"]["Placement"]["Constraints"],
-            );
-            if !items(all).contains(&constraint) {
-                *all = items(all).iter().chain([&constraint]).cloned().collect();
-                spec["Labels"][PIN_LABEL] = constraint;
-            }
-        }
-        if let Err(error) = survey.engine.post("/services/create", &spec).await {
-            // The request of a killed command may have arrived meanwhile.
-            survey
-                .engine
-                .get(&format!("/services/{}", name_of(saved)))
-                .await
-                .map_err(|_| error)?;
-        }
-    }
-    wait(timeout, async || late_service(survey, journal).await).await?;
-    journal.remove(survey).await?;
-    out.line(format_args!(
-        "Swarm runs {names} again after a pause of {:.1} s",
-        began.elapsed().as_secs_f64()
-    ))
+    .await
 }
 
-/// Returns the node of Swarm that has the volumes of each service.
-async fn check(
-    survey: &SwarmSurvey,
+/// Describes a service of which Swarm runs fewer tasks than before the switch.
+async fn late_service(
+    engine: &SwarmEngine,
     journal: &SwitchJournal,
-) -> Result<BTreeMap<String, String>, Error> {
-    let fail = |why: String| Err(Error::Failed(why));
-    for template in journal
-        .services
-        .iter()
-        .map(|saved| &saved["Spec"]["TaskTemplate"])
-    {
-        let ids = |list, key| {
-            items(&template["ContainerSpec"][list])
-                .iter()
-                .map(move |one: &Value| one[key].clone())
-        };
-        if ids("Secrets", "SecretID")
-            .chain(ids("Configs", "ConfigID"))
-            .any(|id| survey.files.iter().all(|(_, file)| file["ID"] != id))
-            || items(&template["Networks"])
-                .iter()
-                .any(|one| !survey.networks.contains_key(string(&one["Target"])))
-        {
-            return fail(
-                "Swarm no longer has all networks, secrets and configs; remove the stack here, \
-                 and deploy it there from its files"
-                    .to_owned(),
-            );
-        }
-    }
-    let tasks = survey.daemon.tasks(v1::ListTasksRequest::default()).await?;
-    if let Some(task) = tasks.iter().find(|task| {
-        journal.has(&task.service_name) && task.node_is_down && !task.status.state.is_final()
-    }) {
-        return fail(format!(
-            "the node of task {} is down; start it, or remove it",
-            task.name()
-        ));
-    }
-    let mut nodes = BTreeMap::new();
-    for volume in survey
-        .daemon
-        .list_volumes(Vec::new(), false)
-        .await?
-        .iter()
-        .filter(|volume| volume.services.iter().any(|user| journal.has(user)))
-    {
-        let name = &volume.name;
-        if let Some(other) = volume.services.iter().find(|user| !journal.has(user)) {
-            return fail(format!(
-                "service {other} would keep volume {name} in use; remove that service"
-            ));
-        }
-        if volume.id.is_empty() || volume.node_id.is_empty() {
-            continue;
-        }
-        let has_it = |id: &&String| {
-            survey.is_ready(id)
-                && survey.own_node(id).is_some_and(|own| {
-                    own.id == volume.node_id
-                        && own
-                            .description
-                            .as_ref()
-                            .is_some_and(|own| own.engine == "docker")
-                })
-        };
-        let Some(node) = survey.nodes.keys().find(has_it).filter(|_| {
-            !volume
-                .operation
-                .as_ref()
-                .is_some_and(crate::volume::progress::is_active)
-        }) else {
-            return fail(format!(
-                "volume {name} is being copied, or Swarm does not reach it on node {}; wait, or \
-                 use `muster volume move`",
-                volume.node_name
-            ));
-        };
-        for user in &volume.services {
-            if nodes
-                .insert(user.clone(), node.clone())
-                .is_some_and(|other| other != *node)
-            {
-                return fail(format!(
-                    "Swarm cannot place the tasks of {user} at volumes on several nodes; bring \
-                     them to one with `muster volume move`"
-                ));
-            }
-        }
-    }
-    Ok(nodes)
+) -> Result<Option<String>, Error> {
+    let services: Vec<SwarmService> = engine.list("/services?status=true").await?;
+    let late = journal.services.iter().find(|saved| {
+        let name = saved.spec.name();
+        let now = services.iter().find(|one| one.spec.name() == name);
+        now.is_some_and(|now| {
+            let (counts, before) = (&now.service_status, saved.activity.as_ref());
+            let needed = before.map_or(counts.desired_tasks, |before| before.running.len());
+            counts.running_tasks < needed.min(counts.desired_tasks)
+        })
+    });
+    Ok(late.map(|saved| {
+        format!(
+            "Swarm has the services again, but some tasks do not run; read `docker service ps {}`",
+            saved.spec.name()
+        )
+    }))
 }

@@ -1,0 +1,326 @@
+//! The objects of Docker Engine's API, with the fields that the import reads. Null counts as a missing field.
+
+use std::{
+    collections::BTreeMap,
+    time::{Duration, UNIX_EPOCH},
+};
+
+use muster_docker::{
+    Driver, StringMap,
+    mount::Mount,
+    service::{EndpointSpec, Port, ServiceSpec},
+};
+use muster_types::service::STACK_LABEL;
+use serde::{Deserialize, Deserializer, Serialize, de::IgnoredAny};
+use serde_json::{Value, json};
+
+/// The label with the constraint that an undo has added in Swarm.
+const PIN_LABEL: &str = "muster.import.constraint";
+
+macro_rules! objects {
+    ($($name:ident { $($(#[$rule:meta])* $field:ident: $kind:ty,)* })*) => {$(
+        #[derive(Clone, Debug, Default, Deserialize)]
+        #[serde(rename_all = "PascalCase", default)]
+        pub(super) struct $name {
+            $(
+                #[serde(deserialize_with = "or_default")]
+                $(#[$rule])*
+                pub(super) $field: $kind,
+            )*
+        }
+    )*};
+}
+
+fn or_default<'de, D, T>(from: D) -> Result<T, D::Error>
+where
+    D: Deserializer<'de>,
+    T: Default + Deserialize<'de>,
+{
+    Ok(Option::deserialize(from)?.unwrap_or_default())
+}
+
+objects! {
+    EngineError {
+        #[serde(rename = "message")]
+        message: String,
+    }
+
+    EngineInfo {
+        swarm: SwarmInfo,
+    }
+
+    SwarmInfo {
+        #[serde(rename = "NodeID")]
+        node_id: String,
+        control_available: bool,
+        cluster: ObjectId,
+    }
+
+    ObjectId {
+        #[serde(rename = "ID", alias = "Id")]
+        id: String,
+    }
+
+    SwarmService {
+        #[serde(rename = "ID")]
+        id: String,
+        spec: SwarmSpec,
+        endpoint: EndpointSpec,
+        service_status: TaskCounts,
+    }
+
+    TaskCounts {
+        running_tasks: usize,
+        desired_tasks: usize,
+    }
+
+    SwarmTask {
+        #[serde(rename = "ID")]
+        id: String,
+        /// Empty for a container that is attached to a network.
+        #[serde(rename = "ServiceID")]
+        service_id: String,
+        #[serde(rename = "NodeID")]
+        node_id: String,
+        /// Zero in a global service.
+        slot: u32,
+        created_at: String,
+        spec: SwarmTaskSpec,
+        status: SwarmTaskStatus,
+        networks_attachments: Vec<TaskAttachment>,
+    }
+
+    SwarmTaskSpec {
+        container_spec: TaskContainer,
+    }
+
+    TaskContainer {
+        image: String,
+        mounts: Vec<Mount>,
+    }
+
+    SwarmTaskStatus {
+        timestamp: String,
+        state: SwarmTaskState,
+        err: String,
+        container_status: ContainerStatus,
+    }
+
+    ContainerStatus {
+        #[serde(rename = "ContainerID")]
+        container_id: String,
+    }
+
+    TaskAttachment {
+        network: ObjectId,
+    }
+
+    SwarmNode {
+        #[serde(rename = "ID")]
+        id: String,
+        spec: SwarmNodeSpec,
+        description: NodeDescription,
+        status: NodeStatus,
+        manager_status: NodeStatus,
+    }
+
+    SwarmNodeSpec {
+        labels: StringMap,
+        role: String,
+        availability: String,
+    }
+
+    NodeDescription {
+        hostname: String,
+    }
+
+    NodeStatus {
+        state: String,
+        addr: String,
+    }
+
+    SwarmNetwork {
+        id: String,
+        name: String,
+        driver: String,
+        ingress: bool,
+        internal: bool,
+        attachable: bool,
+        labels: StringMap,
+        options: StringMap,
+    }
+
+    SwarmFile {
+        #[serde(rename = "ID")]
+        id: String,
+        spec: SwarmFileSpec,
+    }
+
+    SwarmFileSpec {
+        name: String,
+        labels: StringMap,
+        /// In base 64. Empty for a secret.
+        data: String,
+        driver: Option<Driver>,
+        templating: Option<Driver>,
+    }
+
+    ContainerDetails {
+        mounts: Vec<MountPoint>,
+    }
+
+    MountPoint {
+        #[serde(rename = "Type")]
+        kind: String,
+        destination: String,
+    }
+
+    ImageDetails {
+        config: ImageConfig,
+    }
+
+    ImageConfig {
+        volumes: BTreeMap<String, IgnoredAny>,
+    }
+
+    ExecDetails {
+        exit_code: Option<i64>,
+    }
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(super) enum SwarmTaskState {
+    Assigned,
+    Accepted,
+    Preparing,
+    Ready,
+    Starting,
+    Running,
+    Complete,
+    Failed,
+    /// It has no node yet, or was stopped or given up.
+    #[default]
+    #[serde(other)]
+    Other,
+}
+
+impl SwarmTask {
+    /// Returns whether it has a container that runs or is about to.
+    pub(super) fn may_run(&self) -> bool {
+        use SwarmTaskState::{Complete, Failed, Other};
+        !matches!(self.status.state, Complete | Failed | Other)
+    }
+
+    pub(super) fn has_container(&self) -> bool {
+        !self.status.container_status.container_id.is_empty()
+    }
+
+    pub(super) fn created(&self) -> Duration {
+        since_epoch(&self.created_at)
+    }
+
+    /// Returns the time at which it entered its state.
+    pub(super) fn changed(&self) -> Duration {
+        since_epoch(&self.status.timestamp)
+    }
+}
+
+fn since_epoch(time: &str) -> Duration {
+    let time = humantime::parse_rfc3339(time).unwrap_or(UNIX_EPOCH);
+    time.duration_since(UNIX_EPOCH).unwrap_or_default()
+}
+
+/// The spec of a service. It keeps its JSON, so Swarm gets back the fields that Muster does not know.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(from = "Value", into = "Value")]
+pub(super) struct SwarmSpec {
+    json: Value,
+    pub(super) typed: ServiceSpec,
+    /// If this is set, `typed` has only the name and the labels.
+    pub(super) error: Option<String>,
+}
+
+impl From<Value> for SwarmSpec {
+    fn from(json: Value) -> Self {
+        let (typed, error) = match serde_json::from_value::<ServiceSpec>(json.clone()) {
+            Ok(typed) => (typed, None),
+            Err(error) => {
+                let known = json!({"Name": json["Name"], "Labels": json["Labels"]});
+                let typed: ServiceSpec = serde_json::from_value(known).unwrap_or_default();
+                (typed, Some(error.to_string()))
+            }
+        };
+        Self { json, typed, error }
+    }
+}
+
+impl From<SwarmSpec> for Value {
+    fn from(spec: SwarmSpec) -> Self {
+        spec.json
+    }
+}
+
+impl SwarmSpec {
+    pub(super) fn name(&self) -> &str {
+        &self.typed.name
+    }
+
+    /// Returns the service's own name if it has no stack.
+    pub(super) fn stack(&self) -> &str {
+        let labels = &self.typed.labels;
+        labels.get(STACK_LABEL).unwrap_or(&self.typed.name)
+    }
+
+    pub(super) fn network_ids(&self) -> impl Iterator<Item = &str> {
+        let networks = self.typed.task_template.networks.iter();
+        let networks = networks.chain(&self.typed.networks);
+        networks.map(|network| network.target.as_str())
+    }
+
+    fn constraints(&self) -> Vec<String> {
+        let placement = self.typed.task_template.placement.as_ref();
+        placement.map_or_else(Vec::new, |placement| placement.constraints.clone())
+    }
+
+    /// Returns the JSON with a constraint on the node, which the next switch removes again.
+    pub(super) fn tied_to(&self, node: &str) -> Value {
+        let (mut json, mut all) = (self.json.clone(), self.constraints());
+        let constraint = format!("node.id=={node}");
+        if !all.contains(&constraint) {
+            json["Labels"][PIN_LABEL] = constraint.as_str().into();
+            all.push(constraint);
+            json["TaskTemplate"]["Placement"]["Constraints"] = all.into();
+        }
+        json
+    }
+}
+
+impl SwarmService {
+    /// Returns the spec with the ports that Swarm has chosen, and without the constraint of an earlier undo.
+    pub(super) fn spec_to_save(&self) -> SwarmSpec {
+        let (mut json, typed) = (self.spec.json.clone(), &self.spec.typed);
+        let key = |port: &Port| {
+            (
+                port.target_port,
+                port.protocol.clone(),
+                port.publish_mode.clone(),
+            )
+        };
+        let ports = typed.endpoint_spec.iter().flat_map(|spec| &spec.ports);
+        for (index, port) in ports.enumerate() {
+            let chosen = self.endpoint.ports.iter().find(|one| key(one) == key(port));
+            if let Some(chosen) = chosen.filter(|_| port.published_port == 0) {
+                json["EndpointSpec"]["Ports"][index] = json!(chosen);
+            }
+        }
+        if let Some(added) = typed.labels.get(PIN_LABEL) {
+            let (mut labels, mut constraints) = (typed.labels.clone(), self.spec.constraints());
+            labels.remove(PIN_LABEL);
+            constraints.retain(|one| one != added);
+            json["Labels"] = json!(labels);
+            json["TaskTemplate"]["Placement"]["Constraints"] = constraints.into();
+        }
+        json.into()
+    }
+}
