@@ -1,6 +1,7 @@
 //! The import of a real Swarm on three hosts, with commands that are killed at each step.
 
 use std::{
+    fs,
     io::{BufRead, BufReader},
     process::Stdio,
 };
@@ -35,9 +36,10 @@ volumes: {data: {}}
 secrets: {key: {file: key}}
 configs: {site: {file: compose.yml}}
 "#;
-const SWARM: &str = r#"export DOCKER_HOST=$DOCKER0
+const FORM_SWARM: &str = r#"export DOCKER_HOST=$DOCKER0
 docker swarm init --advertise-addr $HOST0 --dispatcher-heartbeat 20s
-for host in $DOCKER1 $DOCKER2; do docker -H $host swarm join --token $(docker swarm join-token -q worker) $HOST0; done
+for host in $DOCKER1 $DOCKER2; do docker -H $host swarm join --token $(docker swarm join-token -q worker) $HOST0; done"#;
+const SWARM: &str = r#"export DOCKER_HOST=$DOCKER0
 head -c 70000 /dev/urandom >key
 docker stack deploy --resolve-image never -c compose.yml shop
 docker service create -d --no-resolve-image --name proxy --endpoint-mode dnsrr --network shop_default box:1
@@ -75,6 +77,7 @@ fn a_swarm_is_switched_and_given_back_with_its_data_and_one_writer() {
     laptop.load_busybox(&["box:1"]);
     laptop.write("compose.yml", COMPOSE);
     laptop.fails(&import("swarm"), "not a Swarm manager");
+    laptop.ok(FORM_SWARM);
     laptop.ok(SWARM);
     let label = |host| {
         laptop.until(&format!(
@@ -108,6 +111,7 @@ fn a_swarm_is_switched_and_given_back_with_its_data_and_one_writer() {
         kill_at(&laptop, "swarm", step);
     }
     laptop.ok(&import("swarm"));
+    laptop.ok("for list in service stack; do admin $list ls | grep 'waits for its switch'; done");
     laptop.fails(
         "admin stack deploy -c compose.yml shop",
         "still runs in Docker Swarm",
@@ -117,11 +121,11 @@ fn a_swarm_is_switched_and_given_back_with_its_data_and_one_writer() {
         "still runs in Docker Swarm",
     );
 
-    let node = laptop.cluster[2].node_id();
-    laptop.ok(&format!("admin node update --availability pause {node}"));
+    // Muster's task waits for this other writer of its volume, which no check sees beforehand.
+    laptop.ok("docker -H $DOCKER2 run -d --name other --network none -v shop_data:/data box:1");
     laptop.fails(&import("switch --timeout 1s shop"), "the switch was undone");
     assert_eq!(rows(), "first");
-    laptop.ok(&format!("admin node update --availability active {node}"));
+    laptop.ok("docker -H $DOCKER2 rm -f other");
 
     for step in ["stopping", "starting"] {
         kill_at(&laptop, "switch shop", step);
@@ -152,4 +156,230 @@ fn a_swarm_is_switched_and_given_back_with_its_data_and_one_writer() {
          admin stack deploy -c compose.yml shop",
     );
     assert_eq!(rows(), "first\nsecond");
+}
+
+/// Defines `create` for Swarm's services, `node N` for Swarm's id of a host, and `on N APP` for the containers there
+/// that have the label `app=APP`. `$IDLE` is a script that exits at SIGTERM.
+const TOOLS: &str = r#"export DOCKER_HOST=$DOCKER0 IDLE='trap exit TERM; httpd -f & wait'
+create() { docker service create -d --no-resolve-image --endpoint-mode dnsrr --container-label app=$1 --name "$@"; }
+node() { local host=DOCKER$1; docker -H ${!host} info -f '{{.Swarm.NodeID}}'; }
+on() { local host=DOCKER$1; docker -H ${!host} ps -q --no-trunc -f label=app=$2; }
+"#;
+
+fn script(commands: &str) -> String {
+    format!("{TOOLS}{commands}")
+}
+
+fn empty_swarm() -> Laptop {
+    let laptop = Laptop::new(binary(), &Engine::Docker, 1);
+    laptop.load_busybox(&["box:1", "box:2"]);
+    laptop.ok(FORM_SWARM);
+    laptop
+}
+
+/// Waits until Swarm reports this number of running tasks.
+fn until_running(laptop: &Laptop, count: usize) {
+    laptop.until(&script(&format!(
+        "test $(docker service ps --format '{{{{.CurrentState}}}}' $(docker service ls -q) | \
+         grep -c ^Running) = {count}"
+    )));
+}
+
+#[muster_lab::test(full(docker), minutes = 5)]
+fn a_volume_of_the_image_is_an_obstacle_on_any_host() {
+    require!(busybox::present());
+    let laptop = empty_swarm();
+    let config = serde_json::json!({"Volumes": {"/db/data": {}}});
+    let image = busybox::ImageFiles::default().into_image("db:1", &config);
+    let archive = image.archive("db:1").expect("an archive");
+    fs::write(laptop.home().join("db.tar"), archive).expect("a file");
+    laptop.ok(&script(
+        r#"for socket in $SOCKET0 $SOCKET1 $SOCKET2; do muster -H $socket image load db.tar; done
+create near --constraint node.role==manager --mount source=near,target=/db db:1 sh -c "$IDLE"
+create far --constraint node.role==worker --mount source=far,target=/db db:1 sh -c "$IDLE"
+create right --mount source=right,target=/db/data db:1 sh -c "$IDLE""#,
+    ));
+    until_running(&laptop, 3);
+    laptop.ok(&script(
+        "docker exec $(on 0 near) sh -c 'echo order >/db/data/rows'",
+    ));
+
+    let plan = laptop.fails(&import("swarm --dry-run"), "2 services cannot be imported");
+    assert_eq!(
+        plan.matches("without a name at /db/data").count(),
+        2,
+        "{plan}"
+    );
+    laptop.ok(&import("swarm --discard-anonymous-volumes"));
+    laptop.fails(&import("switch near"), "without a name at /db/data");
+    let rows = laptop.ok(&script("docker exec $(on 0 near) cat /db/data/rows"));
+    assert_eq!(rows, "order");
+    laptop.ok(&import("switch --discard-anonymous-volumes near"));
+
+    laptop.ok(&script("docker service rm far"));
+    laptop.ok(&import("swarm"));
+    let left = laptop.ok("admin service ls --format '{{.Name}}' | sort");
+    assert_eq!(left, "near\nright");
+}
+
+#[muster_lab::test(full(docker), minutes = 5)]
+fn each_slot_starts_on_the_host_where_swarm_ran_it() {
+    require!(busybox::present());
+    let laptop = empty_swarm();
+    // Both replicas share a host, which the scheduler would not choose once all hosts have the label.
+    laptop.ok(&script(
+        r#"docker node update --label-add disk=ssd $(node 2)
+create files --replicas 2 --constraint node.labels.disk==ssd --mount source=files,target=/data box:1 sh -c "$IDLE""#,
+    ));
+    until_running(&laptop, 2);
+    laptop.ok(&script(
+        "docker -H $DOCKER2 exec $(on 2 files | sed -n 1p) sh -c 'echo upload >/data/rows'",
+    ));
+    laptop.until(&script(
+        "for host in 0 1; do docker node update --label-add disk=ssd $(node $host); done",
+    ));
+
+    let plan = laptop.ok(&import("swarm"));
+    assert!(plan.contains("nothing pins files on host"), "{plan}");
+    laptop.ok(&import("switch files"));
+    for slot in [1, 2] {
+        let rows = laptop.ok(&format!("admin exec files.{slot} cat /data/rows"));
+        assert_eq!(rows, "upload");
+    }
+}
+
+#[muster_lab::test(full(docker), minutes = 8)]
+fn a_switch_checks_before_it_stops_and_needs_only_what_ran() {
+    require!(busybox::present());
+    let laptop = empty_swarm();
+    laptop.ok(&script(
+        r#"docker network create -d overlay back
+docker -H $DOCKER1 tag box:1 own:1
+create web --network back --constraint node.id==$(node 1) own:1 sh -c "$IDLE"
+create gpu --network back --mode global --constraint node.labels.gpu==true box:1
+create crash --network back --restart-max-attempts 1 --restart-delay 1s box:1 false"#,
+    ));
+    laptop.until(&script(
+        "test $(docker service ps crash --format '{{.CurrentState}}' | grep -c ^Failed) -ge 2",
+    ));
+    until_running(&laptop, 1);
+    let before = laptop.ok(&script("on 1 web"));
+    let plan = laptop.ok(&import("swarm --discard-anonymous-volumes"));
+    for finding in [
+        "Swarm runs none of its tasks",
+        "Swarm runs 0 of its 1 tasks",
+    ] {
+        assert!(plan.contains(finding), "{plan}");
+    }
+
+    // The manager lacks the image, so it cannot read which volumes that declares.
+    let switch = import("switch --discard-anonymous-volumes web");
+    let node = laptop.cluster[1].node_id();
+    laptop.ok(&format!("admin node update --availability pause {node}"));
+    laptop.fails(&switch, "nothing was switched: Muster can place 0");
+    laptop.ok(&format!("admin node update --availability active {node}"));
+    laptop.ok("docker -H $DOCKER1 rmi -f own:1");
+    laptop.fails(&switch, "nothing was switched: the image of service web");
+    assert_eq!(laptop.ok(&script("on 1 web")), before);
+
+    laptop.ok("docker -H $DOCKER1 tag box:1 own:1");
+    laptop.ok(&switch);
+    let services = laptop.ok("admin service ls --format '{{.Name}}' | sort");
+    assert_eq!(services, "crash\ngpu\nweb");
+}
+
+#[muster_lab::test(full(docker), minutes = 5)]
+fn an_undo_lists_the_changes_since_the_switch_and_needs_a_flag() {
+    require!(busybox::present());
+    let laptop = empty_swarm();
+    laptop.ok(&script(
+        r#"docker network create -d overlay back
+printf old | docker secret create key -
+create web --network back --secret key box:1 sh -c "$IDLE""#,
+    ));
+    until_running(&laptop, 1);
+    laptop.ok(&import("swarm"));
+    laptop.ok(&import("switch web"));
+    laptop.ok(&import("switch --undo --dry-run web"));
+
+    laptop.ok("printf new >key; admin secret update key key");
+    laptop.ok("admin service update --detach --image box:2 --env-add LEVEL=debug web");
+    laptop.ok(
+        "admin service create --detach --name late --replicas 0 --endpoint-mode dnsrr --network \
+         back box:1",
+    );
+    let said = laptop.fails(&import("switch --undo web"), "--discard-changes");
+    for change in [
+        "box:2",
+        "Env LEVEL",
+        "secret key has new content",
+        "service late",
+    ] {
+        assert!(said.contains(change), "{said}");
+    }
+    assert_eq!(laptop.ok(&script("docker service ls -q")), "");
+    laptop.ok(&import("switch --undo --discard-changes web"));
+    let image = laptop.ok(&script("docker service ls --format '{{.Image}}'"));
+    assert_eq!(image, "box:1");
+}
+
+/// Docker sorts the lists of this file. The ids are those of Swarm's nodes.
+const UNSORTED: &str = r#"
+version: "3.8"
+services:
+  db:
+    image: box:1
+    command: [sh, -c, "trap exit TERM; httpd -f & wait"]
+    environment: {ZONE: a, LEVEL: info}
+    volumes: ["data:/data"]
+    networks: {proxy: {aliases: [store]}, back: {}}
+    deploy: {endpoint_mode: dnsrr, placement: {constraints: ["node.id==${NODE}"]}}
+  web:
+    image: box:1
+    command: [sh, -c, "trap exit TERM; httpd -f & wait"]
+    networks: [proxy, back]
+    deploy: {endpoint_mode: dnsrr, placement: {constraints: ["node.id!=${NODE}"]}}
+  seed:
+    image: box:1
+    command: [sh, -c, "echo seed >>/data/rows"]
+    volumes: ["data:/data"]
+    networks: [back]
+    deploy:
+      endpoint_mode: dnsrr
+      replicas: 1
+      restart_policy: {condition: none}
+      placement: {constraints: ["node.id==${NODE}"]}
+networks: {proxy: {}, back: {}}
+volumes: {data: {}}
+"#;
+
+#[muster_lab::test(full(docker), minutes = 5)]
+fn the_file_that_swarm_ran_changes_nothing() {
+    require!(busybox::present());
+    let laptop = empty_swarm();
+    laptop.write("compose.yml", UNSORTED);
+    laptop.ok(&script(
+        "NODE=$(node 1) docker stack deploy --resolve-image never -c compose.yml shop",
+    ));
+    laptop.until(&script("docker service ps shop_seed | grep Complete"));
+    until_running(&laptop, 2);
+    laptop.ok(&import("swarm"));
+    laptop.ok(&import("switch shop"));
+
+    let deploy = |flags: &str| {
+        laptop.ok(&script(&format!(
+            "export NODE=$(node 1); unset DOCKER_HOST; admin stack deploy {flags} -c compose.yml \
+             shop 2>&1"
+        )))
+    };
+    let plan = deploy("--dry-run");
+    for name in ["db", "web", "seed"] {
+        let line = format!("service shop_{name}, which is unchanged");
+        assert!(plan.contains(&line), "{plan}");
+    }
+    deploy("");
+    laptop.ok(&import("switch --undo shop"));
+    let rows = laptop
+        .until("docker -H $DOCKER1 exec $(docker -H $DOCKER1 ps -qf name=shop_db) cat /data/rows");
+    assert_eq!(rows, "seed");
 }
