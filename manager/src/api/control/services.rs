@@ -78,11 +78,11 @@ impl Control {
                 if change.command.format() >= muster_core::command::DELIVERY {
                     self.prepare_format(&change.command).await?;
                 }
-                if let Command::CreateService { spec, .. } | Command::UpdateService { spec, .. } =
-                    &change.command
-                    && spec.runs.before_update().is_some()
-                {
-                    // Its logs are kept from this format on.
+                // The logs of `before_update` are kept from this format on.
+                let has_hook = matches!(&change.command,
+                    Command::CreateService { spec, .. } | Command::UpdateService { spec, .. }
+                        if spec.runs.before_update().is_some());
+                if has_hook || change.command.format() >= muster_core::command::PROVENANCE {
                     self.try_provenance().await?;
                 }
                 let version = self.propose(context.first(), change.command).await?;
