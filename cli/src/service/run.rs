@@ -29,7 +29,7 @@ pub struct Args {
     /// Pass the command to the entrypoint, print the name of the job and return
     ///
     /// The job does not depend on this client. It stays, with its logs, until `muster service rm`.
-    #[arg(short, long, conflicts_with_all = ["interactive", "tty"])]
+    #[arg(short, long)]
     detach: bool,
 
     /// Pass the standard input to the command
@@ -67,6 +67,8 @@ pub struct Args {
 }
 
 pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
+    let attached = [("--interactive", args.interactive), ("--tty", args.tty)];
+    crate::flags::apart(("--detach", args.detach), &attached)?;
     if args.detach {
         return detach(args, context).await;
     }
