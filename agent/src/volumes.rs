@@ -253,6 +253,10 @@ impl Volumes {
         request: v1::VolumeRequest,
         jobs: &VolumeJobs,
     ) -> v1::VolumeResponse {
+        let running_tasks = match &request.request {
+            Some(Request::Survey(survey)) if survey.with_tasks => self.running_tasks().await,
+            _ => Vec::new(),
+        };
         let mut statuses = Vec::new();
         let result = match request.request {
             Some(Request::Jobs(wanted)) => {
@@ -275,6 +279,7 @@ impl Volumes {
             volumes: result.unwrap_or_default(),
             jobs: statuses,
             knows_groups: true,
+            running_tasks,
             error,
         }
     }

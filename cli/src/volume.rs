@@ -119,7 +119,7 @@ fn scope(volume: &v1::Volume) -> &'static str {
 }
 
 /// The states as users read them and write them in filters.
-const STATES: [(State, &str); 8] = [
+const STATES: [(State, &str); 9] = [
     (State::New, "new"),
     (State::InUse, "in-use"),
     (State::Unused, "unused"),
@@ -128,6 +128,7 @@ const STATES: [(State, &str); 8] = [
     (State::NodeRemoved, "node-removed"),
     (State::Missing, "missing"),
     (State::Superseded, "superseded"),
+    (State::Unconfirmed, "unconfirmed"),
 ];
 
 pub fn state(volume: &v1::Volume) -> &'static str {

@@ -19,7 +19,7 @@ use super::{
     of_disk,
 };
 use crate::executor::{
-    Result,
+    ContainerState, Result,
     volumes::{NamedVolume, VolumeStore},
 };
 
@@ -34,6 +34,7 @@ impl Volumes {
             with_sizes,
             supersessions,
             host_volumes,
+            with_tasks: _,
         } = survey;
         let Some(store) = self.executor.volumes() else {
             return Ok(Vec::new());
@@ -101,6 +102,16 @@ impl Volumes {
             volume
         };
         blocking(move || found.into_iter().map(add_details).collect()).await
+    }
+
+    /// Returns the ids of the tasks whose containers run. An engine that fails fails the survey too.
+    pub(super) async fn running_tasks(&self) -> Vec<String> {
+        let containers = self.executor.list().await.unwrap_or_default();
+        containers
+            .into_iter()
+            .filter(|found| matches!(found.state, ContainerState::Running { .. }))
+            .map(|found| found.task_id.to_string())
+            .collect()
     }
 
     async fn add_foreign_writers(&self, store: &dyn VolumeStore, found: &mut [Found]) {

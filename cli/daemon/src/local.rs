@@ -263,7 +263,7 @@ impl Local for Service {
             services: u32::try_from(recovered.services).unwrap_or(u32::MAX),
             nodes: u32::try_from(recovered.nodes).unwrap_or(u32::MAX),
             backup: stored,
-            pinned_volumes: u32::try_from(recovered.pinned_volumes).unwrap_or(u32::MAX),
+            awaits_nodes: recovered.awaits_nodes,
         }))
     }
 
@@ -285,7 +285,7 @@ impl Local for Service {
             cluster_id: record.cluster_id.to_string(),
             incarnation: recovered.incarnation,
             former_managers: recovered.former_managers,
-            pinned_volumes: u32::try_from(recovered.pinned_volumes).unwrap_or(u32::MAX),
+            awaits_nodes: recovered.awaits_nodes,
             services: u32::try_from(recovered.services).unwrap_or(u32::MAX),
         }))
     }

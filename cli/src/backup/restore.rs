@@ -84,7 +84,9 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
         }
     };
     print_result(&response, context)?;
-    warn_of_later_data(response.pinned_volumes, context);
+    if response.awaits_nodes {
+        note_awaited_nodes(context);
+    }
     // The cluster is restored, whatever happens now.
     let lock = daemon
         .change_lock(LockChange::Unspecified, context.out)
@@ -123,16 +125,11 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     join_token::print_instructions(&daemon, Role::Manager, context).await
 }
 
-/// A host that was off when its copy was superseded has no record of that.
-pub(crate) fn warn_of_later_data(pinned_volumes: u32, context: &mut Context<'_>) {
-    if pinned_volumes > 0 {
-        context.out.warn(&[
-            "a volume that was restored or adopted on another host after this state can start \
-             with its earlier data while that host is off; start all hosts that you still have, \
-             and check `muster status` for a conflict"
-                .to_owned(),
-        ]);
-    }
+pub(crate) fn note_awaited_nodes(context: &mut Context<'_>) {
+    context.out.note(
+        "stopped tasks with pinned volumes wait until every node has reported its copies; start \
+         the hosts that you still have, and remove the others with `muster node rm --force`",
+    );
 }
 
 async fn from_file(

@@ -53,7 +53,9 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
         counted(recovered.services as usize, "service"),
         recovered.incarnation
     ))?;
-    crate::backup::restore::warn_of_later_data(recovered.pinned_volumes, context);
+    if recovered.awaits_nodes {
+        crate::backup::restore::note_awaited_nodes(context);
+    }
     if !recovered.former_managers.is_empty() {
         context.out.line(format_args!(
             "\nthe former managers are workers from now on: {}\nonce one is back, `muster node \

@@ -1245,7 +1245,7 @@ impl Local for FakeDaemon {
             advertise_addr: "10.0.0.9:7377".to_owned(),
             services: 2,
             nodes: 3,
-            pinned_volumes: 0,
+            awaits_nodes: false,
         }))
     }
 
@@ -1261,7 +1261,7 @@ impl Local for FakeDaemon {
             incarnation: 2,
             former_managers: vec!["host2".to_owned(), "host3".to_owned()],
             services: 1,
-            pinned_volumes: 0,
+            awaits_nodes: false,
         }))
     }
 

@@ -178,6 +178,7 @@ fn pretty(volume: &v1::Volume, now: Timestamp) -> String {
         let role = match (copy.is_current, copy.is_outdated) {
             (true, _) => " (current)",
             (false, true) => " (outdated)",
+            (false, false) if copy.generation > volume.generation => " (later generation)",
             (false, false) => "",
         };
         lines.top("Copy", format_args!("{}{role}", copy.node_name));

@@ -130,6 +130,7 @@ fn removals(volume: &v1::Volume) -> Vec<Removal> {
         }
         State::Unused
         | State::Superseded
+        | State::Unconfirmed
         | State::Conflict
         | State::NodeDown
         | State::NodeRemoved

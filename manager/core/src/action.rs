@@ -211,7 +211,9 @@ fn format_of_reason(waiting: &WaitingOn) -> u16 {
         WaitingOn::Volume { obstacle, .. }
             if matches!(
                 **obstacle,
-                VolumeObstacle::Superseded { .. } | VolumeObstacle::OfOriginal
+                VolumeObstacle::Superseded { .. }
+                    | VolumeObstacle::Unreported { .. }
+                    | VolumeObstacle::OfOriginal
             ) =>
         {
             return PROVENANCE;

@@ -142,6 +142,9 @@ fn of_volumes(state: &State, facts: &LeaderFacts<'_>, down: &Down) -> Vec<Proble
             VolumeObstacle::Missing { node } => (ProblemCause::VolumeMissing { node }, None),
             VolumeObstacle::Superseded { node } => (ProblemCause::VolumeSuperseded { node }, None),
             VolumeObstacle::Copies { nodes } => (ProblemCause::VolumeConflict { nodes }, None),
+            VolumeObstacle::Unreported { nodes } => {
+                (ProblemCause::VolumeUnconfirmed { nodes }, None)
+            }
             // These are obstacles of a task, not of the volume.
             VolumeObstacle::Split { .. }
             | VolumeObstacle::Writer { .. }

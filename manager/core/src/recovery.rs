@@ -130,6 +130,10 @@ pub fn recovered(
     if survivor.certificate.is_some() {
         node.certificate.clone_from(&survivor.certificate);
     }
+    if state.uses_provenance() {
+        let nodes = state.nodes().map(|node| node.id).collect();
+        state.volumes_mut().expect_reports(nodes);
+    }
     Ok((state, raft_id))
 }
 

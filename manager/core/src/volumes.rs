@@ -5,6 +5,7 @@ pub mod host_storage;
 pub(crate) mod original;
 pub mod owners;
 pub mod removal;
+pub mod unreported;
 
 use std::{
     borrow::Cow,
@@ -31,6 +32,9 @@ use crate::{
     command::{PROVENANCE, VOLUMES},
     state::State,
 };
+
+/// Maximum number of nodes that a reason names. It is stored with each task that waits for it.
+pub(crate) const NAMED_MAX: usize = 8;
 
 /// Data on the node's own disks, as one task mounts it.
 #[derive(Clone, Debug)]
@@ -222,6 +226,7 @@ pub(crate) fn are_in_doubt(state: &State, task: &Task) -> bool {
     pinned_at(state, task).any(|(volume, pinning)| {
         pinning != Pinning::Never
             && (known.is_unconfirmed()
+                || known.lacks_reports(&volume.name)
                 || known.has_rival(volume)
                 || known.superseded_on(volume).is_some())
     })
@@ -439,27 +444,29 @@ pub fn obstacle(
     }
     // The planner finds these for a volume that is not pinned yet.
     let mut active = users.tasks.iter().filter(|task| task.is_active());
-    let waits_for_choice = match active.find_map(|task| match &task.waiting {
+    let planned = active.find_map(|task| match &task.waiting {
         Some(WaitingOn::Volume {
             name: waited,
             obstacle,
         }) if waited == name => Some(&**obstacle),
         _ => None,
-    }) {
-        Some(obstacle @ VolumeObstacle::Superseded { .. }) if pinned.is_none() => {
-            return Some(obstacle.clone());
-        }
-        obstacle => matches!(obstacle, Some(VolumeObstacle::Copies { .. })),
-    };
-    (waits_for_choice || pinned.is_some_and(|volume| known.is_contested(volume))).then(|| {
+    });
+    if matches!(planned, Some(VolumeObstacle::Superseded { .. })) && pinned.is_none() {
+        return planned.cloned();
+    }
+    if matches!(planned, Some(VolumeObstacle::Copies { .. }))
+        || pinned.is_some_and(|volume| known.is_contested(volume))
+    {
         let holders = known
             .copies(name)
             .filter(|(_, copy)| copy.is_data())
             .filter_map(|(node, _)| node_names.get(&node));
         let mut nodes: Vec<String> = holders.cloned().collect();
         nodes.sort();
-        VolumeObstacle::Copies { nodes }
-    })
+        return Some(VolumeObstacle::Copies { nodes });
+    }
+    let is_wanted = pinned.is_some() || matches!(planned, Some(VolumeObstacle::Unreported { .. }));
+    unreported::obstacle(state, name).filter(|_| is_wanted)
 }
 
 /// Returns the names of the volumes whose data would be lost with the node.

@@ -10,7 +10,7 @@ use std::{
 use muster_core::{
     command::{Command, PROVENANCE, VolumeCommand},
     state::State,
-    volumes::{host_storage, node_name},
+    volumes::{host_storage, node_name, unreported},
 };
 use muster_proto::v1::{
     self,
@@ -18,7 +18,7 @@ use muster_proto::v1::{
 };
 use muster_types::{
     host_storage::HostStorage,
-    id::NodeId,
+    id::{NodeId, TaskId},
     lock::MutexExt,
     validate,
     volume::{Claim, Marker, Volume, VolumeCopy},
@@ -226,6 +226,7 @@ impl NodeVolumes {
                 .collect(),
             names: names.clone(),
             with_sizes,
+            with_tasks: replica.read(|state| !state.volumes().unreported().is_empty()),
         };
         {
             let mut latest = self.latest();
@@ -246,6 +247,7 @@ impl NodeVolumes {
         let response = response
             .map_err(|_elapsed| "its engine does not respond; check it, then try again")??;
         self.note_agent(replica, !response.knows_groups).await?;
+        self.accept_in_use(replica, &response.running_tasks).await?;
         let mut found = response.error.map_or(Ok(response.volumes), Err)?;
         found.retain(|volume| validate::volume_or_path(&volume.name).is_ok());
 
@@ -271,6 +273,7 @@ impl NodeVolumes {
         }
         self.report(replica, &changes, is_first).await?;
         if is_complete {
+            self.note_return(replica).await?;
             self.latest().surveyed_at = Some(Instant::now());
         }
         Ok(())
@@ -286,6 +289,32 @@ impl NodeVolumes {
                 is_earlier,
             }));
             noted.await.map_err(|error| error.to_string())?;
+        }
+        Ok(())
+    }
+
+    async fn note_return(&self, replica: &Replica) -> Result<(), String> {
+        let node = self.node;
+        if replica.read(|state| state.volumes().unreported().contains(&node)) {
+            let noted = replica.propose(Command::Volumes(VolumeCommand::NoteReturn { node }));
+            noted.await.map_err(|error| error.to_string())?;
+        }
+        Ok(())
+    }
+
+    async fn accept_in_use(&self, replica: &Replica, running: &[String]) -> Result<(), String> {
+        let names = replica.read(|state| {
+            let is_own = |id: &TaskId| {
+                let task = state.task(*id);
+                task.is_some_and(|task| task.node_id == Some(self.node))
+            };
+            let running = running.iter().filter_map(|id| id.parse().ok());
+            Vec::from_iter(unreported::in_use(state, running.filter(is_own)))
+        });
+        for names in names.chunks(NAMES_MAX) {
+            let names = names.to_vec();
+            let accepted = replica.propose(Command::Volumes(VolumeCommand::Accept { names }));
+            accepted.await.map_err(|error| error.to_string())?;
         }
         Ok(())
     }
@@ -385,7 +414,7 @@ pub(crate) async fn confirm_current(
         let known = state.volumes();
         let is_there = with_data(state)
             .is_some_and(|volume| volume.node == Some(node) && known.is_present(&volume));
-        (is_there && !known.is_unconfirmed())
+        (is_there && !known.is_unconfirmed() && !known.lacks_reports(name))
             .then_some(())
             .ok_or_else(|| format!("its node {node_name} has not confirmed the current data"))
     })

@@ -114,7 +114,7 @@ impl Surveyor {
         })
     }
 
-    /// Starts the surveys that are due. Returns the confirmation once that is due.
+    /// Starts the surveys that are due. Returns the command that ends a wait for the nodes, once one is due.
     fn survey(&mut self) -> Option<VolumeCommand> {
         while let Some(Ok(node)) = self.surveys.try_join_next() {
             self.running.remove(&node);
@@ -136,6 +136,13 @@ impl Surveyor {
                 }
                 volumes.node
             }));
+        }
+        let too_old = self.replica.read(|state| {
+            let mut awaited = state.volumes().unreported().iter().copied();
+            awaited.find(|node| matches!(sessions.get(node), Some(None)))
+        });
+        if let Some(node) = too_old {
+            return Some(VolumeCommand::NoteReturn { node });
         }
         let has_reported = |node: NodeId| match sessions.get(&node) {
             Some(Some(volumes)) => volumes.latest().surveyed_at.is_some(),

@@ -20,6 +20,7 @@ use muster_core::{
     recovery::{self, Survivor},
     rejection::Rejection,
     state::State,
+    volumes::unreported,
 };
 use muster_types::{time::Timestamp, version::RaftId};
 use openraft::{
@@ -65,7 +66,8 @@ pub struct RecoveredCluster {
     pub former_managers: Vec<String>,
     pub services: usize,
     pub nodes: usize,
-    pub pinned_volumes: usize,
+    /// Tasks with pinned volumes wait for the reports of other nodes.
+    pub awaits_nodes: bool,
 }
 
 /// Contents of a manager's directory, up to the end of its log.
@@ -246,7 +248,8 @@ async fn make(
         former_managers: former,
         services: state.services().count(),
         nodes: state.nodes().count(),
-        pinned_volumes: state.volumes().pinned().count(),
+        awaits_nodes: state.volumes().unreported().len() > 1
+            && !unreported::waiting(&state).is_empty(),
     };
     let last = LogId::new(CommittedLeaderId::new(term, raft_id.0), copy.index + 1);
     let voters = BTreeSet::from([raft_id.0]);

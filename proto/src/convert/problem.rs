@@ -98,6 +98,7 @@ causes! {
     VolumeNodeRemoved { node }
     VolumeMissing { node }
     VolumeConflict { nodes }
+    VolumeUnconfirmed { nodes }
     BackupFailed { store, detail }
     BackupOverdue { store }
     StoreInherited { store }

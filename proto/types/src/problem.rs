@@ -155,6 +155,10 @@ pub enum ProblemCause {
     VolumeSuperseded {
         node: String,
     },
+    /// These nodes have not reported since a recovery, and may have newer data.
+    VolumeUnconfirmed {
+        nodes: Vec<String>,
+    },
     /// The daemon cannot keep the volume's marker on the node's disk.
     VolumeInaccessible {
         node: String,
@@ -287,6 +291,7 @@ impl ProblemCause {
             Self::VolumeMissing { .. } => "volume-missing",
             Self::VolumeSuperseded { .. } => "volume-superseded",
             Self::VolumeInaccessible { .. } => "volume-inaccessible",
+            Self::VolumeUnconfirmed { .. } => "volume-unconfirmed",
             Self::VolumeConflict { .. } => "volume-conflict",
             Self::VolumeForeignWriter { .. } => "volume-foreign-writer",
             Self::BackupFailed { .. } => "backup-failed",
@@ -321,6 +326,7 @@ impl ProblemCause {
             Self::RootRotationBlocked { nodes }
             | Self::PortClosed { nodes, .. }
             | Self::RoutePortClosed { nodes, .. }
+            | Self::VolumeUnconfirmed { nodes }
             | Self::VolumeConflict { nodes } => nodes,
             Self::VolumeNodeDown { node }
             | Self::VolumeNodeRemoved { node }

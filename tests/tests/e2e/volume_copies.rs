@@ -1,9 +1,9 @@
 //! The copies that moves and restores leave behind, when hosts are lost and the cluster's state is
 //! older than the disks.
 
-use std::{fs, path::Path};
+use std::{collections::BTreeSet, fs, path::Path};
 
-use muster_lab::require;
+use muster_lab::{require, wait};
 use muster_tests::{
     backup_store::data_of,
     binary,
@@ -49,7 +49,7 @@ fn after_a_restore_no_task_starts_on_the_copy_that_a_move_has_left() {
 }
 
 #[muster_lab::test(full(embedded), lease = 10)]
-fn two_copies_that_both_got_writes_are_a_conflict() {
+fn a_copy_that_missed_its_successor_waits_and_two_with_writes_are_a_conflict() {
     require!(busybox::present());
     let mut lab = with_volume(3, 1);
     let [old, new] = [1, 2].map(|host| lab.cluster[host].node_id());
@@ -59,7 +59,22 @@ fn two_copies_that_both_got_writes_are_a_conflict() {
     // This host never learns of the next generation.
     lab.power_off(1);
     lab.until_shown("volume ls", "node-down");
+    let states = || {
+        let stored = fs::read_dir(lab.hosts.dir().join("store/cluster/snapshots"));
+        BTreeSet::from_iter(
+            stored
+                .expect("a repository")
+                .flatten()
+                .map(|one| one.file_name()),
+        )
+    };
+    let earlier = states();
     lab.muster(&format!("volume restore db --node {new}"));
+    wait::until("the store to get the state with that generation", || {
+        (!states().is_subset(&earlier))
+            .then_some(())
+            .ok_or("no new snapshot")
+    });
     lab.shell("app", "echo tuesday >>/v/rows");
     let tuesday = data_of(&lab.cluster[0], "db").join("rows");
     lab.power_off(2);
@@ -67,9 +82,25 @@ fn two_copies_that_both_got_writes_are_a_conflict() {
     lab.muster(&restore);
     lab.muster("backup-store update --replace-original nas");
     lab.power_on(1);
+    lab.until_shown("status --format {{.Kind}}", "volume-unconfirmed");
+    assert!(!lab.try_shell("app", "true").status.success());
+    fails(&lab, "volume backup db", "reported");
+    fails(
+        &lab,
+        &format!("node rm {new}"),
+        "may have newer data of volume db",
+    );
+    lab.muster(&format!("node rm --force {new}"));
     lab.until_shell("app", "echo wednesday >>/v/rows");
 
     lab.power_on(2);
+    lab.cluster[2].ok(&["leave", "--force"]);
+    let [manager, _, returned] = lab.cluster.nodes() else {
+        unreachable!("three hosts")
+    };
+    let join = manager.ok(&["join-token", "worker"]);
+    let (_, join) = join.split_once("muster ").expect("a command");
+    returned.ok(&Vec::from_iter(join.split_whitespace().take(4)));
     lab.until_shown("status --format {{.Kind}}", "volume-conflict");
     assert_eq!(lab.muster("volume prune --force"), "");
     assert_eq!(lab.shell("app", "xargs </v/rows"), "first wednesday");
@@ -77,9 +108,40 @@ fn two_copies_that_both_got_writes_are_a_conflict() {
         fs::read_to_string(tuesday).expect("a file"),
         "first\ntuesday\n"
     );
+    fails(&lab, "volume adopt db", "--node NODE");
+    lab.until_shown("volume inspect --pretty db", "(later generation)");
     lab.muster(&format!("volume adopt --node {old} db"));
     lab.until_shown("volume prune --force", "the outdated copy of db");
     lab.until_shown("status", "all is well");
+}
+
+#[muster_lab::test(full(embedded, docker))]
+fn after_a_restore_a_lost_node_holds_up_new_volumes_but_none_in_use() {
+    require!(busybox::present());
+    let mut lab = with_volume(3, 1);
+    let restore = save_state(&lab);
+    lab.power_off(2);
+    lab.muster("leave --force");
+    lab.muster(&restore);
+    lab.until_shown("volume ls --format {{.State}}", "in-use");
+    lab.muster("service update --quiet --force app");
+    assert_eq!(lab.shell("app", "cat /v/rows"), "first");
+
+    // The lost node may have the data of a service that was created after the backup.
+    lab.create("later", "--detach --mount source=later,target=/v IMAGE");
+    lab.until_shown(
+        "service ps --no-trunc later",
+        "volume later may have newer data",
+    );
+    lab.until_shown(
+        "volume ls --format {{.Name}}={{.State}}",
+        "later=unconfirmed",
+    );
+    lab.muster(&format!(
+        "volume reset --node {} later",
+        lab.cluster[1].node_id()
+    ));
+    lab.until_shell("later", "true");
 }
 
 #[muster_lab::test(full(embedded))]

@@ -66,6 +66,7 @@ fn state(volume: &v1::Volume) -> (Tone, &'static str) {
             | State::NodeDown
             | State::NodeRemoved
             | State::Superseded
+            | State::Unconfirmed
             | State::Missing,
         ) => Tone::Bad,
     };

@@ -334,6 +334,7 @@ pub(super) fn remove(
         .nodes
         .extend(known.names_on(id).filter_map(|name| known.get(name)?.node));
     state.volumes_mut().forget_node(id, hostname.as_deref());
+    super::volume::stop_awaiting(state, id, touched);
     network::forget_node(state, stamp, id, touched);
     job::forget_node(state, id, touched);
     touched.nodes.insert(id);

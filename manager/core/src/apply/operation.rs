@@ -304,6 +304,7 @@ fn replace_volumes(
             // These copies may be newer than the backup, so only a user removes them.
             left.retain(|copy| copy.name != *name);
             next.unknown_generations.clear();
+            state.volumes_mut().accept(name);
         }
         volume::replace(
             state,

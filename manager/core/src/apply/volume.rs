@@ -30,9 +30,15 @@ pub(super) fn apply(
             let volumes = state.volumes_mut();
             (volumes.is_unconfirmed, volumes.confirmed) =
                 (*command == VolumeCommand::Begin, stamp.version());
-            touched.every_service(state.services.keys().copied());
-            touched.nodes.extend(state.nodes.keys());
+            touch_all(state, touched);
         }
+        VolumeCommand::Accept { names } => {
+            names
+                .iter()
+                .for_each(|name| state.volumes_mut().accept(name));
+            touch_all(state, touched);
+        }
+        VolumeCommand::NoteReturn { node } => stop_awaiting(state, *node, touched),
         VolumeCommand::Report { node, changes } => {
             check_node(state, Some(*node))?;
             report(state, stamp, *node, changes, touched);
@@ -93,6 +99,7 @@ pub(super) fn apply(
                 unknown_generations: Vec::new(),
                 ..successor(state, stamp, *id, name, *node)
             };
+            state.volumes_mut().accept(name);
             replace(state, stamp, volume, *node, *content, touched);
         }
     }
@@ -101,6 +108,19 @@ pub(super) fn apply(
         touched.dirty.add_slot(task.service_id, task.slot);
     }
     Ok(stamp.version())
+}
+
+fn touch_all(state: &State, touched: &mut TouchedObjects) {
+    touched.every_service(state.services.keys().copied());
+    touched.nodes.extend(state.nodes.keys());
+}
+
+/// Lets the tasks go on that have waited for the node since a recovery.
+pub(super) fn stop_awaiting(state: &mut State, node: NodeId, touched: &mut TouchedObjects) {
+    if state.volumes().unreported().contains(&node) {
+        state.volumes_mut().stop_awaiting(node);
+        touch_all(state, touched);
+    }
 }
 
 fn check_node(state: &State, node: Option<NodeId>) -> Result<(), Rejection> {
@@ -178,9 +198,11 @@ fn put(state: &mut State, volume: Volume, touched: &mut TouchedObjects) {
             .into_iter()
             .chain(before.and_then(|before| before.node)),
     );
-    // In a state from before that, the volume would start empty once its node is removed.
-    let gets_data =
-        volume.content.has_data() && before.is_some_and(|before| !before.content.has_data());
+    // In a state from before that, the volume would start empty once its node is removed, or on an earlier copy.
+    let gets_data = before.is_some_and(|before| {
+        volume.content.has_data() && !before.content.has_data()
+            || volume.generation != before.generation
+    });
     state.volumes_mut().put(volume);
     if gets_data && state.uses_provenance() {
         super::operation::outdate_stored_states(state);

@@ -45,6 +45,14 @@ pub enum VolumeCommand {
         node: NodeId,
         is_earlier: bool,
     },
+    /// Tasks have kept running with these volumes through a recovery, so their next tasks wait for no other node.
+    Accept {
+        names: Vec<String>,
+    },
+    /// The node has reported all its volumes since a recovery, or has returned with an agent that reports none.
+    NoteReturn {
+        node: NodeId,
+    },
 }
 
 impl VolumeCommand {
@@ -58,7 +66,7 @@ impl VolumeCommand {
         match self {
             Self::Operation(command) => command.format(),
             Self::Report { changes, .. } if changes.iter().any(is_newer) => PROVENANCE,
-            Self::NoteAgent { .. } => PROVENANCE,
+            Self::NoteAgent { .. } | Self::Accept { .. } | Self::NoteReturn { .. } => PROVENANCE,
             Self::Begin
             | Self::Confirm
             | Self::Report { .. }

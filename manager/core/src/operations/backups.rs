@@ -290,6 +290,20 @@ pub(super) fn lacks_state(state: &State, store: &str) -> bool {
             .any(|volume| volume.created_at >= *attempted_at))
 }
 
+/// Returns whether a node that is down has missed a new generation, and the store's latest state has too. That
+/// state may not even list the node with the later data.
+fn lacks_supersession(view: ClusterView<'_>, store: &str) -> bool {
+    let (state, subject) = (view.state, BackupSubject::State(store.to_owned()));
+    let record = state.operations().record(&subject);
+    record.is_some_and(|record| record.is_outdated)
+        // The record stays outdated during a deployment.
+        && !state.stacks().any(muster_types::stack::Stack::is_active)
+        && view
+            .liveness
+            .all_down()
+            .any(|(node, _)| state.volumes().to_supersede_on(node).next().is_some())
+}
+
 /// Returns whether a scheduled run has failed, and the time for its next attempt has come.
 fn is_retry_due(view: ClusterView<'_>, of: &BackupSubject, policy: &BackupPolicy) -> bool {
     let operations = view.state.operations();
@@ -372,8 +386,11 @@ pub fn due(view: ClusterView<'_>, ids: &mut dyn IdSource) -> Vec<OperationComman
         if operations.is_inherited(&policy.store) {
             continue;
         }
-        let is_needed =
-            matches!(&subject, BackupSubject::State(store) if lacks_state(state, store));
+        let is_needed = matches!(
+            &subject,
+            BackupSubject::State(store)
+                if lacks_state(state, store) || lacks_supersession(view, store)
+        );
         if (cursor.due(now).is_some() || is_needed || is_retry_due(view, &subject, policy))
             && let Some(spec) = scheduled(
                 view,

@@ -257,6 +257,7 @@ pub fn expired(view: ClusterView<'_>) -> impl Iterator<Item = &LeftCopy> {
     operations.left_behind.iter().filter(move |copy| {
         copy.since + LEFT_COPY_MAX <= view.now
             && !known.is_unconfirmed()
+            && !known.lacks_reports(&copy.name)
             && operations.of_volume(&copy.name).is_none()
             && known.get(&copy.name).is_some_and(|volume| {
                 volume.content == ExpectedContent::Marked

@@ -347,6 +347,9 @@ fn check_source(state: &State, spec: &OperationSpec, name: &str) -> Result<(), O
             .collect();
         return obstructed(VolumeObstacle::Copies { nodes });
     }
+    if let Some(obstacle) = volumes::unreported::obstacle(state, name) {
+        return obstructed(obstacle);
+    }
     if !spec.steps().contains(&OperationStep::Stop) {
         return Ok(());
     }

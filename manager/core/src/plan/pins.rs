@@ -375,6 +375,24 @@ impl<'a> Pins<'a> {
         slot: Slot,
         mounted: &MountedVolume<'_>,
     ) -> Result<VolumeLocation, VolumeObstacle> {
+        let site = self.known_site(service, slot, mounted)?;
+        // The scheduler has the better reason for a volume whose own node is down.
+        let is_clear = match &site {
+            VolumeLocation::Free => true,
+            VolumeLocation::Bound(node) => self.down.contains(node),
+            VolumeLocation::OwnCopy(_) | VolumeLocation::Unbound { .. } => false,
+        };
+        let obstacle = volumes::unreported::obstacle(self.state, &mounted.name);
+        obstacle.filter(|_| !is_clear).map_or(Ok(site), Err)
+    }
+
+    /// Returns the volume's place by the reports so far.
+    fn known_site(
+        &self,
+        service: &Service,
+        slot: Slot,
+        mounted: &MountedVolume<'_>,
+    ) -> Result<VolumeLocation, VolumeObstacle> {
         let (known, name) = (self.state.volumes(), &*mounted.name);
         let row = known.get(name);
         if known.is_unconfirmed() && (row.is_some() || mounted.pinning == Pinning::Always) {

@@ -92,6 +92,7 @@ fn is_no_fault(service: &Service, waiting: &WaitingOn) -> bool {
                     VolumeObstacle::NodeRemoved { .. }
                     | VolumeObstacle::Missing { .. }
                     | VolumeObstacle::Superseded { .. }
+                    | VolumeObstacle::Unreported { .. }
                     | VolumeObstacle::OfOriginal
                     | VolumeObstacle::Copies { .. }
                     | VolumeObstacle::Split { .. } => true,

@@ -32,6 +32,12 @@ pub struct Volumes {
     pub(crate) owners: BTreeMap<String, String>,
     /// A node may have a newer generation than `rows` knows, or data that no row has.
     pub(crate) is_unconfirmed: bool,
+    /// Nodes of a recovered state that have not reported since. Each may have newer data of any volume.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    unreported: BTreeSet<NodeId>,
+    /// Volumes that do not wait for those nodes, because a user has chosen their data or a task has kept running.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    accepted: BTreeSet<String>,
     /// The latest confirmation. Tasks that got their node before it may have bound no volumes.
     pub(crate) confirmed: Version,
     /// Index of the volumes whose node has data or has to empty a path, but has not reported the marker yet.
@@ -99,6 +105,18 @@ impl Volumes {
     #[must_use]
     pub fn is_unconfirmed(&self) -> bool {
         self.is_unconfirmed
+    }
+
+    /// Returns the nodes that have not reported since the last recovery.
+    #[must_use]
+    pub fn unreported(&self) -> &BTreeSet<NodeId> {
+        &self.unreported
+    }
+
+    /// Returns whether a task with the volume has to wait for the [unreported](Self::unreported) nodes.
+    #[must_use]
+    pub fn lacks_reports(&self, name: &str) -> bool {
+        !self.unreported.is_empty() && !self.accepted.contains(name)
     }
 
     /// Returns the volumes for which the node has to write a marker.
@@ -237,6 +255,24 @@ impl Volumes {
             if copies.is_empty() {
                 self.copies.remove(name);
             }
+        }
+    }
+
+    pub(crate) fn expect_reports(&mut self, nodes: BTreeSet<NodeId>) {
+        self.unreported = nodes;
+        self.accepted.clear();
+    }
+
+    pub(crate) fn stop_awaiting(&mut self, node: NodeId) {
+        self.unreported.remove(&node);
+        if self.unreported.is_empty() {
+            self.accepted.clear();
+        }
+    }
+
+    pub(crate) fn accept(&mut self, name: &str) {
+        if self.lacks_reports(name) {
+            self.accepted.insert(name.to_owned());
         }
     }
 

@@ -40,6 +40,7 @@ pub fn is_outdated(state: &State, down: &BTreeSet<NodeId>, volume: &Volume, node
         && is_replaced
         && !known.is_contested(volume)
         && !known.is_unconfirmed()
+        && !known.lacks_reports(&volume.name)
         && known.superseded_on(volume).is_none()
         && state.operations().of_volume(&volume.name).is_none()
         && !state.tasks_of_node(node).any(|task| {

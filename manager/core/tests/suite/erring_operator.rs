@@ -49,6 +49,7 @@ enum Rules {
     Present,
     LatestByName,
     DisksKnowNoSuccessor,
+    NoNodeIsAwaited,
     PruneUnconfirmed,
 }
 
@@ -572,6 +573,65 @@ fn a_path_whose_node_follows_from_other_data_is_pinned_before_its_task_starts() 
         .into_iter()
         .for_each(|step| operator.take(step));
     assert_eq!(operator.site.violation, None);
+}
+
+/// The second host holds the volume, and is off while the third gets a later generation. Only the second returns.
+fn restore_beside_a_later_generation(rules: Rules, layout: Layout) -> Operator {
+    use Step::{BackUp, LoseHost, Move, RestoreState, RestoreVolume, SaveState};
+    let mut operator = Operator::new(rules, layout);
+    [
+        Move(2),
+        BackUp,
+        SaveState,
+        LoseHost(2),
+        RestoreVolume(3),
+        LoseHost(3),
+        RestoreState,
+    ]
+    .into_iter()
+    .for_each(|step| operator.take(step));
+    let second = operator.site.hosts[&2];
+    operator.site.off.remove(&second);
+    operator.take(Step::Deploy);
+    operator
+}
+
+#[test]
+fn a_copy_that_missed_its_successor_waits_for_the_other_nodes() {
+    let unguarded = restore_beside_a_later_generation(Rules::NoNodeIsAwaited, ONE_VOLUME);
+    assert!(
+        unguarded
+            .site
+            .violation
+            .is_some_and(|what| what.contains("starts on older data"))
+    );
+    for names in [VOLUMES, PATHS] {
+        for way_on in [Step::Adopt(2), Step::RemoveNode(3), Step::RestoreVolume(2)] {
+            let mut operator = restore_beside_a_later_generation(
+                Rules::Present,
+                Layout {
+                    names,
+                    has_log: false,
+                },
+            );
+            assert!(operator.site.containers.is_empty(), "{names:?}");
+            operator.take(way_on);
+            assert!(!operator.site.containers.is_empty(), "{names:?} {way_on:?}");
+            assert_eq!(operator.site.violation, None);
+        }
+    }
+}
+
+#[test]
+fn a_task_that_has_kept_running_through_a_restore_is_replaced_without_the_lost_nodes() {
+    use Step::{Deploy, LoseHost, Move, RestoreState, SaveState};
+    let mut operator = Operator::new(Rules::Present, ONE_VOLUME);
+    [Move(2), SaveState, LoseHost(3), RestoreState]
+        .into_iter()
+        .for_each(|step| operator.take(step));
+    let before = operator.site.containers.clone();
+    operator.take(Deploy);
+    assert!(!operator.site.containers.is_empty() && operator.site.containers != before);
 }
 
 #[test]

@@ -383,7 +383,10 @@ fn check_local(state: &State, name: &str) -> Result<(), Status> {
 /// Names the pinned volumes whose data is on the node, such as `volumes a, b`. `None` if it has none.
 #[must_use]
 pub fn stranded_volumes(state: &State, node: NodeId) -> Option<String> {
-    let names = volumes::with_data_on(state, node);
+    listed(&volumes::with_data_on(state, node))
+}
+
+fn listed(names: &[impl std::borrow::Borrow<str>]) -> Option<String> {
     let listed = names[..names.len().min(NAMED_MAX)].join(", ");
     match names.len() {
         0 => None,
@@ -393,8 +396,17 @@ pub fn stranded_volumes(state: &State, node: NodeId) -> Option<String> {
     }
 }
 
-/// Rejects the departure of a node that has the data of pinned volumes.
+/// Rejects the departure of a node that has the data of pinned volumes, or may have it.
 pub(crate) fn check_departure(state: &State, node: NodeId) -> Result<(), Status> {
+    if state.volumes().unreported().contains(&node)
+        && let Some(volumes) = listed(&Vec::from_iter(volumes::unreported::waiting(state)))
+    {
+        return Err(Status::failed_precondition(format!(
+            "node {} has not reported since the cluster's recovery, and may have newer data of \
+             {volumes}; start that host, or give that data up with --force",
+            volumes::node_name(state, node)
+        )));
+    }
     stranded_volumes(state, node).map_or(Ok(()), |volumes| {
         Err(Status::failed_precondition(format!(
             "the cluster would lose {volumes} with node {}; move the data with \

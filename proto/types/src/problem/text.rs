@@ -251,6 +251,13 @@ impl Problem {
                 ),
                 VolumeObstacle::after_supersession(name, node),
             ),
+            Cause::VolumeUnconfirmed { .. } => (
+                format!(
+                    "it may have newer data on nodes that have not reported since the cluster's \
+                     recovery: {affected}"
+                ),
+                VolumeObstacle::while_unreported(name),
+            ),
             Cause::VolumeInaccessible { node } => (
                 format!(
                     "the daemon on node {node} has no access to its directory, so it can neither \

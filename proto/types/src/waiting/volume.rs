@@ -26,6 +26,10 @@ pub enum VolumeObstacle {
     Superseded {
         node: String,
     },
+    /// These nodes have not reported since the cluster was restored or recovered, and may have newer data.
+    Unreported {
+        nodes: Vec<String>,
+    },
     /// Several nodes have data under the name, and nobody has chosen.
     Copies {
         nodes: Vec<String>,
@@ -55,6 +59,14 @@ impl VolumeObstacle {
             "start or join the host that `muster volume inspect --pretty {name}` names, run \
              `muster volume restore {name}`, or give up the newer data with \
              `muster volume adopt {name} --node {node}`"
+        )
+    }
+
+    pub(crate) fn while_unreported(name: &str) -> String {
+        format!(
+            "start those hosts, or give up their data: remove lost ones with `muster node rm --force`, \
+             load a backup with `muster volume restore {name}`, keep the present copy with \
+             `muster volume adopt {name}`, or start empty with `muster volume reset {name}`"
         )
     }
 
@@ -92,6 +104,12 @@ impl VolumeObstacle {
                 "volume {name} was superseded on node {node} after the cluster's state was saved; \
                  {}",
                 Self::after_supersession(name, node)
+            ),
+            Self::Unreported { nodes } => format!(
+                "volume {name} may have newer data on nodes that have not reported since the \
+                 cluster's recovery ({}); {}",
+                nodes.join(", "),
+                Self::while_unreported(name)
             ),
             Self::Copies { nodes } => format!(
                 "volume {name} exists on several nodes ({}); compare them with \

@@ -13,11 +13,8 @@ use muster_types::{
 use super::{Pins, VolumeLocation, has_started};
 use crate::{
     plan::schedule,
-    volumes::{self, MountedVolume, node_name},
+    volumes::{self, MountedVolume, NAMED_MAX, node_name},
 };
-
-/// Maximum number of nodes that a reason names. It is stored with each task that waits for it.
-const NAMED_MAX: usize = 8;
 
 impl Pins<'_> {
     pub(super) fn first_site(

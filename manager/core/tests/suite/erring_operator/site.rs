@@ -24,6 +24,7 @@ use muster_core::{
     recovery::{self, Survivor},
     stack::ClusterView,
     state::State,
+    volumes::unreported,
 };
 use muster_types::{
     assignment::{Assignment, TaskReport},
@@ -107,6 +108,10 @@ pub(super) struct Site {
     /// The node of each container, for each of its volumes.
     pub(super) containers: BTreeMap<(TaskId, String), NodeId>,
     pub(super) violation: Option<String>,
+    /// Nodes that have been off since a restore of the state.
+    unheard: BTreeSet<NodeId>,
+    /// Writes that a task has lacked without a violation.
+    excused: Writes,
     liveness: Liveness,
     rules: Rules,
     names: [&'static str; 3],
@@ -128,6 +133,8 @@ impl Site {
             owed: BTreeMap::new(),
             containers: BTreeMap::new(),
             violation: None,
+            unheard: BTreeSet::new(),
+            excused: Writes::new(),
             rules,
             names,
             nodes_made: HOSTS,
@@ -192,6 +199,15 @@ impl Site {
         for node in self.hosts_that_are_on() {
             if self.state.node(node).is_none() {
                 self.power_off(node);
+            }
+        }
+        self.unheard = self.state.nodes().map(|node| node.id).collect();
+        if matches!(
+            self.rules,
+            Rules::NoNodeIsAwaited | Rules::DisksKnowNoSuccessor
+        ) {
+            for node in self.unheard.clone() {
+                self.commit(Command::Volumes(VolumeCommand::NoteReturn { node }));
             }
         }
     }
@@ -300,6 +316,15 @@ impl Site {
     }
 
     pub(super) fn survey(&mut self, node: NodeId) {
+        self.unheard.remove(&node);
+        let here = self.containers.iter().filter(|(_, own)| **own == node);
+        let names = Vec::from_iter(unreported::in_use(
+            &self.state,
+            here.map(|((task, _), _)| *task),
+        ));
+        if !names.is_empty() {
+            self.commit(Command::Volumes(VolumeCommand::Accept { names }));
+        }
         let known = self.state.volumes().clone();
         for volume in known.unmarked_on(node) {
             self.claim(node, &volume.claim());
@@ -323,6 +348,9 @@ impl Site {
         );
         if !changes.is_empty() || !known.is_surveyed(node) {
             self.commit(Command::Volumes(VolumeCommand::Report { node, changes }));
+        }
+        if known.unreported().contains(&node) {
+            self.commit(Command::Volumes(VolumeCommand::NoteReturn { node }));
         }
     }
 
@@ -447,7 +475,8 @@ impl Site {
         true
     }
 
-    /// A task may lack writes only if nothing that is on can know of them, or beside a conflict that `status` shows.
+    /// A task may lack writes only if no node that is on or that a restored state lists has them, or beside a
+    /// conflict that `status` shows.
     fn check_data(&mut self, node: NodeId, name: &String) {
         let known = self.state.volumes();
         let disk = &self.disks[&(node, name.clone())];
@@ -456,14 +485,23 @@ impl Site {
             (volume.provisional_for.is_some() || volume.unsearched.is_some())
                 && known.is_contested(volume)
         });
+        let is_with_unheard = self.disks.iter().any(|((holder, own), other)| {
+            own == name
+                && self.unheard.contains(holder)
+                && self.state.node(*holder).is_some()
+                && !(&lacking - &self.excused).is_disjoint(&other.writes)
+        });
         if disk.writes.contains(&super::FOREIGN_WRITE) {
             self.violate(format!("a task starts on another cluster's data in {name}"));
         } else if !lacking.is_empty()
-            && (disk.could_know || !is_provisional && !lacking.is_disjoint(&self.reachable(name)))
+            && (disk.could_know
+                || is_with_unheard
+                || !is_provisional && !lacking.is_disjoint(&self.reachable(name)))
         {
             self.violate(format!(
                 "a task starts on older data: {name} on {node} lacks the writes {lacking:?}"
             ));
         }
+        self.excused.extend(lacking);
     }
 }

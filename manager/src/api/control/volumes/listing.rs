@@ -29,13 +29,15 @@ pub(super) fn volumes(state: &State, down: &BTreeSet<NodeId>, names: &[String]) 
         volumes::users(state),
         NodeNames::new(state),
     );
+    let waiting = volumes::unreported::waiting(state);
     let mut listed: BTreeSet<&str> = names.iter().map(String::as_str).collect();
     if names.is_empty() {
         listed.extend(
             known
                 .pinned()
                 .map(|volume| volume.name.as_str())
-                .chain(known.reported_names()),
+                .chain(known.reported_names())
+                .chain(waiting.iter().map(String::as_str)),
         );
     }
     let listing = Listing {
@@ -108,11 +110,11 @@ impl Listing<'_> {
             })
             .map(|(node, copy)| self.copy(pinned, node, copy));
         let mut copies: Vec<_> = copies.collect();
-        if pinned.is_none() && copies.is_empty() {
+        let (state, problem) = self.condition(name, pinned, users);
+        if pinned.is_none() && copies.is_empty() && state != VolumeState::Unconfirmed {
             return None;
         }
         copies.sort_by(|one, other| one.node_name.cmp(&other.node_name));
-        let (state, problem) = self.condition(name, pinned, users);
         let mut shown = v1::Volume {
             name: name.to_owned(),
             state: state.into(),
@@ -189,6 +191,7 @@ impl Listing<'_> {
             Some(VolumeObstacle::Node { .. }) => VolumeState::NodeDown,
             Some(VolumeObstacle::Missing { .. }) => VolumeState::Missing,
             Some(VolumeObstacle::Superseded { .. }) => VolumeState::Superseded,
+            Some(VolumeObstacle::Unreported { .. }) => VolumeState::Unconfirmed,
             Some(VolumeObstacle::Copies { .. }) => VolumeState::Conflict,
             _ if pinned.is_some_and(|volume| !volume.content.has_data()) => VolumeState::New,
             _ if users.services.is_empty() => VolumeState::Unused,

@@ -125,7 +125,9 @@ impl Replacement<'_> {
             Source::Copy => Some(self.copy_to_adopt(named)?),
             Source::Upload => Some(self.node_for_upload(named)?),
             Source::Empty | Source::Unspecified => {
-                check_exists(state, name)?;
+                if !volumes::unreported::waiting(state).contains(name) {
+                    check_exists(state, name)?;
+                }
                 self.check_stopped()?;
                 // An earlier version would mount the former data.
                 let mut candidates = state.nodes().filter(|node| {
@@ -210,6 +212,14 @@ impl Replacement<'_> {
             .own_node()
             .or_else(|| only(running.into_iter().collect()))
             .filter(|node| holders.contains(node));
+        // The disks show that the present copy is not the latest.
+        let unknown = state
+            .volumes()
+            .get(name)
+            .and_then(|volume| volumes::unknown_generation(state, volume));
+        if let Some(obstacle) = unknown.filter(|_| named.is_none()) {
+            return Err(Status::failed_precondition(obstacle.describe(name)));
+        }
         let listed = || {
             Vec::from_iter(
                 holders
