@@ -8,7 +8,7 @@ mod ledger;
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use muster_proto::v1;
-use muster_types::{assignment::Assignment, id::TaskId};
+use muster_types::{assignment::Assignment, id::TaskId, pin::ImagePin};
 use tokio::{
     sync::Mutex,
     time::{sleep, timeout},
@@ -111,15 +111,17 @@ impl ImageCleanup {
         let mut held = store.held(spec).await?;
         let is_pulled = held.is_none();
         if is_pulled {
-            if let Some(muster_types::pin::ImagePin::Cluster(digest)) = &spec.pin {
-                self.0
-                    .provisions
-                    .daemon()?
-                    .images
-                    .load(spec, digest, progress)
-                    .await?;
-            } else {
-                executor.fetch(assignment, &credentials, progress).await?;
+            let cluster = self.0.provisions.daemon().map(|daemon| &daemon.images);
+            if let Some(ImagePin::Cluster(digest)) = &spec.pin {
+                cluster?.load(spec, digest, progress).await?;
+            } else if let Err(error) = executor.fetch(assignment, &credentials, progress).await {
+                // The cluster copies images that are in no registry for its backups.
+                match (cluster, spec.pin.as_ref().map(ToString::to_string)) {
+                    (Ok(cluster), Some(pin)) if cluster.has(&pin).await => {
+                        cluster.load(spec, &pin, progress).await?;
+                    }
+                    _ => return Err(error),
+                }
             }
             held = store.held(spec).await?;
         }

@@ -24,6 +24,9 @@ use crate::{
 
 #[async_trait::async_trait]
 pub trait ClusterImageLoader: std::fmt::Debug + Send + Sync {
+    /// Returns whether the cluster keeps the image, or a copy of it.
+    async fn has(&self, digest: &str) -> bool;
+
     /// Brings the image into the engine.
     async fn load(&self, spec: &ContainerSpec, digest: &str, progress: Progress<'_>) -> Result<()>;
 }

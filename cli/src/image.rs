@@ -1,6 +1,5 @@
 //! `muster image …`: images of this host's container engine. Only `prune --cluster` reaches other nodes.
 
-pub(crate) mod archive;
 pub(crate) mod builder;
 mod export_cache;
 pub mod load;

@@ -6,6 +6,7 @@ mod import;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use self::export::export_layer;
 pub use self::{export::export, import::import};
 
 /// The label belongs to the host's policy, not to the data.

@@ -32,6 +32,7 @@ mod process;
 mod pull;
 mod registry;
 mod remove;
+mod save;
 mod space;
 mod store;
 

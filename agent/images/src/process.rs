@@ -4,7 +4,7 @@
 //! the layer. It shares only files with the store: the directory `root`, and its results next to it.
 
 mod compression;
-mod tree;
+pub(crate) mod tree;
 
 use std::{
     ffi::OsString,

@@ -38,6 +38,25 @@ pub struct PruneResult {
     pub bytes: u64,
 }
 
+/// Result of [`ImageStore::export`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ImageExport {
+    Absent,
+    InRegistry,
+    Written,
+}
+
+/// Fails if an archive of an image with this size would take more than `room` bytes.
+pub(super) fn check_room(size_bytes: u64, room: u64) -> Result<()> {
+    if size_bytes <= room {
+        return Ok(());
+    }
+    Err(super::ExecutorError::Failed(format!(
+        "the disk of the data directory has no room for an archive of {}",
+        muster_types::show::bytes(size_bytes)
+    )))
+}
+
 /// An image as its registry describes it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RemoteImage {
@@ -102,6 +121,15 @@ pub trait ImageStore: Send + Sync {
     /// Stores the images of an archive, which `docker save` or another tool has written. Returns
     /// their names.
     async fn load(&self, archive: tokio::fs::File, progress: Progress<'_>) -> Result<Vec<String>>;
+
+    /// Writes the spec's image as `docker save` does, unless the engine knows that it came from a registry. The disk
+    /// has `room` bytes for it.
+    async fn export(
+        &self,
+        spec: &ContainerSpec,
+        archive: std::fs::File,
+        room: u64,
+    ) -> Result<ImageExport>;
 
     /// Pulls an image, also if this host has one of the same name. Returns its id.
     async fn pull(

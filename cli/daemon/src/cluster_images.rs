@@ -2,6 +2,7 @@
 
 mod backups;
 mod blobs;
+mod engine_copies;
 mod load;
 
 use std::{
@@ -26,7 +27,7 @@ use tokio::{
     sync::{OwnedMutexGuard, mpsc},
     time::timeout,
 };
-use tonic::{Request, Response, Status, Streaming};
+use tonic::{Request, Response, Status, Streaming, transport::Channel};
 
 use self::blobs::BlobDirectory;
 use crate::{
@@ -48,6 +49,8 @@ pub(super) struct NodeImageStore {
     turns: Arc<Mutex<BTreeMap<String, Weak<tokio::sync::Mutex<()>>>>>,
     /// The blobs that the latest backup to each store has, by its URL.
     backed_up: Arc<Mutex<BTreeMap<String, BTreeSet<String>>>>,
+    /// The ids of images that are in a registry. Some engines show that only in an export.
+    in_registry: Arc<Mutex<BTreeSet<String>>>,
 }
 
 fn failed(error: io::Error) -> Status {
@@ -69,6 +72,7 @@ impl NodeImageStore {
             executor: Arc::clone(&environment.executor),
             turns: Arc::default(),
             backed_up: Arc::default(),
+            in_registry: Arc::default(),
         };
         agent.provide(Arc::new(store.clone()), environment.settings.idle_program);
         store
@@ -114,18 +118,19 @@ impl NodeImageStore {
         stored.await
     }
 
+    fn client(&self, node: &v1::ImageHolder) -> io::Result<NodeImagesClient<Channel>> {
+        let peer = ExpectedPeer::Node(node.node_id.parse().map_err(io::Error::other)?);
+        let channel = self.keeper.channel(&node.address, peer);
+        channel.map(NodeImagesClient::new).map_err(io::Error::other)
+    }
+
     async fn download(
         &self,
         digest: &str,
         source: &v1::ImageHolder,
         verify: bool,
     ) -> io::Result<()> {
-        let peer = ExpectedPeer::Node(source.node_id.parse().map_err(io::Error::other)?);
-        let mut client = NodeImagesClient::new(
-            self.keeper
-                .channel(&source.address, peer)
-                .map_err(io::Error::other)?,
-        );
+        let mut client = self.client(source)?;
         let chunks = timeout(
             SILENCE_MAX,
             client.get_blob(v1::BlobRequest {
@@ -262,6 +267,14 @@ impl NodeImages for NodeImageStore {
             .await
             .map_err(failed)?;
         Ok(Response::new(v1::BlobStatus::default()))
+    }
+
+    async fn copy_engine_image(
+        &self,
+        request: Request<v1::EngineImage>,
+    ) -> Result<Response<v1::EngineImageCopy>, Status> {
+        let copy = self.copy_from_engine(request.into_inner()).await;
+        copy.map(Response::new)
     }
 
     async fn identify_images(

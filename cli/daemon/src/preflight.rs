@@ -93,6 +93,18 @@ impl Preflight for LocalHost {
         self.executor.check_login(login).await
     }
 
+    async fn copy_engine_image(
+        &self,
+        node: &v1::ImageHolder,
+        image: v1::EngineImage,
+    ) -> Result<v1::EngineImageCopy, String> {
+        let images = self
+            .images
+            .get()
+            .ok_or("the leader's agent has not started yet")?;
+        images.request_copy(node, image).await
+    }
+
     async fn access_store(&self, job: v1::VolumeJob, input: Vec<u8>) -> v1::VolumeJobStatus {
         let _permit = tokio::time::timeout(STORE_TURN_MAX, self.store_jobs.acquire()).await;
         match self.images.get().filter(|_| !job.images.is_empty()) {

@@ -12,8 +12,8 @@ use std::{
 use muster_compose::build::BuildCommand;
 use tokio::{process::Command, time::timeout};
 
-use super::archive::LocalImage;
 use crate::{environment::CommandEnvironment, error::Error};
+use muster_archive::LocalImage;
 
 /// An engine that hangs must not stop a deployment.
 const INSPECT_TIMEOUT: Duration = Duration::from_secs(30);

@@ -5,8 +5,8 @@ use std::{fs, path::PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-use super::archive::LocalImage;
 use crate::environment::CommandEnvironment;
+use muster_archive::LocalImage;
 
 /// The oldest entries are dropped beyond this number.
 const ENTRIES_MAX: usize = 1_000;

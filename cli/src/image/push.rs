@@ -7,20 +7,14 @@ use std::{
 };
 
 use futures_util::future::try_join;
+use muster_archive::{ArchivedFile, LocalImage, as_blob};
 use muster_proto::v1::{self, image_data_client::ImageDataClient};
 use muster_types::{cluster_image::CHUNK_BYTES, parse, show};
 use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 
-use super::{
-    archive::{ArchivedFile, LocalImage, decompressed},
-    builder::ImageBuilder,
-    progress::Progress,
-};
+use super::{builder::ImageBuilder, progress::Progress};
 use crate::{connect::Daemon, context::Context, error::Error, out::Out};
-
-/// Level 1 of zlib-rs makes data that is compressed already larger.
-const COMPRESSION: flate2::Compression = flate2::Compression::new(2);
 
 /// Send an image to the cluster, from which every node gets it
 ///
@@ -191,13 +185,7 @@ async fn upload(
 ) -> Result<u64, Error> {
     let (sender, chunks) = mpsc::channel(4);
     let compressor = tokio::task::spawn_blocking(move || {
-        let (mut input, mut sent) = (
-            flate2::read::GzEncoder::new(
-                decompressed(CountingReader(file.open()?, read))?,
-                COMPRESSION,
-            ),
-            0,
-        );
+        let (mut input, mut sent) = (as_blob(CountingReader(file.open()?, read))?, 0);
         while sender.blocking_send(std::mem::take(&mut chunk)).is_ok()
             && input
                 .by_ref()

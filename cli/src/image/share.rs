@@ -2,12 +2,12 @@
 
 use std::collections::BTreeSet;
 
+use muster_archive::LocalImage;
 use muster_proto::v1::{self, locate_images_response::Location};
 use muster_types::{pin::full_tag, registry::Registry};
 use tonic::Code;
 
 use super::{
-    archive::LocalImage,
     builder::{ImageBuilder, ImageOrigin},
     export_cache::ExportCache,
     push,

@@ -5,6 +5,7 @@ use std::{
     path::Path,
 };
 
+use muster_archive::LocalImage;
 use muster_compose::{Findings, Stack, build::BuildCommand};
 use muster_types::placement::go_architecture;
 
@@ -16,7 +17,7 @@ use crate::{
     connect::Daemon,
     context::Context,
     error::Error,
-    image::{archive::LocalImage, builder::ImageBuilder, push, share},
+    image::{builder::ImageBuilder, push, share},
 };
 
 /// By the name of the image.

@@ -359,6 +359,9 @@ impl Command {
                 PROVENANCE
             }
             command if services::any(command, |spec| spec.runs.origin().is_some()) => PROVENANCE,
+            Command::Images(command) if matches!(&**command, ImageCommand::Push(image) if image.copy_of.is_some()) => {
+                PROVENANCE
+            }
             Command::Images(_) | Command::Run { .. } => DELIVERY,
             command if delivery::are_in(command) => DELIVERY,
             Command::Access(_) => ACCESS,

@@ -8,17 +8,20 @@ use muster_types::{
     node::{Availability, Role},
     pin::{self, ImagePin, Resolution},
     problem::{Problem, ProblemCause, SubjectKind},
-    service::ServiceSpec,
+    service::{Service, ServiceSpec},
     stack::{RevisionStatus, owner},
-    task::TaskSpec,
+    task::{Task, TaskSpec},
+    task_state::TaskState,
     time::Timestamp,
 };
 use serde::{Deserialize, Serialize};
 
-use crate::state::State;
+use crate::{plan::pins::has_started, state::State};
 
 /// The number of nodes that should hold an image.
 pub const HOLDERS: usize = 3;
+/// The tag of an image that only its digest identifies.
+pub(crate) const UNTAGGED: &str = "<none>";
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum ImageError {
@@ -90,6 +93,19 @@ fn digest_in(task: &TaskSpec) -> Option<&str> {
     }
 }
 
+/// Returns the digest of the cluster's image that the task runs, or that stands for the task's image in backups.
+fn kept_for<'a>(state: &'a State, task: &'a TaskSpec) -> Option<&'a str> {
+    match task.container.pin.as_ref()? {
+        ImagePin::Cluster(digest) => Some(digest),
+        // Managers of earlier versions keep no image for such a pin, and must reach the same state.
+        ImagePin::Digest(_) | ImagePin::LocalId(_) if !state.uses_provenance() => None,
+        ImagePin::Digest(pin) | ImagePin::LocalId(pin) => {
+            let copy = state.images().iter().rfind(|image| image.stands_for(pin));
+            copy.map(|image| image.digest.as_str())
+        }
+    }
+}
+
 /// Returns the services that run each digest or can roll back to it.
 #[must_use]
 pub fn users(state: &State) -> BTreeMap<&str, BTreeSet<&str>> {
@@ -115,19 +131,100 @@ pub fn users(state: &State) -> BTreeMap<&str, BTreeSet<&str>> {
         .map(|spec| (&spec.name, &spec.task))
         .chain(of_tasks)
     {
-        if let Some(digest) = digest_in(task) {
+        if let Some(digest) = kept_for(state, task) {
             users.entry(digest).or_default().insert(name.as_str());
         }
     }
     users
 }
 
-/// Returns the images that a backup of the state includes: those that services run now, or after one rollback.
-#[must_use]
-pub fn needed(state: &State) -> Vec<&ClusterImage> {
+/// Returns what services run now, or after one rollback.
+fn restorable(state: &State) -> impl Iterator<Item = &TaskSpec> {
     let present = state.services().map(|service| &service.spec);
     let specs = present.chain(crate::volumes::removal::rollback_specs(state));
-    let mut digests: BTreeSet<_> = specs.filter_map(|spec| digest_in(&spec.task)).collect();
+    specs.map(|spec| &spec.task)
+}
+
+/// An image that a backup of the state needs, unless a registry has it, and that the cluster does not keep.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct EngineImage {
+    pub name: String,
+    /// `None` if the leader's host could not resolve the name.
+    pub pin: Option<ImagePin>,
+    /// Nodes that have run it.
+    pub nodes: BTreeSet<NodeId>,
+    /// A service has it now, not only after a rollback.
+    pub is_current: bool,
+    /// It is current, and only an engine can provide it.
+    pub is_required: bool,
+}
+
+impl EngineImage {
+    /// Returns the name of the cluster's copy. It has no tag, so it wins over no registry and no later load.
+    #[must_use]
+    pub fn name_of_copy(&self) -> String {
+        let tag = pin::full_tag(&self.name);
+        let repository = tag
+            .rsplit_once(':')
+            .map_or(&*tag, |(repository, _)| repository);
+        format!("{repository}:{UNTAGGED}")
+    }
+}
+
+/// Returns the images to copy from the engines before a backup of the state.
+#[must_use]
+pub fn in_engines(state: &State) -> Vec<EngineImage> {
+    let key = |task: &TaskSpec| {
+        let pin = task.container.pin.as_ref();
+        pin.map_or_else(|| task.container.image.clone(), ToString::to_string)
+    };
+    let is_held = |pin: &str| {
+        let mut copies = state.images().iter().filter(|image| image.stands_for(pin));
+        copies.any(|image| image.holders.iter().any(|node| state.node(*node).is_some()))
+    };
+    let mut images = BTreeMap::new();
+    for task in
+        restorable(state).filter(|task| state.uses_provenance() && digest_in(task).is_none())
+    {
+        let key = key(task);
+        if !is_held(&key) {
+            images.entry(key).or_insert_with(|| EngineImage {
+                name: task.container.image.clone(),
+                pin: task.container.pin.clone(),
+                nodes: BTreeSet::new(),
+                is_current: false,
+                is_required: false,
+            });
+        }
+    }
+    for task in state.services().map(|service| &service.spec.task) {
+        // A store may have a copy whose holders have left.
+        if let Some(image) = images.get_mut(&key(task)) {
+            image.is_current = true;
+            image.is_required =
+                matches!(image.pin, Some(ImagePin::LocalId(_))) && kept_for(state, task).is_none();
+        }
+    }
+    for task in state.tasks().filter(|task| has_started(task)) {
+        if let Some(image) = images.get_mut(&key(&task.template.spec)) {
+            image.nodes.extend(task.node_id);
+        }
+    }
+    images.into_values().collect()
+}
+
+/// Returns whether the cluster has other blobs under the image's digest. Services of any stack may run those.
+#[must_use]
+pub fn is_contradicted(state: &State, image: &ClusterImage) -> bool {
+    let mut known = state.images().iter();
+    known.any(|known| known.digest == image.digest && known.variants != image.variants)
+}
+
+/// Returns the images that a backup of the state includes.
+#[must_use]
+pub fn needed(state: &State) -> Vec<&ClusterImage> {
+    let mut digests =
+        BTreeSet::from_iter(restorable(state).filter_map(|task| kept_for(state, task)));
     let images = state.images().iter().rev();
     images
         .filter(|image| digests.remove(image.digest.as_str()))
@@ -165,9 +262,20 @@ pub(crate) fn problems(state: &State, down: &BTreeSet<NodeId>) -> Vec<Problem> {
         .filter(|image| image.holders.iter().any(is_up))
         .map(|image| image.digest.as_str())
         .collect();
-    let specs = state.services().map(|service| &service.spec);
-    specs
-        .filter(|spec| digest_in(&spec.task).is_some_and(|digest| !held.contains(digest)))
+    let is_unavailable = |service: &&Service| {
+        let task = &service.spec.task;
+        // The engines may still have the original of a copy.
+        let is_wanted = digest_in(task).is_some()
+            || state
+                .tasks_of_service(service.id)
+                .all(|task| task.status.state != TaskState::Running)
+                && state.tasks_of_service(service.id).any(Task::is_active);
+        is_wanted && kept_for(state, task).is_some_and(|digest| !held.contains(digest))
+    };
+    state
+        .services()
+        .filter(is_unavailable)
+        .map(|service| &service.spec)
         .map(|spec| Problem {
             stack: owner(&spec.labels).map(str::to_owned),
             ..Problem::new(
@@ -179,4 +287,65 @@ pub(crate) fn problems(state: &State, down: &BTreeSet<NodeId>) -> Vec<Problem> {
             )
         })
         .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::{
+        command::PROVENANCE,
+        plan::schedule::fixture::{self, NOW},
+    };
+
+    const ID: &str = "sha256:loaded";
+
+    fn with_loaded_image() -> State {
+        let mut service = fixture::service(1);
+        service.spec.task.container.pin = Some(ImagePin::LocalId(ID.to_owned()));
+        let (mut state, _) = fixture::cluster([fixture::node(1)], []);
+        state.put_service(service);
+        state.newest_entry = PROVENANCE;
+        state
+    }
+
+    fn add_copy(state: &mut State, holder: u128) {
+        state.images = Arc::new(vec![ClusterImage {
+            name: in_engines(state)[0].name_of_copy(),
+            digest: "sha256:copy".to_owned(),
+            variants: Vec::new(),
+            size_bytes: 0,
+            holders: [NodeId::from_bits(holder)].into(),
+            pushed_at: NOW,
+            copy_of: Some(ID.to_owned()),
+        }]);
+    }
+
+    #[test]
+    fn a_copy_is_kept_and_backed_up_but_takes_no_name() {
+        let mut state = with_loaded_image();
+        let name = in_engines(&state)[0].name.clone();
+        assert!(needed(&state).is_empty() && in_engines(&state)[0].is_required);
+        add_copy(&mut state, 1);
+        assert_eq!(in_engines(&state), []);
+        assert_eq!(needed(&state).len(), 1);
+        assert!(users(&state).contains_key("sha256:copy"));
+        assert_eq!(resolve(&state, &name), None);
+    }
+
+    #[test]
+    fn an_image_is_copied_again_once_its_holders_have_left() {
+        let mut state = with_loaded_image();
+        add_copy(&mut state, 2);
+        assert!(!in_engines(&state)[0].is_required);
+    }
+
+    #[test]
+    fn nothing_is_copied_or_kept_before_the_format_for_it() {
+        let mut state = with_loaded_image();
+        add_copy(&mut state, 2);
+        state.newest_entry = PROVENANCE - 1;
+        assert!(in_engines(&state).is_empty() && users(&state).is_empty());
+    }
 }

@@ -89,6 +89,7 @@ const TABLE: &[(&str, &str, Audience)] = &[
     (NODE_IMAGES, "CopyBlobs", Audience::Managers),
     (NODE_IMAGES, "RetainBlobs", Audience::Managers),
     (NODE_IMAGES, "IdentifyImages", Audience::Managers),
+    (NODE_IMAGES, "CopyEngineImage", Audience::Managers),
     (DOCTOR, "Examine", Audience::Host),
     (NODE_DOCTOR, "Probe", Audience::Nodes),
     (LOCAL, "Init", Audience::Host),

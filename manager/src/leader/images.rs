@@ -1,11 +1,20 @@
 //! An image of the cluster on the wire, with the addresses of its holders.
 
 use muster_core::{state::State, volumes::node_name};
-use muster_proto::v1;
+use muster_proto::{digest::digest_of, v1};
 use muster_types::{
-    cluster_image::{self, ClusterImage},
+    cluster_image::{self, ClusterImage, ImageVariant},
     id::NodeId,
 };
+
+/// Returns the digest of an image with these variants, which are in order of platform.
+pub(crate) fn digest(variants: &[ImageVariant]) -> String {
+    if let [only] = variants {
+        return only.config.clone();
+    }
+    let configs = String::from_iter(variants.iter().map(|one| one.config.as_str()));
+    format!("sha256:{}", digest_of(configs.as_bytes()))
+}
 
 pub(crate) fn holders_of(
     state: &State,

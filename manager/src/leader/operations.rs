@@ -4,6 +4,7 @@
 //! Jobs of nodes outlive a leader. The next one sends the same jobs, and receives their statuses.
 
 pub(crate) mod choice;
+mod engine_images;
 pub(crate) mod jobs;
 
 use std::{
@@ -14,6 +15,7 @@ use std::{
 
 use muster_core::{
     command::OperationCommand,
+    images,
     operations::{
         OperationFailure, VolumeOperation, backups,
         driver::{self, JobReport},
@@ -31,7 +33,8 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use super::{ids::RandomIds, leases::Leases};
+use self::engine_images::EngineImageCopier;
+use super::{ids::RandomIds, images::show, leases::Leases};
 use crate::{
     ca::ClusterKey,
     dispatcher::{sessions::Sessions, volume_requests::confirm_current},
@@ -204,33 +207,66 @@ impl OperationRunner {
             let Some(job) = self.job(state, row, None, round) else {
                 continue;
             };
-            let (host, key, now) = (
-                Arc::clone(&self.host),
-                self.cluster_key.clone(),
-                self.platform.clock.now(),
-            );
-            let state = row.spec.volumes.is_empty().then(|| state.clone());
+            let (id, host) = (job.id.clone(), Arc::clone(&self.host));
+            let of_state = row
+                .spec
+                .volumes
+                .is_empty()
+                .then(|| self.back_up_state(job.clone()));
             let work = async move {
-                let encode = move || {
-                    let mut bytes = Vec::new();
-                    if let Some(state) = state {
-                        backup::write(&mut bytes, &state, &key, now).ok()?;
-                    }
-                    Some(bytes)
-                };
-                let id = job.id.clone();
-                let status = match tokio::task::spawn_blocking(encode).await {
-                    Ok(Some(input)) => host.access_store(job, input).await,
-                    Ok(None) | Err(_) => jobs::failed(
-                        &id,
-                        "the cluster's state could not be encoded; check the leader's log",
-                    ),
+                let status = match of_state {
+                    Some(backup) => backup.await,
+                    None => host.access_store(job, Vec::new()).await,
                 };
                 (None, vec![v1::VolumeJobStatus { id, ..status }])
             };
             round
                 .own_jobs
                 .insert(row.spec.id, round.requests.spawn(platform::inherit(work)));
+        }
+    }
+
+    fn back_up_state(
+        &self,
+        mut job: v1::VolumeJob,
+    ) -> impl Future<Output = v1::VolumeJobStatus> + use<> {
+        let (replica, host) = (self.replica.clone(), Arc::clone(&self.host));
+        let (key, down, now) = (
+            self.cluster_key.clone(),
+            self.leases.down_now(),
+            self.platform.clock.now(),
+        );
+        async move {
+            let copier = EngineImageCopier {
+                replica: &replica,
+                host: &*host,
+                down,
+                now,
+            };
+            let lacking = copier.copy_all().await;
+            let state = replica.read(State::clone);
+            job.images = Vec::from_iter(
+                images::needed(&state)
+                    .into_iter()
+                    .map(|image| show(&state, image)),
+            );
+            let encode = move || {
+                let mut bytes = Vec::new();
+                backup::write(&mut bytes, &state, &key, now)
+                    .ok()
+                    .map(|_| bytes)
+            };
+            let Ok(Some(input)) = tokio::task::spawn_blocking(encode).await else {
+                return jobs::failed(
+                    &job.id,
+                    "the cluster's state could not be encoded; check the leader's log",
+                );
+            };
+            let mut status = host.access_store(job, input).await;
+            if let Some(lacking) = lacking.filter(|_| status.error.is_empty()) {
+                status.error = lacking;
+            }
+            status
         }
     }
 

@@ -30,6 +30,15 @@ pub trait Preflight: std::fmt::Debug + Send + Sync + 'static {
     /// port that this node's own ingress holds already counts as free.
     async fn check_ingress_port(&self, protocol: Protocol, port: u16) -> Result<(), String>;
 
+    /// Has a node store the blobs of an image in its engine.
+    async fn copy_engine_image(
+        &self,
+        _node: &v1::ImageHolder,
+        _image: v1::EngineImage,
+    ) -> Result<v1::EngineImageCopy, String> {
+        Err("this manager runs outside of a daemon".to_owned())
+    }
+
     /// Runs a job in a volume process of this host, and returns its last status.
     async fn access_store(&self, _job: v1::VolumeJob, _input: Vec<u8>) -> v1::VolumeJobStatus {
         v1::VolumeJobStatus {

@@ -23,6 +23,10 @@ pub struct ClusterImage {
     pub size_bytes: u64,
     pub holders: BTreeSet<NodeId>,
     pub pushed_at: Timestamp,
+    /// The pin of the engine's image that this one was copied from, for the backups. Its digest can differ, because
+    /// the embedded engine keeps no archives of layers.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub copy_of: Option<String>,
 }
 
 /// The image for one platform, as digests of blobs.
@@ -38,6 +42,28 @@ impl ClusterImage {
         self.variants
             .iter()
             .flat_map(|variant| variant.layers.iter().chain([&variant.config]))
+    }
+
+    /// Returns whether a task with this pin can run the image.
+    #[must_use]
+    pub fn stands_for(&self, pin: &str) -> bool {
+        self.digest == pin || self.copy_of.as_deref() == Some(pin)
+    }
+
+    /// Returns whether the image is within the limits, and its digests and names are safe in paths and messages.
+    #[must_use]
+    pub fn is_valid(&self) -> bool {
+        let is_word = |word: &String| {
+            (1..=32).contains(&word.len()) && word.bytes().all(|byte| byte.is_ascii_alphanumeric())
+        };
+        let is_valid = |one: &ImageVariant| {
+            one.layers.len() <= LAYERS_MAX
+                && is_word(&one.platform.os)
+                && is_word(&one.platform.architecture)
+        };
+        (1..=VARIANTS_MAX).contains(&self.variants.len())
+            && self.variants.iter().all(is_valid)
+            && self.blobs().all(|blob| digits(blob).is_some())
     }
 
     #[must_use]

@@ -7,12 +7,13 @@ use muster_lab::{hosts::Hosts, require, wait};
 use muster_tests::{
     backup_store::{self, S3Server, output},
     binary,
+    busybox::{self, BusyboxCluster, ImageFiles},
     cluster::Cluster,
     daemon::{Daemon, Engine},
     shop,
 };
 
-use crate::database::psql;
+use crate::{backup_faults::with_volume, backup_stores::add_directory, database::psql};
 
 const PAGE: &str = include_str!("../../../docs/runbook/all-hosts-lost.md");
 
@@ -141,4 +142,46 @@ fn the_store_and_its_password_bring_back_the_cluster_and_its_data() {
         new[0].ok(&["exec", "shop_db", "cat", "/run/secrets/key"]),
         "shop"
     );
+}
+
+#[muster_lab::test(full(embedded, docker))]
+fn an_image_that_was_only_loaded_comes_back_from_the_store() {
+    require!(busybox::present());
+    let mut lab = with_volume(1, 0);
+    add_directory(&lab);
+    lab.muster("volume backup db");
+    lab.until_shown("image ls --cluster", "<none>");
+    lab.until_shown("backup-store ls", "ago");
+    lab.until_shown("status", "all is well");
+
+    lab.muster("leave --force");
+    lab.muster(&format!("image rm {}", lab.image));
+    drop(fs::remove_dir_all(
+        lab.cluster[0].data_dir().join("agent/blobs"),
+    ));
+    let store = lab.hosts.dir().join("store");
+    lab.muster(&format!(
+        "restore --store {0} --password-file {0}/password",
+        store.display()
+    ));
+    lab.cluster[0].note_cluster();
+    assert_eq!(lab.until_shell("app", "cat /v/rows"), "first");
+}
+
+#[muster_lab::test(full(docker))]
+fn an_image_that_only_a_worker_has_is_a_problem_until_its_push() {
+    require!(busybox::present());
+    let lab = BusyboxCluster::make(binary(), 2);
+    let image = ImageFiles::default().into_image("own:1", &serde_json::json!({}));
+    let file = lab.hosts.dir().join("own.tar").display().to_string();
+    fs::write(&file, image.archive("own:1").expect("an archive")).expect("a file");
+    lab.cluster[1].ok(&["image", "load", &file]);
+    lab.create("app", "HOST1 --stop-grace-period 1s own:1");
+    add_directory(&lab);
+    lab.until_shown("status", "the backup lacks image own:1");
+
+    lab.muster(&format!("image push --archive {file} own:1"));
+    lab.muster("service update --quiet --image own:1 app");
+    lab.muster("backup-store backup nas");
+    lab.until_shown("status", "all is well");
 }

@@ -119,6 +119,25 @@ fn a_private_image_is_pulled_with_the_clusters_credentials() {
     let digest = "{{.Spec.TaskTemplate.ContainerSpec.ImageDigest}}";
     let digest = manager.ok(&["service", "inspect", "--format", digest, "web"]);
     assert!(digest.starts_with("sha256:"), "{digest}");
+
+    // A backup needs no copy of it, although the registry denies a query without credentials.
+    let store = tempfile::tempdir().expect("a temporary directory");
+    manager.ok(&[
+        "backup-store",
+        "add",
+        "nas",
+        &store.path().to_string_lossy(),
+    ]);
+    let backup = wait::until("a backup of the state", || {
+        let printed = manager.run(&["backup-store", "backup", "nas"]);
+        if printed.status.success() {
+            Ok(printed)
+        } else {
+            Err(printed)
+        }
+    });
+    assert!(!backup.stderr.contains("lacks"), "{backup:?}");
+    assert_eq!(manager.ok(&["image", "ls", "--cluster", "--quiet"]), "");
     manager.ok(&["registry", "logout", &registry.address()]);
     assert_eq!(manager.ok(&["registry", "ls", "--quiet"]), "");
 }

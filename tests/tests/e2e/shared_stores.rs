@@ -291,10 +291,6 @@ fn a_restored_cluster_writes_to_shared_storage_once_a_node_has_returned() {
     says(run(&lab.cluster[0], &restore), true, "is restored");
     lab.cluster[0].note_cluster();
     until_second(writers);
-    let other = lab.hosts.dir().join("other");
-    std::fs::create_dir(&other).expect("a directory");
-    let add = format!("backup-store add other {}", other.display());
-    says(run(&lab.cluster[0], &add), true, "is only on the hosts");
 }
 
 #[muster_lab::test(full(embedded))]

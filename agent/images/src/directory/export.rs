@@ -3,11 +3,15 @@
 
 use std::{
     collections::{HashMap, hash_map::Entry},
+    ffi::OsStr,
     fs::{self, File, Metadata},
     io::{self, ErrorKind, Read, Write},
     os::{
         fd::AsRawFd,
-        unix::{ffi::OsStrExt, fs::MetadataExt},
+        unix::{
+            ffi::OsStrExt,
+            fs::{FileTypeExt, MetadataExt},
+        },
     },
     path::{Path, PathBuf},
 };
@@ -19,6 +23,7 @@ use rustix::{
 use tar::{Builder, EntryType, Header};
 
 use super::SELINUX_LABEL;
+use crate::process::tree::{OPAQUE, OPAQUE_ATTRIBUTE, WHITEOUT};
 
 /// Maximum depth of directories. Each level keeps a descriptor open.
 const DEPTH_MAX: usize = 512;
@@ -32,34 +37,58 @@ const NAME_BYTES: usize = 100;
 /// Writes the archive. After an error it has no end marker, so nobody takes it for complete. Entries of the directory
 /// itself are left out if their names begin with one of `left_out`. Blocks.
 pub fn export(directory: &Path, left_out: &'static [&str], output: impl Write) -> io::Result<()> {
-    let mut archive = Archive {
-        output,
-        left_out,
-        links: HashMap::new(),
-        buffer: vec![0; ATTRIBUTE_BYTES_MAX],
-    };
-    archive.add(&File::open(directory)?, Path::new("."), 0)?;
-    Builder::new(archive.output).into_inner()?.flush()
+    Archive::write_all(directory, left_out, false, output)
+}
+
+/// Writes a directory for overlayfs as a layer, in which names mark the files that it hides.
+pub(crate) fn export_layer(directory: &Path, output: impl Write) -> io::Result<()> {
+    Archive::write_all(directory, &[], true, output)
 }
 
 struct Archive<W> {
     output: W,
     left_out: &'static [&'static str],
+    is_layer: bool,
     /// The first path of each file with several names, by device and inode.
     links: HashMap<(u64, u64), PathBuf>,
     buffer: Vec<u8>,
 }
 
 impl<W: Write> Archive<W> {
+    fn write_all(
+        directory: &Path,
+        left_out: &'static [&str],
+        is_layer: bool,
+        output: W,
+    ) -> io::Result<()> {
+        let mut archive = Self {
+            output,
+            left_out,
+            is_layer,
+            links: HashMap::new(),
+            buffer: vec![0; ATTRIBUTE_BYTES_MAX],
+        };
+        archive.add(&File::open(directory)?, Path::new("."), 0)?;
+        Builder::new(archive.output).into_inner()?.flush()
+    }
+
     fn add(&mut self, file: &File, path: &Path, depth: usize) -> io::Result<()> {
         let opened = PathBuf::from(format!("/proc/self/fd/{}", file.as_raw_fd()));
         let at = |error: io::Error| {
             io::Error::new(error.kind(), format!("{:?}: {error}", path.as_os_str()))
         };
         let found = file.metadata().map_err(at)?;
+        // A layer has no other devices than whiteouts.
+        if self.is_layer && found.file_type().is_char_device() {
+            let name = [WHITEOUT, path.file_name().unwrap_or_default().as_bytes()].concat();
+            return self.mark(&path.with_file_name(OsStr::from_bytes(&name)), &found);
+        }
         self.entry(file, &opened, &found, path).map_err(at)?;
         if !found.is_dir() {
             return Ok(());
+        }
+        if self.is_layer && getxattr(&opened, OPAQUE_ATTRIBUTE, &mut self.buffer[..]).is_ok() {
+            self.mark(&path.join(OsStr::from_bytes(OPAQUE)), &found)?;
         }
         if depth == DEPTH_MAX {
             return Err(io::Error::other(format!(
@@ -90,6 +119,20 @@ impl<W: Write> Archive<W> {
             }
         }
         Ok(())
+    }
+
+    /// Adds an empty file.
+    fn mark(&mut self, path: &Path, found: &Metadata) -> io::Result<()> {
+        let mut builder = Builder::new(Vec::new());
+        let mut header = Header::new_gnu();
+        header.set_mode(0o600);
+        header.set_uid(0);
+        header.set_gid(0);
+        header.set_mtime(u64::try_from(found.mtime()).unwrap_or_default());
+        header.set_size(0);
+        builder.append_data(&mut header, path, io::empty())?;
+        // The builder's own end marker stays out.
+        self.output.write_all(builder.get_ref())
     }
 
     fn entry(
@@ -165,9 +208,11 @@ impl<W: Write> Archive<W> {
             Err(Errno::NOTSUP) => return Ok(()),
             Err(error) => return Err(error.into()),
         };
+        let is_layer = self.is_layer;
         for name in names
             .split(|byte| *byte == 0)
             .filter(|name| !name.is_empty() && *name != SELINUX_LABEL)
+            .filter(|name| !is_layer || !name.starts_with(b"trusted."))
         {
             match getxattr(opened, name, &mut self.buffer[..]) {
                 Ok(length) => record(

@@ -26,8 +26,9 @@ use crate::{
     space::DiskSpaceGuard,
 };
 
-const WHITEOUT: &[u8] = b".wh.";
-const OPAQUE: &[u8] = b".wh..wh..opq";
+pub(crate) const WHITEOUT: &[u8] = b".wh.";
+pub(crate) const OPAQUE: &[u8] = b".wh..wh..opq";
+pub(crate) const OPAQUE_ATTRIBUTE: &str = "trusted.overlay.opaque";
 /// Prefix of other files of AUFS, which are no content.
 const AUFS: &[u8] = b".wh..wh.";
 /// Space that a file, directory or link takes besides its content.
@@ -233,8 +234,7 @@ fn is_whiteout(there: &Metadata) -> bool {
 
 /// Hides the content that the directory has in the layers below.
 fn make_opaque(dir: &Path) -> io::Result<()> {
-    let name = "trusted.overlay.opaque";
-    Ok(lsetxattr(dir, name, b"y", XattrFlags::empty())?)
+    Ok(lsetxattr(dir, OPAQUE_ATTRIBUTE, b"y", XattrFlags::empty())?)
 }
 
 fn make_dir(path: &Path, opaque: bool) -> io::Result<()> {

@@ -312,3 +312,40 @@ fn fuzz_sparse_maps() {
         has_valid_entry(layer.file("a", &content))
     });
 }
+
+#[tokio::test]
+async fn a_saved_image_has_the_same_files_and_hides_the_same() {
+    require!(require::root());
+    let homes = [(); 2].map(|()| tempfile::tempdir().expect("a directory"));
+    let long = "n".repeat(95);
+    let base = Layer::new()
+        .file(&long, b"gone")
+        .dir("etc", 0o750)
+        .file("etc/old", b"old");
+    let top = Layer::new()
+        .file(&format!(".wh.{long}"), b"")
+        .file("etc/.wh..wh..opq", b"")
+        .entry(EntryType::Regular, "etc/new", 0o4711, b"new")
+        .link(EntryType::Link, "etc/same", "etc/new");
+    let [first, second] = [0, 1].map(|at| open(homes[at].path()));
+    unpack(&first, vec![base, top]).await.expect("an image");
+    let original = first.find("web:1").expect("an image");
+    let path = homes[0].path().join("saved.tar");
+    let saved = first.save(&original, fs::File::create(&path).expect("a file"));
+    saved.expect("an archive");
+
+    let loaded = second
+        .load(fs::File::open(&path).expect("a file"), &silent)
+        .await;
+    let copy = loaded.expect("an image").remove(0);
+    assert_eq!(copy.config, original.config);
+    let [top, base] = [0, 1].map(|at| second.layers().join(&copy.layers[at]));
+    assert_eq!(fs::read(base.join("etc/old")).expect("a file"), b"old");
+    assert!(is_whiteout(&top.join(&long)) && is_opaque(&top.join("etc")));
+    let [etc, new] = ["etc", "etc/new"].map(|path| fs::metadata(top.join(path)).expect("there"));
+    assert_eq!(etc.mode() & 0o7777, 0o750);
+    assert_eq!(
+        (new.mode() & 0o7777, new.uid(), new.nlink()),
+        (0o4711, 7, 2)
+    );
+}

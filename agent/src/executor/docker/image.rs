@@ -10,6 +10,7 @@ use bollard::{
 };
 use futures_util::TryStreamExt;
 use muster_types::{
+    cluster_image::engine_tag,
     container::ContainerSpec,
     pin::{ImagePin, Resolution, ResolveError},
     registry::RegistryCredentials,
@@ -164,15 +165,14 @@ async fn inspect(client: &Client, image: &str) -> Result<Option<ImageInspect>> {
 pub(super) async fn held(client: &Client, spec: &ContainerSpec) -> Result<Option<LocalImage>> {
     let reference = ImageReference::parse(&spec.image);
     let names = match &spec.pin {
-        Some(ImagePin::LocalId(id)) => vec![id.clone()],
-        // The host that has built the image has it under its id.
-        Some(ImagePin::Cluster(digest)) => vec![
-            muster_types::cluster_image::engine_tag(digest),
-            digest.clone(),
-        ],
+        // The host that has built the image has it under its id, and the others have the cluster's copy.
+        Some(ImagePin::LocalId(id)) => vec![id.clone(), engine_tag(id)],
+        Some(ImagePin::Cluster(digest)) => vec![engine_tag(digest), digest.clone()],
         // Containerd's image store forgets the name of an image once its tag has moved to another
         // image. The digest is the image's id there.
-        Some(ImagePin::Digest(digest)) => vec![reference.at(digest), digest.clone()],
+        Some(ImagePin::Digest(digest)) => {
+            vec![reference.at(digest), digest.clone(), engine_tag(digest)]
+        }
         None => vec![reference.tagged()],
     };
     for name in names {
@@ -181,6 +181,24 @@ pub(super) async fn held(client: &Client, spec: &ContainerSpec) -> Result<Option
         }
     }
     Ok(None)
+}
+
+/// Returns whether the engine or the registry confirms that the spec's image can be pulled.
+pub(super) async fn is_in_registry(
+    client: &Client,
+    spec: &ContainerSpec,
+    held: &LocalImage,
+) -> bool {
+    let reference = ImageReference::parse(&spec.image);
+    let digest = match (&spec.pin, &held.inspected.id) {
+        (Some(ImagePin::Digest(digest)), _) | (None, Some(digest)) => digest,
+        (Some(ImagePin::LocalId(_) | ImagePin::Cluster(_)), _) | (None, None) => return false,
+    };
+    let origin = origin(&reference, held.inspected.clone(), client.client_version());
+    matches!(origin, Some(ImageOrigin::Registry(_)))
+        || query_registry(client, &reference, &reference.at(digest), None)
+            .await
+            .is_ok()
 }
 
 /// Returns the image that the spec is pinned to. Pulls it if necessary and possible.

@@ -19,12 +19,19 @@ use bollard::{
 use bytes::{Bytes, BytesMut};
 use futures_util::{Stream, StreamExt, stream};
 use muster_types::{container::ContainerSpec, pin::ResolveError, registry::RegistryCredentials};
-use tokio::{fs::File, io::AsyncReadExt, time::timeout};
+use tokio::{
+    fs::File,
+    io::{AsyncReadExt, AsyncWriteExt},
+    time::timeout,
+};
 
 use super::{Docker, RegistryAccess, auth, containerd, failure, image, reference::ImageReference};
 use crate::executor::{
     ExecutorError, Result,
-    images::{ImagePlatform, ImageStore, ImageSummary, Progress, PruneResult, RemoteImage},
+    images::{
+        ImageExport, ImagePlatform, ImageStore, ImageSummary, Progress, PruneResult, RemoteImage,
+        check_room,
+    },
 };
 
 /// Maximum time for work on whole images. The engine responds to some requests only on completion.
@@ -88,6 +95,31 @@ impl ImageStore for Docker {
         } else {
             Ok(names)
         }
+    }
+
+    async fn export(
+        &self,
+        spec: &ContainerSpec,
+        archive: std::fs::File,
+        room: u64,
+    ) -> Result<ImageExport> {
+        let client = self.client().await?.with_timeout(WORK_MAX);
+        let Some(held) = image::held(&client, spec).await? else {
+            return Ok(ImageExport::Absent);
+        };
+        if image::is_in_registry(&client, spec, &held).await {
+            return Ok(ImageExport::InRegistry);
+        }
+        check_room(held.inspected.size.unwrap_or_default().unsigned_abs(), room)?;
+        let unwritable =
+            |error| ExecutorError::Failed(format!("cannot write its archive: {error}"));
+        let (mut archive, mut parts) = (File::from(archive), client.export_image(&held.name));
+        while let Some(part) = parts.next().await {
+            let part = part.map_err(failure::of_engine)?;
+            archive.write_all(&part).await.map_err(unwritable)?;
+        }
+        archive.flush().await.map_err(unwritable)?;
+        Ok(ImageExport::Written)
     }
 
     async fn pull(

@@ -8,6 +8,7 @@ use muster_images::{
     ContentError, Credentials, Healthcheck, Image, PullError, RegistryError, Secret, Store,
 };
 use muster_types::{
+    cluster_image::engine_tag,
     container::ContainerSpec,
     health::{HealthCheck, Probe},
     pin::{ImagePin, Resolution, ResolveError},
@@ -20,8 +21,8 @@ use crate::{
     executor::{
         ExecutorError, RegistryAccess, Result,
         images::{
-            ImagePlatform, ImageStore, ImageSummary, PLATFORMS_MAX, Progress, PruneResult,
-            RemoteImage, is_nearly_full, platforms,
+            ImageExport, ImagePlatform, ImageStore, ImageSummary, PLATFORMS_MAX, Progress,
+            PruneResult, RemoteImage, check_room, is_nearly_full, platforms,
         },
     },
     health::{DOCKER_INTERVAL, DOCKER_TIMEOUT},
@@ -160,7 +161,7 @@ fn wanted(spec: &ContainerSpec) -> String {
     let (name, digest) = parts(&spec.image);
     match (&spec.pin, digest) {
         (Some(ImagePin::LocalId(id)), _) => id.clone(),
-        (Some(ImagePin::Cluster(digest)), _) => muster_types::cluster_image::engine_tag(digest),
+        (Some(ImagePin::Cluster(digest)), _) => engine_tag(digest),
         (Some(ImagePin::Digest(digest)), _) => format!("{name}@{digest}"),
         (None, Some(digest)) => format!("{name}@{digest}"),
         (None, None) => spec.image.clone(),
@@ -169,7 +170,8 @@ fn wanted(spec: &ContainerSpec) -> String {
 
 /// Returns the image that the spec is pinned to, if this host has it.
 pub(super) fn held(images: &Store, spec: &ContainerSpec) -> Option<Image> {
-    images.find(&wanted(spec))
+    let copy = || images.find(&engine_tag(&spec.pin.as_ref()?.to_string()));
+    images.find(&wanted(spec)).or_else(copy)
 }
 
 pub(super) fn vanished(spec: &ContainerSpec) -> ExecutorError {
@@ -333,6 +335,24 @@ impl ImageStore for EmbeddedExecutor {
             }
         });
         Ok(names.collect())
+    }
+
+    async fn export(
+        &self,
+        spec: &ContainerSpec,
+        archive: std::fs::File,
+        room: u64,
+    ) -> Result<ImageExport> {
+        let Some(image) = held(&self.0.images, spec) else {
+            return Ok(ImageExport::Absent);
+        };
+        // Only a pull gives an image a digest in this engine.
+        if !image.digests.is_empty() && !matches!(spec.pin, Some(ImagePin::LocalId(_))) {
+            return Ok(ImageExport::InRegistry);
+        }
+        check_room(image.size_bytes, room)?;
+        let saved = self.blocking(move |inner| inner.images.save(&image, archive).map_err(of_disk));
+        saved.await?.map(|()| ImageExport::Written)
     }
 
     async fn pull(

@@ -2,16 +2,16 @@
 
 use std::{
     fs::{self, File},
-    io::{self, Read},
+    io,
 };
 
 use muster_proto::v1::{self, volume_job::Action, volume_job_status::State};
-use muster_types::{
-    cluster_image::{CHUNK_BYTES, digits},
-    lock::MutexExt,
-};
+use muster_types::{cluster_image::digits, lock::MutexExt};
 
-use super::{NodeImageStore, blobs::BlobDirectory};
+use super::{
+    NodeImageStore,
+    blobs::{BlobDirectory, chunks},
+};
 
 fn blobs(image: &v1::ClusterImage) -> impl Iterator<Item = &String> {
     image
@@ -104,13 +104,5 @@ fn take(directory: &BlobDirectory, staging: &std::path::Path, digest: &str) -> i
         return Ok(());
     };
     fs::remove_file(path)?;
-    let chunks = std::iter::from_fn(|| {
-        let mut chunk = Vec::new();
-        (&file)
-            .take(CHUNK_BYTES as u64)
-            .read_to_end(&mut chunk)
-            .ok()?;
-        (!chunk.is_empty()).then_some(chunk)
-    });
-    directory.store(digest, chunks)
+    directory.store(digest, chunks(file))
 }

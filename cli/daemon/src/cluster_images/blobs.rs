@@ -116,6 +116,16 @@ impl BlobDirectory {
     }
 }
 
+/// Returns the input in parts. An error ends them early, which [`BlobDirectory::store`] notices.
+pub(super) fn chunks(mut input: impl Read) -> impl Iterator<Item = Vec<u8>> {
+    std::iter::from_fn(move || {
+        let mut chunk = Vec::new();
+        let mut part = input.by_ref().take(CHUNK_BYTES as u64);
+        part.read_to_end(&mut chunk).ok()?;
+        (!chunk.is_empty()).then_some(chunk)
+    })
+}
+
 /// Bytes after the first gzip member would reach the engines unverified.
 fn check(file: File, digest: &str) -> io::Result<()> {
     let (mut compressed, mut digester) = (

@@ -28,8 +28,21 @@ const CONFIG_BYTES_MAX: u64 = 8 << 20;
 /// Maximum number of chains of layers that are remembered.
 const CHAINS_MAX: usize = 4_096;
 
+impl NodeImageStore {
+    fn managers(&self) -> Managers {
+        Managers {
+            keeper: self.keeper.clone(),
+            addresses: self.managers.all(),
+        }
+    }
+}
+
 #[async_trait::async_trait]
 impl ClusterImageLoader for NodeImageStore {
+    async fn has(&self, digest: &str) -> bool {
+        self.managers().find_image(digest).await.is_ok()
+    }
+
     async fn load(&self, spec: &ContainerSpec, digest: &str, progress: Progress<'_>) -> Result<()> {
         let failed = |why: &dyn std::fmt::Display| {
             ExecutorError::Failed(format!(
@@ -45,15 +58,12 @@ impl ClusterImageLoader for NodeImageStore {
         if store.held(spec).await?.is_some() {
             return Ok(());
         }
-        let managers = Managers {
-            keeper: self.keeper.clone(),
-            addresses: self.managers.all(),
-        };
         let v1::ClusterImage {
             variants,
             mut holders,
             ..
-        } = managers
+        } = self
+            .managers()
             .find_image(digest)
             .await
             .map_err(|error| failed(&error))?;

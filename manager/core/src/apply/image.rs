@@ -7,14 +7,13 @@ use muster_types::{cluster_image::ClusterImage, pin, version::Version};
 use super::EntryStamp;
 use crate::{
     command::ImageCommand,
-    images::{self, ImageError},
+    images::{self, ImageError, UNTAGGED},
     state::State,
 };
 
 /// The number of the last images of a name, and of a repository, that stay without a user.
 const KEPT_OF_NAME: usize = 5;
 const KEPT_OF_REPOSITORY: usize = 30;
-const UNTAGGED: &str = "<none>";
 /// Keeps the snapshot small.
 const IMAGES_MAX: usize = 5_000;
 
@@ -70,12 +69,10 @@ fn after_push(state: &State, pushed: &ClusterImage) -> Result<Vec<ClusterImage>,
     let (users, mut kept, mut newer, mut namesakes) =
         (images::users(state), vec![pushed.clone()], 0, 0);
     let mut dropped = std::collections::BTreeSet::new();
-    for image in state
-        .images()
-        .iter()
-        .rev()
-        .filter(|image| (&image.name, &image.digest) != (&pushed.name, &pushed.digest))
-    {
+    for image in state.images().iter().rev().filter(|image| {
+        (&image.name, &image.digest, &image.copy_of)
+            != (&pushed.name, &pushed.digest, &pushed.copy_of)
+    }) {
         let is_related = image.repository() == pushed.repository();
         newer += usize::from(is_related);
         namesakes += usize::from(image.name == pushed.name);

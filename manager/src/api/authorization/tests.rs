@@ -220,6 +220,7 @@ fn each_method_lists_its_allowed_callers() {
         NodeContainers/Stats: new manager, demoted, manager
         NodeDoctor/Probe: new worker, new manager, worker, demoted, manager
         NodeImages/CopyBlobs: new manager, demoted, manager
+        NodeImages/CopyEngineImage: new manager, demoted, manager
         NodeImages/GetBlob: new worker, new manager, worker, demoted, manager
         NodeImages/IdentifyImages: new manager, demoted, manager
         NodeImages/PutBlob: new manager, demoted, manager

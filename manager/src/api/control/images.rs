@@ -11,17 +11,14 @@ use muster_core::{
     state::State,
     volumes::node_name,
 };
-use muster_proto::{
-    digest::digest_of,
-    v1::{
-        self,
-        cluster_images_server::{ClusterImages, ClusterImagesServer},
-        image_data_server::{ImageData, ImageDataServer},
-        locate_images_response::Location,
-    },
+use muster_proto::v1::{
+    self,
+    cluster_images_server::{ClusterImages, ClusterImagesServer},
+    image_data_server::{ImageData, ImageDataServer},
+    locate_images_response::Location,
 };
 use muster_types::{
-    cluster_image::{self, ClusterImage, ImageVariant, LAYERS_MAX, VARIANTS_MAX},
+    cluster_image::{ClusterImage, ImageVariant, LAYERS_MAX, VARIANTS_MAX},
     parse, pin,
 };
 use tokio::time::timeout;
@@ -31,7 +28,7 @@ use super::{Control, RpcResult};
 use crate::{
     api::{containers::explained, forward::PassedOn},
     handle::Handle,
-    leader::images::show,
+    leader::images::{digest, show},
     platform::connect::Connect,
     status,
 };
@@ -80,43 +77,22 @@ impl ImageService {
         );
         let mut variants: Vec<_> = variants.collect();
         variants.sort_by(|one, other| one.platform.cmp(&other.platform));
-        let digest = match variants.as_slice() {
-            [only] => only.config.clone(),
-            all => format!(
-                "sha256:{}",
-                digest_of(String::from_iter(all.iter().map(|one| one.config.as_str())).as_bytes())
-            ),
-        };
         let image = ClusterImage {
             name: pin::full_tag(&request.name),
-            digest,
+            digest: digest(&variants),
             variants,
             size_bytes: 0,
             holders: BTreeSet::new(),
             pushed_at: handle.platform.clock.now(),
+            copy_of: None,
         };
         let (state, reference) = (
             handle.state().await?,
             parse::image(&request.name).map_err(|error| status::malformed(&error))?,
         );
-        let is_word = |word: &String| {
-            (1..=32).contains(&word.len()) && word.bytes().all(|byte| byte.is_ascii_alphanumeric())
-        };
-        let is_valid = |one: &ImageVariant| {
-            one.layers.len() <= LAYERS_MAX
-                && is_word(&one.platform.os)
-                && is_word(&one.platform.architecture)
-        };
-        // Services of other stacks may run this digest.
-        let is_other_image =
-            |known: &ClusterImage| known.digest == image.digest && known.variants != image.variants;
         if reference.digest.is_some()
-            || !(1..=VARIANTS_MAX).contains(&image.variants.len())
-            || !image.variants.iter().all(is_valid)
-            || image
-                .blobs()
-                .any(|blob| cluster_image::digits(blob).is_none())
-            || state.images().iter().any(is_other_image)
+            || !image.is_valid()
+            || images::is_contradicted(&state, &image)
         {
             return Err(Status::invalid_argument(format!(
                 "the image is invalid; push one by its tag, with up to {VARIANTS_MAX} platforms of {LAYERS_MAX} layers"
@@ -337,7 +313,7 @@ impl ImageData for ImageService {
                 state
                     .images()
                     .iter()
-                    .rfind(|image| image.digest == digest)?,
+                    .rfind(|image| image.stands_for(&digest))?,
             ))
         });
         // This manager may lag behind, so the node tries the next one.

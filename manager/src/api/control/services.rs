@@ -266,7 +266,6 @@ impl Control {
             known: known.as_ref(),
         };
         let mut admitted = admission::admit(host, spec, current, resolve).await?;
-        warnings.extend(self.admit_image(&admitted.spec, current));
         admitted.warnings.append(&mut warnings);
         admitted.warnings.extend(of_routes);
         admitted.warnings.extend(of_privileges);

@@ -1,7 +1,7 @@
 //! Converts operations to the jobs of their hosts, and the statuses of jobs to reports.
 
 use muster_core::{
-    assign, images,
+    assign,
     operations::{
         BackupPart, BackupReason, Maintenance, OperationError, OperationFailure, OperationKind,
         OperationStep, RepositoryAccess, StepOutput, StoredBackup, VolumeOperation, backups,
@@ -29,10 +29,7 @@ use muster_types::{
 };
 
 use super::{JobHost, choice};
-use crate::{
-    ca::{ClusterKey, backup_stores},
-    leader::images::show as show_image,
-};
+use crate::ca::{ClusterKey, backup_stores};
 
 /// Maximum number of characters of a node's message in the log.
 const MESSAGE_CHARS_MAX: usize = 1_000;
@@ -258,10 +255,6 @@ fn add_policy(
     service: Option<&str>,
 ) {
     let (Some(node), Some(name)) = (row.source, row.spec.volumes.first()) else {
-        job.images = images::needed(state)
-            .into_iter()
-            .map(|image| show_image(state, image))
-            .collect();
         return job.set_action(Action::BackUpInput);
     };
     let mounts = |task: &Task, wants_writer: bool| {

@@ -178,6 +178,7 @@ async fn every_rpc_by_every_caller() {
         NodeImages/CopyBlobs: new manager, demoted, manager
         NodeImages/RetainBlobs: new manager, demoted, manager
         NodeImages/IdentifyImages: new manager, demoted, manager
+        NodeImages/CopyEngineImage: new manager, demoted, manager
         Doctor/Examine: local
         NodeDoctor/Probe: new worker, new manager, worker, another worker, promoted, demoted, manager
         Local/Init: local

@@ -9,6 +9,7 @@ pub(super) fn command((id, choice, at): (ServiceId, u8, Timestamp)) -> Command {
     let (name, digest) = ("docker.io/a:1".to_owned(), id.to_string());
     match choice {
         0 => ImageCommand::Push(ClusterImage {
+            copy_of: None,
             name,
             digest,
             variants: Vec::new(),

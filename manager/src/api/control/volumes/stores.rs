@@ -1,6 +1,6 @@
 //! Backup stores, and the backups in them. The leader's host reads a store itself.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::time::Duration;
 
 use muster_core::{
     command::{OPERATIONS, OperationCommand, PROVENANCE},
@@ -14,9 +14,7 @@ use muster_proto::v1::{self, volume_job::Action, volume_job_status::State as Job
 use muster_types::{
     backup::{RESTORED, Retention, SettingsSource, StoreLocation},
     parse::QuotedInput,
-    pin::ImagePin,
     schedule::{Schedule, TIME_ZONE_DEFAULT},
-    service::{Service, ServiceSpec},
     validate,
 };
 use tokio::time::timeout;
@@ -65,7 +63,7 @@ impl Control {
                 if !store.is_read_only {
                     warnings.extend(of_other_cluster(state, &store, &states));
                     if is_new {
-                        warnings.extend(of_new_store(state, &store));
+                        warnings.extend(of_inherited_store(&store));
                     }
                 }
             });
@@ -184,18 +182,6 @@ impl Control {
             keep: Retention::parse(keep.as_deref().unwrap_or(KEEP_DEFAULT))
                 .map_err(|error| status::malformed(&error))?,
         })
-    }
-
-    /// Warns if a service gets an image that the stores will lack.
-    pub(in crate::api::control) fn admit_image(
-        &self,
-        spec: &ServiceSpec,
-        current: Option<&Service>,
-    ) -> Option<String> {
-        let has_store = |state: &State| state.operations().has_writable_store();
-        let is_new = current
-            .is_none_or(|current| current.spec.task.container.pin != spec.task.container.pin);
-        unsaved_image(spec).filter(|_| is_new && self.handle.replica.read(has_store))
     }
 
     pub(super) async fn remove_store(
@@ -355,29 +341,13 @@ fn has_original(state: &State, states: &[v1::StoredBackup]) -> bool {
     cluster.is_some_and(|cluster| states.iter().any(|one| one.owner == cluster.id.to_string()))
 }
 
-/// Warns of what the store will not get.
-fn of_new_store(state: &State, store: &BackupStore) -> BTreeSet<String> {
+/// Warns of a store that gets no scheduled backups yet.
+fn of_inherited_store(store: &BackupStore) -> Option<String> {
     let name = &store.name;
-    if store.is_inherited {
-        return BTreeSet::from([format!(
+    store.is_inherited.then(|| {
+        format!(
             "this cluster was restored, and store {name} has backups of its original; it gets no \
              scheduled ones until you run `muster backup-store update --replace-original {name}`"
-        )]);
-    }
-    state
-        .services()
-        .filter_map(|service| unsaved_image(&service.spec))
-        .collect()
-}
-
-/// Warns of an image that only the engines have.
-fn unsaved_image(spec: &ServiceSpec) -> Option<String> {
-    let container = &spec.task.container;
-    matches!(container.pin, Some(ImagePin::LocalId(_))).then(|| {
-        format!(
-            "image {0} is only on the hosts, so no backup has it; run `muster image push {0}` and \
-             deploy again, or keep its archive",
-            container.image
         )
     })
 }

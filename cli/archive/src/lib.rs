@@ -17,25 +17,27 @@ const DOCUMENT_BYTES_MAX: u64 = 8 << 20;
 const DOCUMENTS_MAX: usize = 256;
 /// Containerd notes under this prefix the registries that an image was pulled from or pushed to.
 const SOURCE_ANNOTATION: &str = "containerd.io/distribution.source.";
+/// Level 1 of zlib-rs makes data that is compressed already larger.
+const COMPRESSION: flate2::Compression = flate2::Compression::new(2);
 const GZIP: &[u8] = b"\x1f\x8b";
 const ZSTD: &[u8] = b"\x28\xb5\x2f\xfd";
 
 /// A file of an archive. All of them share one offset, so only one is read at a time.
 #[derive(Clone, Debug)]
-pub(crate) struct ArchivedFile {
+pub struct ArchivedFile {
     archive: Arc<File>,
     position: u64,
-    pub(crate) size: u64,
+    pub size: u64,
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct LocalImage {
-    pub(crate) variants: Vec<v1::ImageVariant>,
-    pub(crate) blobs: BTreeMap<String, ArchivedFile>,
+pub struct LocalImage {
+    pub variants: Vec<v1::ImageVariant>,
+    pub blobs: BTreeMap<String, ArchivedFile>,
     /// The digests of its configurations, manifests and indexes. Image stores differ in which of them is the id.
-    pub(crate) ids: BTreeSet<String>,
+    pub ids: BTreeSet<String>,
     /// The archive says that a registry has the image.
-    pub(crate) is_in_registry: bool,
+    pub is_in_registry: bool,
 }
 
 /// What the indexes of an archive say about an image.
@@ -56,14 +58,22 @@ struct ListedImage {
 struct ArchiveIndex(BTreeMap<String, ArchivedFile>);
 
 impl ArchivedFile {
-    pub(crate) fn open(&self) -> io::Result<impl Read + use<>> {
+    pub fn open(&self) -> io::Result<impl Read + use<>> {
         let mut file = Arc::clone(&self.archive);
         file.seek(SeekFrom::Start(self.position))?;
         Ok(file.take(self.size))
     }
 }
 
-pub(crate) fn decompressed<'a>(input: impl Read + 'a) -> io::Result<Box<dyn Read + 'a>> {
+/// Returns a file of an archive as a blob of the cluster, whatever its compression was.
+pub fn as_blob<'a>(input: impl Read + 'a) -> io::Result<impl Read + 'a> {
+    Ok(flate2::read::GzEncoder::new(
+        decompressed(input)?,
+        COMPRESSION,
+    ))
+}
+
+fn decompressed<'a>(input: impl Read + 'a) -> io::Result<Box<dyn Read + 'a>> {
     let mut input = BufReader::with_capacity(CHUNK_BYTES, input);
     Ok(match input.fill_buf()? {
         start if start.starts_with(GZIP) => Box::new(flate2::bufread::MultiGzDecoder::new(input)),
@@ -245,12 +255,13 @@ impl ArchiveIndex {
 
 impl LocalImage {
     /// Returns the digests of its configurations, by which the cluster knows an image.
-    pub(crate) fn configs(&self) -> Vec<String> {
+    #[must_use]
+    pub fn configs(&self) -> Vec<String> {
         self.variants.iter().map(|one| one.config.clone()).collect()
     }
 
     /// Adds the platforms of the archive's only image, or of the one with this name.
-    pub(crate) fn add(&mut self, archive: File, name: &str) -> io::Result<()> {
+    pub fn add(&mut self, archive: File, name: &str) -> io::Result<()> {
         let index = ArchiveIndex::read(archive)?;
         let (named, others): (Vec<_>, _) = index.images()?.into_iter().partition(|image| {
             image
@@ -319,10 +330,7 @@ mod tests {
             ("docker-28-containerd-platforms", "amd64 arm64", false),
             ("docker-28-containerd-pulled", "amd64", true),
         ] {
-            let path = format!(
-                "{}/src/image/archive/{tool}.tar.gz",
-                env!("CARGO_MANIFEST_DIR")
-            );
+            let path = format!("{}/samples/{tool}.tar.gz", env!("CARGO_MANIFEST_DIR"));
             let mut image = LocalImage::default();
             let added = image.add(File::open(path).unwrap(), "app:1");
             added.unwrap_or_else(|error| panic!("{tool}: {error}"));

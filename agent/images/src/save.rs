@@ -1,0 +1,67 @@
+//! Writes an image as an archive of `docker save`.
+//!
+//! The store keeps the files of layers, not their archives. The new archives have other digests, so the image in the
+//! result has the same files and settings, and another id.
+
+use std::{
+    fs::File,
+    io::{self, BufWriter, ErrorKind, Write},
+};
+
+use serde_json::{Value, json};
+use tar::{Builder, Header};
+
+use crate::{Image, Store, digest::Digester, directory::export_layer};
+
+const BUFFER_BYTES: usize = 256 << 10;
+
+struct DigestWriter<W>(W, Digester);
+
+impl<W: Write> Write for DigestWriter<W> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let written = self.0.write(bytes)?;
+        self.1.update(&bytes[..written]);
+        Ok(written)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.0.flush()
+    }
+}
+
+fn header(size: usize) -> Header {
+    let mut header = Header::new_gnu();
+    header.set_size(size as u64);
+    header.set_mode(0o644);
+    header
+}
+
+impl Store {
+    /// Writes the image without a name. Blocks.
+    ///
+    /// # Errors
+    /// If a file cannot be read or written, or if the image is removed meanwhile.
+    pub fn save(&self, image: &Image, output: File) -> io::Result<()> {
+        let mut config: Value = serde_json::from_slice(&self.config(&image.id)?)?;
+        let mut archive = Builder::new(BufWriter::with_capacity(BUFFER_BYTES, output));
+        let (mut paths, mut diff_ids) = (Vec::new(), Vec::new());
+        for layer in image.layers.iter().rev() {
+            let (path, mut header) = (format!("{layer}.tar"), header(0));
+            let mut entry =
+                DigestWriter(archive.append_writer(&mut header, &path)?, Digester::new());
+            export_layer(&self.layers().join(layer), &mut entry)?;
+            entry.0.finish()?;
+            paths.push(path);
+            diff_ids.push(entry.1.finish());
+        }
+        // A layer loses its name before its files.
+        self.find(&image.id).ok_or(ErrorKind::NotFound)?;
+        config["rootfs"] = json!({"type": "layers", "diff_ids": diff_ids});
+        let manifest = json!([{"Config": "config.json", "Layers": paths}]);
+        for (path, document) in [("config.json", config), ("manifest.json", manifest)] {
+            let text = document.to_string();
+            archive.append_data(&mut header(text.len()), path, text.as_bytes())?;
+        }
+        archive.into_inner()?.flush()
+    }
+}
