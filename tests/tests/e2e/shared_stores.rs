@@ -354,7 +354,11 @@ fn the_backup_of_another_cluster_is_not_the_last_one_of_a_restored_volume() {
     lab.cluster[1].ok(&["leave", "--force"]);
     lab.hosts.cut(1);
     let restore = format!("restore --force --key-file {state}.key {state}");
-    says(run(&lab.cluster[1], &restore), true, "earlier data");
+    says(
+        run(&lab.cluster[1], &restore),
+        true,
+        "every node has reported",
+    );
     lab.cluster[1].note_cluster();
     let until = |line: &str| wait::until(line, || run(&lab.cluster[1], line));
     until(&format!("node rm --force {}", lab.cluster[0].node_id()));
