@@ -41,7 +41,7 @@ const EVERYDAY_WORDS: &[(&str, &str)] = &[
 
 /// Tests whose delay is the subject of the test, with the reason.
 const DELAYS: &[(&str, &str)] = &[(
-    "cli/daemon/src/port/tests/members.rs",
+    "cli/daemon/src/transport/port/tests/members.rs",
     "bytes must outlast a slow reader",
 )];
 

@@ -8,7 +8,6 @@
 mod clock;
 mod disk;
 mod nodes;
-pub(crate) mod probe;
 
 use std::{
     net::{SocketAddr, TcpListener},
@@ -29,12 +28,11 @@ use tokio::time::timeout;
 use tonic::{Request, Response, Status};
 
 use crate::{
-    data_dir,
     engine::{self, ChoiceReason, EngineKind, HostSetup},
-    host::{Host, locking::LOCKED},
-    membership::Membership,
-    record::{Phase, Record},
+    host::{Host, locking::LOCKED, membership::Membership},
+    identity::record::{Phase, Record},
     settings::Engine,
+    storage::data_dir,
 };
 
 /// Maximum time for one check of the host itself, and the same for `init` and `join`.

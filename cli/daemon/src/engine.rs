@@ -22,9 +22,10 @@ use tokio::sync::Mutex;
 use tracing::{info, warn};
 
 pub(super) use choice::{Choice, ChoiceReason, EngineKind, choose, named, recorded, resume};
+pub use processes::INGRESS_PROCESS;
 pub(super) use processes::{guard, ingress, network};
 
-use super::{data_dir, settings::Settings};
+use crate::{settings::Settings, storage::data_dir};
 
 /// Everything that an executor needs to know about this host.
 #[derive(Clone, Debug)]

@@ -3,7 +3,9 @@
 
 mod engine_view;
 pub(super) mod locking;
+pub(crate) mod membership;
 mod membership_view;
+pub(crate) mod renewal;
 mod setup;
 mod teardown;
 
@@ -28,21 +30,20 @@ use tokio::{
 
 pub(super) use membership_view::MembershipView;
 
-use super::{
-    advertise,
-    data_dir::DataDir,
+use crate::{
     engine,
-    force::Force,
-    join::{self, JoinArgs},
-    leave,
-    member::{Member, MemberEnvironment},
-    membership::Membership,
-    quorum,
-    record::{Phase, Record},
-    recover,
+    host::membership::Membership,
+    identity::record::{Phase, Record},
+    member::{Member, MemberEnvironment, recover},
     settings::Settings,
+    storage::data_dir::DataDir,
+    transitions::{
+        force::Force,
+        join::{self, JoinArgs},
+        leave, quorum,
+    },
+    transport::{advertise, port, proxy::ManagerProxy},
 };
-use crate::proxy::ManagerProxy;
 
 /// Capacity of the failure queue. Further failures at the same time add no information.
 const FAILURES_MAX: usize = 4;
@@ -156,8 +157,7 @@ impl Host {
 
     async fn resume_member(&self, record: Record) -> anyhow::Result<Member> {
         let record = self.with_engine(recover::finish(&self.data_dir, record)?)?;
-        let listener =
-            crate::port::listen_again(self.settings.listen_addr, self.data_dir.agent()).await?;
+        let listener = port::listen_again(self.settings.listen_addr, self.data_dir.agent()).await?;
         let record = self.with_present_address(record, &listener).await?;
         self.start(record, Beginning::Again, listener).await
     }
@@ -339,7 +339,7 @@ impl Host {
         let wish = JoinArgs::read(request)?;
         let advertise_addr = self.advertise(&request.advertise_addr)?;
         let dir = self.data_dir.member();
-        let listener = join::listen(self.settings.listen_addr).await?;
+        let listener = port::listen(self.settings.listen_addr).await?;
         let newcomer = Record {
             engine: Some(engine::choose(&self.settings).await),
             ..join::newcomer(earlier.as_ref(), &wish, advertise_addr)?
@@ -390,7 +390,7 @@ impl Host {
     /// Returns the address that this host will advertise, and the listener behind it.
     async fn listen(&self, requested: &str) -> anyhow::Result<(String, TcpListener)> {
         let address = self.advertise(requested)?;
-        let listener = join::listen(self.settings.listen_addr).await?;
+        let listener = port::listen(self.settings.listen_addr).await?;
         advertise::check(&address, &listener).await?;
         Ok((address, listener))
     }

@@ -4,54 +4,19 @@
 //! This module is wiring: it defines which parts exist, in which order they start and stop, and
 //! where their files are. The behavior of each part is in its own module.
 
-mod access;
-mod advertise;
-mod api_sockets;
+mod api;
 mod clock;
-mod cluster_images;
-mod component;
-mod containers;
-mod data_dir;
-mod dial;
-mod docker_api;
-#[cfg(test)]
-mod docker_api_cluster;
-#[cfg(test)]
-mod docker_api_objects;
 pub mod doctor;
 mod engine;
-mod files;
-mod force;
-pub mod guard;
 mod host;
-mod host_engine;
-mod images;
-pub mod ingress;
-mod join;
-mod leave;
-mod local;
-mod local_user;
+mod identity;
 mod logging;
-mod manager_addresses;
-mod managers;
 mod member;
-mod membership;
-mod metrics;
-pub mod network;
-mod port;
-mod preflight;
-mod proxy;
-mod quorum;
-mod record;
-mod recover;
-mod relayed;
-mod renewal;
-mod restore;
-mod router;
+pub mod processes;
 pub mod settings;
-pub mod shutdown;
-mod socket;
-mod stored_identity;
+mod storage;
+mod transitions;
+mod transport;
 
 use muster_proto::v1::{
     cluster_images_server::ClusterImagesServer, image_data_server::ImageDataServer,
@@ -72,8 +37,10 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tonic::transport::Server;
 
-use host::Host;
+use api::{docker_api, host_engine, images, local, local_user};
+use host::{Host, renewal};
 pub use settings::Settings;
+use transport::{api_sockets, proxy, socket};
 
 /// Runs until SIGTERM, SIGINT or the failure of an essential part. Containers keep running in each
 /// case.

@@ -3,7 +3,7 @@
 use anyhow::Context;
 use tracing_subscriber::{EnvFilter, fmt};
 
-use super::settings::{LogFormat, Settings};
+use crate::settings::{LogFormat, Settings};
 
 pub(super) fn init(settings: &Settings) -> anyhow::Result<()> {
     let filter = match (&settings.log_level, std::env::var("RUST_LOG")) {

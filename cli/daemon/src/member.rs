@@ -6,8 +6,15 @@
 //! the daemon exits so that the host never runs only half of its parts.
 
 mod agent;
+pub(crate) mod cluster_images;
+pub(crate) mod component;
+pub(crate) mod containers;
 mod environment;
 mod manager;
+pub(crate) mod preflight;
+pub(crate) mod probe;
+pub(crate) mod recover;
+pub(crate) mod router;
 
 use std::{sync::Arc, time::Duration};
 
@@ -26,20 +33,21 @@ use tower::util::BoxCloneSyncService;
 
 pub(super) use self::environment::{MemberEnvironment, hostname};
 use self::manager::{heal, open, run_until_shutdown, services};
-use super::{
-    access::AccessGateway,
-    advertise,
-    data_dir::{DataDir, remove},
-    managers::Managers,
-    port::{self, Port, RelayTarget},
-    preflight::LocalHost,
-    record::{Lock, Record},
-    recover,
-};
-use crate::cluster_images::NodeImageStore;
 use crate::{
-    component::Component, containers::Containers, manager_addresses::ManagerAddresses,
-    proxy::ManagerProxy, router::Router,
+    identity::record::{Lock, Record},
+    member::{
+        cluster_images::NodeImageStore, component::Component, containers::Containers,
+        preflight::LocalHost, router::Router,
+    },
+    storage::data_dir::{DataDir, remove},
+    transport::{
+        access::AccessGateway,
+        advertise,
+        manager_addresses::ManagerAddresses,
+        managers::Managers,
+        port::{self, Port, RelayTarget},
+        proxy::ManagerProxy,
+    },
 };
 
 /// Maximum time that a stopping leader spends on transferring its leadership.
@@ -354,7 +362,9 @@ impl Member {
         );
         let part = Component::run("manager", &self.environment.failures, |shutdown| {
             let gateway = Arc::clone(&gateway);
-            let images = handle.images(Arc::new(crate::dial::TlsDialer::new(self.keeper.clone())));
+            let images = handle.images(Arc::new(crate::transport::dial::TlsDialer::new(
+                self.keeper.clone(),
+            )));
             async move {
                 tokio::select! {
                     exited = run_until_shutdown(manager, proxy, shutdown) => exited,

@@ -1,11 +1,17 @@
 //! The daemon's settings, which the command line reads from its flags.
 
 use std::{
+    convert::Infallible,
     net::{IpAddr, SocketAddr},
     path::PathBuf,
 };
 
 use muster_types::election_timeout::ElectionTimeout;
+use tonic::body::Body;
+
+/// The manager's gRPC services or the dashboard, boxed because their types are internal details.
+pub type HttpService =
+    tower::util::BoxCloneSyncService<http::Request<Body>, http::Response<Body>, Infallible>;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LogFormat {
@@ -55,7 +61,7 @@ pub struct Settings {
     /// Commit that the binary was built from.
     pub commit: Option<&'static str>,
     /// Creates the service for the pages at the access host. Each request has a service for RPCs among its extensions.
-    pub dashboard: Option<fn() -> crate::proxy::Inner>,
+    pub dashboard: Option<fn() -> HttpService>,
 }
 
 impl Settings {

@@ -16,7 +16,8 @@ use muster_cli::{
     standalone::{self, StandaloneCommands, daemon::EngineChoice},
 };
 use muster_daemon::{
-    doctor, guard, network,
+    doctor,
+    processes::{guard, ingress, network, shutdown},
     settings::{Engine, LogFormat, Settings},
 };
 use muster_proto::v1;
@@ -33,7 +34,7 @@ pub fn main(commit: Option<&'static str>) -> ExitCode {
         Some(muster_engine::PROCESS) => return muster_engine::main(args),
         Some(muster_images::PROCESS) => return muster_images::main(args),
         Some(muster_volumes::PROCESS) => return muster_volumes::main(),
-        Some(muster_daemon::ingress::PROCESS) => return muster_daemon::ingress::main(args),
+        Some(ingress::PROCESS) => return ingress::main(args),
         Some(_) | None => {}
     }
     let built = BuiltinProcesses { commit };
@@ -73,7 +74,7 @@ impl StandaloneCommands for BuiltinProcesses {
     }
 
     fn prepare_shutdown(&self, args: standalone::daemon::Args) -> Result<u32, Error> {
-        muster_daemon::shutdown::run(&settings(args, self.commit)).map_err(failed)
+        shutdown::run(&settings(args, self.commit)).map_err(failed)
     }
 
     fn examine(

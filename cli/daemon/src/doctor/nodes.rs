@@ -20,8 +20,8 @@ use tokio::{
 };
 use tonic::{Code, Status};
 
-use super::{clock, finding, probe};
-use crate::membership::Membership;
+use super::{clock, finding};
+use crate::{host::membership::Membership, member::probe};
 
 /// Timeout for each step with a node, and the same for `init` and `join`.
 const STEP_MAX: Duration = Duration::from_secs(4);
@@ -248,7 +248,7 @@ fn failed(status: &Status) -> Outcome {
         Some(DialError::Unreachable { source, .. }) => Outcome::Unreachable(source.to_string()),
         Some(error) => Outcome::Rejected(error.to_string()),
         None if status.code() == Code::Unimplemented => Outcome::Connected,
-        None => Outcome::Rejected(crate::managers::said(status)),
+        None => Outcome::Rejected(crate::transport::managers::said(status)),
     }
 }
 

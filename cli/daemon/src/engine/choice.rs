@@ -12,8 +12,8 @@ use tracing::warn;
 
 use super::nobody;
 use crate::{
-    data_dir,
     settings::{Engine, Settings},
+    storage::data_dir,
 };
 
 /// An engine that can run the containers of this host.

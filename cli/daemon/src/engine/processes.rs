@@ -7,6 +7,9 @@ use muster_agent::{GuardCommand, NetworkCommand, executor::Identity};
 
 use super::{EngineKind, HostSetup};
 
+/// The first argument of the ingress process.
+pub const INGRESS_PROCESS: &str = "ingress-process";
+
 /// Returns the command that starts the network process. Simulated containers have no networks. The
 /// process gets the node's key, which may be locked on the disk.
 pub(crate) fn network(kind: EngineKind, data_dir: &Path, key: &str) -> Option<NetworkCommand> {
@@ -28,7 +31,7 @@ pub(crate) fn network(kind: EngineKind, data_dir: &Path, key: &str) -> Option<Ne
 /// ports need not outlive it.
 pub(crate) fn ingress(kind: EngineKind, data_dir: &Path, key: &str) -> Option<NetworkCommand> {
     network(kind, data_dir, key).map(|command| NetworkCommand {
-        args: vec![crate::ingress::PROCESS.into(), data_dir.into()],
+        args: vec![INGRESS_PROCESS.into(), data_dir.into()],
         ..command
     })
 }

@@ -8,8 +8,8 @@ use muster_types::{node::Role, registry::RegistryCredentials};
 use super::Host;
 use crate::{
     engine::{self, ChoiceReason, EngineKind},
-    membership::Membership,
-    record::{Phase, Record},
+    host::membership::Membership,
+    identity::record::{Phase, Record},
 };
 
 /// The engine that this host uses.

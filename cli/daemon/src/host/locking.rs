@@ -14,7 +14,7 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use super::Host;
-use crate::record::{Lock, Record};
+use crate::identity::record::{Lock, Record};
 
 /// Response of a locked manager.
 pub(crate) const LOCKED: &str = "this manager is locked; run `muster unlock` here and type the unlock key, which a \

@@ -6,9 +6,9 @@ use muster_manager::{ca::Credentials, raft::peer_authorization::Dismissal};
 use muster_types::{node::NodeOrders, version::RaftId};
 use tokio::sync::watch;
 
-use super::{
-    super::{containers::Containers, managers::Managers, record::Record},
-    Host,
+use super::Host;
+use crate::{
+    identity::record::Record, member::containers::Containers, transport::managers::Managers,
 };
 
 /// Snapshot of the membership for one decision.

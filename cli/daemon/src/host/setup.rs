@@ -19,9 +19,9 @@ use super::{Force, Host};
 use crate::{
     clock::now,
     engine,
+    identity::record::{Identity, Lock, Phase, Record, Store, hex},
     member::Member,
-    record::{Identity, Lock, Phase, Record, Store, hex},
-    restore,
+    transitions::restore,
 };
 
 impl Host {

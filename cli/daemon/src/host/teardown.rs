@@ -4,10 +4,10 @@ use anyhow::bail;
 
 use super::{Force, Host, LeaveOutcome};
 use crate::{
-    leave,
-    manager_addresses::ManagerAddresses,
+    identity::record::{Phase, Record},
     member::{self, Member},
-    record::{Phase, Record},
+    transitions::leave,
+    transport::manager_addresses::ManagerAddresses,
 };
 
 impl Host {

@@ -18,9 +18,9 @@ use tonic::Request;
 
 use super::*;
 use crate::{
-    local::Service,
-    manager_addresses::ManagerAddresses,
-    record::{Lock, WrongKey},
+    api::local::Service,
+    identity::record::{Lock, WrongKey},
+    transport::manager_addresses::ManagerAddresses,
 };
 
 /// Much longer than it takes to acquire a free lock.
@@ -296,7 +296,7 @@ async fn a_daemon_with_another_engine_leaves_the_membership_alone() {
     host.init("", false).await.unwrap();
     drop(host.stop().await);
     drop(host);
-    let path = crate::data_dir::member(dir.path());
+    let path = crate::storage::data_dir::member(dir.path());
     let record = Record::read(&path).unwrap().unwrap();
     let has_containers = Record {
         engine: Some(engine::Choice {

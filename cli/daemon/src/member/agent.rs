@@ -12,11 +12,10 @@ use tokio::net::TcpListener;
 
 use super::environment::{MemberEnvironment, hostname};
 use crate::{
-    containers::Containers,
-    dial::TlsDialer,
     engine::{self, HostSetup},
-    manager_addresses::ManagerAddresses,
-    record::Record,
+    identity::record::Record,
+    member::containers::Containers,
+    transport::{dial::TlsDialer, manager_addresses::ManagerAddresses},
 };
 
 pub(super) async fn open(
@@ -75,7 +74,7 @@ fn config(
         guard: engine::guard(engine, &HostSetup::of(settings), identity),
         network: engine::network(engine, data_dir.path(), &record.identity.key),
         files: muster_agent::files_dir(identity.node_id),
-        api_sockets: crate::api_sockets::of_containers(settings),
+        api_sockets: crate::transport::api_sockets::of_containers(settings),
         ingress_ip: settings.ingress_ip(),
         ingress_process: engine::ingress(engine, data_dir.path(), &record.identity.key).map(
             |command| process::Config {

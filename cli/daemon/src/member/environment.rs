@@ -5,7 +5,7 @@ use std::sync::Arc;
 use muster_agent::executor::Executor;
 use tokio::sync::mpsc;
 
-use crate::{data_dir::DataDir, proxy::ManagerProxy, settings::Settings};
+use crate::{settings::Settings, storage::data_dir::DataDir, transport::proxy::ManagerProxy};
 
 /// Everything that a member needs to start.
 #[derive(Clone, Debug)]

@@ -17,11 +17,11 @@ use tower::util::BoxCloneSyncService;
 use super::environment::MemberEnvironment;
 use crate::{
     clock::now,
-    data_dir::remove,
-    dial::TlsDialer,
-    preflight::LocalHost,
-    proxy::{Inner, ManagerProxy},
-    record::{Record, Store},
+    identity::record::{Record, Store},
+    member::preflight::LocalHost,
+    settings::HttpService,
+    storage::data_dir::remove,
+    transport::{dial::TlsDialer, proxy::ManagerProxy},
 };
 
 /// Maximum time that a manager may spend on reading its state from disk before it signs its own
@@ -87,7 +87,7 @@ pub(super) async fn run_until_shutdown(
 
 /// Returns the services of the manager. The authorization table limits the callers of each service.
 /// Requests that only the leader can carry out are forwarded to the leader.
-pub(super) fn services(manager: &muster_manager::Handle, keeper: &IdentityKeeper) -> Inner {
+pub(super) fn services(manager: &muster_manager::Handle, keeper: &IdentityKeeper) -> HttpService {
     let connect: Arc<dyn Connect> = Arc::new(TlsDialer::new(keeper.clone()));
     let auditor = manager.auditor(Arc::clone(&connect));
     let (images, blobs) = manager.images(Arc::clone(&connect)).servers();

@@ -1,0 +1,4 @@
+//! Tests of Docker's API against daemons that simulate their containers.
+
+mod cluster;
+mod objects;

@@ -1,0 +1,6 @@
+//! Entry points of the processes that run beside the daemon.
+
+pub mod guard;
+pub mod ingress;
+pub mod network;
+pub mod shutdown;
