@@ -1,26 +1,28 @@
 //! Parses the whole command line and passes each command to its module.
 
-use crate::volume;
+mod completion;
+pub(crate) mod help;
+pub(crate) mod usage;
+
 use std::ffi::OsString;
 
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand, error::ErrorKind};
 use futures_util::FutureExt;
 
+use self::{help::HelpLength, usage::line::CommandLine};
 use crate::{
-    audit, backup, ca, cert, cluster, completion,
+    commands::{
+        audit, backup, ca, cert, cluster, contexts, dial_stdio, events, exec, file, image, import,
+        job, join_token, local, network, node, notify, rebalance, registry, route, service, stack,
+        standalone::{self, StandaloneCommands},
+        stats, status, token, unlock_key, volume,
+    },
     connect::Host,
     context::Context,
-    contexts, dial_stdio,
     environment::CommandEnvironment,
     error::Error,
-    events, exec, file, flags,
-    help::{self, HelpLength},
-    image, import, job, join_token, local, network, node, notify,
+    flags,
     out::Out,
-    rebalance, registry, route, service, stack,
-    standalone::{self, StandaloneCommands},
-    stats, status, token, unlock_key,
-    usage::{self, line::CommandLine},
 };
 
 #[derive(Debug, Parser)]

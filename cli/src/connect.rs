@@ -1,9 +1,11 @@
 //! Connects to a daemon, by its socket, by ssh or with a token, and creates the clients. Only this module knows how to
 //! reach a daemon, and how to report that there is none.
 
+pub(crate) mod context_file;
 mod dial;
 mod host;
 mod remote;
+pub(crate) mod retry;
 mod retrying;
 mod tls;
 
@@ -11,7 +13,7 @@ use muster_proto::v1::{
     self, routes_client::RoutesClient, stacks_client::StacksClient,
     volume_data_client::VolumeDataClient, volumes_client::VolumesClient,
 };
-use std::{convert::Infallible, error::Error as StdError, io, time::Duration};
+use std::{convert::Infallible, io, time::Duration};
 
 use muster_proto::v1::{
     containers_client::ContainersClient, control_client::ControlClient,
@@ -23,12 +25,11 @@ use tonic::{
     transport::{Channel, Endpoint},
 };
 
-use crate::error::Error;
+use crate::error::{Error, cause};
 use dial::{DIAL_TIMEOUTS, DialError};
 
 pub use host::{Host, socket};
 use muster_proto::access_token::Bearer;
-pub(crate) use remote::NoManager;
 pub use retrying::RetryingChannel;
 use tonic::body::Body;
 use tower::{BoxError, ServiceExt, util::BoxCloneSyncService};
@@ -268,11 +269,4 @@ fn unreachable(host: &Host, cause: Option<&DialError>) -> Error {
         ),
     };
     Error::Failed(text)
-}
-
-pub(crate) fn cause<'a, T: StdError + 'static>(
-    error: &'a (dyn StdError + 'static),
-) -> Option<&'a T> {
-    std::iter::successors(Some(error), |&error| error.source())
-        .find_map(|error| error.downcast_ref())
 }

@@ -1,6 +1,8 @@
 //! The environment of a command besides its arguments: the clock, environment variables, files,
 //! and replies that the user types. A small trait lets tests choose them.
 
+pub mod terminal;
+
 use std::{
     fmt, fs,
     io::{self, IsTerminal as _, Read as _, Write as _},
@@ -11,7 +13,7 @@ use std::{
 
 use muster_types::time::Timestamp;
 
-use crate::terminal::{self, Echo};
+use self::terminal::Echo;
 
 pub trait CommandEnvironment: fmt::Debug {
     /// Returns the time for ages and relative times in the output. No decision of the cluster

@@ -1,7 +1,7 @@
 //! The ways in which a command fails, and their exit codes. Every text has one sentence about what
 //! happened and one about what to do next. Debug formatting is never printed.
 
-use std::io;
+use std::{error::Error as StdError, io};
 
 use tonic::{Code, Status};
 
@@ -83,7 +83,7 @@ impl Error {
 /// Returns the sentence to show for a status. Statuses from the daemon contain one, and those that
 /// tonic creates itself do not.
 fn sentence(status: &Status) -> String {
-    if let Some(why) = crate::connect::cause::<crate::connect::NoManager>(status) {
+    if let Some(why) = cause::<NoManager>(status) {
         return why.to_string();
     }
     let text = status.message();
@@ -136,6 +136,19 @@ impl From<io::Error> for Error {
             )),
         }
     }
+}
+
+/// The reason for each manager that was tried.
+#[derive(Debug, thiserror::Error)]
+#[error("{}{}", if .0.len() > 1 { "no manager can be reached:\n  " } else { "" }, .0.join("\n  "))]
+pub(crate) struct NoManager(pub(crate) Vec<String>);
+
+/// Returns the first error of this type in the chain of sources.
+pub(crate) fn cause<'a, T: StdError + 'static>(
+    error: &'a (dyn StdError + 'static),
+) -> Option<&'a T> {
+    std::iter::successors(Some(error), |&error| error.source())
+        .find_map(|error| error.downcast_ref())
 }
 
 #[cfg(test)]

@@ -5,6 +5,8 @@
 //! - Numbers that begin with a minus reach the parser, which explains the mistake.
 //! - URLs are rejected as paths.
 
+pub mod inspect;
+
 use std::{any::TypeId, fmt::Display, ops::RangeInclusive, path::PathBuf};
 
 use clap::{

@@ -12,7 +12,7 @@ pub mod service;
 pub mod task;
 
 pub use cluster::Cluster;
-pub use file::File;
+pub use file::{File, FileDetails};
 pub use network::Network;
 pub use node::{ManagerStatus, Node};
 pub use service::Service;

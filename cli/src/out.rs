@@ -1,6 +1,8 @@
 //! The only place that commands write to. Results go to stdout. Progress, warnings and errors go to
 //! stderr, so `id=$(muster service create …)` gets only the id.
 
+pub mod live;
+
 use std::{
     fmt,
     io::{self, IsTerminal, Write},
@@ -12,7 +14,7 @@ use muster_types::lock::MutexExt;
 
 use crate::{
     error::Error,
-    live::{LiveDisplay, TerminalSize},
+    out::live::{LiveDisplay, TerminalSize},
 };
 
 /// Kind of stderr, which decides how progress is shown.

@@ -1,6 +1,5 @@
 //! Sends a file to the daemon as a stream of messages, and shows the progress.
 
-use crate::out::Screen;
 use std::{
     io::{self, Read},
     path::Path,
@@ -18,7 +17,11 @@ use tokio::{
 };
 use tokio_stream::wrappers::ReceiverStream;
 
-use crate::{environment::InputFile, image::progress::Progress, out::Out};
+use crate::{
+    environment::InputFile,
+    format::progress::Progress,
+    out::{Out, Screen},
+};
 
 /// Size of the parts in which the file is sent, and number of parts that wait for the daemon.
 const PART_BYTES: usize = 256 << 10;

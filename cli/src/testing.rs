@@ -19,11 +19,10 @@ use std::{
 use muster_types::time::Timestamp;
 
 use crate::{
+    commands::standalone::{self, StandaloneCommands},
     connect::Host,
-    environment::{CommandEnvironment, InputFile, ProcessOutput},
+    environment::{CommandEnvironment, InputFile, ProcessOutput, terminal::Echo},
     error::Error,
-    standalone::{self, StandaloneCommands},
-    terminal::Echo,
 };
 
 /// 2026-11-22T00:00:00Z.

@@ -3,6 +3,7 @@
 //! (probes of the agent, pins, evidence) are added. Unset fields are null here and are left out
 //! when printed.
 
+pub mod closed_ports;
 pub mod cluster;
 pub mod file;
 pub mod network;

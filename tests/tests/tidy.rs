@@ -255,6 +255,46 @@ const MANAGER_LAYERS: &[&str] = &[
     "manager",
 ];
 
+/// The same for `cli/daemon/src`.
+const DAEMON_LAYERS: &[&str] = &[
+    "settings",
+    "Settings",
+    "logging",
+    "clock",
+    "storage",
+    "engine",
+    "identity",
+    "transport",
+    "member",
+    "transitions",
+    "host",
+    "doctor",
+    "api",
+    "processes",
+];
+
+/// The same for `cli/src`.
+const CLI_LAYERS: &[&str] = &[
+    "error",
+    "out",
+    "format",
+    "object",
+    "environment",
+    "connect",
+    "flags",
+    "view",
+    "wait",
+    "task_name",
+    "spec",
+    "context",
+    "sending",
+    "preview",
+    "filter",
+    "commands",
+    "app",
+    "testing",
+];
+
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR"))
         .parent()
@@ -725,14 +765,18 @@ fn a_layer_may_only_use_itself_and_those_below() {
 }
 
 #[test]
-fn the_modules_of_the_manager_depend_one_way() {
+fn the_modules_of_manager_daemon_and_commands_depend_one_way() {
+    let crates = [
+        ("manager/src/", MANAGER_LAYERS),
+        ("cli/daemon/src/", DAEMON_LAYERS),
+        ("cli/src/", CLI_LAYERS),
+    ];
     let mut problems = Vec::new();
     for (path, text) in files(".rs").iter().filter(|(path, _)| !is_test(path)) {
-        if let Some(path) = path
-            .strip_prefix("manager/src/")
-            .filter(|path| *path != "lib.rs")
-        {
-            problems.extend(layer_violations(MANAGER_LAYERS, path, text));
+        for (sources, layers) in crates {
+            if let Some(path) = path.strip_prefix(sources).filter(|path| *path != "lib.rs") {
+                problems.extend(layer_violations(layers, path, text));
+            }
         }
     }
     verdict(problems);

@@ -3,11 +3,11 @@
 use std::process::ExitCode;
 
 use muster_cli::{
+    commands::standalone::{self, StandaloneCommands},
     connect::Host,
     environment::ProcessEnvironment,
     error::Error,
     out::Out,
-    standalone::{self, StandaloneCommands},
 };
 
 fn main() -> ExitCode {

@@ -1,7 +1,7 @@
 //! The buttons. Each has a confirmation that shows its command, and makes the calls of that command.
 
 use maud::{Markup, html};
-use muster_cli::{connect::Daemon, error::Error, service::update::PreparedUpdate};
+use muster_cli::{commands::service::update::PreparedUpdate, connect::Daemon, error::Error};
 use muster_proto::{rights::Rpc, v1};
 use muster_types::{service::Mode, show::shell_word};
 use serde::{Deserialize, Serialize};

@@ -10,7 +10,9 @@ use std::{
 
 use hyper::{body::Incoming, server::conn::http1, service::service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
-use muster_cli::{connect::Daemon, context::Context, error::Error, standalone::dashboard::Args};
+use muster_cli::{
+    commands::standalone::dashboard::Args, connect::Daemon, context::Context, error::Error,
+};
 use muster_proto::{access_token::AccessSecret, v1};
 use tokio::{net::TcpListener, sync::mpsc, task::JoinSet};
 use tonic::body::Body;
@@ -122,7 +124,8 @@ async fn serve(daemon: Daemon, args: &Args, context: &mut Context<'_>) -> Result
     );
     let sessions = Arc::new(LocalSessions::new(
         daemon,
-        Some(muster_cli::contexts::name_of(&context.host)).filter(|name| name != "default"),
+        Some(muster_cli::commands::contexts::name_of(&context.host))
+            .filter(|name| name != "default"),
     ));
     let (service, mut connections) = (
         server::service(Sessions::Local(Arc::clone(&sessions))),

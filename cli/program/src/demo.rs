@@ -25,7 +25,7 @@ mod script;
 mod steps;
 mod writer;
 
-use muster_cli::{connect::Host, standalone::demo::Args};
+use muster_cli::{commands::standalone::demo::Args, connect::Host};
 use tokio::signal::unix::{SignalKind, signal};
 
 use cluster::Cluster;

@@ -8,12 +8,14 @@ use std::process::ExitCode;
 
 use futures_util::{FutureExt, future::BoxFuture};
 use muster_cli::{
+    commands::{
+        local::doctor::DaemonOptions,
+        standalone::{self, StandaloneCommands, daemon::EngineChoice},
+    },
     connect::Host,
     environment::ProcessEnvironment,
     error::Error,
-    local::doctor::DaemonOptions,
     out::Out,
-    standalone::{self, StandaloneCommands, daemon::EngineChoice},
 };
 use muster_daemon::{
     doctor,

@@ -12,7 +12,7 @@ use muster_types::parse;
 
 use super::Daemon;
 use crate::{
-    contexts::file::{ContextFile, DEFAULT},
+    connect::context_file::{ContextFile, DEFAULT},
     environment::CommandEnvironment,
     error::Error,
 };

@@ -11,8 +11,11 @@ use tokio::{
 };
 use tonic::transport::Endpoint;
 
-use super::{Daemon, Host, cause, host::RemoteHost, tls};
-use crate::{error::Error, format::text::one_line};
+use super::{Daemon, Host, host::RemoteHost, tls};
+use crate::{
+    error::{Error, NoManager, cause},
+    format::text::one_line,
+};
 
 /// Maximum time for a connection and its handshake.
 pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -30,11 +33,6 @@ const SSH_SCRIPT: &str = r#"command -v ssh >/dev/null || exit 125; trap '' INT; 
 
 pub(super) trait Duplex: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Duplex for T {}
-
-/// The reason for each manager that was tried.
-#[derive(Debug, thiserror::Error)]
-#[error("{}{}", if .0.len() > 1 { "no manager can be reached:\n  " } else { "" }, .0.join("\n  "))]
-pub(crate) struct NoManager(Vec<String>);
 
 pub(super) async fn connect(host: &Host, mut endpoint: Endpoint) -> Result<Daemon, Error> {
     let (token, is_batch) = (host.token, host.is_batch);

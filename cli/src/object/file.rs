@@ -17,6 +17,14 @@ pub struct File {
     pub revision: u64,
 }
 
+/// The part of a secret or config that lists do not show.
+#[derive(Clone, Debug, PartialEq)]
+pub struct FileDetails {
+    /// `None` for secrets.
+    pub content: Option<Vec<u8>>,
+    pub uses: Vec<v1::FileUse>,
+}
+
 impl TryFrom<v1::File> for File {
     type Error = Error;
 

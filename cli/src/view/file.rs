@@ -3,7 +3,7 @@
 use base64::{Engine, engine::general_purpose::STANDARD};
 use serde_json::{Map, Value, json};
 
-use crate::{file::inspect::FileDetails, object::File};
+use crate::object::{File, FileDetails};
 
 #[must_use]
 pub fn file(file: &File, details: &FileDetails) -> Value {

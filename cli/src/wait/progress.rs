@@ -15,9 +15,11 @@ use crate::{
         problem::{TaskProblem, merged},
         text::{cut, wrapped},
     },
-    live::{BAR_WIDTH, bar},
     object::{Service, Task, service::Rollout},
-    out::{Out, Screen},
+    out::{
+        Out, Screen,
+        live::{BAR_WIDTH, bar},
+    },
 };
 
 /// Maximum number of bars. More would scroll the headline off the screen, so a larger service has

@@ -7,8 +7,10 @@ use muster_proto::v1::{self, ProgressState};
 
 use crate::{
     format::text::one_line,
-    live::{BAR_WIDTH, bar},
-    out::{Out, Screen},
+    out::{
+        Out, Screen,
+        live::{BAR_WIDTH, bar},
+    },
 };
 
 /// Maximum number of lines below the bar. More would scroll the bar off the screen. The bar counts

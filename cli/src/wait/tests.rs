@@ -12,7 +12,7 @@ use muster_types::{progress::ServiceChange, version::Version};
 
 use super::{report, snapshot::Snapshot};
 use crate::{
-    service::wait_flags::Change,
+    commands::service::wait_flags::Change,
     testing::{
         NOW,
         judged::TestJudge,

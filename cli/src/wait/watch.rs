@@ -13,8 +13,8 @@ use super::{
 use crate::{
     connect::{Daemon, Host},
     error::Error,
-    format::closed_ports,
     out::Out,
+    view::closed_ports,
 };
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -4,8 +4,8 @@ use std::fmt::Write;
 
 use http_body_util::{BodyExt, Full};
 use muster_cli::{
+    commands::service::update::PreparedUpdate,
     connect::{Daemon, Host},
-    service::update::PreparedUpdate,
 };
 use muster_lab::{hosts, require};
 use muster_proto::{rights, v1};

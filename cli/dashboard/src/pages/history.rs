@@ -4,7 +4,7 @@ use std::{collections::VecDeque, sync::Arc, time::Duration};
 
 use futures_util::FutureExt;
 use maud::{Markup, html};
-use muster_cli::{connect::Daemon, error::Error, events::line};
+use muster_cli::{commands::events::line, connect::Daemon, error::Error};
 use muster_proto::v1::{self, AuditResult};
 use tokio::time::{Instant, sleep, timeout_at};
 

@@ -1,7 +1,7 @@
 //! The routes and their certificates.
 
 use maud::{Markup, html};
-use muster_cli::cert;
+use muster_cli::commands::cert;
 use muster_proto::v1;
 
 use crate::{

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use maud::{Markup, html};
-use muster_cli::{spec::difference, stack::history};
+use muster_cli::{commands::stack::history, spec::difference};
 use muster_proto::v1::{
     self,
     stack_change::{Kind, Operation},

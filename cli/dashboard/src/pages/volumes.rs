@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, ops::Range, time::Duration};
 
 use maud::{Markup, html};
-use muster_cli::volume::{self, backups};
+use muster_cli::commands::volume::{self, backups};
 use muster_proto::v1::{self, volume::State, volume_operation::Kind};
 use muster_types::problem::SubjectKind;
 

@@ -11,7 +11,7 @@ use std::{
 
 use anyhow::{Context, ensure};
 use bollard::{Docker, query_parameters::ListContainersOptionsBuilder};
-use muster_cli::standalone::demo::Args;
+use muster_cli::commands::standalone::demo::Args;
 use muster_processes::{Daemon, Loopback, PORT};
 use tempfile::TempDir;
 use tokio::task::JoinSet;

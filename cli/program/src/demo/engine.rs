@@ -6,9 +6,9 @@ use std::path::Path;
 use anyhow::{anyhow, bail};
 use bollard::Docker;
 use muster_cli::{
+    commands::standalone::demo::{Args, Engine as EngineChoice},
     connect::{Daemon, Host},
     error::Error,
-    standalone::demo::{Args, Engine as EngineChoice},
 };
 use muster_proto::v1;
 use tonic::Status;

@@ -4,7 +4,7 @@
 
 use std::time::{Duration, Instant};
 
-use muster_cli::{connect::Daemon, node::change};
+use muster_cli::{commands::node::change, connect::Daemon};
 use muster_types::node::NodeChange;
 
 const LABEL: &str = "demo.turn";

@@ -8,7 +8,7 @@ use super::{
     check, shown, world,
 };
 use crate::{
-    help::{self, HelpLength},
+    app::help::{self, HelpLength},
     out::Screen,
 };
 

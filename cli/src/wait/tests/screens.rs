@@ -7,8 +7,8 @@ use muster_proto::v1::{self, TaskState};
 
 use super::{super::progress::Progress, change, web};
 use crate::{
+    commands::service::wait_flags::Change,
     out::{Out, Screen},
-    service::wait_flags::Change,
     testing::{
         NOW,
         judged::TestJudge,

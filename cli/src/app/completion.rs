@@ -1,0 +1,190 @@
+//! `muster completion`. The scripts know commands and flags, and call back for the names of objects.
+
+use std::time::Duration;
+
+use clap_complete::Shell;
+use muster_proto::v1;
+
+use crate::{
+    app::{
+        self,
+        usage::line::{CommandLine, WordKind, is_called},
+    },
+    connect::{Daemon, Host, context_file::ContextFile},
+    context::Context,
+    environment::CommandEnvironment,
+    error::Error,
+};
+
+/// Maximum time for which the shell waits for names.
+const NAMES_TIMEOUT: Duration = Duration::from_secs(3);
+
+const BASH: &str = r#"
+_muster_names() {
+    local line=${COMP_LINE:0:COMP_POINT} words names
+    read -ra words <<<"${line% *}"
+    if [[ ${line##* } != -* ]] && names=$(muster completion bash -- "${words[@]}" 2>/dev/null); then
+        COMPREPLY=($(compgen -W "$names" -- "${line##* }"))
+    else
+        _muster "$@"
+    fi
+}
+complete -F _muster_names -o bashdefault -o default muster
+"#;
+const ZSH: &str = r#"_muster() {
+    local names
+    if [[ $PREFIX != -* ]] && names=$(muster completion zsh -- "${(@Q)words[1,CURRENT-1]}" 2>/dev/null); then
+        compadd -- ${(f)names}
+        return
+    fi
+"#;
+const FISH: &str = r#"
+complete -c muster -f -n 'set -g __muster_names (muster completion fish -- (commandline -opc) 2>/dev/null)' -a '$__muster_names'
+"#;
+
+/// Print a completion script for your shell
+///
+/// In bash, zsh and fish it also completes the names of services, stacks, nodes, volumes and
+/// contexts.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Examples:
+  muster completion bash > /etc/bash_completion.d/muster
+  muster completion zsh > \"${fpath[1]}/_muster\"
+  muster completion fish > ~/.config/fish/completions/muster.fish")]
+pub(crate) struct Args {
+    #[arg(value_name = "SHELL", value_parser = clap::builder::EnumValueParser::<Shell>::new())]
+    shell: Shell,
+    /// Print the names that can follow these words instead
+    #[arg(last = true, hide = true)]
+    words: Vec<String>,
+}
+
+pub(crate) async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
+    if let [_, words @ ..] = args.words.as_slice() {
+        let kind = next_value(words).ok_or(Error::AlreadyReported)?;
+        let found =
+            tokio::time::timeout(NAMES_TIMEOUT, names(&kind, words, context.environment)).await;
+        let mut names = found.map_err(|_| Error::AlreadyReported)??;
+        // A node chooses its own name, and the shell would expand it.
+        names.retain(|name| muster_types::show::shell_word(name) == *name);
+        names.sort();
+        names.dedup();
+        return names.iter().try_for_each(|name| context.out.line(name));
+    }
+    // The flags as declared. With those of `flags::alike`, shells would offer files after a switch.
+    let mut script = Vec::new();
+    clap_complete::generate(args.shell, &mut app::plain(), "muster", &mut script);
+    let script = String::from_utf8_lossy(&script).into_owned();
+    let script = match args.shell {
+        Shell::Bash => script + BASH,
+        Shell::Fish => script + FISH,
+        Shell::Zsh => script.replacen("_muster() {\n", ZSH, 1),
+        _ => script,
+    };
+    context.out.bytes(script.as_bytes())
+}
+
+/// Returns the placeholder that the help has for the next word, such as `SERVICE`.
+fn next_value(words: &[String]) -> Option<String> {
+    let (root, all) = (app::plain(), [words, &[String::new()]].concat());
+    let line = CommandLine::read(&root, &all);
+    let command = line
+        .path
+        .iter()
+        .try_fold(&root, |command, name| command.find_subcommand(name))?;
+    let argument = match line.words.last()?.0 {
+        WordKind::Value => {
+            let long = words.last()?.strip_prefix("--")?;
+            command
+                .get_arguments()
+                .chain(root.get_arguments())
+                .find(|flag| is_called(flag, long))?
+        }
+        WordKind::Argument => {
+            let repeated = command
+                .get_positionals()
+                .last()
+                .filter(|last| matches!(last.get_action(), clap::ArgAction::Append));
+            command
+                .get_positionals()
+                .nth(line.of(WordKind::Argument).count() - 1)
+                .or(repeated)?
+        }
+        WordKind::Flag | WordKind::Literal | WordKind::Program => return None,
+    };
+    Some(
+        argument
+            .get_value_names()?
+            .first()?
+            .split(['|', '='])
+            .next()?
+            .to_owned(),
+    )
+}
+
+async fn names(
+    kind: &str,
+    words: &[String],
+    environment: &dyn CommandEnvironment,
+) -> Result<Vec<String>, Error> {
+    let value = |flag: &str| {
+        let apart = words
+            .windows(2)
+            .find(|pair| pair[0] == flag)
+            .map(|pair| pair[1].as_str());
+        apart.or_else(|| {
+            words
+                .iter()
+                .find_map(|word| word.strip_prefix(flag)?.strip_prefix('='))
+        })
+    };
+    let daemon = async {
+        let given = value("-H")
+            .or(value("--host"))
+            .map(str::parse)
+            .transpose()
+            .map_err(Error::Usage)?;
+        let mut host = Host::choose(given, value("--context"), environment)?;
+        host.is_batch = true;
+        Daemon::connect(&host).await
+    };
+    Ok(match kind {
+        "CONTEXT" => ContextFile::read(environment)?.names(),
+        "NODE" => daemon
+            .await?
+            .nodes()
+            .await?
+            .iter()
+            .map(|node| node.hostname().to_owned())
+            .collect(),
+        "VOLUME" => daemon
+            .await?
+            .list_volumes(Vec::new(), false)
+            .await?
+            .into_iter()
+            .map(|volume| volume.name)
+            .collect(),
+        "SERVICE" | "STACK" => {
+            let listed = daemon
+                .await?
+                .control()
+                .list_services(v1::ListServicesRequest {})
+                .await?
+                .into_inner();
+            let specs = listed
+                .services
+                .into_iter()
+                .filter_map(|summary| summary.service?.spec);
+            specs
+                .filter_map(|mut spec| {
+                    if kind == "STACK" {
+                        spec.labels.remove(muster_types::service::STACK_LABEL)
+                    } else {
+                        Some(spec.name)
+                    }
+                })
+                .collect()
+        }
+        _ => return Err(Error::AlreadyReported),
+    })
+}

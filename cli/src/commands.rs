@@ -1,0 +1,31 @@
+//! One module for each command, or group of commands, with its flags and its output.
+
+pub mod audit;
+pub mod backup;
+pub mod ca;
+pub mod cert;
+pub mod cluster;
+pub mod contexts;
+pub mod dial_stdio;
+pub mod events;
+pub mod exec;
+pub mod file;
+pub mod image;
+pub mod import;
+pub mod job;
+pub mod join_token;
+pub mod local;
+pub mod network;
+pub mod node;
+pub mod notify;
+pub mod rebalance;
+pub mod registry;
+pub mod route;
+pub mod service;
+pub mod stack;
+pub mod standalone;
+pub mod stats;
+pub mod status;
+pub mod token;
+pub mod unlock_key;
+pub mod volume;

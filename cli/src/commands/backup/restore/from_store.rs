@@ -1,0 +1,104 @@
+//! `muster restore --store`. The daemon reads the store itself.
+
+use std::path::PathBuf;
+
+use muster_proto::v1;
+use muster_types::{
+    backup::{S3Credentials, STATE_REPOSITORY, StoreLocation},
+    time::Timestamp,
+};
+
+use crate::{
+    commands::backup::store::{read_password, read_small_file},
+    connect::Daemon,
+    context::Context,
+    environment::terminal::Echo,
+    error::Error,
+};
+
+#[derive(clap::Args, Clone, Debug)]
+pub struct FromStoreFlags {
+    /// URL of a backup store to restore from, instead of a file
+    #[arg(long, value_name = "URL", conflicts_with_all = ["file", "key_file", "passphrase_file"])]
+    pub store: Option<String>,
+    /// File with the store's password (default: a prompt)
+    #[arg(long, value_name = "FILE", conflicts_with = "file")]
+    pub password_file: Option<PathBuf>,
+    /// File with the variables AWS_… for the store (default: the environment)
+    #[arg(long, value_name = "FILE", conflicts_with = "file")]
+    pub credentials_file: Option<PathBuf>,
+    /// Id of the backup in the store (default: the latest)
+    #[arg(long, value_name = "BACKUP", conflicts_with = "file")]
+    pub from: Option<String>,
+}
+
+pub(super) async fn restore(
+    flags: &FromStoreFlags,
+    settings: v1::RestoreRequest,
+    daemon: &Daemon,
+    context: &mut Context<'_>,
+) -> Result<v1::RestoreResponse, Error> {
+    let (environment, url) = (context.environment, flags.store.clone().unwrap_or_default());
+    let variable = |name: &str| Some(format!("{name}={}\n", environment.variable(name)?));
+    let credentials = match &flags.credentials_file {
+        Some(path) => read_small_file(path, environment)?,
+        None => S3Credentials::VARIABLES
+            .into_iter()
+            .filter_map(variable)
+            .collect::<String>()
+            .into_bytes(),
+    };
+    if let StoreLocation::S3 { .. } = StoreLocation::parse(&url).map_err(Error::Usage)? {
+        S3Credentials::parse(&credentials)
+            .map_err(|error| Error::Failed(format!("{error} with --credentials-file")))?;
+    }
+    let password = match &flags.password_file {
+        Some(path) => read_password(path, environment)?,
+        None => {
+            let typed = environment
+                .prompt("password of the store: ", Echo::Hidden)
+                .ok()
+                .flatten();
+            typed
+                .ok_or_else(|| {
+                    Error::Failed(
+                        "the store needs its password; give it with --password-file".to_owned(),
+                    )
+                })?
+                .trim()
+                .to_owned()
+        }
+    };
+    let secrets = Some(v1::StoreSecrets {
+        credentials,
+        password,
+        key: Vec::new(),
+    });
+    let request = v1::RestoreRequest {
+        repository: Some(v1::BackupRepository {
+            url,
+            path: STATE_REPOSITORY.to_owned(),
+            secrets,
+            is_own: false,
+        }),
+        backup_id: flags
+            .from
+            .clone()
+            .filter(|from| from != "latest")
+            .unwrap_or_default(),
+        ..settings
+    };
+    let response = daemon
+        .local()
+        .restore(tokio_stream::once(request))
+        .await?
+        .into_inner();
+    if let Some(backup) = &response.backup {
+        context.out.note(format_args!(
+            "read backup {} of {}; `muster volume restore` brings back the volumes of lost nodes",
+            backup.short_id(),
+            Timestamp::from_millis(backup.created_at)
+        ));
+    }
+    Ok(response)
+}

@@ -1,0 +1,260 @@
+//! `muster cert …`: the certificates of routes.
+
+use std::{
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use muster_proto::v1::{self, certificate_info::Issuer};
+use muster_types::{parse, problem::Problem, time::Timestamp};
+
+use crate::{
+    commands::route,
+    connect::Daemon,
+    context::Context,
+    environment::CommandEnvironment,
+    error::Error,
+    format::{
+        list::{Column, ListFlags},
+        text::one_line,
+    },
+};
+
+const FILE_BYTES_MAX: usize = 64 << 10;
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+#[derive(Clone, Debug, clap::Subcommand)]
+pub enum Command {
+    /// List the certificates with their expiry, next attempt and last error
+    #[command(visible_alias = "list", after_help = "Examples:\n  muster cert ls")]
+    Ls {
+        #[command(flatten)]
+        shape: ListFlags,
+    },
+    /// Add or replace a certificate of your own, such as a wildcard
+    ///
+    /// Every node serves it for its names, in place of an automatic one. It is not renewed.
+    #[command(after_help = "Examples:\n  muster cert add fullchain.pem privkey.pem")]
+    Add {
+        /// PEM file with the certificate and its chain, or - for standard input
+        #[arg(value_name = "CERTIFICATE")]
+        certificate: PathBuf,
+        /// PEM file with the private key, unless the first file has it
+        #[arg(value_name = "KEY")]
+        key: Option<PathBuf>,
+    },
+    /// Remove a certificate of your own, so its hosts get automatic ones
+    #[command(
+        visible_alias = "remove",
+        after_help = "Examples:\n  muster cert rm '*.example.com'"
+    )]
+    Rm {
+        /// Name of the certificate in `muster cert ls`
+        #[arg(value_name = "NAME", value_parser = parse::route_host)]
+        name: String,
+    },
+    /// Order a host's certificate now, also after a failure
+    #[command(after_help = "Examples:\n  muster cert renew shop.example.com")]
+    Renew {
+        /// Return without waiting for the result
+        #[arg(short, long)]
+        detach: bool,
+        /// Host of a route
+        #[arg(value_name = "HOST", value_parser = parse::route_host)]
+        name: String,
+    },
+    /// Print the root certificate of the local authority, for clients to trust
+    #[command(after_help = "Examples:\n  muster cert root")]
+    Root,
+}
+
+const COLUMNS: &[Column] = &[
+    Column::new("Name", "NAME"),
+    Column::new("Issuer", "ISSUER"),
+    Column::new("Status", "STATUS"),
+    Column::new("Expires", "EXPIRES"),
+    Column::new("NextAttempt", "NEXT ATTEMPT"),
+    Column::on_request("Names", "NAMES"),
+    Column::on_request("Addresses", "ADDRESSES"),
+    Column::on_request("Problem", "PROBLEM"),
+];
+
+pub async fn run(command: Command, context: &mut Context<'_>) -> Result<(), Error> {
+    let daemon = context.connect().await?;
+    match command {
+        Command::Ls { shape } => {
+            let now = context.environment.now();
+            let row = |one: &v1::CertificateInfo| {
+                vec![
+                    one.names.first().cloned().unwrap_or_default(),
+                    issuer(one).to_owned(),
+                    status(one, now).to_owned(),
+                    time(one.expires_at),
+                    time(one.next_attempt_at),
+                    one.names.join(","),
+                    one.addresses.join(","),
+                    explain(one.problem.as_ref()),
+                ]
+            };
+            route::print_with_problems(
+                COLUMNS,
+                list(&daemon).await?.iter().map(row).collect(),
+                &shape,
+                context,
+            )
+        }
+        Command::Add { certificate, key } => {
+            let key = key.filter(|key| *key != certificate);
+            let bundle = key
+                .iter()
+                .chain([&certificate])
+                .map(|path| read_text(path, context.environment))
+                .collect::<Result<String, _>>()?;
+            let added = daemon
+                .routes()
+                .add_certificate(v1::AddCertificateRequest {
+                    bundle: Some(v1::FileContent {
+                        bytes: bundle.into(),
+                    }),
+                })
+                .await?;
+            print_validity(added.get_ref(), context)
+        }
+        Command::Rm { name } => {
+            daemon
+                .routes()
+                .remove_certificate(v1::CertificateRequest { name: name.clone() })
+                .await?;
+            context.out.line(name)
+        }
+        Command::Renew { detach, name } => {
+            daemon
+                .routes()
+                .renew_certificate(v1::CertificateRequest { name: name.clone() })
+                .await?;
+            if detach {
+                return context.out.line(name);
+            }
+            context
+                .out
+                .note(format_args!("ordering a certificate for {name}"));
+            print_validity(&ordered(&daemon, &name).await?, context)
+        }
+        Command::Root => context.out.bytes(
+            daemon
+                .routes()
+                .get_local_root(v1::GetLocalRootRequest {})
+                .await?
+                .get_ref()
+                .pem
+                .as_bytes(),
+        ),
+    }
+}
+
+async fn list(daemon: &Daemon) -> Result<Vec<v1::CertificateInfo>, Error> {
+    Ok(daemon
+        .routes()
+        .list_certificates(v1::ListCertificatesRequest {})
+        .await?
+        .into_inner()
+        .certificates)
+}
+
+/// Waits for the result of an order. The leader limits its time.
+async fn ordered(daemon: &Daemon, name: &str) -> Result<v1::CertificateInfo, Error> {
+    loop {
+        match list(daemon)
+            .await?
+            .into_iter()
+            .find(|one| one.is_used && one.names == [name])
+        {
+            None => {
+                return Err(Error::Failed(format!(
+                    "{name} needs no certificate any more; check `muster route ls`"
+                )));
+            }
+            Some(one) if one.is_ordering => tokio::time::sleep(POLL_INTERVAL).await,
+            Some(one) if one.problem.is_some() => {
+                return Err(Error::Failed(explain(one.problem.as_ref())));
+            }
+            Some(one) => return Ok(one),
+        }
+    }
+}
+
+fn print_validity(
+    certificate: &v1::CertificateInfo,
+    context: &mut Context<'_>,
+) -> Result<(), Error> {
+    context.out.line(format_args!(
+        "the certificate for {} is valid until {}",
+        certificate.names.join(", "),
+        time(certificate.expires_at)
+    ))
+}
+
+/// Returns the lines of a file in any usual encoding, without their indentation.
+pub(crate) fn read_text(
+    path: &Path,
+    environment: &dyn CommandEnvironment,
+) -> Result<String, Error> {
+    let shown = path.display();
+    let bytes = environment
+        .read_at_most(path, FILE_BYTES_MAX + 1)
+        .map_err(|error| {
+            Error::Failed(format!("cannot read {shown}: {error}; name another file"))
+        })?;
+    if bytes.is_empty() || bytes.len() > FILE_BYTES_MAX {
+        return Err(Error::Failed(format!(
+            "{shown} is empty or larger than 64KiB; name another file"
+        )));
+    }
+    let text = parse::decode(&bytes).map_err(|_| {
+        Error::Failed(format!(
+            "{shown} is not in PEM; convert DER or PKCS #12 with `openssl`"
+        ))
+    })?;
+    Ok(text
+        .replace("----------", "-----\n-----")
+        .lines()
+        .flat_map(|line| [line.trim(), "\n"])
+        .collect())
+}
+
+fn time(millis: Option<u64>) -> String {
+    millis
+        .map(|millis| {
+            Timestamp::from_millis(millis - millis % 1_000)
+                .to_string()
+                .replace(".000", "")
+        })
+        .unwrap_or_default()
+}
+
+pub fn issuer(certificate: &v1::CertificateInfo) -> &'static str {
+    match certificate.issuer() {
+        Issuer::Acme => "acme",
+        Issuer::Local => "local",
+        Issuer::Own => "own",
+        Issuer::Unspecified => "unknown",
+    }
+}
+
+pub fn status(certificate: &v1::CertificateInfo, now: Timestamp) -> &'static str {
+    match (certificate.expires_at, certificate.is_ordering) {
+        (None, true) => "ordering",
+        (None, false) => "missing",
+        (Some(at), _) if at <= now.millis() => "expired",
+        (Some(_), true) => "renewing",
+        (Some(_), false) if certificate.is_used => "valid",
+        (Some(_), false) => "unused",
+    }
+}
+
+pub fn explain(problem: Option<&v1::Problem>) -> String {
+    problem
+        .and_then(|wire| Problem::try_from(wire.clone()).ok())
+        .map(|problem| one_line(&problem.to_string()))
+        .unwrap_or_default()
+}

@@ -1,0 +1,125 @@
+//! `muster cluster inspect`.
+
+use muster_types::show;
+
+use crate::{
+    context::Context, error::Error, flags::inspect::InspectFlags, format::lines::Lines,
+    object::Cluster, view,
+};
+
+/// Show the cluster's settings and its numbers of nodes, services and tasks
+#[derive(clap::Args, Clone, Debug)]
+#[command(after_help = "Examples:
+  muster cluster inspect --pretty
+  muster cluster inspect --format '{{.Spec.Dispatcher.Lease}}'")]
+pub struct Args {
+    #[command(flatten)]
+    pub shape: InspectFlags,
+}
+
+pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
+    let daemon = context.connect().await?;
+    let cluster = daemon.cluster().await?;
+    let (mut shown, mut lines) = (view::cluster::cluster(&cluster), pretty(&cluster));
+    if let Some(settings) = daemon.routing_settings().await? {
+        super::routing::show(&settings, &mut shown["Spec"]["Routing"], &mut lines);
+    }
+    match daemon
+        .access()
+        .get_access(muster_proto::v1::GetAccessRequest {})
+        .await
+    {
+        Err(older)
+            if matches!(
+                older.code(),
+                tonic::Code::Unimplemented | tonic::Code::PermissionDenied
+            ) => {}
+        response => {
+            let settings = response?.into_inner().settings.unwrap_or_default();
+            shown["Spec"]["Access"] = serde_json::json!({
+                "Port": settings.port(),
+                "Host": settings.host(),
+                "Privileges": settings.privileges()
+            });
+            lines
+                .heading("Access")
+                .under(
+                    "Port",
+                    settings
+                        .port
+                        .map_or("closed".to_owned(), |port| port.to_string()),
+                )
+                .under("Host", settings.host())
+                .under("Privileges", settings.privileges());
+        }
+    }
+    args.shape.print(vec![shown], &[lines.text()], context.out)
+}
+
+fn pretty(cluster: &Cluster) -> Lines {
+    let limit = |amount: u64, shown: fn(u64) -> String| {
+        if amount == 0 {
+            "none".into()
+        } else {
+            shown(amount)
+        }
+    };
+    let spec = &cluster.spec;
+    let mut lines = Lines::new();
+    lines
+        .top("ID", &cluster.id)
+        .top("Created", cluster.created_at)
+        .top("Incarnation", cluster.incarnation);
+    lines
+        .heading("Holds")
+        .under("Managers", cluster.managers)
+        .under("Nodes", cluster.nodes);
+    lines
+        .under("Services", cluster.services)
+        .under("Tasks running", cluster.tasks_running);
+    lines.heading("Settings").under(
+        "Task history",
+        format_args!("{} for each slot", spec.task_history_limit),
+    );
+    lines
+        .under("Heartbeat", show::duration(spec.heartbeat))
+        .under("Lease", show::duration(spec.lease));
+    lines.under(
+        "Default memory",
+        limit(spec.default_memory_limit_bytes, show::bytes),
+    );
+    lines.under(
+        "Default pids",
+        limit(spec.default_pids_limit, |pids| pids.to_string()),
+    );
+    lines.under(
+        "No new privileges",
+        if spec.no_new_privileges { "on" } else { "off" },
+    );
+    lines.under(
+        "Certificates for",
+        show::duration(spec.certificate_validity),
+    );
+    lines.under(
+        "Auto rebalance",
+        if spec.auto_rebalance { "on" } else { "off" },
+    );
+    lines.under(
+        "Autolock",
+        if cluster.locks_managers { "on" } else { "off" },
+    );
+    let pool = spec.address_pool;
+    lines.under(
+        "Address pool",
+        format_args!("{} in subnets of /{}", pool.range, pool.prefix),
+    );
+    let required: Vec<&str> = spec.required.iter().map(|it| it.name()).collect();
+    lines.under(
+        "Required",
+        match required.as_slice() {
+            [] => "nothing".to_owned(),
+            names => names.join(", "),
+        },
+    );
+    lines
+}

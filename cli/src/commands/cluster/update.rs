@@ -1,0 +1,264 @@
+//! `muster cluster update`.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use clap::builder::BoolishValueParser;
+use muster_proto::v1::{self, LockChange};
+use muster_types::{
+    cluster::ClusterSpec,
+    network::{AddressPool, Subnet},
+    parse,
+    practice::Practice,
+    resources::PIDS_MAX,
+    task::SettingsLevel,
+    validate,
+};
+
+use crate::{
+    commands::unlock_key, connect::retry, context::Context, error::Error, flags::whole,
+    spec::managers,
+};
+
+/// Change settings of the cluster
+///
+/// Settings that are not named stay unchanged. Changes take effect on all nodes at once. The
+/// current settings are shown by `muster cluster inspect --pretty`.
+///
+/// A node that sends no heartbeat for the length of the lease is down, and its tasks are replaced.
+/// A longer lease tolerates longer network gaps, but replaces tasks later. Nodes send ten
+/// heartbeats per lease, or one per --heartbeat if that is more often, so --heartbeat matters only
+/// if the lease is longer than ten heartbeats. The lease must be at least two heartbeats long.
+///
+/// The defaults apply to services that set nothing else. Running tasks keep their settings until they
+/// are replaced. A new certificate validity applies to each node from its next renewal.
+#[derive(clap::Args, Clone, Debug)]
+#[command(after_help = "Examples:
+  muster cluster update --lease 10s
+  muster cluster update --acme-email ops@example.com
+  muster cluster update --default-memory-limit 512m --default-pids-limit 1024
+  muster cluster update --task-history-limit 2 --cert-expiry 720h
+  muster cluster update --auto-rebalance true
+  muster cluster update --autolock true
+  muster cluster update --require pinned-images,memory-limits
+  muster cluster update --address-pool 172.20.0.0/14 --address-pool-mask-length 24")]
+pub struct Args {
+    /// Number of finished tasks to keep for each slot
+    #[arg(long, value_name = "N", value_parser = whole(0..=ClusterSpec::TASK_HISTORY_MAX))]
+    pub task_history_limit: Option<u32>,
+    /// Maximum time between heartbeats (Swarm: --dispatcher-heartbeat)
+    #[arg(long, value_name = "DURATION", value_parser = parse::duration, alias = "dispatcher-heartbeat")]
+    pub heartbeat: Option<Duration>,
+    /// Time without a heartbeat after which a node is down
+    #[arg(long, value_name = "DURATION", value_parser = parse::duration)]
+    pub lease: Option<Duration>,
+    /// Memory limit for tasks of services without one, like 512m or 2g; 0 means no limit
+    #[arg(long, value_name = "BYTES", value_parser = parse::memory)]
+    pub default_memory_limit: Option<u64>,
+    /// Process limit for tasks of services without one; 0 means no limit
+    #[arg(long, value_name = "N", value_parser = whole(0..=PIDS_MAX))]
+    pub default_pids_limit: Option<u64>,
+    /// Keep sudo and setuid binaries from gaining privileges in services without --security-opt:
+    /// true or false
+    #[arg(long, value_name = "BOOL", value_parser = BoolishValueParser::new())]
+    pub default_no_new_privileges: Option<bool>,
+    /// Validity of node certificates, which are renewed well before they expire
+    #[arg(long, value_name = "DURATION", value_parser = parse::duration, visible_alias = "certificate-validity")]
+    pub cert_expiry: Option<Duration>,
+    /// Move tasks to nodes that join or return: true or false
+    ///
+    /// A few tasks move at a time, as with `muster rebalance`.
+    #[arg(long, value_name = "BOOL", value_parser = BoolishValueParser::new())]
+    pub auto_rebalance: Option<bool>,
+    /// Lock each manager after a start of its daemon, until `muster unlock` gets the key: true or false
+    ///
+    /// The key also encrypts the manager's own keys on its disk. `muster unlock-key` shows it.
+    #[arg(long, value_name = "BOOL", value_parser = BoolishValueParser::new())]
+    pub autolock: Option<bool>,
+    /// Addresses for networks that are created without a subnet (default 10.64.0.0/10)
+    ///
+    /// Choose a range that no host uses. Existing networks keep their subnets.
+    #[arg(long, value_name = "SUBNET", value_parser = parse::subnet)]
+    pub address_pool: Option<Subnet>,
+    /// Prefix length of the subnets from the address pool (default 20: 4094 addresses)
+    #[arg(long, value_name = "N", value_parser = whole(0..=32_u8))]
+    pub address_pool_mask_length: Option<u8>,
+    /// Reject new and changed services that break one of these practices; none turns it off
+    ///
+    /// Separate the names with commas. The list replaces the earlier one. Services that exist keep
+    /// running and can be scaled. `muster stack check` gives advice about the same points.
+    ///
+    /// - pinned-images: images have the tag of a version, or a digest
+    /// - health-checks: the service itself has a health check, unless its tasks run once
+    /// - memory-limits: the service has a memory limit
+    /// - non-root: the service names a user, who is not root
+    /// - no-plain-passwords: no variable seems to hold a password
+    #[arg(long, value_name = "PRACTICES", value_parser = PracticeList::parse)]
+    pub require: Option<PracticeList>,
+    /// Port at which managers accept tokens over TLS, or none (default)
+    #[arg(long, value_name = "PORT", value_parser = access_port)]
+    pub access_port: Option<u16>,
+    /// Host name of a route to the managers, for the dashboard and for tokens, or none (default)
+    #[arg(long, value_name = "HOST")]
+    pub access_host: Option<String>,
+
+    /// What services may have of their hosts: all, none (default), or a list of devices,
+    /// generic-resources, privileged, security-opt, pid and ipc
+    #[arg(long, value_name = "LIST", value_parser = privileges)]
+    pub allow_privileges: Option<String>,
+    /// This cluster was restored, and the original is gone for good: continue its backups, and
+    /// write to its shared storage
+    #[arg(long)]
+    pub replace_original: bool,
+    #[command(flatten)]
+    pub routing: super::routing::RoutingFlags,
+}
+
+/// The practices of one flag. They have their own type, because clap expects a repeated flag for a
+/// set.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PracticeList(BTreeSet<Practice>);
+
+impl PracticeList {
+    fn parse(text: &str) -> Result<Self, parse::ParseError> {
+        parse::practices(text).map(Self)
+    }
+}
+
+fn access_port(text: &str) -> Result<u16, parse::ParseError> {
+    if text == "none" {
+        Ok(0)
+    } else {
+        parse::whole(text, 0..=u16::MAX)
+    }
+}
+
+pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
+    let routing = args.routing.change(context.environment)?;
+    let host = args
+        .access_host
+        .clone()
+        .map(|host| if host == "none" { String::new() } else { host });
+    let access = Some(v1::AccessSettings {
+        port: args.access_port.map(Into::into),
+        host,
+        privileges: args.allow_privileges.clone(),
+    })
+    .filter(|access| *access != v1::AccessSettings::default());
+    if !args.names_anything() && routing.is_none() && access.is_none() && !args.replace_original {
+        return Err(Error::Usage(
+            "there is nothing to change; `muster cluster update --help` lists the settings"
+                .to_owned(),
+        ));
+    }
+    let daemon = context.connect().await?;
+    let id = retry::when_overtaken(async || {
+        let before = daemon.cluster().await?;
+        let spec = args.changed(before.spec)?;
+        if let Some(change) = &routing {
+            managers::check_routes(&daemon).await?;
+            daemon
+                .routes()
+                .update_routing_settings(change.clone())
+                .await?;
+        }
+        if let Some(change) = &access {
+            if change.privileges.is_some() {
+                managers::check_settings(&daemon, SettingsLevel::Delivery).await?;
+            }
+            daemon
+                .access()
+                .update_access_settings(change.clone())
+                .await?;
+        }
+        if !args.names_anything() {
+            return Ok(before.id);
+        }
+        if args.default_no_new_privileges == Some(false) {
+            managers::check_settings(&daemon, SettingsLevel::Compatibility).await?;
+        }
+        if !spec.required.is_empty() {
+            managers::check_settings(&daemon, SettingsLevel::Applications).await?;
+        }
+        let request = v1::UpdateClusterRequest {
+            version: before.version,
+            spec: Some((&spec).into()),
+        };
+        daemon.control().update_cluster(request).await?;
+        Ok(before.id)
+    })
+    .await?;
+    if args.replace_original {
+        let request = v1::ReplaceOriginalRequest {};
+        daemon.volumes().replace_original(request).await?;
+    }
+    context.out.line(id)?;
+    let change = match args.autolock {
+        None => return Ok(()),
+        Some(true) => LockChange::On,
+        Some(false) => LockChange::Off,
+    };
+    match daemon.change_lock(change, context.out).await? {
+        Some(key) => unlock_key::print_instructions(&key, context),
+        None => Ok(()),
+    }
+}
+
+impl Args {
+    fn names_anything(&self) -> bool {
+        self.task_history_limit.is_some()
+            || self.heartbeat.is_some()
+            || self.lease.is_some()
+            || self.default_memory_limit.is_some()
+            || self.default_pids_limit.is_some()
+            || self.cert_expiry.is_some()
+            || self.default_no_new_privileges.is_some()
+            || self.auto_rebalance.is_some()
+            || self.autolock.is_some()
+            || self.address_pool.is_some()
+            || self.address_pool_mask_length.is_some()
+            || self.require.is_some()
+    }
+
+    /// Returns the settings with the given flags applied.
+    fn changed(&self, before: ClusterSpec) -> Result<ClusterSpec, Error> {
+        let spec = ClusterSpec {
+            task_history_limit: self.task_history_limit.unwrap_or(before.task_history_limit),
+            heartbeat: self.heartbeat.unwrap_or(before.heartbeat),
+            lease: self.lease.unwrap_or(before.lease),
+            default_memory_limit_bytes: self
+                .default_memory_limit
+                .unwrap_or(before.default_memory_limit_bytes),
+            default_pids_limit: self.default_pids_limit.unwrap_or(before.default_pids_limit),
+            certificate_validity: self.cert_expiry.unwrap_or(before.certificate_validity),
+            auto_rebalance: self.auto_rebalance.unwrap_or(before.auto_rebalance),
+            address_pool: AddressPool {
+                range: self.address_pool.unwrap_or(before.address_pool.range),
+                prefix: self
+                    .address_pool_mask_length
+                    .unwrap_or(before.address_pool.prefix),
+            },
+            required: match &self.require {
+                Some(practices) => practices.0.clone(),
+                None => before.required,
+            },
+            as_written: before.as_written,
+            no_new_privileges: self
+                .default_no_new_privileges
+                .unwrap_or(before.no_new_privileges),
+        };
+        validate::cluster_spec(&spec).map_err(|invalid| Error::Usage(invalid.to_string()))?;
+        Ok(spec)
+    }
+}
+
+fn privileges(text: &str) -> Result<String, parse::ParseError> {
+    let kinds = match text {
+        "none" => Vec::new(),
+        "all" => muster_types::privileges::Privilege::ALL.into(),
+        list => list
+            .split(',')
+            .map(|kind| kind.trim().parse())
+            .collect::<Result<_, _>>()?,
+    };
+    Ok(Vec::from_iter(kinds.iter().map(ToString::to_string)).join(","))
+}

@@ -1,0 +1,100 @@
+//! `muster image prune`.
+
+mod cluster;
+
+use muster_proto::v1;
+use muster_types::show::{self, counted};
+
+use super::ls::short;
+use crate::{
+    context::Context,
+    environment::{CommandEnvironment, terminal::Echo},
+    error::Error,
+    format::text::{listed, one_line},
+};
+
+/// Maximum number of images that the question names.
+const NAMED_MAX: usize = 5;
+
+/// Remove images without a name that no container uses
+///
+/// Nodes pull images by their digest, so the images of removed services often have no name.
+///
+/// With --cluster, every node removes at once what it would remove by itself within three days: the
+/// containers of replaced tasks, and the images that it has pulled and that no present or previous
+/// spec needs.
+#[derive(clap::Args, Clone, Debug)]
+#[command(after_help = "Examples:
+  muster image prune
+  muster image prune --all --force
+  muster image prune --cluster")]
+pub struct Args {
+    /// Remove every image that no container uses, also those with a name; with --cluster, also loaded
+    /// images that tasks have used and no spec needs
+    #[arg(short, long)]
+    pub all: bool,
+    /// Clean up all nodes: old containers, and images that no present or previous spec needs
+    #[arg(long)]
+    pub cluster: bool,
+    /// Do not prompt for confirmation
+    #[arg(short, long)]
+    pub force: bool,
+}
+
+pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
+    if args.cluster {
+        return cluster::run(&args, context).await;
+    }
+    let daemon = context.connect().await?;
+    let mut unused = daemon.listed_images().await?;
+    unused.retain(|image| !image.used && (args.all || image.tags.is_empty()));
+    if unused.is_empty() {
+        context.out.note("there is no unused image to remove");
+        return Ok(());
+    }
+    if !args.force {
+        confirm(&described(&unused), context.environment)?;
+    }
+    let request = v1::PruneImagesRequest { all: args.all };
+    let mut responses = daemon.images().prune(request).await?.into_inner();
+    let pruned = responses.message().await?.unwrap_or_default();
+    for name in &pruned.images {
+        context.out.line(one_line(name))?;
+    }
+    let (count, size) = (pruned.images.len(), show::bytes(pruned.bytes));
+    context.out.note(format_args!(
+        "{} removed, {size} free again",
+        counted(count, "image")
+    ));
+    Ok(())
+}
+
+fn described(unused: &[v1::Image]) -> String {
+    let named = |image: &v1::Image| match image.tags.first() {
+        Some(name) => one_line(name),
+        None => short(&image.id),
+    };
+    let names: Vec<String> = unused.iter().map(named).collect();
+    format!(
+        "{} that no container uses: {}",
+        counted(names.len(), "image"),
+        listed(&names, NAMED_MAX)
+    )
+}
+
+fn confirm(removed: &str, environment: &dyn CommandEnvironment) -> Result<(), Error> {
+    let question = format!("This removes {removed}. Continue? [y/N] ");
+    match environment.prompt(&question, Echo::Shown) {
+        Ok(Some(reply)) if ["y", "yes"].contains(&reply.trim().to_lowercase().as_str()) => Ok(()),
+        Ok(Some(_)) => Err(Error::Failed(
+            "not confirmed, nothing was removed".to_owned(),
+        )),
+        Ok(None) => Err(Error::Usage(
+            "there is no terminal to confirm on; repeat with --force to remove the images"
+                .to_owned(),
+        )),
+        Err(error) => Err(Error::Failed(format!(
+            "cannot read the reply: {error}; use --force instead"
+        ))),
+    }
+}

@@ -1,0 +1,97 @@
+//! `muster network inspect`.
+
+use muster_types::{network::MTU, time::Timestamp};
+
+use crate::{
+    context::{BatchOutcome, Context},
+    error::Error,
+    flags::inspect::InspectFlags,
+    format::{
+        lines::Lines,
+        text::{Truncate, ago, labels},
+    },
+    object::{Network, Node, network::Member, node},
+    view,
+};
+
+/// Show detailed information about networks
+///
+/// This includes the network's services with their names and addresses.
+#[derive(clap::Args, Clone, Debug)]
+#[command(after_help = "Examples:
+  muster network inspect app
+  muster network inspect --pretty app
+  muster network inspect --format '{{.Services.web.VIP}}' app")]
+pub struct Args {
+    #[command(flatten)]
+    pub shape: InspectFlags,
+    /// Names or ids of networks
+    #[arg(required = true, value_name = "NETWORK")]
+    pub networks: Vec<String>,
+}
+
+pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
+    let daemon = context.connect().await?;
+    let nodes = daemon.nodes().await?;
+    let mut each = BatchOutcome::default();
+    let (mut objects, mut rendered) = (Vec::new(), Vec::new());
+    for network in &args.networks {
+        match daemon.network(network).await {
+            Ok((network, members)) => {
+                objects.push(view::network::network(&network, &members, &nodes));
+                let now = context.environment.now();
+                rendered.push(pretty(&network, &members, &nodes, now));
+            }
+            Err(error) => each.note(Err(error), context.out)?,
+        }
+    }
+    args.shape.print(objects, &rendered, context.out)?;
+    each.outcome()
+}
+
+fn pretty(network: &Network, members: &[Member], nodes: &[Node], now: Timestamp) -> String {
+    let spec = &network.spec;
+    let on = |is_on: bool| if is_on { "true" } else { "" };
+    let mut lines = Lines::new();
+    lines
+        .top("ID", &network.id)
+        .top("Name", &spec.name)
+        .top("Labels", labels(&spec.labels))
+        .top("Created", ago(network.created_at, now))
+        .top("Subnet", network.subnet);
+    let range = spec.ip_range.map(|range| range.to_string());
+    lines
+        .top("IP Range", range.unwrap_or_default())
+        .top("Encrypted", spec.encrypted)
+        .top("Internal", on(spec.internal))
+        .top("Attachable", on(spec.attachable))
+        .top("MTU", spec.mtu.unwrap_or(MTU));
+    lines.heading("Gateways");
+    for (id, address) in &network.gateways {
+        lines.under(&node::name(nodes, id), address);
+    }
+    for member in members {
+        lines.top("Service", &member.name);
+        lines.under("Aliases", member.aliases.join(", "));
+        let address = member.virtual_address.map(|address| address.to_string());
+        lines.under("Virtual address", address.unwrap_or_default());
+        for task in &member.tasks {
+            let state = if task.is_ready { "" } else { ", not ready" };
+            let (id, node) = (
+                Truncate::Short.id(&task.id),
+                node::name(nodes, &task.node_id),
+            );
+            lines.under(
+                "Task",
+                format_args!("{} (task {id} on {node}{state})", task.address),
+            );
+        }
+    }
+    for other in &network.containers {
+        lines.top("Container", &other.name);
+        lines.under("Aliases", other.aliases.join(", "));
+        let node = node::name(nodes, &other.node_id);
+        lines.under("Address", format_args!("{} (on {node})", other.address));
+    }
+    lines.text()
+}

@@ -1,0 +1,114 @@
+//! `muster route ls`.
+
+use muster_proto::v1;
+
+use crate::{
+    commands::cert,
+    context::Context,
+    error::Error,
+    filter::{Filter, Filters},
+    format::list::{Column, List, ListFlags},
+};
+
+#[derive(Clone, Debug, clap::Subcommand)]
+pub enum Command {
+    #[command(visible_alias = "list")]
+    Ls(ListArgs),
+}
+
+/// List the routes with their ready tasks, certificates and requests
+///
+/// Routes belong to services: see --route of `service create`, and --route-add and --route-rm of
+/// `service update`. The counts are sums over the connected nodes, since their proxies started.
+#[derive(clap::Args, Clone, Debug)]
+#[command(after_help = "Examples:
+  muster route ls
+  muster route ls --filter service=web --format json")]
+pub struct ListArgs {
+    /// Show only those that match: host=PREFIX or service=PREFIX
+    #[arg(short, long, value_name = "KEY=VALUE")]
+    pub filter: Vec<Filter>,
+    #[command(flatten)]
+    pub shape: ListFlags,
+}
+
+const COLUMNS: &[Column] = &[
+    Column::new("Host", "HOST"),
+    Column::new("Path", "PATH"),
+    Column::new("Service", "SERVICE"),
+    Column::new("Target", "TARGET"),
+    Column::new("Ready", "READY"),
+    Column::new("Certificate", "CERTIFICATE"),
+    Column::new("Requests", "REQUESTS"),
+    Column::new("Errors", "ERRORS"),
+    Column::on_request("Problem", "PROBLEM"),
+];
+
+pub async fn run(Command::Ls(args): Command, context: &mut Context<'_>) -> Result<(), Error> {
+    let filters = Filters::new(&args.filter, &["host", "service"])?;
+    let mut routes = context
+        .connect()
+        .await?
+        .routes()
+        .list_routes(v1::ListRoutesRequest {})
+        .await?
+        .into_inner()
+        .routes;
+    routes.retain(|route| {
+        filters.any("host", |host| route.host.starts_with(host))
+            && filters.any("service", |name| route.service.starts_with(name))
+    });
+    let now = context.environment.now();
+    let or = |text: String, default: &str| {
+        if text.is_empty() {
+            default.to_owned()
+        } else {
+            text
+        }
+    };
+    let rows = routes.into_iter().map(|route| {
+        let certificate = route.certificate.as_ref();
+        vec![
+            or(route.host, "*"),
+            or(route.path, "/"),
+            route.service,
+            if route.problem.is_some() {
+                "closed".to_owned()
+            } else {
+                or(route.redirect, &format!(":{}", route.port))
+            },
+            route.ready_tasks.to_string(),
+            certificate.map_or("none".to_owned(), |one| {
+                format!("{} ({})", cert::status(one, now), cert::issuer(one))
+            }),
+            route.requests.to_string(),
+            route.errors.to_string(),
+            cert::explain(
+                route
+                    .problem
+                    .as_ref()
+                    .or_else(|| certificate?.problem.as_ref()),
+            ),
+        ]
+    });
+    print_with_problems(COLUMNS, rows.collect(), &args.shape, context)
+}
+
+/// Prints a list whose last column has problems. They are too long for the table, so they follow it.
+pub(crate) fn print_with_problems(
+    columns: &'static [Column],
+    rows: Vec<Vec<String>>,
+    shape: &ListFlags,
+    context: &mut Context<'_>,
+) -> Result<(), Error> {
+    let mut problems: Vec<String> = rows
+        .iter()
+        .filter_map(|row| row.last().cloned())
+        .filter(|problem| !problem.is_empty() && shape.is_default_table())
+        .collect();
+    problems.dedup();
+    shape.print(&List::new(columns, rows), context.out)?;
+    problems
+        .iter()
+        .try_for_each(|problem| context.out.line(format_args!("\n{problem}")))
+}

@@ -1,0 +1,209 @@
+//! `muster service run`: creates a job whose task only waits, runs the command in it, and removes the job.
+
+use std::{convert::Infallible, time::Duration};
+
+use muster_proto::v1;
+use muster_types::{
+    parse::{self, EnvEntry},
+    runs::RUN_LEASE,
+    task_state::TaskState,
+};
+use tokio::time::{Instant, sleep};
+
+use crate::{
+    commands::exec, connect::Daemon, context::Context, error::Error, format::progress::Progress,
+};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Time after which the command shows what the task waits for.
+const QUIET_TIME: Duration = Duration::from_secs(2);
+const UNPLACED_MAX: Duration = Duration::from_secs(30);
+
+/// Run a command once in a new task, with a service's image, secrets, networks and volumes
+///
+/// The task gets no traffic, and the command replaces the image's entrypoint. The exit code is that
+/// of the command.
+#[derive(clap::Args, Clone, Debug)]
+#[command(after_help = "Examples:
+  muster service run -it shop_web -- rails console
+  muster service run -e DAYS=7 shop_web -- rake report")]
+pub struct Args {
+    /// Pass the command to the entrypoint, print the name of the job and return
+    ///
+    /// The job does not depend on this client. It stays, with its logs, until `muster service rm`.
+    #[arg(short, long)]
+    detach: bool,
+
+    /// Pass the standard input to the command
+    #[arg(short, long)]
+    interactive: bool,
+
+    /// Give the command a terminal
+    #[arg(short, long)]
+    tty: bool,
+
+    /// Set an environment variable
+    #[arg(short, long, value_name = "KEY=VALUE", value_parser = parse::env)]
+    env: Vec<EnvEntry>,
+
+    /// Run as this user
+    #[arg(short, long, value_name = "USER[:GROUP]")]
+    user: Option<String>,
+
+    /// Run in this directory
+    #[arg(short, long, value_name = "PATH")]
+    workdir: Option<String>,
+
+    /// Name or id of the service
+    #[arg(value_name = "SERVICE")]
+    service: String,
+
+    /// The executable and its arguments
+    #[arg(
+        required = true,
+        trailing_var_arg = true,
+        allow_hyphen_values = true,
+        value_name = "COMMAND"
+    )]
+    command: Vec<String>,
+}
+
+pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
+    let attached = [("--interactive", args.interactive), ("--tty", args.tty)];
+    crate::flags::apart(("--detach", args.detach), &attached)?;
+    if args.detach {
+        return detach(args, context).await;
+    }
+    let Args {
+        detach: _,
+        interactive,
+        tty,
+        env,
+        user,
+        workdir,
+        service,
+        command,
+    } = args;
+    let daemon = context.connect().await?;
+    let id = daemon
+        .jobs()
+        .create_run(v1::JobRequest {
+            service,
+            detached: None,
+        })
+        .await?
+        .into_inner()
+        .service_id;
+    let work = async {
+        tokio::select! {
+            started = started(&daemon, &id, context) => started?,
+            _ = tokio::signal::ctrl_c() => return Err(Error::Exit(130)),
+        }
+        exec::run(
+            exec::Args {
+                interactive,
+                tty,
+                env,
+                user,
+                workdir,
+                command,
+                of: id.clone(),
+                detach: false,
+                env_file: Vec::new(),
+                privileged: false,
+            },
+            context,
+        )
+        .await
+    };
+    let result = tokio::select! {
+        result = work => result,
+        never = keep(&daemon, &id) => match never {},
+    };
+    // After an error, the leader removes it.
+    drop(
+        daemon
+            .control()
+            .remove_service(v1::RemoveServiceRequest { id })
+            .await,
+    );
+    result
+}
+
+async fn detach(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
+    let (env, warnings) = crate::spec::env::collect(&[], &args.env, context.environment)?;
+    context.out.warn(&warnings);
+    let request = v1::JobRequest {
+        service: args.service,
+        detached: Some(v1::DetachedRun {
+            command: args.command,
+            env,
+            user: args.user,
+            workdir: args.workdir,
+        }),
+    };
+    let daemon = context.connect().await?;
+    let created = daemon.jobs().create_run(request).await?.into_inner();
+    let name = created.detached_name;
+    if name.is_empty() {
+        return Err(Error::Failed(
+            "the command was not run, because the leader runs an older muster; upgrade all \
+             managers, or leave out --detach"
+                .to_owned(),
+        ));
+    }
+    context.out.note(format_args!(
+        "`muster service ps {name}` shows its result, and `muster service logs {name}` its output"
+    ));
+    context.out.line(name)
+}
+
+async fn keep(daemon: &Daemon, id: &str) -> Infallible {
+    loop {
+        sleep(RUN_LEASE / 6).await;
+        drop(
+            daemon
+                .jobs()
+                .keep_run(v1::JobRequest {
+                    service: id.to_owned(),
+                    detached: None,
+                })
+                .await,
+        );
+    }
+}
+
+async fn started(daemon: &Daemon, id: &str, context: &mut Context<'_>) -> Result<(), Error> {
+    let (began, mut progress) = (Instant::now(), Progress::default());
+    loop {
+        let tasks = daemon
+            .tasks(v1::ListTasksRequest {
+                service_id: id.to_owned(),
+                ..Default::default()
+            })
+            .await?;
+        if let Some(task) = tasks.into_iter().max_by_key(|task| task.created_at) {
+            let (state, why) = (
+                task.status.state,
+                task.status
+                    .error
+                    .or(task.waiting)
+                    .unwrap_or(task.status.message),
+            );
+            if state >= TaskState::Running
+                || task.node_id.is_none() && began.elapsed() > UNPLACED_MAX
+            {
+                progress.end(context.out);
+                return if state == TaskState::Running {
+                    Ok(())
+                } else {
+                    Err(Error::Failed(format!("the task cannot start: {why}")))
+                };
+            }
+            if began.elapsed() > QUIET_TIME {
+                progress.show(&why, context.out);
+            }
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}

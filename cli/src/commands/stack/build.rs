@@ -1,0 +1,205 @@
+//! `muster stack build`, and the images of `stack deploy`. Builds run on this machine, and never on the nodes.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::Path,
+};
+
+use muster_archive::LocalImage;
+use muster_compose::{Findings, Stack, build::BuildCommand};
+use muster_types::placement::go_architecture;
+
+use super::{
+    deploy,
+    files::{FileFlags, usable},
+};
+use crate::{
+    commands::image::{builder::ImageBuilder, push, share},
+    connect::Daemon,
+    context::Context,
+    error::Error,
+};
+
+/// By the name of the image.
+pub(super) type Builds = BTreeMap<String, BuildCommand>;
+
+/// Build the images of a stack and push them to the cluster, without a deployment
+#[derive(clap::Args, Clone, Debug)]
+#[command(after_help = "Examples:
+  muster stack build -c compose.yml shop
+  MUSTER_BUILDER=buildah muster stack build -c compose.yml shop")]
+pub struct Args {
+    #[command(flatten)]
+    files: FileFlags,
+
+    /// Name of the stack
+    #[arg(value_name = "STACK", help_heading = "Arguments")]
+    stack: String,
+}
+
+pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
+    deploy::check_name(&args.stack)?;
+    let mut findings = Findings::default();
+    let stack = args
+        .files
+        .load(Some(&args.stack), context.environment, &mut findings)
+        .stack(&args.stack, &mut findings);
+    let builds = commands(&stack, &args.files.dir(context.environment), &mut findings);
+    usable(&findings, context.out)?;
+    deploy::check_context(&stack, context)?;
+    if builds.is_empty() {
+        context
+            .out
+            .note("no service has build:, so there is nothing to build");
+    }
+    build_and_push(&builds, &context.connect().await?, context).await?;
+    builds.keys().try_for_each(|name| context.out.line(name))
+}
+
+pub(super) fn commands(stack: &Stack, dir: &Path, findings: &mut Findings) -> Builds {
+    let mut builds = Builds::new();
+    for (key, service) in &stack.services {
+        let (Some(build), image, path) = (
+            &service.build,
+            &service.spec.task.container.image,
+            format!("services.{key}.build"),
+        ) else {
+            continue;
+        };
+        let command = build.command(stack, dir, &path, findings);
+        if builds
+            .insert(image.clone(), command.clone())
+            .is_some_and(|other| other != command)
+        {
+            findings.error(
+                service.at,
+                &path,
+                format!("another service builds {image} differently; give each image its own name"),
+            );
+        }
+    }
+    builds
+}
+
+/// Pushes nothing unless all builds succeed.
+pub(super) async fn build_and_push(
+    builds: &Builds,
+    daemon: &Daemon,
+    context: &mut Context<'_>,
+) -> Result<(), Error> {
+    if builds.is_empty() {
+        return Ok(());
+    }
+    let builder = ImageBuilder::installed(context.environment)
+        .into_iter()
+        .next()
+        .ok_or_else(|| {
+            Error::Failed(
+                "nothing was changed: there is no builder on this machine; install docker, podman \
+                 or buildah, and check MUSTER_BUILDER"
+                    .to_owned(),
+            )
+        })?;
+    let nodes = daemon
+        .nodes()
+        .await?
+        .into_iter()
+        .filter_map(|node| node.description)
+        .filter(|node| !node.arch.is_empty());
+    let of_nodes = Vec::from_iter(
+        nodes
+            .map(|node| format!("{}/{}", node.os, go_architecture(&node.arch)))
+            .collect::<BTreeSet<_>>(),
+    );
+    let (own, mut images) = (
+        format!("linux/{}", go_architecture(std::env::consts::ARCH)),
+        Vec::new(),
+    );
+    for (name, known) in share::locate(daemon, builds.keys().cloned().collect()).await? {
+        let (build, mut image) = (&builds[&name], LocalImage::default());
+        let platforms = if build.platforms.is_empty() {
+            &of_nodes
+        } else {
+            &build.platforms
+        };
+        for platform in platforms {
+            context.out.note(format_args!(
+                "building {name} for {platform} with {}",
+                builder.name
+            ));
+            // With a platform, podman queries the registries even for a base image that it has.
+            let built = builder
+                .build(
+                    &name,
+                    build,
+                    (platforms.len() > 1 || *platform != own).then_some(platform),
+                )
+                .await;
+            let id = built.map_err(|error| {
+                Error::Failed(format!(
+                    "nothing was changed: the build of {name} did not succeed, because {error}; \
+                     read its output above"
+                ))
+            })?;
+            if platforms.len() == 1 && known.configs == std::slice::from_ref(&id) {
+                break;
+            }
+            builder.save(&name, &mut image).await?;
+            if !image.ids.contains(&id) {
+                return Err(Error::Failed(format!(
+                    "nothing was changed: the image {name} that {} has is not the one that was \
+                     just built; repeat the command while nothing else builds that name",
+                    builder.name
+                )));
+            }
+        }
+        if image.variants.is_empty()
+            || BTreeSet::from_iter(image.configs()) == BTreeSet::from_iter(known.configs)
+        {
+            context.out.note(format_args!("image {name} is unchanged"));
+            continue;
+        }
+        images.push((name, image));
+    }
+    for (name, image) in &images {
+        push::send(name, image, daemon, context.out).await?;
+    }
+    Ok(())
+}
+
+/// Shares the images that were not built now. One that only a build names must be in the cluster,
+/// because a stranger could have that name in a registry.
+pub(super) async fn provide_others(
+    stack: &Stack,
+    builds: &Builds,
+    daemon: &Daemon,
+    context: &mut Context<'_>,
+) -> Result<(), Error> {
+    let (mut named, mut required) = (Vec::new(), Vec::new());
+    for (key, service) in &stack.services {
+        let image = &service.spec.task.container.image;
+        match &service.build {
+            _ if builds.contains_key(image) => {}
+            // An earlier build on this machine must not replace a later one from elsewhere.
+            Some(build) if build.is_required => required.push(image.clone()),
+            Some(_) => {
+                context.out.warn(&[format!(
+                    "service {key} runs {image} as it is; --build builds it first"
+                )]);
+                named.push(image.as_str());
+            }
+            None => named.push(image),
+        }
+    }
+    if !required.is_empty()
+        && let Some((name, _)) = share::locate(daemon, required)
+            .await?
+            .iter()
+            .find(|(_, known)| known.configs.is_empty())
+    {
+        return Err(Error::Failed(format!(
+            "nothing was changed: the cluster has no image {name}; add --build"
+        )));
+    }
+    share::local_images(named, daemon, context).await
+}

@@ -1,0 +1,210 @@
+//! `muster stack deploy`.
+
+use clap::ValueEnum;
+use muster_compose::{
+    Findings, Stack,
+    stack::{ContentSource, StackNetwork},
+};
+use muster_proto::v1::{self, deploy_stack_request::Target, stack_spec::ResolveImages};
+use muster_types::{
+    parse::QuotedInput,
+    show,
+    stack::{self, REQUEST_BYTES_MAX},
+};
+use prost::Message as _;
+
+use super::build::Builds;
+use super::{
+    deployment::{Deployment, DeploymentFlags},
+    files::{ComposeEnvironment, FileFlags, usable},
+    volume_notes,
+};
+use crate::{
+    commands::registry::auth_flag::{AuthFlag, DeployCredentials},
+    context::Context,
+    error::Error,
+    spec::managers,
+};
+
+/// Images whose digest is looked up in their registry again.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
+pub enum ResolveImage {
+    /// all, so tags that have moved replace tasks
+    Always,
+    /// those whose name in the file has changed
+    #[default]
+    Changed,
+    /// none
+    Never,
+}
+
+/// Deploy a stack from Compose files, or change it
+///
+/// The managers make a plan and carry it out, also if this command is interrupted. Services change in the order of
+/// depends_on, and unchanged ones keep running. If a service fails, the whole stack is rolled back.
+#[derive(clap::Args, Clone, Debug)]
+#[command(after_help = "Examples:
+  muster stack deploy -c compose.yml shop
+  muster stack deploy -c compose.yml -c production.yml --prune shop
+  muster stack deploy -c compose.yml --dry-run shop")]
+pub struct Args {
+    #[command(flatten)]
+    pub files: FileFlags,
+    /// Remove services, networks, secrets and configs of the stack that the files do not have
+    #[arg(long)]
+    pub prune: bool,
+
+    /// Build and push the images of the services that have build:
+    #[arg(long)]
+    pub build: bool,
+    #[command(flatten)]
+    pub flags: DeploymentFlags,
+    /// Look up the digests of these images again (default changed; Swarm: always)
+    #[arg(
+        long,
+        value_enum,
+        default_value_t,
+        hide_default_value = true,
+        value_name = "IMAGES"
+    )]
+    pub resolve_image: ResolveImage,
+    #[command(flatten)]
+    pub auth: AuthFlag,
+    /// Name of the stack
+    #[arg(value_name = "STACK", help_heading = "Arguments")]
+    pub stack: String,
+}
+
+pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
+    crate::flags::apart(
+        ("--build", args.build),
+        &[
+            ("--dry-run", args.flags.dry_run),
+            (
+                "--resolve-image never",
+                matches!(args.resolve_image, ResolveImage::Never),
+            ),
+        ],
+    )?;
+    let (stack, builds) = read(&args, context)?;
+    let daemon = context.connect().await?;
+    let specs = || stack.services.values().map(|service| &service.spec);
+    let settings = specs().map(managers::level).max();
+    managers::check_settings(&daemon, settings.unwrap_or_default()).await?;
+    if specs().any(|spec| spec.uses_routing()) {
+        managers::check_routes(&daemon).await?;
+    }
+    let images = specs().map(|spec| spec.task.container.image.as_str());
+    // An older leader deploys no stack, so it must not store the credentials.
+    let credentials = args
+        .auth
+        .credentials_for(images, true, &daemon, context)
+        .await?;
+    let request = v1::DeployStackRequest {
+        stack: stack.name.clone(),
+        target: Some(Target::Spec(spec(&stack, &args, &credentials))),
+        restore_secrets: false,
+    };
+    if request.encoded_len() > REQUEST_BYTES_MAX {
+        let [size, max] =
+            [request.encoded_len(), REQUEST_BYTES_MAX].map(|bytes| show::bytes(bytes as u64));
+        return Err(Error::Failed(format!(
+            "the stack has {size} with its secrets and configs, and {max} are allowed; create \
+             large ones separately, and mark them as external"
+        )));
+    }
+    super::build::build_and_push(&builds, &daemon, context).await?;
+    if !args.flags.dry_run {
+        super::build::provide_others(&stack, &builds, &daemon, context).await?;
+    }
+    let deployment = Deployment {
+        request,
+        flags: args.flags,
+        notes: volume_notes::notes(&stack, &daemon).await?,
+    };
+    deployment.run(&daemon, context).await
+}
+
+fn spec(stack: &Stack, args: &Args, credentials: &DeployCredentials) -> v1::StackSpec {
+    let services = stack.services.values().map(|service| {
+        let dependencies = service.depends_on.iter();
+        let dependencies = dependencies.filter_map(|on| stack.services.get(&on.service));
+        v1::StackService {
+            spec: Some((&service.spec).into()),
+            depends_on: dependencies.map(|on| on.spec.name.clone()).collect(),
+            keep_scale: !service.has_replicas,
+            login: credentials.of_image(&service.spec.task.container.image),
+        }
+    });
+    let networks = stack.networks.values().filter_map(|network| match network {
+        StackNetwork::Own(spec) => Some((&**spec).into()),
+        StackNetwork::External(_) => None,
+    });
+    let files = stack.files.iter().map(|file| v1::StackFile {
+        spec: Some((&file.spec).into()),
+        content: match &file.content {
+            ContentSource::Bytes(bytes) => Some(v1::FileContent {
+                bytes: bytes.clone(),
+            }),
+            // `read` has replaced each path with its content.
+            ContentSource::External | ContentSource::Path(_) => None,
+        },
+    });
+    let resolve_images = match args.resolve_image {
+        ResolveImage::Always => ResolveImages::Always,
+        ResolveImage::Changed => ResolveImages::Changed,
+        ResolveImage::Never => ResolveImages::Never,
+    };
+    v1::StackSpec {
+        services: services.collect(),
+        networks: networks.collect(),
+        files: files.collect(),
+        prune: args.prune,
+        pause_on_failure: stack.pauses_on_failure,
+        resolve_images: resolve_images.into(),
+    }
+}
+
+/// Reads the files without querying the cluster.
+fn read(args: &Args, context: &mut Context<'_>) -> Result<(Stack, Builds), Error> {
+    check_name(&args.stack)?;
+    let mut findings = Findings::default();
+    let project = args
+        .files
+        .load(Some(&args.stack), context.environment, &mut findings);
+    let mut stack = project.stack(&args.stack, &mut findings);
+    stack.read_files(&ComposeEnvironment(context.environment), &mut findings);
+    muster_compose::volumes::warn(&stack, &mut findings);
+    let builds = if args.build {
+        super::build::commands(&stack, &args.files.dir(context.environment), &mut findings)
+    } else {
+        Builds::new()
+    };
+    usable(&findings, context.out)?;
+    check_context(&stack, context)?;
+    Ok((stack, builds))
+}
+
+pub(super) fn check_context(stack: &Stack, context: &Context<'_>) -> Result<(), Error> {
+    let used = crate::commands::contexts::name_of(&context.host);
+    if let Some(wanted) = stack.context.as_ref().filter(|wanted| **wanted != used) {
+        return Err(Error::Failed(format!(
+            "nothing was changed: the file is for the context {}, and this command goes to \
+             {used}; name that one with --context, or create it with `muster context add`",
+            QuotedInput(wanted)
+        )));
+    }
+    Ok(())
+}
+
+/// Checks a name that becomes the beginning of other names.
+pub(super) fn check_name(name: &str) -> Result<(), Error> {
+    if stack::is_valid_name(name) {
+        return Ok(());
+    }
+    Err(Error::Usage(format!(
+        "a stack cannot be called {}; use letters, digits, - and _, with a letter or digit at the \
+         start",
+        QuotedInput(name)
+    )))
+}

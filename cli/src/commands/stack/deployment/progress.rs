@@ -1,0 +1,240 @@
+//! Shows the steps of a deployment: on a terminal with a bar for each service in progress, elsewhere as a line
+//! for each change. Also words the outcome.
+
+use std::collections::BTreeMap;
+
+use muster_proto::v1::{
+    self,
+    stack_change::Kind,
+    stack_failure::Reason,
+    stack_revision::Status,
+    stack_step::{Action, State},
+};
+use muster_types::show::counted;
+
+use super::{plan, status};
+use crate::{
+    format::{
+        problem,
+        text::{cut, one_line},
+    },
+    object::service::Failure,
+    out::{
+        Out, Screen,
+        live::{BAR_WIDTH, bar},
+    },
+    wait::report,
+};
+
+/// Maximum number of bars. More would scroll the headline off the screen.
+const BARS_MAX: usize = 10;
+/// Maximum length of a reason in a progress line. The final report has the whole message.
+const REASON_CHARS_MAX: usize = 120;
+
+#[derive(Debug)]
+pub(super) struct StepProgress {
+    is_quiet: bool,
+    is_rollback: bool,
+    /// The last line about each object.
+    printed: BTreeMap<(i32, String), String>,
+}
+
+impl StepProgress {
+    pub(super) fn new(is_quiet: bool, is_rollback: bool) -> Self {
+        Self {
+            is_quiet,
+            is_rollback,
+            printed: BTreeMap::new(),
+        }
+    }
+
+    pub(super) fn show(&mut self, response: &v1::WatchStackResponse, out: &mut Out) {
+        let failure = response
+            .revision
+            .as_ref()
+            .and_then(|revision| revision.failure.as_ref());
+        let is_undoing = matches!(
+            status(response),
+            Some(Status::RollingBack | Status::RolledBack | Status::RollbackFailed)
+        );
+        if let Some(failure) = failure.filter(|_| is_undoing && !self.is_rollback) {
+            self.is_rollback = true;
+            self.printed.clear();
+            if !self.is_quiet {
+                out.note(format_args!(
+                    "{} has failed; rolling back the stack",
+                    failure.name
+                ));
+            }
+        }
+        for step in &response.steps {
+            let is_warning = step.state() == State::Failed && step.kind() != Kind::Service;
+            let is_shown = is_warning
+                || !self.is_quiet && (step.state() == State::Done || out.screen == Screen::Lines);
+            let Some(line) = line(step).filter(|_| is_shown) else {
+                continue;
+            };
+            // The counts of a finished step can still change.
+            let key = if step.state() == State::Done {
+                String::new()
+            } else {
+                line.clone()
+            };
+            if self
+                .printed
+                .insert((step.kind, step.name.clone()), key.clone())
+                != Some(key)
+            {
+                out.note(line);
+            }
+        }
+        if out.screen == Screen::Terminal && !self.is_quiet {
+            out.show_live(&bars(&response.steps));
+        }
+    }
+}
+
+fn counts(step: &v1::StackStep) -> String {
+    let goal = if step.is_job { "complete" } else { "running" };
+    let reason = [&step.rollout, &step.obstacle]
+        .into_iter()
+        .find(|reason| !reason.is_empty());
+    let reason = reason.map(|reason| format!("; {}", cut(&one_line(reason), REASON_CHARS_MAX)));
+    format!(
+        "{} of {} {goal}{}",
+        step.ready,
+        step.slots,
+        reason.unwrap_or_default()
+    )
+}
+
+fn line(step: &v1::StackStep) -> Option<String> {
+    let (name, noun) = (&step.name, plan::noun(step.kind()));
+    let tasks = counted(usize::try_from(step.ready).unwrap_or(usize::MAX), "task");
+    Some(match (step.state(), step.action()) {
+        (State::Pending | State::Unspecified, _)
+        | (State::Done, Action::Wait | Action::Restore) => return None,
+        (State::Running, Action::Remove) => format!("{name}: waiting until its tasks have stopped"),
+        (State::Running, _) => format!("{name}: {}", counts(step)),
+        (State::Done, Action::Remove) => format!("removed {noun} {name}"),
+        (State::Done, _) if step.is_scheduled => format!("job {name} runs on its schedule"),
+        (State::Done, _) if step.is_job => format!("job {name} is complete: {tasks} succeeded"),
+        (State::Done, _) if !step.rollout.is_empty() => {
+            format!("service {name}: {}", one_line(&step.rollout))
+        }
+        (State::Done, _) => format!("service {name} converged: {tasks} running"),
+        (State::Failed, Action::Remove) => format!(
+            "warning: {noun} {name} stays: {}",
+            step.failure.as_ref()?.summary
+        ),
+        (State::Failed, _) => return None,
+    })
+}
+
+fn bars(steps: &[v1::StackStep]) -> Vec<String> {
+    let finished = steps
+        .iter()
+        .filter(|step| matches!(step.state(), State::Done | State::Failed));
+    let mut lines = vec![format!(
+        "{} of {} done",
+        finished.count(),
+        counted(steps.len(), "step")
+    )];
+    let running = || {
+        steps
+            .iter()
+            .filter(|step| step.state() == State::Running)
+            .take(BARS_MAX)
+    };
+    let width = running()
+        .map(|step| step.name.len())
+        .max()
+        .unwrap_or_default();
+    lines.extend(running().map(|step| {
+        let [ready, slots] =
+            [step.ready, step.slots].map(|count| usize::try_from(count).unwrap_or(usize::MAX));
+        let text = if step.action() == Action::Remove {
+            "stopping".to_owned()
+        } else {
+            counts(step)
+        };
+        format!(
+            "{:width$} {} {text}",
+            step.name,
+            bar(ready, slots, BAR_WIDTH)
+        )
+    }));
+    lines
+}
+
+/// Returns whether the deployment has finished, or the report of its failure.
+pub(super) fn outcome(stack: &str, last: &v1::WatchStackResponse) -> Result<bool, String> {
+    let Some(revision) = &last.revision else {
+        return Err(format!(
+            "stack {stack} was removed during its deployment; deploy it again if that was a \
+             mistake"
+        ));
+    };
+    let number = revision.number;
+    let mut lines = Vec::from_iter(revision.failure.as_ref().map(failure));
+    let next = revision.failure.as_ref().map(next_step).unwrap_or_default();
+    match revision.status() {
+        Status::Deployed => return Ok(true),
+        Status::Deploying | Status::RollingBack => return Ok(false),
+        Status::Cancelled => lines.push(format!(
+            "a rollback has cancelled revision {number} of stack {stack}; \
+             `muster stack history {stack}` shows it"
+        )),
+        Status::RolledBack => {
+            lines.extend(plan::skipped_jobs(&last.skipped_jobs));
+            lines.push(format!(
+                "revision {number} is rolled back, and stack {stack} runs as before; {next}fix \
+                 the cause and deploy again"
+            ));
+        }
+        Status::RollbackFailed => {
+            let failed = last.steps.iter().filter_map(|step| step.failure.as_ref());
+            lines
+                .extend(failed.map(|one| format!("the rollback has failed too: {}", failure(one))));
+            lines.push(format!(
+                "stack {stack} is not restored completely; check `muster status`, then deploy \
+                 again or run `muster stack rollback {stack}`"
+            ));
+        }
+        Status::Failed | Status::Unspecified => lines.push(format!(
+            "revision {number} of stack {stack} has stopped there, and nothing was undone; \
+             {next}fix the cause and run the same command again"
+        )),
+    }
+    Err(lines.join("\n"))
+}
+
+fn failure(failure: &v1::StackFailure) -> String {
+    let task = failure
+        .task
+        .clone()
+        .and_then(|task| Failure::try_from(task).ok());
+    let task = task.map(|task| report::failed_task(&failure.name, &task));
+    format!(
+        "{}{}",
+        one_line(&failure.summary),
+        problem::indented(task.into_iter().collect())
+    )
+}
+
+fn next_step(failure: &v1::StackFailure) -> String {
+    let name = &failure.name;
+    match failure.reason() {
+        Reason::NoNode => "check `muster node ls`, ".to_owned(),
+        Reason::RolloutFailed
+        | Reason::RolloutPaused
+        | Reason::TasksFail
+        | Reason::JobFailed
+        | Reason::DeadlineExceeded => {
+            format!("check `muster service ps {name}`, ")
+        }
+        Reason::Rejected | Reason::Interrupted | Reason::Removed | Reason::Unspecified => {
+            String::new()
+        }
+    }
+}

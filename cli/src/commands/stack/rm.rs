@@ -1,0 +1,71 @@
+//! `muster stack rm`.
+
+use muster_proto::v1;
+
+use super::objects::{self, ObjectKind, StackObject};
+use crate::{
+    commands::{file, network},
+    connect::Daemon,
+    context::{BatchOutcome, Context},
+    error::Error,
+    out::Out,
+};
+
+/// Remove stacks: their services, networks, secrets and configs
+///
+/// Volumes are kept, and revisions are deleted. The command waits until networks, secrets and
+/// configs are free, which takes as long as the tasks need to stop.
+#[derive(clap::Args, Clone, Debug)]
+#[command(after_help = "Examples:
+  muster stack rm shop
+  muster stack rm shop blog")]
+pub struct Args {
+    /// Names of stacks
+    #[arg(required = true, value_name = "STACK")]
+    pub stacks: Vec<String>,
+}
+
+pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
+    let daemon = context.connect().await?;
+    let mut known = Vec::new();
+    // This stops deployments in progress, which could create further objects.
+    for stack in &args.stacks {
+        let request = v1::ForgetStackRequest {
+            stack: stack.clone(),
+        };
+        known.push(match daemon.stacks().forget_stack(request).await {
+            Ok(response) => response.into_inner().existed,
+            Err(status) if super::is_unsupported(&status) => false,
+            Err(status) => return Err(status.into()),
+        });
+    }
+    let objects = objects::all(&daemon).await?;
+    let mut each = BatchOutcome::default();
+    for (stack, had_revisions) in args.stacks.iter().zip(known) {
+        let own: Vec<_> = objects
+            .iter()
+            .filter(|object| object.stack == *stack)
+            .collect();
+        if own.is_empty() && !had_revisions {
+            each.note(Err(super::missing(stack)), context.out)?;
+        }
+        for object in own {
+            let removed = remove(object, &daemon, context.out).await;
+            let outcome = removed.and_then(|()| context.out.line(&object.name));
+            each.note(outcome, context.out)?;
+        }
+    }
+    each.outcome()
+}
+
+async fn remove(object: &StackObject, daemon: &Daemon, out: &mut Out) -> Result<(), Error> {
+    match &object.kind {
+        ObjectKind::Service { id, .. } => {
+            let request = v1::RemoveServiceRequest { id: id.clone() };
+            daemon.control().remove_service(request).await?;
+            Ok(())
+        }
+        ObjectKind::Network => network::rm::remove(daemon, &object.name, out).await,
+        ObjectKind::File(kind) => file::rm::remove(daemon, *kind, &object.name, out).await,
+    }
+}

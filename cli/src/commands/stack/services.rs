@@ -1,0 +1,42 @@
+//! `muster stack services`.
+
+use muster_compose::stack::NAMESPACE_LABEL;
+
+use crate::{
+    commands::service, context::Context, error::Error, filter::Filter, format::list::ListFlags,
+};
+
+/// List the services of a stack
+#[derive(clap::Args, Clone, Debug)]
+#[command(after_help = "Examples:
+  muster stack services shop
+  muster stack services --format '{{.Name}} {{.Replicas}}' shop")]
+pub struct Args {
+    /// Show only services that match, by name, id, label or mode
+    ///
+    /// See `muster service ls --help`.
+    #[arg(short, long, value_name = "KEY=VALUE")]
+    pub filter: Vec<Filter>,
+    #[command(flatten)]
+    pub shape: ListFlags,
+    /// Show full ids and images
+    #[arg(long)]
+    pub no_trunc: bool,
+    /// Name of the stack
+    #[arg(value_name = "STACK")]
+    pub stack: String,
+}
+
+pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
+    let daemon = context.connect().await?;
+    super::services_of(&daemon, &args.stack).await?;
+    let of_stack = format!("label={NAMESPACE_LABEL}={}", args.stack);
+    let mut filter = args.filter;
+    filter.push(of_stack.parse().map_err(Error::Usage)?);
+    let args = service::ls::Args {
+        filter,
+        shape: args.shape,
+        no_trunc: args.no_trunc,
+    };
+    service::ls::run(args, context).await
+}

@@ -1,0 +1,101 @@
+//! `muster volume adopt` and `muster volume reset`.
+
+use muster_proto::v1::{self, replace_volume_request::Source};
+
+use crate::{
+    connect::{Daemon, retry},
+    context::Context,
+    error::Error,
+    out::Out,
+};
+
+/// Choose which node's data is the volume, and pin it there
+///
+/// Tasks that run with another copy are replaced. The other copies stay until `volume prune` or
+/// `volume rm --node` removes them. `volume inspect --pretty` shows their sizes and times.
+#[derive(clap::Args, Clone, Debug)]
+#[command(after_help = "Examples:
+  muster volume adopt shop_db                    the copy that the service runs with
+  muster volume adopt --node host2 shop_db")]
+pub struct AdoptArgs {
+    /// Node with the right data (default: the present node, or the only one with a copy)
+    #[arg(long, value_name = "NODE")]
+    pub node: Option<String>,
+    /// Name or id of the volume
+    #[arg(value_name = "VOLUME")]
+    pub name: String,
+}
+
+/// Give up the data of a volume, and let its next task start empty
+///
+/// Use it when the data is lost with its node. It is rejected while a task runs with the volume on a
+/// node that is up. The former data is not removed, and is never mounted again.
+#[derive(clap::Args, Clone, Debug)]
+#[command(after_help = "Examples:
+  muster volume reset shop_db
+  muster volume reset --node host3 shop_db")]
+pub struct ResetArgs {
+    /// Node for the new data (default: the node of the next task)
+    #[arg(long, value_name = "NODE")]
+    pub node: Option<String>,
+    /// Name or id of the volume
+    #[arg(value_name = "VOLUME")]
+    pub name: String,
+}
+
+pub async fn adopt(args: AdoptArgs, context: &mut Context<'_>) -> Result<(), Error> {
+    let daemon = context.connect().await?;
+    let response = replace(
+        &daemon,
+        &request(&args.name, args.node, Source::Copy),
+        context.out,
+    )
+    .await?;
+    context.out.line(format_args!(
+        "volume {} is pinned to node {}",
+        args.name, response.node_name
+    ))
+}
+
+pub async fn reset(args: ResetArgs, context: &mut Context<'_>) -> Result<(), Error> {
+    let daemon = context.connect().await?;
+    let response = replace(
+        &daemon,
+        &request(&args.name, args.node, Source::Empty),
+        context.out,
+    )
+    .await?;
+    context.out.line(format_args!(
+        "volume {} starts empty with generation {}",
+        args.name, response.generation
+    ))
+}
+
+pub(super) fn request(
+    name: &str,
+    node: Option<String>,
+    source: Source,
+) -> v1::ReplaceVolumeRequest {
+    v1::ReplaceVolumeRequest {
+        name: name.to_owned(),
+        source: source.into(),
+        node: node.unwrap_or_default(),
+        ..Default::default()
+    }
+}
+
+pub(super) async fn replace(
+    daemon: &Daemon,
+    request: &v1::ReplaceVolumeRequest,
+    out: &mut Out,
+) -> Result<v1::ReplaceVolumeResponse, Error> {
+    let object = format!("volume {}", request.name);
+    let replaced = retry::when_tasks_have_stopped(&object, out, async || {
+        daemon.volumes().replace_volume(request.clone()).await
+    });
+    let response = replaced.await?.into_inner();
+    if request.source() != Source::Upload || !request.upload_id.is_empty() {
+        out.warn(&response.warnings);
+    }
+    Ok(response)
+}
