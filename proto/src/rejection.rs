@@ -11,6 +11,7 @@ const METADATA: &str = "muster-reason";
 const MANAGER_RETIRED: &str = "manager-retired";
 const TASKS_STOPPING: &str = "tasks-stopping";
 const STACK_DEPLOYING: &str = "stack-deploying";
+const VOLUMES_AT_RISK: &str = "volumes-at-risk";
 const NODE_REMOVED: &str = "node-removed ";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -23,6 +24,8 @@ pub enum RejectionReason {
     TasksStopping,
     /// The change can be repeated once the deployment of its stack has finished.
     StackDeploying,
+    /// The node may have the only data of volumes. The message names them, and what forcing its removal costs.
+    VolumesAtRisk,
 }
 
 impl RejectionReason {
@@ -33,6 +36,7 @@ impl RejectionReason {
             RejectionReason::ManagerRetired => MANAGER_RETIRED.to_owned(),
             RejectionReason::TasksStopping => TASKS_STOPPING.to_owned(),
             RejectionReason::StackDeploying => STACK_DEPLOYING.to_owned(),
+            RejectionReason::VolumesAtRisk => VOLUMES_AT_RISK.to_owned(),
         };
         // Every value is plain ASCII.
         if let Ok(value) = MetadataValue::try_from(value) {
@@ -53,6 +57,7 @@ impl RejectionReason {
                 MANAGER_RETIRED => Some(RejectionReason::ManagerRetired),
                 TASKS_STOPPING => Some(RejectionReason::TasksStopping),
                 STACK_DEPLOYING => Some(RejectionReason::StackDeploying),
+                VOLUMES_AT_RISK => Some(RejectionReason::VolumesAtRisk),
                 _ => None,
             },
         }
@@ -79,6 +84,7 @@ mod tests {
             RejectionReason::NodeRemoved(NodeId::from_bits(7)),
             RejectionReason::ManagerRetired,
             RejectionReason::TasksStopping,
+            RejectionReason::VolumesAtRisk,
         ] {
             let mut rejection = Status::failed_precondition("for people");
             assert_eq!(RejectionReason::of(&rejection), None);

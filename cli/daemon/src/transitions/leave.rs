@@ -6,7 +6,7 @@ use std::{collections::BTreeSet, sync::Arc};
 use anyhow::{anyhow, bail};
 use muster_agent::executor::Executor;
 use muster_manager::ca::IdentityKeeper;
-use muster_proto::v1;
+use muster_proto::{rejection::RejectionReason, v1};
 use muster_types::{id::NodeId, node::Role, show::counted, task_state::DesiredState};
 use tracing::{debug, warn};
 
@@ -107,8 +107,10 @@ async fn request_removal(
 
 /// Names the safe way first, and then the cost of `--force`.
 fn rejection(why: &ManagerCallError, id: NodeId, role: Role) -> String {
-    if let ManagerCallError::Rejected { .. } = why
-        && why.to_string().contains("--force")
+    if let ManagerCallError::Rejected {
+        reason: Some(RejectionReason::VolumesAtRisk | RejectionReason::NodeRemoved(_)),
+        ..
+    } = why
     {
         return why.to_string();
     }

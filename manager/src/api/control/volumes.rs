@@ -398,17 +398,22 @@ fn listed(names: &[impl std::borrow::Borrow<str>]) -> Option<String> {
 
 /// Rejects the departure of a node that has the data of pinned volumes, or may have it.
 pub(crate) fn check_departure(state: &State, node: NodeId) -> Result<(), Status> {
+    let at_risk = |message: String| {
+        let mut status = Status::failed_precondition(message);
+        muster_proto::rejection::RejectionReason::VolumesAtRisk.mark(&mut status);
+        status
+    };
     if state.volumes().unreported().contains(&node)
         && let Some(volumes) = listed(&Vec::from_iter(volumes::unreported::waiting(state)))
     {
-        return Err(Status::failed_precondition(format!(
+        return Err(at_risk(format!(
             "node {} has not reported since the cluster's recovery, and may have newer data of \
              {volumes}; start that host, or give that data up with --force",
             volumes::node_name(state, node)
         )));
     }
     stranded_volumes(state, node).map_or(Ok(()), |volumes| {
-        Err(Status::failed_precondition(format!(
+        Err(at_risk(format!(
             "the cluster would lose {volumes} with node {}; move the data with \
              `muster volume move` or a drain, or give it up with --force",
             volumes::node_name(state, node)
