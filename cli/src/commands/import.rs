@@ -65,7 +65,7 @@ pub enum Command {
         #[arg(long)]
         undo: bool,
         /// Undo the switch although the services have changed since
-        #[arg(long, requires = "undo")]
+        #[arg(long)]
         discard_changes: bool,
         /// Time for the tasks to start
         #[arg(long, value_name = "DURATION", default_value = "2m", value_parser = parse::duration)]
@@ -99,6 +99,16 @@ pub async fn run(
     standalone: &dyn StandaloneCommands,
     context: &mut Context<'_>,
 ) -> Result<(), Error> {
+    if let Command::Switch {
+        undo: false,
+        discard_changes: true,
+        ..
+    } = command
+    {
+        return Err(Error::Usage(
+            "--discard-changes is only for --undo; add that flag, or leave this one out".to_owned(),
+        ));
+    }
     let (Command::Swarm(flags) | Command::Switch { flags, .. }) = &command;
     let clusters = Clusters {
         engine: SwarmEngine::open(&flags.docker_socket).await?,
