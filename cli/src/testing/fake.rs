@@ -1246,6 +1246,7 @@ impl Local for FakeDaemon {
             services: 2,
             nodes: 3,
             awaits_nodes: false,
+            pinned_volumes: 0,
         }))
     }
 
@@ -1262,6 +1263,7 @@ impl Local for FakeDaemon {
             former_managers: vec!["host2".to_owned(), "host3".to_owned()],
             services: 1,
             awaits_nodes: false,
+            pinned_volumes: 0,
         }))
     }
 

@@ -66,6 +66,7 @@ pub struct RecoveredCluster {
     pub former_managers: Vec<String>,
     pub services: usize,
     pub nodes: usize,
+    pub pinned_volumes: usize,
     /// Tasks with pinned volumes wait for the reports of other nodes.
     pub awaits_nodes: bool,
 }
@@ -248,6 +249,7 @@ async fn make(
         former_managers: former,
         services: state.services().count(),
         nodes: state.nodes().count(),
+        pinned_volumes: state.volumes().pinned().count(),
         awaits_nodes: state.volumes().unreported().len() > 1
             && !unreported::waiting(&state).is_empty(),
     };

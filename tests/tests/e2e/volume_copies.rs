@@ -27,6 +27,14 @@ fn save_state(lab: &BusyboxCluster) -> String {
     format!("restore --passphrase-file {secret} {file}")
 }
 
+/// Lets a host leave and join again, as a new node with its data.
+fn join_anew(lab: &BusyboxCluster, host: usize) {
+    lab.cluster[host].ok(&["leave", "--force"]);
+    let join = lab.muster("join-token worker");
+    let (_, join) = join.split_once("muster ").expect("a command");
+    lab.cluster[host].ok(&Vec::from_iter(join.split_whitespace().take(4)));
+}
+
 #[muster_lab::test(full(embedded, docker))]
 fn after_a_restore_no_task_starts_on_the_copy_that_a_move_has_left() {
     require!(busybox::present());
@@ -94,13 +102,7 @@ fn a_copy_that_missed_its_successor_waits_and_two_with_writes_are_a_conflict() {
     lab.until_shell("app", "echo wednesday >>/v/rows");
 
     lab.power_on(2);
-    lab.cluster[2].ok(&["leave", "--force"]);
-    let [manager, _, returned] = lab.cluster.nodes() else {
-        unreachable!("three hosts")
-    };
-    let join = manager.ok(&["join-token", "worker"]);
-    let (_, join) = join.split_once("muster ").expect("a command");
-    returned.ok(&Vec::from_iter(join.split_whitespace().take(4)));
+    join_anew(&lab, 2);
     lab.until_shown("status --format {{.Kind}}", "volume-conflict");
     assert_eq!(lab.muster("volume prune --force"), "");
     assert_eq!(lab.shell("app", "xargs </v/rows"), "first wednesday");
@@ -113,6 +115,47 @@ fn a_copy_that_missed_its_successor_waits_and_two_with_writes_are_a_conflict() {
     lab.muster(&format!("volume adopt --node {old} db"));
     lab.until_shown("volume prune --force", "the outdated copy of db");
     lab.until_shown("status", "all is well");
+}
+
+#[muster_lab::test(full(embedded), lease = 10)]
+fn a_restore_names_the_loss_of_what_a_later_host_wrote_and_keeps_both_copies() {
+    require!(busybox::present());
+    let mut lab = with_volume(3, 1);
+    add_directory(&lab);
+    lab.muster("volume backup db");
+    let former = lab.cluster[2].node_id();
+    lab.power_off(2);
+    lab.muster(&format!("node rm --force {former}"));
+    let restore = save_state(&lab);
+    lab.power_on(2);
+    join_anew(&lab, 2);
+    let later = lab.cluster[2].node_id();
+    lab.until_shown(&format!("node ls --filter id={later}"), "eady");
+    lab.power_off(1);
+    lab.until_shown("volume ls", "node-down");
+    lab.muster(&format!("volume restore db --node {later}"));
+    lab.shell("app", "echo tuesday >>/v/rows");
+    let tuesday = data_of(&lab.cluster[0], "db").join("rows");
+    lab.power_off(2);
+
+    lab.muster("leave --force");
+    let restored = lab.cluster[0].run(&Vec::from_iter(restore.split(' ')));
+    let loss = "has 1 pinned volume, and does not know hosts that joined after it";
+    assert!(
+        restored.status.success() && restored.stderr.contains(loss),
+        "{restored:?}"
+    );
+    lab.power_on(1);
+    assert_eq!(lab.until_shell("app", "cat /v/rows"), "first");
+
+    lab.power_on(2);
+    join_anew(&lab, 2);
+    lab.until_shown("status --format {{.Kind}}", "volume-conflict");
+    assert_eq!(lab.muster("volume prune --force"), "");
+    assert_eq!(
+        fs::read_to_string(tuesday).expect("a file"),
+        "first\ntuesday\n"
+    );
 }
 
 #[muster_lab::test(full(embedded, docker))]

@@ -262,6 +262,7 @@ impl Local for Service {
             nodes: u32::try_from(recovered.nodes).unwrap_or(u32::MAX),
             backup: stored,
             awaits_nodes: recovered.awaits_nodes,
+            pinned_volumes: u32::try_from(recovered.pinned_volumes).unwrap_or(u32::MAX),
         }))
     }
 
@@ -284,6 +285,7 @@ impl Local for Service {
             incarnation: recovered.incarnation,
             former_managers: recovered.former_managers,
             awaits_nodes: recovered.awaits_nodes,
+            pinned_volumes: u32::try_from(recovered.pinned_volumes).unwrap_or(u32::MAX),
             services: u32::try_from(recovered.services).unwrap_or(u32::MAX),
         }))
     }

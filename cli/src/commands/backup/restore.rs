@@ -87,9 +87,7 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
         }
     };
     print_result(&response, context)?;
-    if response.awaits_nodes {
-        note_awaited_nodes(context);
-    }
+    describe_volumes(response.pinned_volumes, response.awaits_nodes, context);
     // The cluster is restored, whatever happens now.
     let lock = daemon
         .change_lock(LockChange::Unspecified, context.out)
@@ -128,11 +126,21 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     join_token::print_instructions(&daemon, Role::Manager, context).await
 }
 
-pub(crate) fn note_awaited_nodes(context: &mut Context<'_>) {
-    context.out.note(
-        "stopped tasks with pinned volumes wait until every node has reported its copies; start \
-         the hosts that you still have, and remove the others with `muster node rm --force`",
-    );
+/// Says which data a restored or recovered state waits for, and which it cannot wait for.
+pub(crate) fn describe_volumes(pinned: u32, awaits_nodes: bool, context: &mut Context<'_>) {
+    if awaits_nodes {
+        context.out.note(
+            "stopped tasks with pinned volumes wait until every node has reported its copies; start \
+             the hosts that you still have, and remove the others with `muster node rm --force`",
+        );
+    }
+    if pinned > 0 {
+        context.out.warn(&[format!(
+            "this state has {}, and does not know hosts that joined after it: tasks can start \
+             without what was written there; if `muster node ls` lacks a host, join it again",
+            counted(pinned as usize, "pinned volume")
+        )]);
+    }
 }
 
 async fn from_file(

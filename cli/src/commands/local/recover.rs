@@ -4,7 +4,7 @@ use muster_proto::v1;
 use muster_types::{node::Role, show::counted};
 
 use crate::{
-    commands::join_token,
+    commands::{backup::restore::describe_volumes, join_token},
     context::Context,
     environment::{CommandEnvironment, terminal::Echo},
     error::Error,
@@ -56,9 +56,7 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
         counted(recovered.services as usize, "service"),
         recovered.incarnation
     ))?;
-    if recovered.awaits_nodes {
-        crate::commands::backup::restore::note_awaited_nodes(context);
-    }
+    describe_volumes(recovered.pinned_volumes, recovered.awaits_nodes, context);
     if !recovered.former_managers.is_empty() {
         context.out.line(format_args!(
             "\nthe former managers are workers from now on: {}\nonce one is back, `muster node \
