@@ -13,7 +13,7 @@ use std::{
 
 use anyhow::{Context, Result, ensure};
 use futures_util::{StreamExt, TryStreamExt, stream};
-use muster_processes::{Daemon, DaemonAddress};
+use muster_child_daemon::{Daemon, DaemonAddress};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use serde_json::json;
 

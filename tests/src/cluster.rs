@@ -5,8 +5,8 @@ use std::{
     time::UNIX_EPOCH,
 };
 
+pub use muster_child_daemon::Loopback;
 use muster_lab::hosts::Hosts;
-pub use muster_processes::Loopback;
 use muster_proto::v1::{NodeState, Role};
 
 use crate::{

@@ -17,7 +17,7 @@ use nix::sys::signal::Signal;
 
 use crate::engine::{docker, embedded::EngineDir};
 
-pub use muster_processes::{DaemonAddress, PORT};
+pub use muster_child_daemon::{DaemonAddress, PORT};
 
 /// Number of characters of a node's id in the names of its nftables rules.
 const TABLE_CHARS: usize = 8;
@@ -43,7 +43,7 @@ pub struct CommandOutput {
 
 #[derive(Debug)]
 pub struct Daemon {
-    process: muster_processes::Daemon,
+    process: muster_child_daemon::Daemon,
     engine: Engine,
     cluster: Option<String>,
     embedded: Option<EngineDir>,
@@ -79,7 +79,7 @@ impl Daemon {
             .prefix("muster-test-")
             .tempdir()
             .expect("a temporary directory");
-        let mut process = muster_processes::Daemon::new(binary.as_ref(), dir.path(), place);
+        let mut process = muster_child_daemon::Daemon::new(binary.as_ref(), dir.path(), place);
         process.flags = match &engine {
             Engine::Docker => vec!["--engine=docker".into()],
             Engine::DockerAt(socket) => vec![
@@ -331,7 +331,7 @@ fn is_ready_line(line: &str) -> bool {
 }
 
 impl Deref for Daemon {
-    type Target = muster_processes::Daemon;
+    type Target = muster_child_daemon::Daemon;
 
     fn deref(&self) -> &Self::Target {
         &self.process

@@ -16,7 +16,7 @@ use std::{
 };
 
 use anyhow::Context;
-use muster_processes::{DaemonAddress, PORT};
+use muster_child_daemon::{DaemonAddress, PORT};
 use nix::sched::{CloneFlags, unshare};
 
 use self::guardian::Guardian;

@@ -10,8 +10,8 @@ use std::{
 };
 
 use anyhow::{Context, Error, Result, anyhow, bail, ensure};
+use muster_child_daemon::{Daemon, Loopback};
 use muster_lab::hosts::{self, Hosts};
-use muster_processes::{Daemon, Loopback};
 
 use super::{
     Preset,

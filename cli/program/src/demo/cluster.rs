@@ -11,8 +11,8 @@ use std::{
 
 use anyhow::{Context, ensure};
 use bollard::{Docker, query_parameters::ListContainersOptionsBuilder};
+use muster_child_daemon::{Daemon, Loopback, PORT};
 use muster_cli::commands::standalone::demo::Args;
-use muster_processes::{Daemon, Loopback, PORT};
 use tempfile::TempDir;
 use tokio::task::JoinSet;
 

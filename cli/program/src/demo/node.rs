@@ -4,7 +4,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
-use muster_processes::Daemon;
+use muster_child_daemon::Daemon;
 use nix::sys::signal::Signal;
 use tokio::{net::UnixStream, process::Command, time::sleep};
 
