@@ -31,11 +31,7 @@ use crate::{
     executor::{Executor, FoundContainer, Identity},
     files::Files,
     ingress::{self, Ingress},
-    isolation::{
-        Isolation,
-        sentinel::{GuardCommand, Sentinel},
-        stamp::LeaseStamp,
-    },
+    isolation::{Isolation, sentinel::Sentinel, stamp::LeaseStamp},
     networks::{self, NetworkList, Networks},
     roster::{self, Roster},
     route_table::{NodeRoutes, StoredRouteTable},
@@ -79,10 +75,10 @@ pub struct Config {
     pub executor: Arc<dyn Executor>,
     /// Command for the process that stops tasks which must not run in isolation, if this process
     /// cannot. `None` if nothing that the executor runs outlasts this process.
-    pub guard: Option<GuardCommand>,
+    pub guard: Option<muster_process::Command>,
     /// Command for the process that carries this node's networks. `None` if its containers are
     /// simulated.
-    pub network: Option<muster_network::Command>,
+    pub network: Option<muster_process::Command>,
     /// Directory in memory for secrets and configs. See [`crate::files_dir`].
     pub files: PathBuf,
     pub api_sockets: ApiSockets,

@@ -40,10 +40,8 @@ pub use agent::{
 pub use api_sockets::ApiSockets;
 pub use containers::{Caller, Containers, ExecStream, run_command, usage};
 pub use files::dir as files_dir;
-pub use isolation::sentinel::GuardCommand;
 pub use muster_engine::detach;
 pub use muster_ingress as ingress;
-pub use muster_network::Command as NetworkCommand;
 pub use provisions::ClusterImageLoader;
 pub use session::known_managers::LeftBehind;
 pub use shutdown::{ShutdownResult, stop_containers};

@@ -171,7 +171,7 @@ impl Process {
     async fn serve(&self, mut stream: UnixStream) -> io::Result<()> {
         let ProxyOrder { view, sockets } = self.orders.borrow().clone();
         let greeting = Greeting {
-            program: muster_network::protocol::program(),
+            program: muster_process::program(),
             started_at: self.started_at,
             offers: view.offers.clone(),
             sockets: sockets.keys().cloned().collect(),
@@ -185,7 +185,7 @@ impl Process {
             while status.changed().await.is_ok() {
                 let latest = status.borrow_and_update().clone();
                 if let Some(latest) = latest {
-                    muster_network::protocol::send(&mut writer, &latest).await?;
+                    muster_process::message::send(&mut writer, &latest).await?;
                 }
             }
             Ok(())

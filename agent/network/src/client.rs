@@ -2,17 +2,13 @@
 //! view, and replaces it after an upgrade.
 
 use std::{
-    ffi::OsString,
-    fmt,
-    fs::File,
-    io::{self, Write as _},
-    os::unix::process::CommandExt,
+    io,
     path::{Path, PathBuf},
-    process::{self, Stdio},
     sync::Arc,
     time::Duration,
 };
 
+use muster_process::{Command, message, program};
 use tokio::{
     net::{TcpStream, UnixStream},
     sync::watch,
@@ -29,62 +25,11 @@ use crate::{
 
 /// Maximum time until a process that was started responds.
 const START_MAX: Duration = Duration::from_secs(10);
-const START_POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// Size above which a start empties the log.
-const LOG_BYTES_MAX: u64 = 1 << 20;
 
 /// Delay after a failure.
 const RETRY: Duration = Duration::from_secs(1);
 /// Maximum time until a process of another version has taken over.
 const TAKE_OVER_MAX: Duration = Duration::from_secs(10);
-
-/// Command that starts a process beside the daemon: the network process or the ingress process.
-#[derive(Clone)]
-pub struct Command {
-    pub program: PathBuf,
-    pub args: Vec<OsString>,
-    /// Standard input of the process. Secret, and short enough for a pipe.
-    pub input: String,
-}
-
-impl Command {
-    /// Starts the process, with its standard error in the file `log`.
-    pub fn spawn(&self, log: &Path) -> io::Result<process::Child> {
-        let log = open_log(log)?;
-        let mut child = process::Command::new(&self.program)
-            .args(&self.args)
-            .stdin(Stdio::piped())
-            .stdout(Stdio::null())
-            .stderr(log)
-            // Signals to the daemon's process group must not stop the process.
-            .process_group(0)
-            .spawn()?;
-        // A process that exits without reading says why in its log.
-        if let Some(mut stdin) = child.stdin.take() {
-            let _ = stdin.write_all(self.input.as_bytes());
-        }
-        Ok(child)
-    }
-}
-
-/// Opens the log of a process. The previous process may still write to it, or have left the cause of its crash there.
-pub fn open_log(path: &Path) -> io::Result<File> {
-    let log = File::options().create(true).append(true).open(path)?;
-    if log.metadata()?.len() > LOG_BYTES_MAX {
-        log.set_len(0)?;
-    }
-    Ok(log)
-}
-
-/// Omits the input.
-impl fmt::Debug for Command {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        out.debug_struct("Command")
-            .field("program", &self.program)
-            .field("args", &self.args)
-            .finish_non_exhaustive()
-    }
-}
 
 /// A view with a number that grows with each change, and with each request to check the host
 /// again.
@@ -186,7 +131,7 @@ impl Client {
         let (wanted, status_sender) = (&mut self.wanted, &self.status);
         let receive_status = async {
             loop {
-                let status: Status = protocol::receive(&mut reader).await?;
+                let status: Status = message::receive(&mut reader).await?;
                 for repaired in status.repairs.since(&before.repairs) {
                     info!("repaired on this host: {repaired}");
                 }
@@ -201,7 +146,7 @@ impl Client {
         let send_updates = async {
             loop {
                 let order = order(&wanted.borrow_and_update());
-                protocol::send(&mut writer, &order).await?;
+                message::send(&mut writer, &order).await?;
                 wanted.changed().await.map_err(io::Error::other)?;
             }
         };
@@ -215,10 +160,10 @@ impl Client {
     async fn taken_over(&self) -> io::Result<(UnixStream, Status)> {
         let (mut stream, _) = self.started().await?;
         let wanted = self.wanted.borrow().clone();
-        protocol::send(&mut stream, &order(&wanted)).await?;
+        message::send(&mut stream, &order(&wanted)).await?;
         let carried_out = async {
             loop {
-                let status: Status = protocol::receive(&mut stream).await?;
+                let status: Status = message::receive(&mut stream).await?;
                 if status.number >= wanted.number {
                     return io::Result::Ok(status);
                 }
@@ -233,13 +178,13 @@ impl Client {
         let Ok(mut stream) = UnixStream::connect(protocol::socket(&self.dir)).await else {
             return Ok(ExistingProcess::Nothing);
         };
-        let message = timeout(START_MAX, protocol::receive_text(&mut stream)).await??;
+        let message = timeout(START_MAX, message::receive_text(&mut stream)).await??;
         // Other versions may report other fields.
-        let brief: BriefStatus = protocol::parse(&message)?;
-        if brief.program == protocol::program() {
+        let brief: BriefStatus = message::parse(&message)?;
+        if brief.program == program() {
             Ok(ExistingProcess::Own(
                 stream,
-                Box::new(protocol::parse(&message)?),
+                Box::new(message::parse(&message)?),
             ))
         } else {
             Ok(ExistingProcess::Other(stream))
@@ -247,41 +192,21 @@ impl Client {
     }
 
     async fn started(&self) -> io::Result<(UnixStream, Status)> {
-        let mut child = self.command.spawn(&log_path(&self.dir))?;
         let socket = protocol::socket(&self.dir);
-        let ready = async {
-            loop {
-                if let Ok(mut stream) = UnixStream::connect(&socket).await
-                    && let Ok(status) = protocol::receive::<Status>(&mut stream).await
-                    && status.program == protocol::program()
-                {
-                    return Ok((stream, status));
-                }
-                if let Some(exited) = child.try_wait()? {
-                    let log = log_path(&self.dir);
-                    let log = log.display();
-                    return Err(io::Error::other(format!("it exited ({exited}); see {log}")));
-                }
-                sleep(START_POLL_INTERVAL).await;
-            }
+        let ready = || async {
+            let mut stream = UnixStream::connect(&socket).await.ok()?;
+            let status: Status = message::receive(&mut stream).await.ok()?;
+            (status.program == program()).then_some((stream, status))
         };
-        let started = timeout(START_MAX, ready).await;
-        if !matches!(started, Ok(Ok(_))) {
-            // Nobody would know of it.
-            drop(child.kill());
-        }
-        // The process usually outlives this daemon. If it does not, it must not remain as a zombie.
-        std::thread::Builder::new()
-            .name("network".to_owned())
-            .spawn(move || child.wait())?;
-        started?
+        let log = log_path(&self.dir);
+        self.command.start(&log, START_MAX, ready).await
     }
 }
 
 /// Stops a process that has been replaced. It would also notice that itself, a moment later.
 async fn stop_process(older: &mut UnixStream) {
     let exited = async {
-        protocol::send(older, &DaemonRequest::Exit).await?;
+        message::send(older, &DaemonRequest::Exit).await?;
         // The kernel discards the request if this side closes the stream with unread messages.
         tokio::io::copy(older, &mut tokio::io::sink()).await
     };
@@ -301,24 +226,4 @@ fn order(wanted: &DesiredView) -> DaemonRequest {
 
 fn log_path(dir: &Path) -> PathBuf {
     dir.join("network.log")
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_message_of_a_crash_outlasts_the_next_start() {
-        let log = tempfile::NamedTempFile::new().unwrap();
-        let command = Command {
-            program: "sh".into(),
-            args: vec!["-c".into(), "cat >&2".into()],
-            input: "crash\n".into(),
-        };
-        log.as_file().set_len(LOG_BYTES_MAX + 1).unwrap();
-        for _ in 0..2 {
-            command.spawn(log.path()).unwrap().wait().unwrap();
-        }
-        assert_eq!(std::fs::read_to_string(log).unwrap(), "crash\ncrash\n");
-    }
 }

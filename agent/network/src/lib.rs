@@ -10,7 +10,6 @@ pub mod activity;
 mod client;
 pub mod conntrack;
 mod departed;
-pub mod descriptor;
 mod drain;
 mod flows;
 mod lost_nodes;
@@ -26,7 +25,7 @@ mod secured;
 mod tunnels;
 mod view;
 
-pub use client::{Client, Command, DesiredView, open_log, pass};
+pub use client::{Client, DesiredView, pass};
 pub use drain::Drain;
 pub use flows::Flows;
 pub use names::{DnsPorts, DnsServer};

@@ -9,13 +9,12 @@ use std::{
     time::Duration,
 };
 
+use muster_process::descriptor;
 use tokio::{
     io::Interest,
     net::{TcpStream, UnixDatagram},
     time::timeout,
 };
-
-use crate::descriptor;
 
 /// Interval between two checks of the socket's path.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);

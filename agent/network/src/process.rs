@@ -19,6 +19,7 @@ use std::{
 };
 
 use futures_util::future::BoxFuture;
+use muster_process::{message, program};
 use muster_types::id::{NodeId, TaskId};
 use tokio::{
     net::{TcpStream, UnixListener, UnixStream},
@@ -90,7 +91,7 @@ pub async fn run(settings: Settings) -> io::Result<()> {
     let shared = Arc::new(ProcessState {
         orders: watch::Sender::new(None),
         status: watch::Sender::new(Status {
-            program: protocol::program(),
+            program: program(),
             ..Status::default()
         }),
         lost: watch::Sender::default(),
@@ -156,8 +157,8 @@ impl DaemonSocket {
     /// Returns whether another process has taken over. `None` if there is none.
     async fn has_successor(&self) -> Option<bool> {
         let mut other = UnixStream::connect(&self.path).await.ok()?;
-        let message = timeout(DIR_POLL_INTERVAL, protocol::receive_text(&mut other)).await;
-        let status: Option<BriefStatus> = protocol::parse(&message.ok()?.ok()?).ok();
+        let message = timeout(DIR_POLL_INTERVAL, message::receive_text(&mut other)).await;
+        let status: Option<BriefStatus> = message::parse(&message.ok()?.ok()?).ok();
         Some(status.is_some_and(|status| status.number > 0))
     }
 }
@@ -231,7 +232,7 @@ async fn converse(daemon: UnixStream, shared: &ProcessState) -> io::Result<()> {
     let mut status = shared.status.subscribe();
     let listen = async {
         loop {
-            match protocol::receive(&mut reader).await? {
+            match message::receive(&mut reader).await? {
                 DaemonRequest::Follow { number, view } => {
                     shared.orders.send_replace(Some((number, view)));
                 }
@@ -242,7 +243,7 @@ async fn converse(daemon: UnixStream, shared: &ProcessState) -> io::Result<()> {
     let send_updates = async {
         loop {
             let now = status.borrow_and_update().clone();
-            protocol::send(&mut writer, &now).await?;
+            message::send(&mut writer, &now).await?;
             status.changed().await.map_err(io::Error::other)?;
         }
     };
@@ -443,7 +444,7 @@ mod tests {
                 number: 1,
                 ..Status::default()
             };
-            let sent = protocol::send(&mut daemon, &status).await;
+            let sent = message::send(&mut daemon, &status).await;
             sent.expect("it listens");
         });
         assert_eq!(successor, Some(true));

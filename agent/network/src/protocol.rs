@@ -1,23 +1,17 @@
 //! Messages between the daemon and its network process, over a Unix socket.
 //!
-//! Both directions are level-triggered: each message has the whole state of its sender. A message is
-//! a length of 4 bytes and JSON. The ingress process uses the same framing.
+//! Both directions are level-triggered: each message has the whole state of its sender.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
-    io,
     path::{Path, PathBuf},
     sync::Arc,
 };
 
 use muster_types::id::{NetworkId, TaskId};
-use serde::{Deserialize, Serialize, de::DeserializeOwned};
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use serde::{Deserialize, Serialize};
 
 use crate::view::View;
-
-/// Maximum size of a message. It fits networks with many thousands of tasks.
-const MESSAGE_BYTES_MAX: u32 = 64 << 20;
 
 /// Maximum number of repairs in a message. One check of the host rarely finds more.
 const REPAIRS_MAX: usize = 16;
@@ -101,85 +95,4 @@ pub(crate) fn socket(dir: &Path) -> PathBuf {
 /// Socket that takes the connections of other nodes.
 pub(crate) fn peers_socket(dir: &Path) -> PathBuf {
     dir.join("network-peers.sock")
-}
-
-/// Identifies the executable of this process, also after the file was replaced. The daemon replaces a
-/// process of another file.
-#[must_use]
-pub fn program() -> String {
-    use std::os::unix::fs::MetadataExt;
-
-    std::fs::metadata("/proc/self/exe").map_or_else(
-        |_| String::new(),
-        |file| {
-            format!(
-                "{}:{}:{}:{}",
-                file.dev(),
-                file.ino(),
-                file.size(),
-                file.mtime_nsec()
-            )
-        },
-    )
-}
-
-pub async fn send(
-    stream: &mut (impl AsyncWrite + Unpin),
-    message: &impl Serialize,
-) -> io::Result<()> {
-    let text = serde_json::to_vec(message).map_err(io::Error::other)?;
-    let length = u32::try_from(text.len())
-        .ok()
-        .filter(|length| *length <= MESSAGE_BYTES_MAX)
-        .ok_or_else(|| io::Error::other("the message is too long"))?;
-    stream.write_all(&length.to_be_bytes()).await?;
-    stream.write_all(&text).await?;
-    stream.flush().await
-}
-
-pub async fn receive<T: DeserializeOwned>(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<T> {
-    parse(&receive_text(stream).await?)
-}
-
-pub fn parse<T: DeserializeOwned>(text: &[u8]) -> io::Result<T> {
-    serde_json::from_slice(text).map_err(io::Error::other)
-}
-
-pub(crate) async fn receive_text(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Vec<u8>> {
-    let length = stream.read_u32().await?;
-    if length > MESSAGE_BYTES_MAX {
-        return Err(io::Error::other("the message is too long"));
-    }
-    let mut text = Vec::new();
-    stream.take(length.into()).read_to_end(&mut text).await?;
-    if text.len() < usize::try_from(length).unwrap_or(usize::MAX) {
-        return Err(io::ErrorKind::UnexpectedEof.into());
-    }
-    Ok(text)
-}
-
-#[cfg(test)]
-mod tests {
-    use muster_types::id::NodeId;
-
-    use super::*;
-
-    #[tokio::test]
-    async fn messages_arrive_as_they_were_sent() {
-        let (mut here, mut there) = tokio::io::duplex(64);
-        let order = DaemonRequest::Follow {
-            number: 7,
-            view: Arc::new(View::empty(NodeId::from_bits(1))),
-        };
-        let (sent, received) = tokio::join!(
-            send(&mut here, &order),
-            receive::<DaemonRequest>(&mut there)
-        );
-        sent.unwrap();
-        assert_eq!(received.unwrap(), order);
-        here.write_all(&u32::MAX.to_be_bytes()).await.unwrap();
-        assert!(receive::<DaemonRequest>(&mut there).await.is_err());
-        drop(here);
-        assert!(receive::<DaemonRequest>(&mut there).await.is_err());
-    }
 }

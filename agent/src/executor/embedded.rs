@@ -28,6 +28,7 @@ use async_trait::async_trait;
 use futures_util::stream::BoxStream;
 use muster_engine::{Containers, OwnBinary, State};
 use muster_images::{Store, UnpackCommand};
+use muster_process::OWN_BINARY;
 use muster_types::{
     assignment::Assignment,
     network::AssignedNetwork,
@@ -54,9 +55,6 @@ use super::{
 use outside::ExternalNetwork;
 use volumes::Volumes;
 
-/// The binary of this process, even if its file has been replaced since.
-const SELF: &str = "/proc/self/exe";
-
 /// Maximum number of concurrent image pulls. Each pull fetches several layers at a time.
 const PULLS_MAX: usize = 4;
 
@@ -65,7 +63,7 @@ const PULLS_MAX: usize = 4;
 pub async fn check(dir: &Path) -> std::result::Result<(), String> {
     let containers = Containers::open(dir.join("containers"));
     let containers = containers.map_err(|error| of_disk(error).into_reason())?;
-    running::check(Path::new(SELF), &containers).await
+    running::check(Path::new(OWN_BINARY), &containers).await
 }
 
 #[derive(Clone, Debug)]
@@ -120,7 +118,7 @@ impl EmbeddedExecutor {
         let dir = &options.dir;
         let binary = OwnBinary::protect(dir)?;
         let child = UnpackCommand {
-            program: SELF.into(),
+            program: OWN_BINARY.into(),
             args: vec![muster_images::PROCESS.into()],
         };
         Ok(Self(Arc::new(Inner {

@@ -4,11 +4,11 @@
 use std::{
     io,
     path::{Path, PathBuf},
-    process::{Command, Stdio},
     sync::Arc,
     time::Duration,
 };
 
+use muster_process::Command;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::{error, info, warn};
@@ -22,19 +22,12 @@ const TICK: Duration = Duration::from_millis(100);
 /// Maximum time until a guard that was started is at work.
 const GUARD_START_MAX: Duration = Duration::from_secs(5);
 
-/// Command that starts a guard.
-#[derive(Clone, Debug)]
-pub struct GuardCommand {
-    pub program: PathBuf,
-    pub args: Vec<std::ffi::OsString>,
-}
-
 #[derive(Debug)]
 pub(crate) struct Sentinel {
     pub(crate) isolation: Isolation,
     pub(crate) data_dir: PathBuf,
     /// `None` if nothing that runs here could outlast this process.
-    pub(crate) guard: Option<GuardCommand>,
+    pub(crate) guard: Option<Command>,
 }
 
 impl Sentinel {
@@ -135,24 +128,10 @@ impl Sentinel {
 
 /// Returns true if a guard is at work. Otherwise starts one and returns false, and the caller must
 /// wait for it. Blocking.
-fn is_guarded(data_dir: &Path, command: &GuardCommand) -> io::Result<bool> {
-    use std::os::unix::process::CommandExt;
-    if guard::is_at_work(data_dir)? {
-        return Ok(true);
+fn is_guarded(data_dir: &Path, command: &Command) -> io::Result<bool> {
+    let is_at_work = guard::is_at_work(data_dir)?;
+    if !is_at_work {
+        command.launch(&guard::log_path(data_dir))?;
     }
-    let log = muster_network::open_log(&guard::log_path(data_dir))?;
-    let mut child = Command::new(&command.program)
-        .args(&command.args)
-        .stdin(Stdio::null())
-        .stdout(Stdio::null())
-        .stderr(log)
-        // Signals that terminate the daemon's process group, such as from a key in a terminal, must not
-        // terminate its guard.
-        .process_group(0)
-        .spawn()?;
-    // The guard usually outlives this daemon. If it does not, it must not remain as a zombie.
-    std::thread::Builder::new()
-        .name("guard".to_owned())
-        .spawn(move || child.wait())?;
-    Ok(false)
+    Ok(is_at_work)
 }

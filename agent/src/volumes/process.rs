@@ -49,7 +49,7 @@ impl VolumeProcess {
     pub(super) async fn start(job: &v1::VolumeJob) -> Result<(Self, UnixStream), String> {
         let start = async {
             let ((mut control, input), (data, output)) = (socket_pair()?, socket_pair()?);
-            let child = Command::new("/proc/self/exe")
+            let child = Command::new(muster_process::OWN_BINARY)
                 .arg0("muster")
                 .arg(PROCESS)
                 .process_group(0)

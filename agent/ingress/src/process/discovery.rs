@@ -46,7 +46,7 @@ pub(crate) struct Connection {
 impl Connection {
     /// Returns whether the process runs the same executable as this one.
     pub(crate) fn is_current(&self) -> bool {
-        self.greeting.program == muster_network::protocol::program()
+        self.greeting.program == muster_process::program()
     }
 }
 

@@ -2,13 +2,12 @@
 
 use std::{io, iter, os::fd::OwnedFd, path::PathBuf, sync::Arc, time::Duration};
 
-use muster_network::Command;
+use muster_process::Command;
 use muster_types::route::table::RouteTable;
 use tokio::{
     net::{UnixStream, unix::WriteHalf},
     sync::{mpsc, watch},
     task::spawn_blocking,
-    time::{sleep, timeout},
 };
 
 use super::{
@@ -19,7 +18,6 @@ use crate::view::{ProxyOrder, Sockets, Status};
 
 /// Maximum time until a new process accepts connections on its control socket.
 const START_MAX: Duration = Duration::from_secs(30);
-const START_CHECK_INTERVAL: Duration = Duration::from_millis(10);
 
 #[derive(Debug)]
 pub struct Config {
@@ -51,30 +49,16 @@ impl Launcher {
     pub(crate) async fn start(mut self, slot: Slot) -> io::Result<Connection> {
         let log = self.directory.join("ingress.log");
         self.command.args.push(slot.to_string().into());
-        let mut child = self.command.spawn(&log)?;
-        let connected = async {
-            loop {
-                let directory = self.directory.clone();
-                let connect = spawn_blocking(move || discovery::connect(&directory, slot));
-                if let Ok(connection) = connect.await? {
-                    return Ok(connection);
-                }
-                if let Some(status) = child.try_wait()? {
-                    let log = log.display();
-                    return Err(io::Error::other(format!("it exited ({status}), see {log}")));
-                }
-                sleep(START_CHECK_INTERVAL).await;
+        let connect = || {
+            let directory = self.directory.clone();
+            async move {
+                spawn_blocking(move || discovery::connect(&directory, slot))
+                    .await
+                    .ok()?
+                    .ok()
             }
         };
-        let connected = timeout(START_MAX, connected).await;
-        if connected.is_err() {
-            drop(child.kill());
-        }
-        // The process usually outlives this daemon. If it does not, it must not remain as a zombie.
-        std::thread::Builder::new()
-            .name("ingress".to_owned())
-            .spawn(move || child.wait())?;
-        connected?
+        self.command.start(&log, START_MAX, connect).await
     }
 }
 
@@ -97,7 +81,7 @@ impl Link {
         let (mut reader, writer) = stream.split();
         let receive = async {
             loop {
-                report(muster_network::protocol::receive(&mut reader).await?);
+                report(muster_process::message::receive(&mut reader).await?);
             }
         };
         tokio::select! {

@@ -12,7 +12,7 @@ use std::{
     time::Duration,
 };
 
-use muster_network::{descriptor, protocol};
+use muster_process::{descriptor, message};
 use muster_types::{id::TaskId, route::table::RouteTableDelta};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use tokio::{
@@ -57,7 +57,7 @@ pub(super) async fn send(
     message: &impl Serialize,
     descriptors: impl ExactSizeIterator<Item = impl AsFd>,
 ) -> io::Result<()> {
-    protocol::send(stream, message).await?;
+    message::send(stream, message).await?;
     let count = u32::try_from(descriptors.len()).map_err(io::Error::other)?;
     stream.write_u32(count).await?;
     let stream = stream.as_ref();
@@ -69,7 +69,7 @@ pub(super) async fn send(
 }
 
 pub(super) async fn receive(stream: &mut ReadHalf<'_>) -> io::Result<(Request, Vec<OwnedFd>)> {
-    let request = protocol::receive(stream).await?;
+    let request = message::receive(stream).await?;
     let count = stream.read_u32().await?;
     let (stream, mut descriptors) = (stream.as_ref(), Vec::new());
     for _ in 0..count {
@@ -91,7 +91,7 @@ pub(super) fn read<T: DeserializeOwned>(
     stream.read_exact(&mut number)?;
     let descriptors = (0..u32::from_be_bytes(number)).map(|_| descriptor::receive(stream));
     Ok((
-        protocol::parse(&text)?,
+        message::parse(&text)?,
         descriptors.collect::<io::Result<_>>()?,
     ))
 }

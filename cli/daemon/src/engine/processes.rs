@@ -1,9 +1,9 @@
-//! Commands of the processes that run beside the daemon. `/proc/self/exe` is the binary of this
-//! process, even if its file has been replaced since.
+//! Commands of the processes that run beside the daemon.
 
 use std::{ffi::OsString, path::Path};
 
-use muster_agent::{GuardCommand, NetworkCommand, executor::Identity};
+use muster_agent::executor::Identity;
+use muster_process::{Command, OWN_BINARY};
 
 use super::{EngineKind, HostSetup};
 
@@ -12,11 +12,11 @@ pub const INGRESS_PROCESS: &str = "ingress-process";
 
 /// Returns the command that starts the network process. Simulated containers have no networks. The
 /// process gets the node's key, which may be locked on the disk.
-pub(crate) fn network(kind: EngineKind, data_dir: &Path, key: &str) -> Option<NetworkCommand> {
+pub(crate) fn network(kind: EngineKind, data_dir: &Path, key: &str) -> Option<Command> {
     match kind {
         EngineKind::Sim => None,
-        EngineKind::Docker | EngineKind::Embedded => Some(NetworkCommand {
-            program: "/proc/self/exe".into(),
+        EngineKind::Docker | EngineKind::Embedded => Some(Command {
+            program: OWN_BINARY.into(),
             args: vec![
                 OsString::from("network-process"),
                 OsString::from("--data-dir"),
@@ -29,8 +29,8 @@ pub(crate) fn network(kind: EngineKind, data_dir: &Path, key: &str) -> Option<Ne
 
 /// Returns the command that starts the ingress process. Simulated containers exit with the daemon, so their
 /// ports need not outlive it.
-pub(crate) fn ingress(kind: EngineKind, data_dir: &Path, key: &str) -> Option<NetworkCommand> {
-    network(kind, data_dir, key).map(|command| NetworkCommand {
+pub(crate) fn ingress(kind: EngineKind, data_dir: &Path, key: &str) -> Option<Command> {
+    network(kind, data_dir, key).map(|command| Command {
         args: vec![INGRESS_PROCESS.into(), data_dir.into()],
         ..command
     })
@@ -38,11 +38,7 @@ pub(crate) fn ingress(kind: EngineKind, data_dir: &Path, key: &str) -> Option<Ne
 
 /// Returns the command that starts the guard. Simulated containers stop with the daemon and need no
 /// guard.
-pub(crate) fn guard(
-    kind: EngineKind,
-    place: &HostSetup,
-    identity: Identity,
-) -> Option<GuardCommand> {
+pub(crate) fn guard(kind: EngineKind, place: &HostSetup, identity: Identity) -> Option<Command> {
     let mut args = vec![
         OsString::from("guard"),
         OsString::from("--agent-dir"),
@@ -62,8 +58,9 @@ pub(crate) fn guard(
             place.engine_dir.clone().into(),
         ]),
     }
-    Some(GuardCommand {
-        program: "/proc/self/exe".into(),
+    Some(Command {
+        program: OWN_BINARY.into(),
         args,
+        input: String::new(),
     })
 }
