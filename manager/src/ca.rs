@@ -19,6 +19,7 @@ mod digest;
 mod error;
 pub(crate) mod files;
 mod handshake;
+pub(crate) mod https;
 mod keeper;
 mod names;
 mod node_key;

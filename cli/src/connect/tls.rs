@@ -2,20 +2,13 @@
 
 use std::{io, sync::Arc};
 
+use muster_dial::tls;
 use muster_proto::{
     access_token::{ALPN_NEEDS_LEADER, alpn_of},
     digest::digest_of,
 };
 use muster_types::trust::Digest;
-use rustls::{
-    CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme,
-    client::{
-        WebPkiServerVerifier,
-        danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
-    },
-    crypto::{self, CryptoProvider},
-    pki_types::{CertificateDer, ServerName, UnixTime},
-};
+use rustls::{CertificateError, ClientConfig, Error, pki_types::ServerName};
 use tokio::{net::TcpStream, time::timeout};
 
 use super::{
@@ -24,13 +17,6 @@ use super::{
 };
 
 const HTTPS_PORT: u16 = 443;
-
-#[derive(Debug)]
-struct PinVerifier {
-    pinned: Digest,
-    trusts_system_roots: bool,
-    provider: Arc<CryptoProvider>,
-}
 
 pub(super) fn may_be_routed(remote: &RemoteHost) -> bool {
     !remote.is_ssh && remote.port.is_none_or(|port| port == HTTPS_PORT)
@@ -42,13 +28,17 @@ pub(super) async fn dial(
     needs_leader: bool,
 ) -> Result<Box<dyn Duplex>, String> {
     let secured = async {
-        let provider = Arc::new(crypto::ring::default_provider());
-        let verifier = Arc::new(PinVerifier {
-            pinned,
-            trusts_system_roots: may_be_routed(remote),
-            provider: Arc::clone(&provider),
+        let is_routed = may_be_routed(remote);
+        let verifier = tls::verifier(move |server| {
+            if digest_of(server.leaf) == pinned {
+                Ok(())
+            } else if is_routed {
+                server.verify(&tls::host_roots())
+            } else {
+                Err(CertificateError::UnknownIssuer.into())
+            }
         });
-        let builder = ClientConfig::builder_with_provider(provider)
+        let builder = ClientConfig::builder_with_provider(tls::provider())
             .with_protocol_versions(&[&rustls::version::TLS13])
             .map_err(io::Error::other)?;
         let mut config = builder
@@ -92,65 +82,4 @@ pub(super) async fn dial(
             ),
         },
     )
-}
-
-impl ServerCertVerifier for PinVerifier {
-    fn verify_server_cert(
-        &self,
-        leaf: &CertificateDer<'_>,
-        chain: &[CertificateDer<'_>],
-        name: &ServerName<'_>,
-        ocsp: &[u8],
-        now: UnixTime,
-    ) -> Result<ServerCertVerified, Error> {
-        if digest_of(leaf) == self.pinned {
-            return Ok(ServerCertVerified::assertion());
-        }
-        let mut roots = RootCertStore::empty();
-        if self.trusts_system_roots {
-            roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-        }
-        let verifier = WebPkiServerVerifier::builder_with_provider(
-            Arc::new(roots),
-            Arc::clone(&self.provider),
-        )
-        .build();
-        verifier
-            .map_err(|_no_roots| CertificateError::UnknownIssuer)?
-            .verify_server_cert(leaf, chain, name, ocsp, now)
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        leaf: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        crypto::verify_tls12_signature(
-            message,
-            leaf,
-            signature,
-            &self.provider.signature_verification_algorithms,
-        )
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        leaf: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        crypto::verify_tls13_signature(
-            message,
-            leaf,
-            signature,
-            &self.provider.signature_verification_algorithms,
-        )
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.provider
-            .signature_verification_algorithms
-            .supported_schemes()
-    }
 }

@@ -165,12 +165,10 @@ pub(super) async fn post(
     webhook: &Webhook,
     due: &Notification,
 ) -> Result<(), String> {
-    let client = ca::routes::https_client("").and_then(|builder| {
-        Ok(builder
-            .timeout(POST_TIMEOUT)
-            .redirect(reqwest::redirect::Policy::none())
-            .build()?)
-    });
+    let client = ca::https::client("")
+        .timeout(POST_TIMEOUT)
+        .redirect(reqwest::redirect::Policy::none())
+        .build();
     let request = client
         .map_err(|error| error.to_string())?
         .post(url(handle, webhook)?);

@@ -25,7 +25,7 @@ use super::{
     handshake::{Alpn, NETWORK_PREFACE},
     keeper::{self, IdentityKeeper},
     names::{manager_name, node_name},
-    pinned::PinnedRoot,
+    pinned,
 };
 
 /// Maximum time from the first packet to a secured connection. After that, the node is tried again
@@ -125,10 +125,8 @@ impl IdentityKeeper {
 /// Connects a joining host to the cluster whose root has this digest. Also returns that root's
 /// certificate in PEM.
 pub async fn dial_pinned(address: &str, digest: Digest) -> Result<(Channel, String), DialError> {
-    let (verifier, found) = PinnedRoot::new(digest);
-    let config = Arc::new(
-        keeper::nobody(Arc::new(verifier), Alpn::Grpc).map_err(DialError::OwnCertificate)?,
-    );
+    let (verifier, found) = pinned::verifier(digest);
+    let config = Arc::new(keeper::nobody(verifier, Alpn::Grpc).map_err(DialError::OwnCertificate)?);
     // The verifier takes the name from the certificate, because the cluster's id is not known yet.
     let name = ServerName::try_from("joining.muster")
         .map_err(|_| DialError::OwnCertificate(CaError::NoCluster))?;

@@ -3,10 +3,11 @@
 
 use std::{fmt, sync::Arc};
 
+pub(super) use muster_dial::tls::provider;
 use rustls::{
     DigitallySignedStruct, DistinguishedName, Error, SignatureScheme, SupportedProtocolVersion,
     client::{ResolvesClientCert, danger::HandshakeSignatureValid},
-    crypto::{CryptoProvider, verify_tls13_signature},
+    crypto::verify_tls13_signature,
     pki_types::{CertificateDer, UnixTime},
     server::{
         ClientHello, ResolvesServerCert,
@@ -17,10 +18,6 @@ use rustls::{
 
 /// Both ends are muster, so no older version is needed.
 pub(super) const TLS_VERSIONS: &[&SupportedProtocolVersion] = &[&rustls::version::TLS13];
-
-pub(super) fn provider() -> Arc<CryptoProvider> {
-    Arc::new(rustls::crypto::ring::default_provider())
-}
 
 /// Protocols inside a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -110,7 +107,7 @@ impl ResolvesClientCert for NoCaller {
 }
 
 /// Checks that the peer holds the key of its certificate.
-pub(super) fn verify_signature(
+fn verify_signature(
     message: &[u8],
     certificate: &CertificateDer<'_>,
     signature: &DigitallySignedStruct,
@@ -120,11 +117,11 @@ pub(super) fn verify_signature(
 }
 
 /// Rejects a signature of TLS 1.2, which [`TLS_VERSIONS`] rules out.
-pub(super) fn reject_tls12() -> Result<HandshakeSignatureValid, Error> {
+fn reject_tls12() -> Result<HandshakeSignatureValid, Error> {
     Err(Error::General("TLS 1.2 is not spoken".to_owned()))
 }
 
-pub(super) fn signature_schemes() -> Vec<SignatureScheme> {
+fn signature_schemes() -> Vec<SignatureScheme> {
     provider()
         .signature_verification_algorithms
         .supported_schemes()

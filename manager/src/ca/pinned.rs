@@ -2,100 +2,54 @@
 
 use std::sync::{Arc, OnceLock};
 
+use muster_dial::tls::{self, ServerChain};
 use muster_proto::digest::digest_of;
 use muster_types::trust::Digest;
 use rustls::{
-    CertificateError, DigitallySignedStruct, Error, OtherError, RootCertStore, SignatureScheme,
-    client::{
-        WebPkiServerVerifier,
-        danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
-    },
-    pki_types::{CertificateDer, ServerName, UnixTime},
+    CertificateError, Error, OtherError, RootCertStore,
+    client::danger::ServerCertVerifier,
+    pki_types::{CertificateDer, ServerName},
 };
 
-use super::{
-    dial_error,
-    handshake::{provider, reject_tls12, signature_schemes, verify_signature},
-    names::manager_name,
-    peer,
-};
+use super::{dial_error, names::manager_name, peer};
 
-/// Accepts a manager whose certificate is signed by the root with this digest. The server sends
-/// that root as well.
-#[derive(Debug)]
-pub(super) struct PinnedRoot {
+/// Accepts a manager whose certificate is signed by the root with this digest. The server sends that root as well.
+/// The cell contains it once a server was accepted.
+pub(super) fn verifier(
     digest: Digest,
-    found: Arc<OnceLock<CertificateDer<'static>>>,
+) -> (
+    Arc<dyn ServerCertVerifier>,
+    Arc<OnceLock<CertificateDer<'static>>>,
+) {
+    let found = Arc::new(OnceLock::new());
+    let cell = Arc::clone(&found);
+    let verifier = tls::verifier(move |server| {
+        // A host requests one cluster only, so a second response can only be the same.
+        drop(cell.set(root_of(server, digest)?));
+        Ok(())
+    });
+    (verifier, found)
 }
 
-impl PinnedRoot {
-    /// Also returns the cell that contains the root once a server was accepted.
-    pub(super) fn new(digest: Digest) -> (Self, Arc<OnceLock<CertificateDer<'static>>>) {
-        let found = Arc::new(OnceLock::new());
-        (
-            Self {
-                digest,
-                found: Arc::clone(&found),
-            },
-            found,
-        )
-    }
+fn root_of(server: ServerChain<'_>, digest: Digest) -> Result<CertificateDer<'static>, Error> {
+    let identity = peer::identity(server.leaf).ok_or_else(|| wrong(dial_error::NamesNoNode))?;
+    let root = server
+        .intermediates
+        .iter()
+        .find(|sent| digest_of(sent) == digest);
+    let root = root.ok_or_else(|| wrong(dial_error::NotPinned))?;
+    let mut roots = RootCertStore::empty();
+    roots.add(root.clone())?;
+    let name = ServerName::try_from(manager_name(identity.cluster_id))
+        .map_err(|error| Error::General(error.to_string()))?;
+    let manager = ServerChain {
+        intermediates: &[],
+        name: &name,
+        ..server
+    };
+    manager.verify(&roots).map(|()| root.clone().into_owned())
 }
 
 fn wrong(error: impl std::error::Error + Send + Sync + 'static) -> Error {
     Error::InvalidCertificate(CertificateError::Other(OtherError(Arc::new(error))))
-}
-
-impl ServerCertVerifier for PinnedRoot {
-    fn verify_server_cert(
-        &self,
-        end_entity: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        _server_name: &ServerName<'_>,
-        ocsp_response: &[u8],
-        now: UnixTime,
-    ) -> Result<ServerCertVerified, Error> {
-        let identity = peer::identity(end_entity).ok_or_else(|| wrong(dial_error::NamesNoNode))?;
-        let root = intermediates
-            .iter()
-            .find(|sent| digest_of(sent) == self.digest);
-        let root = root
-            .ok_or_else(|| wrong(dial_error::NotPinned))?
-            .clone()
-            .into_owned();
-        let mut roots = RootCertStore::empty();
-        roots.add(root.clone())?;
-        let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider())
-            .build()
-            .map_err(|error| Error::General(error.to_string()))?;
-        let manager = ServerName::try_from(manager_name(identity.cluster_id))
-            .map_err(|error| Error::General(error.to_string()))?;
-        let verified =
-            verifier.verify_server_cert(end_entity, &[], &manager, ocsp_response, now)?;
-        // A host requests one cluster only, so a second response can only be the same.
-        drop(self.found.set(root));
-        Ok(verified)
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        _message: &[u8],
-        _cert: &CertificateDer<'_>,
-        _dss: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        reject_tls12()
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        cert: &CertificateDer<'_>,
-        dss: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        verify_signature(message, cert, dss)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        signature_schemes()
-    }
 }

@@ -29,21 +29,6 @@ pub(crate) const PEM_BYTES_MAX: usize = 64 << 10;
 pub(crate) type CertificateError = Box<dyn std::error::Error + Send + Sync>;
 type Result<T> = std::result::Result<T, CertificateError>;
 
-/// Returns a client that trusts the roots of the host, and these.
-pub(crate) fn https_client(further_roots: &str) -> Result<reqwest::ClientBuilder> {
-    let mut roots = rustls::RootCertStore::empty();
-    roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-    roots.add_parsable_certificates(certificates_in(further_roots).unwrap_or_default());
-    let provider = super::handshake::provider();
-    let tls = rustls::ClientConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()?
-        .with_root_certificates(roots)
-        .with_no_client_auth();
-    Ok(reqwest::Client::builder()
-        .tls_backend_preconfigured(tls)
-        .user_agent("muster"))
-}
-
 pub(crate) fn seal(cluster_key: &ClusterKey, secret: &str) -> Result<SealedContent> {
     Ok(SealedContent::new(
         cluster_key.seal(secret.as_bytes(), ABOUT)?,

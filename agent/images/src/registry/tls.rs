@@ -6,16 +6,10 @@ use std::{
     sync::Arc,
 };
 
+use muster_dial::tls::{self, ServerChain, host_roots};
 use rustls::{
-    CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme,
-    client::{
-        WebPkiServerVerifier,
-        danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
-        verify_server_name,
-    },
-    crypto::{self, CryptoProvider},
-    pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime, pem::PemObject},
-    server::ParsedCertificate,
+    CertificateError, ClientConfig, Error, RootCertStore,
+    pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
 };
 
 use crate::RegistryError;
@@ -34,10 +28,6 @@ pub fn check_host_roots() -> Result<usize, String> {
         0 => Err(NoHostRoots.to_string()),
         count => Ok(count),
     }
-}
-
-fn host_roots() -> Vec<CertificateDer<'static>> {
-    rustls_native_certs::load_native_certs().certs
 }
 
 /// The certificates and keys for one registry.
@@ -90,38 +80,23 @@ impl TlsFiles {
     }
 
     pub(super) fn config(self, trust: TrustPolicy) -> Result<ClientConfig, RegistryError> {
-        let roots = (trust == TrustPolicy::HostRoots).then(host_roots);
-        self.config_with(trust, roots.unwrap_or_default())
+        self.config_with((trust == TrustPolicy::HostRoots).then(host_roots))
     }
 
-    fn config_with(
-        self,
-        trust: TrustPolicy,
-        host_roots: Vec<CertificateDer<'static>>,
-    ) -> Result<ClientConfig, RegistryError> {
-        let provider = Arc::new(crypto::ring::default_provider());
-        let mut roots = RootCertStore::empty();
-        roots.add_parsable_certificates(self.trusted.iter().cloned());
-        let (host_roots, _unreadable) = roots.add_parsable_certificates(host_roots);
-        let verifier = Verifier {
-            // There is none without roots.
-            chains: WebPkiServerVerifier::builder_with_provider(roots.into(), provider.clone())
-                .build()
-                .ok(),
-            pinned: self.trusted,
-            has_host_roots: host_roots > 0,
-            provider: provider.clone(),
-            trust,
-        };
-        let failed = |error: Error| RegistryError::Tls(error.to_string());
-        let builder =
-            ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
-        let builder = builder
-            .map_err(failed)?
+    /// Without `host_roots`, every certificate is accepted.
+    fn config_with(self, host_roots: Option<RootCertStore>) -> Result<ClientConfig, RegistryError> {
+        let verifier = host_roots.map_or_else(tls::no_verifier, |mut roots| {
+            let has_host_roots = !roots.is_empty();
+            roots.add_parsable_certificates(self.trusted.iter().cloned());
+            tls::verifier(move |server| verify(server, &roots, &self.trusted, has_host_roots))
+        });
+        let builder = tls::client()
             .dangerous()
-            .with_custom_certificate_verifier(Arc::new(verifier));
+            .with_custom_certificate_verifier(verifier);
         match self.client {
-            Some((chain, key)) => builder.with_client_auth_cert(chain, key).map_err(failed),
+            Some((chain, key)) => builder
+                .with_client_auth_cert(chain, key)
+                .map_err(|error| RegistryError::Tls(error.to_string())),
             None => Ok(builder.with_no_client_auth()),
         }
     }
@@ -129,85 +104,22 @@ impl TlsFiles {
 
 /// Also accepts a certificate that equals a trusted one, as Go does. The usual self-signed certificate of a
 /// registry calls itself a CA, which no server's certificate may do otherwise.
-#[derive(Debug)]
-struct Verifier {
-    chains: Option<Arc<WebPkiServerVerifier>>,
-    pinned: Vec<CertificateDer<'static>>,
+fn verify(
+    server: ServerChain<'_>,
+    roots: &RootCertStore,
+    trusted: &[CertificateDer<'_>],
     has_host_roots: bool,
-    provider: Arc<CryptoProvider>,
-    trust: TrustPolicy,
-}
-
-impl ServerCertVerifier for Verifier {
-    fn verify_server_cert(
-        &self,
-        own: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        name: &ServerName<'_>,
-        ocsp: &[u8],
-        now: UnixTime,
-    ) -> Result<ServerCertVerified, Error> {
-        if self.trust == TrustPolicy::Any {
-            return Ok(ServerCertVerified::assertion());
+) -> Result<(), Error> {
+    match server.verify(roots) {
+        // The dates are checked before the issuer and the use as a CA.
+        Err(Error::InvalidCertificate(
+            CertificateError::UnknownIssuer | CertificateError::Other(_),
+        )) if !roots.is_empty() && trusted.contains(server.leaf) => server.verify_name(),
+        // A registry with a CA of its own may redirect to a host with a public one.
+        Err(Error::InvalidCertificate(CertificateError::UnknownIssuer)) if !has_host_roots => {
+            Err(Error::Other(rustls::OtherError(Arc::new(NoHostRoots))))
         }
-        let no_roots = || Error::Other(rustls::OtherError(Arc::new(NoHostRoots)));
-        let chains = self.chains.as_ref().ok_or_else(no_roots)?;
-        match chains.verify_server_cert(own, intermediates, name, ocsp, now) {
-            // The dates are checked before the issuer and the use as a CA.
-            Err(Error::InvalidCertificate(
-                CertificateError::UnknownIssuer | CertificateError::Other(_),
-            )) if self.pinned.contains(own) => {
-                verify_server_name(&ParsedCertificate::try_from(own)?, name)
-                    .map(|()| ServerCertVerified::assertion())
-            }
-            // A registry with a CA of its own may redirect to a host with a public one.
-            Err(Error::InvalidCertificate(CertificateError::UnknownIssuer))
-                if !self.has_host_roots =>
-            {
-                Err(no_roots())
-            }
-            verified => verified,
-        }
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        if self.trust == TrustPolicy::Any {
-            return Ok(HandshakeSignatureValid::assertion());
-        }
-        crypto::verify_tls12_signature(
-            message,
-            certificate,
-            signature,
-            &self.provider.signature_verification_algorithms,
-        )
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        if self.trust == TrustPolicy::Any {
-            return Ok(HandshakeSignatureValid::assertion());
-        }
-        crypto::verify_tls13_signature(
-            message,
-            certificate,
-            signature,
-            &self.provider.signature_verification_algorithms,
-        )
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.provider
-            .signature_verification_algorithms
-            .supported_schemes()
+        verified => verified,
     }
 }
 
@@ -254,7 +166,7 @@ mod tests {
         }
         let client = TlsFiles::read(directory.path())
             .unwrap()
-            .config_with(TrustPolicy::HostRoots, Vec::new())
+            .config_with(Some(RootCertStore::empty()))
             .unwrap();
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(clients.map(|ca| ca.der().clone()));

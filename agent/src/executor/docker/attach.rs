@@ -6,19 +6,21 @@ use std::{fs, io, os::fd::OwnedFd, path::Path, time::Duration};
 use async_trait::async_trait;
 use bollard::{
     Docker as Client,
+    errors::Error,
     exec::{CreateExecOptions, StartExecOptions},
     models::ContainerInspectResponse,
     query_parameters::ResizeExecOptions,
 };
 use bytes::{Bytes, BytesMut};
 use futures_util::{Stream, StreamExt, stream};
+use muster_dial::docker::{Upgrade, upgrade};
 use rustix::{
     event::{PollFd, PollFlags, Timespec, poll},
     process::{Pid, PidfdFlags, Signal, pidfd_open},
 };
 use tokio::{
-    io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWriteExt, BufReader},
-    net::{UnixStream, unix::OwnedReadHalf},
+    io::{AsyncRead, AsyncReadExt, BufReader},
+    net::unix::OwnedWriteHalf,
     time::{sleep, timeout},
 };
 
@@ -31,8 +33,6 @@ use crate::executor::{
 /// Without keys of our own, the engine detaches a terminal at Ctrl-P Ctrl-Q and holds each Ctrl-P back.
 /// Nobody types these.
 const DETACH_KEYS: &str = "ctrl-@,ctrl-@,ctrl-@,ctrl-@,ctrl-@,ctrl-@,ctrl-@,ctrl-@";
-const HEADERS_MAX: usize = 64;
-const HEADER_BYTES_MAX: u64 = 16 << 10;
 /// Maximum size of a piece of output.
 const PIECE_BYTES: usize = 16 << 10;
 /// Interval between two checks whether a command has started or exited. The engine reports neither
@@ -111,64 +111,30 @@ async fn begin(
     client: &Client,
     id: &str,
     terminal: Option<TerminalSize>,
-) -> Result<(BufReader<OwnedReadHalf>, tokio::net::unix::OwnedWriteHalf)> {
-    let lost = |err| failure::of_engine(bollard::errors::Error::IOError { err });
-    let socket = client::path(socket);
-    let (read, mut write) = UnixStream::connect(socket)
-        .await
-        .map_err(lost)?
-        .into_split();
+) -> Result<(impl AsyncRead + Send + Unpin + use<>, OwnedWriteHalf)> {
     let mut body = serde_json::json!({ "Detach": false, "Tty": terminal.is_some() });
     if let Some(TerminalSize { rows, columns }) = terminal {
         body["ConsoleSize"] = serde_json::json!([rows, columns]);
     }
-    let body = body.to_string();
-    let request = format!(
-        "POST /v{}/exec/{id}/start HTTP/1.1\r\nHost: docker\r\nConnection: Upgrade\r\nUpgrade: tcp\r\n\
-         Content-Type: application/json\r\nContent-Length: {}\r\n\r\n{body}",
-        client.client_version(),
-        body.len(),
-    );
-    write.write_all(request.as_bytes()).await.map_err(lost)?;
-    let mut read = BufReader::with_capacity(PIECE_BYTES, read);
-    let (status, length) = read_response(&mut read).await.map_err(lost)?;
-    // Engines return 200 if they do not know the upgrade.
-    if matches!(status, 101 | 200) {
-        return Ok((read, write));
-    }
-    let mut said = Vec::new();
-    let mut body = read.take(length.min(HEADER_BYTES_MAX));
-    body.read_to_end(&mut said).await.map_err(lost)?;
-    let message = serde_json::from_slice::<serde_json::Value>(&said)
-        .ok()
-        .and_then(|said| Some(said.get("message")?.as_str()?.to_owned()))
-        .unwrap_or_else(|| String::from_utf8_lossy(&said).into_owned());
-    Err(failure::of_container(
-        bollard::errors::Error::DockerResponseServerError {
-            status_code: status,
-            message,
-        },
-    ))
-}
-
-/// Reads the head of an HTTP response. Returns the status and the length of the body.
-async fn read_response(read: &mut (impl AsyncBufReadExt + Unpin)) -> io::Result<(u16, u64)> {
-    let mut head = Vec::new();
-    let mut rest = read.take(HEADER_BYTES_MAX);
-    while !head.ends_with(b"\r\n\r\n") {
-        if rest.read_until(b'\n', &mut head).await? == 0 {
-            return Err(io::ErrorKind::UnexpectedEof.into());
+    let target = format!("/v{}/exec/{id}/start", client.client_version());
+    match upgrade(client::path(socket), &target, body.to_string().into_bytes()).await {
+        Ok(Upgrade::Accepted { output, stream }) => {
+            let (read, write) = stream.into_split();
+            let read = io::Cursor::new(output).chain(read);
+            Ok((BufReader::with_capacity(PIECE_BYTES, read), write))
         }
+        Ok(Upgrade::Rejected(response)) => {
+            let message = serde_json::from_slice::<serde_json::Value>(response.body())
+                .ok()
+                .and_then(|said| Some(said.get("message")?.as_str()?.to_owned()))
+                .unwrap_or_else(|| String::from_utf8_lossy(response.body()).into_owned());
+            Err(failure::of_container(Error::DockerResponseServerError {
+                status_code: response.status().as_u16(),
+                message,
+            }))
+        }
+        Err(err) => Err(failure::of_engine(Error::IOError { err })),
     }
-    let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
-    let mut response = httparse::Response::new(&mut headers);
-    response.parse(&head).map_err(io::Error::other)?;
-    let length = response
-        .headers
-        .iter()
-        .find(|header| header.name.eq_ignore_ascii_case("content-length"))
-        .and_then(|header| str::from_utf8(header.value).ok()?.trim().parse().ok());
-    Ok((response.code.unwrap_or(0), length.unwrap_or(0)))
 }
 
 /// Reads the output of a terminal.
@@ -287,7 +253,7 @@ impl CommandProcess for ExecProcess {
         match self.client.resize_exec(&self.id, size).await {
             Ok(()) => Ok(()),
             // The engine rejects it once the command has exited.
-            Err(bollard::errors::Error::DockerResponseServerError { message, .. }) => {
+            Err(Error::DockerResponseServerError { message, .. }) => {
                 tracing::debug!("a terminal keeps its size: {message}");
                 Ok(())
             }
@@ -366,15 +332,5 @@ mod tests {
         let sent = b"\x01\x00\x02 prompt> ";
         let (stdout, _) = all(raw(io::Cursor::new(sent))).await;
         assert_eq!(stdout, sent);
-    }
-
-    #[tokio::test]
-    async fn the_output_begins_right_after_the_responses_head() {
-        let sent = b"HTTP/1.1 101 UPGRADED\r\nContent-Length: 7\r\n\r\n$ ";
-        let mut read = BufReader::new(&sent[..]);
-        assert_eq!(read_response(&mut read).await.unwrap(), (101, 7));
-        assert_eq!(read.buffer(), b"$ ");
-        let cut = read_response(&mut BufReader::new(&sent[..20])).await;
-        assert_eq!(cut.unwrap_err().kind(), io::ErrorKind::UnexpectedEof);
     }
 }

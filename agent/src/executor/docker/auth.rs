@@ -52,14 +52,10 @@ pub(super) async fn check(
         "identitytoken": identity_token,
         "serveraddress": login.registry.in_docker(),
     });
-    let question = question.to_string();
-    let request = format!(
-        "POST /auth HTTP/1.0\r\nHost: docker\r\nContent-Type: application/json\r\nContent-Length: {}\r\n\r\n{question}",
-        question.len()
-    );
+    let question = question.to_string().into_bytes();
     let response = timeout(
         RESPONSE_TIMEOUT,
-        client::exchange(socket, request.as_bytes()),
+        client::exchange(socket, http::Method::POST, "/auth", question),
     )
     .await;
     let response = response.map_err(|_elapsed| {
@@ -68,7 +64,11 @@ pub(super) async fn check(
     let response = response.map_err(|error| {
         CredentialsError::Unknown(format!("Docker Engine does not respond: {error}"))
     })?;
-    read(login.registry.as_str(), response.status, &response.body)
+    read(
+        login.registry.as_str(),
+        response.status().as_u16(),
+        response.body(),
+    )
 }
 
 /// Engines respond to rejected credentials with 401 or 500, depending on their version.

@@ -9,21 +9,15 @@ use std::{io, path::Path, time::Duration};
 use bollard::{
     API_DEFAULT_VERSION, BollardRequest, ClientVersion, Docker as Client, errors::Error,
 };
-use tokio::{
-    io::{AsyncReadExt, AsyncWriteExt},
-    net::UnixStream,
-    time::timeout,
-};
+use bytes::Bytes;
+use http::{Method, Response};
+use tokio::time::timeout;
 
 use super::failure;
 use crate::executor::{ExecutorError, Result};
 
-/// HTTP/1.0 makes the engine close the connection after its response.
-const PING: &[u8] = b"GET /_ping HTTP/1.0\r\nHost: docker\r\n\r\n";
-/// The engine's responses have about ten headers and 300 bytes. Tokens of registries can have several
-/// KiB.
-const HEADERS_MAX: usize = 64;
-const RESPONSE_BYTES_MAX: u64 = 64 << 10;
+/// Tokens of registries can have several KiB.
+const RESPONSE_BYTES_MAX: usize = 64 << 10;
 
 /// Returns a client whose requests wait up to `response_timeout` for a response. `socket` may begin with
 /// `unix://`.
@@ -79,45 +73,19 @@ pub(super) fn silent(socket: &Path, response_timeout: Duration) -> ExecutorError
 /// Returns the newest version that the engine supports, from a header that `bollard` does not pass
 /// on. `GET /version` also returns it, but makes the engine start two processes for each response.
 async fn newest_version(socket: &Path) -> io::Result<Option<ClientVersion>> {
-    let raw = exchange(socket, PING).await?;
-    Ok(raw.api_version.and_then(|version| parse(&version)))
+    let response = exchange(socket, Method::GET, "/_ping", Vec::new()).await?;
+    let version = response.headers().get("api-version");
+    Ok(version.and_then(|version| parse(version.to_str().ok()?)))
 }
 
-/// A response to a request that the client library does not have. It has no Debug output, because it
-/// can contain a registry's token.
-pub(super) struct RawResponse {
-    pub(super) status: u16,
-    pub(super) body: Vec<u8>,
-    api_version: Option<String>,
-}
-
-/// Sends a request in HTTP/1.0 and reads the response. `socket` may begin with `unix://`.
-pub(super) async fn exchange(socket: &Path, request: &[u8]) -> io::Result<RawResponse> {
-    let mut stream = UnixStream::connect(path(socket)).await?;
-    stream.write_all(request).await?;
-    let mut raw = Vec::new();
-    stream
-        .take(RESPONSE_BYTES_MAX)
-        .read_to_end(&mut raw)
-        .await?;
-    if raw.is_empty() {
-        return Err(io::ErrorKind::UnexpectedEof.into());
-    }
-    let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
-    let mut response = httparse::Response::new(&mut headers);
-    let parsed = response.parse(&raw).map_err(io::Error::other)?;
-    let httparse::Status::Complete(head) = parsed else {
-        return Err(io::ErrorKind::UnexpectedEof.into());
-    };
-    let named = response
-        .headers
-        .iter()
-        .find(|header| header.name.eq_ignore_ascii_case("api-version"));
-    Ok(RawResponse {
-        status: response.code.unwrap_or_default(),
-        api_version: named.map(|header| String::from_utf8_lossy(header.value).into_owned()),
-        body: raw.split_off(head),
-    })
+/// Makes a request that `bollard` does not have. `socket` may begin with `unix://`.
+pub(super) async fn exchange(
+    socket: &Path,
+    method: Method,
+    target: &str,
+    body: Vec<u8>,
+) -> io::Result<Response<Bytes>> {
+    muster_dial::docker::exchange(path(socket), method, target, body, RESPONSE_BYTES_MAX).await
 }
 
 fn parse(text: &str) -> Option<ClientVersion> {

@@ -7,10 +7,7 @@ mod tests;
 use std::{
     error::Error,
     ops::Range,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::atomic::{AtomicBool, Ordering},
     thread,
     time::{Duration, Instant},
 };
@@ -18,6 +15,7 @@ use std::{
 use base64::{Engine, prelude::BASE64_STANDARD};
 use bytes::Bytes;
 use md5::{Digest, Md5};
+use muster_dial::tls;
 use muster_types::backup::S3Credentials;
 use reqwest::{Client, ClientBuilder, Method, Url, header, redirect};
 use rustic_core::BytesList;
@@ -86,21 +84,16 @@ fn region_of(endpoint: &Url) -> Option<String> {
     }
 }
 
-fn builder(has_tls: bool) -> std::result::Result<ClientBuilder, Box<dyn Error>> {
-    let mut roots = rustls::RootCertStore::empty();
-    if has_tls {
-        roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-    }
-    let tls = rustls::ClientConfig::builder_with_provider(Arc::new(
-        rustls::crypto::ring::default_provider(),
-    ))
-    .with_safe_default_protocol_versions()?
-    .with_root_certificates(roots)
-    .with_no_client_auth();
-    Ok(Client::builder()
-        .tls_backend_preconfigured(tls)
+fn builder(has_tls: bool) -> ClientBuilder {
+    let roots = if has_tls {
+        tls::host_roots()
+    } else {
+        rustls::RootCertStore::empty()
+    };
+    Client::builder()
+        .tls_backend_preconfigured(tls::trusting(roots))
         .connect_timeout(CONNECT_TIMEOUT)
-        .redirect(redirect::Policy::none()))
+        .redirect(redirect::Policy::none())
 }
 
 impl Bucket {
@@ -125,7 +118,7 @@ impl Bucket {
             let bucket =
                 |style| rusty_s3::Bucket::new(url.clone(), style, name.to_owned(), region.clone());
             Ok(Self {
-                client: builder(url.scheme() == "https")?.build()?,
+                client: builder(url.scheme() == "https").build()?,
                 by_path: bucket(UrlStyle::Path)?,
                 by_host: url
                     .domain()

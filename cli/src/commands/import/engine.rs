@@ -2,16 +2,16 @@
 
 use std::{
     fs::File,
+    io,
     path::{Path, PathBuf},
     time::Duration,
 };
 
-use http_body_util::{BodyExt, Full, Limited};
+use http::Method;
 use hyper::body::Bytes;
-use hyper_util::rt::TokioIo;
+use muster_dial::docker;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
-use tower::BoxError;
 
 use super::swarm::{EngineError, EngineInfo, ObjectId};
 use crate::{error::Error, format::text::one_line};
@@ -61,43 +61,26 @@ impl SwarmEngine {
     /// An object that is gone already counts as deleted.
     pub(super) async fn call(
         &self,
-        method: &str,
+        method: Method,
         path: &str,
         body: Vec<u8>,
     ) -> Result<Bytes, Error> {
-        let exchange = async {
-            let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(
-                tokio::net::UnixStream::connect(&self.socket).await?,
-            ))
-            .await?;
-            tokio::spawn(connection);
-            let request = http::Request::builder()
-                .method(method)
-                .uri(path)
-                .header("host", "docker")
-                .header("content-type", "application/json");
-            let (head, body) = sender
-                .send_request(request.body(Full::<Bytes>::from(body))?)
-                .await?
-                .into_parts();
-            Ok::<_, BoxError>((
-                head.status,
-                Limited::new(body, RESPONSE_BYTES_MAX)
-                    .collect()
-                    .await?
-                    .to_bytes(),
-            ))
-        };
+        let exchange =
+            docker::exchange(&self.socket, method.clone(), path, body, RESPONSE_BYTES_MAX);
         match tokio::time::timeout(CALL_TIMEOUT, exchange)
             .await
-            .map_err(BoxError::from)
+            .map_err(io::Error::from)
             .flatten()
         {
-            Ok((status, body)) if status.is_success() || status == 404 && method == "DELETE" => {
-                Ok(body)
+            Ok(response)
+                if response.status().is_success()
+                    || response.status() == 404 && method == Method::DELETE =>
+            {
+                Ok(response.into_body())
             }
-            Ok((_, body)) => {
-                let error: EngineError = serde_json::from_slice(&body).unwrap_or_default();
+            Ok(response) => {
+                let error: EngineError =
+                    serde_json::from_slice(response.body()).unwrap_or_default();
                 Err(Error::Failed(format!(
                     "Docker Engine has rejected {method} {path}: {}; fix that, and repeat the \
                      command",
@@ -114,7 +97,7 @@ impl SwarmEngine {
 
     async fn json<T: DeserializeOwned>(
         &self,
-        method: &str,
+        method: Method,
         path: &str,
         body: Vec<u8>,
     ) -> Result<T, Error> {
@@ -127,7 +110,7 @@ impl SwarmEngine {
     }
 
     pub(super) async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, Error> {
-        self.json("GET", path, Vec::new()).await
+        self.json(Method::GET, path, Vec::new()).await
     }
 
     pub(super) async fn list<T: DeserializeOwned>(&self, path: &str) -> Result<Vec<T>, Error> {
@@ -137,11 +120,11 @@ impl SwarmEngine {
     /// Returns the id of the new object.
     pub(super) async fn create(&self, path: &str, body: &Value) -> Result<String, Error> {
         let body = body.to_string().into_bytes();
-        Ok(self.json::<ObjectId>("POST", path, body).await?.id)
+        Ok(self.json::<ObjectId>(Method::POST, path, body).await?.id)
     }
 
     pub(super) async fn delete(&self, kind: &str, id: &str) -> Result<(), Error> {
-        self.call("DELETE", &format!("/{kind}/{id}"), Vec::new())
+        self.call(Method::DELETE, &format!("/{kind}/{id}"), Vec::new())
             .await
             .map(drop)
     }

@@ -31,7 +31,9 @@ pub(super) async fn read(
             "this command line cannot read secrets; run `muster` on a Swarm manager".to_owned(),
         )
     })?;
-    engine.call("POST", "/images/load", archive).await?;
+    engine
+        .call(http::Method::POST, "/images/load", archive)
+        .await?;
     let values = from_task(engine, secrets).await;
     engine.delete("services", SERVICE).await?;
     drop(engine.delete("images", &format!("{IMAGE}?force=1")).await);
@@ -92,7 +94,11 @@ async fn read_one(
         .create(&format!("/containers/{container}/exec"), &command)
         .await?;
     let output = engine
-        .call("POST", &format!("/exec/{exec}/start"), b"{}".into())
+        .call(
+            http::Method::POST,
+            &format!("/exec/{exec}/start"),
+            b"{}".into(),
+        )
         .await?;
     let failure = format!(
         "cannot read secret {}; repeat the command",

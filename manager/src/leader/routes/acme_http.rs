@@ -31,7 +31,7 @@ impl AcmeClient {
         further_roots: &str,
         retry_after: Arc<Mutex<Duration>>,
     ) -> Result<Self, CertificateError> {
-        let client = crate::ca::routes::https_client(further_roots)?
+        let client = crate::ca::https::client(further_roots)
             .timeout(REQUEST_TIMEOUT)
             .build()?;
         Ok(Self {

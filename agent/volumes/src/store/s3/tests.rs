@@ -37,7 +37,7 @@ fn server(responses: Vec<(&'static str, &'static str)>) -> (SocketAddr, mpsc::Re
 fn bucket(address: SocketAddr, patience: Duration) -> Bucket {
     let endpoint = format!("http://s3.test:{}", address.port());
     let keys = b"AWS_ACCESS_KEY_ID=a\nAWS_SECRET_ACCESS_KEY=b";
-    let client = builder(false).unwrap().no_proxy();
+    let client = builder(false).no_proxy();
     let client = client
         .resolve("s3.test", address)
         .resolve("pail.s3.test", address);

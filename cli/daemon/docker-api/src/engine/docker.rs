@@ -14,14 +14,13 @@ use http::{HeaderMap, HeaderValue, Request, StatusCode, Uri, header};
 use http_body_util::BodyExt;
 use hyper::{
     body::Incoming,
-    client::conn::http1,
     upgrade::{self, OnUpgrade},
 };
 use hyper_util::rt::TokioIo;
+use muster_dial::docker::{self, Connection, SendError};
 use muster_types::lock::MutexExt;
 use serde::{Deserialize, de::DeserializeOwned};
-use tokio::{io::AsyncWriteExt, net::UnixStream};
-use tokio_util::task::AbortOnDropHandle;
+use tokio::io::AsyncWriteExt;
 
 use crate::{
     error::ApiError,
@@ -204,41 +203,26 @@ fn strip(headers: &mut HeaderMap, upgrade: Option<HeaderValue>) {
     }
 }
 
-/// The connection to the engine. It closes when this is dropped.
-pub(crate) type Connection = AbortOnDropHandle<()>;
-
 pub(crate) async fn send(
     socket: &Path,
-    mut request: Request<Body>,
+    request: Request<Body>,
 ) -> Result<(http::Response<Incoming>, Connection), ApiError> {
-    let host = HeaderValue::from_static("docker");
-    request.headers_mut().entry(header::HOST).or_insert(host);
-    let stream = UnixStream::connect(socket).await.map_err(|error| {
-        ApiError::new(
-            StatusCode::SERVICE_UNAVAILABLE,
-            format!(
-                "Docker Engine does not respond at {}: {error}; start it, for example with \
-                 `systemctl start docker`",
-                socket.display()
-            ),
-        )
-    })?;
-    let interrupted = |error: hyper::Error| {
-        ApiError::new(
-            StatusCode::BAD_GATEWAY,
-            format!("Docker Engine closed the connection before it responded: {error}"),
-        )
-    };
-    let (mut sender, connection) = http1::handshake(TokioIo::new(stream))
+    docker::send(socket, request)
         .await
-        .map_err(interrupted)?;
-    let connection = AbortOnDropHandle::new(tokio::spawn(async move {
-        if let Err(error) = connection.with_upgrades().await {
-            tracing::debug!("a connection to Docker Engine broke: {error}");
-        }
-    }));
-    let response = sender.send_request(request).await.map_err(interrupted)?;
-    Ok((response, connection))
+        .map_err(|error| match error {
+            SendError::Unreachable(error) => ApiError::new(
+                StatusCode::SERVICE_UNAVAILABLE,
+                format!(
+                    "Docker Engine does not respond at {}: {error}; start it, for example with \
+                 `systemctl start docker`",
+                    socket.display()
+                ),
+            ),
+            SendError::Interrupted(error) => ApiError::new(
+                StatusCode::BAD_GATEWAY,
+                format!("Docker Engine closed the connection before it responded: {error}"),
+            ),
+        })
 }
 
 /// Returns the engine's response to the client, and joins both connections if the engine has agreed to that.

@@ -6,12 +6,12 @@ use bytes::{Bytes, BytesMut};
 use futures_util::{StreamExt, stream};
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
+use muster_dial::docker::Connection;
 use tokio::time::{sleep, timeout};
 
 use super::period::{Lines, Period, now};
 use crate::{
-    api::Api, call::Call, daemon::Engine, engine::docker::Connection, error::ApiError,
-    filters::Filters, version::ApiVersion,
+    api::Api, call::Call, daemon::Engine, error::ApiError, filters::Filters, version::ApiVersion,
 };
 
 /// Delay before reconnecting to the engine after its stream has closed, for example because it restarts.

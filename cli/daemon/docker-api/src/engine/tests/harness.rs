@@ -11,6 +11,7 @@ use hyper::{
 };
 use hyper_util::rt::TokioIo;
 use muster_core::state::State;
+use muster_dial::docker::Connection;
 use muster_proto::v1;
 use muster_types::id::TaskId;
 use tokio::net::{UnixListener, UnixStream};
@@ -23,7 +24,7 @@ use tonic::{
 use crate::{
     api::Access,
     daemon::{Daemon, Engine, Membership},
-    engine::docker::{self, Connection},
+    engine::docker,
     response::{Body, whole},
     server::serve,
 };

@@ -1,0 +1,4 @@
+//! Outgoing connections, for the command line, managers and agents alike.
+
+pub mod docker;
+pub mod tls;
