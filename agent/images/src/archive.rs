@@ -9,14 +9,15 @@ use std::{
     path::PathBuf,
 };
 
-use self::contents::{ArchivedImage, Contents};
+use muster_archive::compression::{is_compressed, plain};
+
+use self::contents::ArchivedImage;
 use crate::{
     config::ConfigFile,
     digest,
     error::{ContentError, LoadError},
     layer::{self, UnpackProcess},
     manifest::check_platform,
-    process::{is_compressed, plain},
     registry::compare,
     space::DiskSpaceGuard,
     store::{Image, Scratch, Store, blocking},
@@ -136,7 +137,7 @@ fn open(
             })?;
         file
     };
-    let images = Contents::read(reopen(&archive, 0).map_err(failed)?)?.images()?;
+    let images = contents::images(reopen(&archive, 0).map_err(failed)?)?;
     Ok((archive, images))
 }
 

@@ -1,6 +1,7 @@
 //! Reasons why an image is not here. Each text says what happened and what to do next, and begins
 //! after a colon: "image web:1 cannot be pulled: …".
 
+use muster_archive::ArchiveError;
 use thiserror::Error;
 
 /// A registry did not return what was requested. The string inside is the reason in the registry's
@@ -69,6 +70,15 @@ pub enum LoadError {
     CutOff,
     #[error(transparent)]
     Content(#[from] ContentError),
+}
+
+impl From<ArchiveError> for LoadError {
+    fn from(error: ArchiveError) -> Self {
+        match error {
+            ArchiveError::CutOff => Self::CutOff,
+            ArchiveError::Invalid(why) => Self::Archive(why),
+        }
+    }
 }
 
 #[derive(Debug, Error)]

@@ -23,7 +23,6 @@ mod config;
 mod describe;
 mod digest;
 pub mod directory;
-mod entries;
 mod error;
 mod layer;
 mod manifest;

@@ -3,7 +3,6 @@
 //! Layers come from strangers, so the process has a memory limit and is chrooted into the directory of
 //! the layer. It shares only files with the store: the directory `root`, and its results next to it.
 
-mod compression;
 pub(crate) mod tree;
 
 use std::{
@@ -15,6 +14,7 @@ use std::{
     process::ExitCode,
 };
 
+use muster_archive::{compression::plain, entries::TarEntries};
 use nix::{
     sys::{
         resource::{Resource, setrlimit},
@@ -26,8 +26,7 @@ use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
 
 use self::tree::Tree;
-use crate::{digest::DigestReader, entries::TarEntries};
-pub(crate) use compression::{is_compressed, plain};
+use crate::digest::DigestReader;
 
 /// First argument of the process that unpacks a layer, which the store starts from its own binary.
 pub const PROCESS: &str = "layer-process";
@@ -111,7 +110,7 @@ fn unpack(
 ) -> io::Result<UnpackOutcome> {
     let mut entries = TarEntries::new(DigestReader::new(plain(input)?));
     let mut tree = Tree::new();
-    while let Some(entry) = entries.next()? {
+    while let Some(entry) = entries.next_entry()? {
         tree.put(&entry, &mut entries)
             .map_err(|error| at(&entry.path, error))?;
         if tree.unlisted.len() + tree.links.len() > UNLISTED_MAX {

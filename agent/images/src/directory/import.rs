@@ -12,6 +12,10 @@ use std::{
     path::{Component, Path, PathBuf},
 };
 
+use muster_archive::{
+    compression::plain,
+    entries::{TarEntries, TarEntry},
+};
 use rustix::fs::{
     AtFlags, CWD, FileType, Mode, Timespec, Timestamps, XattrFlags, lsetxattr, makedev, mknodat,
     utimensat,
@@ -19,11 +23,7 @@ use rustix::fs::{
 use tar::EntryType;
 
 use super::SELINUX_LABEL;
-use crate::{
-    entries::{TarEntries, TarEntry},
-    process::plain,
-    space::DiskSpaceGuard,
-};
+use crate::space::DiskSpaceGuard;
 
 /// Space that an entry takes besides its content.
 const ENTRY_BYTES: u64 = 4 << 10;
@@ -42,7 +42,7 @@ pub fn import(input: impl BufRead, directory: &Path) -> io::Result<()> {
         space: DiskSpaceGuard::new(directory.to_owned()),
     };
     let mut entries = TarEntries::new(plain(input).map_err(of_archive)?);
-    while let Some(entry) = entries.next().map_err(of_archive)? {
+    while let Some(entry) = entries.next_entry().map_err(of_archive)? {
         let path = entry.path.clone();
         tree.put(entry, &mut entries)
             .map_err(|error| at(&path, &error))?;

@@ -12,6 +12,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use muster_archive::entries::{SparseMap, TarEntries, TarEntry, inside};
 use rustix::{
     fs::{
         AtFlags, CWD, FileType, Mode, Timespec, Timestamps, XattrFlags, lsetxattr, mknodat,
@@ -21,10 +22,7 @@ use rustix::{
 };
 use tar::EntryType;
 
-use crate::{
-    entries::{SparseMap, TarEntries, TarEntry, inside},
-    space::DiskSpaceGuard,
-};
+use crate::space::DiskSpaceGuard;
 
 pub(crate) const WHITEOUT: &[u8] = b".wh.";
 pub(crate) const OPAQUE: &[u8] = b".wh..wh..opq";

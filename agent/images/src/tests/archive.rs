@@ -14,7 +14,7 @@ use super::{
     image::{ImageParts, Layer, gzip, zstd},
     open, silent,
 };
-use crate::{LoadError, archive::contents::Contents, digest};
+use crate::{LoadError, archive::contents, digest};
 
 /// Writes an archive that no other process sees.
 pub(super) fn file(bytes: &[u8]) -> File {
@@ -135,7 +135,7 @@ async fn oci_archives_name_images_in_annotations() {
 async fn bad_archives_say_what_is_missing() {
     let rows = |text: &str| Layer::new().file("manifest.json", text.as_bytes()).bytes();
     for (bytes, words) in [
-        (b"text".repeat(1_000), "cannot be read"),
+        (b"text".repeat(1_000), "no tar file"),
         (Layer::new().file("a", b"").bytes(), "no images"),
         (rows("[]"), "no images"),
         (rows("{"), "cannot be read"),
@@ -205,8 +205,7 @@ fn small_archives_take_little_memory() {
         (attributes.file("a", b"").bytes(), "attributes above 1 MiB"),
         (with_rows(20, &[b' '; 7 << 20]), "too large"),
     ] {
-        let contents = Contents::read(std::io::Cursor::new(bytes));
-        let images = contents.and_then(|mut contents| contents.images());
+        let images = contents::images(std::io::Cursor::new(bytes));
         let error = images.expect_err(words).to_string();
         assert!(error.contains(words), "{words}: {error}");
     }
@@ -225,7 +224,6 @@ proptest! {
             bytes[place] = byte;
         }
         bytes.truncate(end.index(bytes.len()) + 1);
-        let contents = Contents::read(std::io::Cursor::new(bytes));
-        let _ = contents.and_then(|mut contents| contents.images());
+        let _ = contents::images(std::io::Cursor::new(bytes));
     }
 }

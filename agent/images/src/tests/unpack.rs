@@ -6,6 +6,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use muster_archive::entries::TarEntries;
 use muster_lab::require;
 use proptest::prelude::*;
 use rustix::fs::{getxattr, lgetxattr};
@@ -16,7 +17,7 @@ use super::{
     image::{ImageParts, Layer},
     open, silent,
 };
-use crate::{ContentError, LoadError, Store, entries::TarEntries};
+use crate::{ContentError, LoadError, Store};
 
 /// Loads an image and returns the directories of its layers, lowest first.
 async fn unpack(store: &Store, layers: Vec<Layer>) -> Result<Vec<PathBuf>, LoadError> {
@@ -259,7 +260,7 @@ proptest! {
         }
         bytes.truncate(end.index(bytes.len()) + 1);
         let mut entries = TarEntries::new(&bytes[..]);
-        while let Ok(Some(_)) = entries.next() {
+        while let Ok(Some(_)) = entries.next_entry() {
             let _ = entries.whole();
         }
     }
@@ -269,7 +270,7 @@ proptest! {
 fn has_valid_entry(layer: Layer) -> bool {
     let bytes = layer.bytes();
     let mut entries = TarEntries::new(&bytes[..]);
-    let Ok(Some(entry)) = entries.next() else {
+    let Ok(Some(entry)) = entries.next_entry() else {
         return false;
     };
     assert!(entry.modified.1 < 1_000_000_000);
@@ -280,7 +281,7 @@ fn has_valid_entry(layer: Layer) -> bool {
                 .all(|(offset, length)| offset + length <= map.size)
         );
     }
-    entries.next().is_ok()
+    entries.next_entry().is_ok()
 }
 
 /// Lengths and checksums are computed after the mutation, so it reaches the parsers of the values.

@@ -54,10 +54,15 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
             name.clone(),
             image,
         );
-        let added = tokio::task::spawn_blocking(move || taken.add(file?, &name).map(|()| taken))
-            .await
-            .map_err(io::Error::from)
-            .flatten();
+        let added = tokio::task::spawn_blocking(move || {
+            taken
+                .add(file?, &name)
+                .map_err(io::Error::other)
+                .map(|()| taken)
+        })
+        .await
+        .map_err(io::Error::from)
+        .flatten();
         image = added.map_err(|error| {
             Error::Failed(format!(
                 "cannot read {}: {error}; write an archive with \
@@ -102,7 +107,7 @@ pub(crate) async fn send(
     let (mut progress, mut client) = (Progress::default(), daemon.cluster_images());
     let mut request = v1::PushRequest {
         name: name.to_owned(),
-        variants: image.variants.clone(),
+        variants: image.variants.iter().map(Into::into).collect(),
         node_id: String::new(),
     };
     let begun = client.begin_push(request.clone()).await?.into_inner();

@@ -118,7 +118,7 @@ fn store_blobs(
     is_local_id: bool,
 ) -> io::Result<v1::EngineImageCopy> {
     let mut image = LocalImage::default();
-    image.add(archive, name)?;
+    image.add(archive, name).map_err(io::Error::other)?;
     // No node pulls an image by a local id.
     if image.is_in_registry && !is_local_id {
         return Ok(without_blobs(true));
@@ -132,7 +132,7 @@ fn store_blobs(
     }
     Ok(v1::EngineImageCopy {
         is_present: true,
-        variants: image.variants,
+        variants: image.variants.iter().map(Into::into).collect(),
         size_bytes,
     })
 }

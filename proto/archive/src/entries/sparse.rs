@@ -11,11 +11,11 @@ use super::{BLOCK, damaged};
 const EXTENTS_MAX: usize = 1 << 20;
 
 #[derive(Debug, Default)]
-pub(crate) struct SparseMap {
+pub struct SparseMap {
     /// Size of the file, with its holes.
-    pub(crate) size: u64,
+    pub size: u64,
     /// Offset and length of each part.
-    pub(crate) extents: Vec<(u64, u64)>,
+    pub extents: Vec<(u64, u64)>,
 }
 
 /// The records `GNU.sparse.*` of a PAX header.

@@ -14,7 +14,7 @@ const ZSTD: &[u8] = &[0x28, 0xb5, 0x2f, 0xfd];
 const ZSTD_SKIPPED: &[u8] = &[0x2a, 0x4d, 0x18];
 
 /// Returns whether input with this start needs [`plain`].
-pub(crate) fn is_compressed(start: &[u8]) -> bool {
+pub fn is_compressed(start: &[u8]) -> bool {
     start.starts_with(GZIP) || is_zstd(start)
 }
 
@@ -23,7 +23,7 @@ fn is_zstd(start: &[u8]) -> bool {
 }
 
 /// Returns the plain content of gzip, Zstandard or uncompressed input.
-pub(crate) fn plain<'a>(mut input: impl BufRead + 'a) -> io::Result<Box<dyn Read + 'a>> {
+pub fn plain<'a>(mut input: impl BufRead + 'a) -> io::Result<Box<dyn Read + 'a>> {
     let start = input.fill_buf()?;
     Ok(if start.starts_with(GZIP) {
         Box::new(MultiGzDecoder::new(input))

@@ -15,7 +15,7 @@ use std::{
 
 use tar::{EntryType, Header};
 
-pub(crate) use self::sparse::SparseMap;
+pub use self::sparse::SparseMap;
 
 const BLOCK: u64 = 512;
 /// Maximum size of names and attributes of one entry. The kernel accepts 64 KiB in one attribute.
@@ -26,23 +26,23 @@ const ATTRIBUTE: &[u8] = b"SCHILY.xattr.";
 
 /// One file, directory or link of an archive.
 #[derive(Debug)]
-pub(crate) struct TarEntry {
-    pub(crate) kind: EntryType,
-    pub(crate) path: PathBuf,
+pub struct TarEntry {
+    pub kind: EntryType,
+    pub path: PathBuf,
     /// Target of a symbolic or hard link.
-    pub(crate) link: Option<PathBuf>,
-    pub(crate) mode: u32,
-    pub(crate) uid: u32,
-    pub(crate) gid: u32,
+    pub link: Option<PathBuf>,
+    pub mode: u32,
+    pub uid: u32,
+    pub gid: u32,
     /// Major and minor number of a device.
-    pub(crate) device: (u32, u32),
+    pub device: (u32, u32),
     /// Seconds and nanoseconds since 1970.
-    pub(crate) modified: (i64, u32),
-    pub(crate) attributes: Vec<(OsString, Vec<u8>)>,
+    pub modified: (i64, u32),
+    pub attributes: Vec<(OsString, Vec<u8>)>,
     /// Position and length of the content in the archive.
-    pub(crate) position: u64,
-    pub(crate) size: u64,
-    pub(crate) sparse: Option<SparseMap>,
+    pub position: u64,
+    pub size: u64,
+    pub sparse: Option<SparseMap>,
 }
 
 /// Fields of extension headers. They replace fields of the header that follows.
@@ -59,7 +59,8 @@ struct Extensions {
 }
 
 /// The entries of an archive. Reading returns the content of the current one.
-pub(crate) struct TarEntries<R> {
+#[derive(Debug)]
+pub struct TarEntries<R> {
     input: R,
     skip: fn(&mut R, u64) -> io::Result<()>,
     position: u64,
@@ -72,7 +73,7 @@ pub(crate) struct TarEntries<R> {
 }
 
 impl<R: Read> TarEntries<R> {
-    pub(crate) fn new(input: R) -> Self {
+    pub fn new(input: R) -> Self {
         Self::with(input, |input, length| {
             let skipped = io::copy(&mut input.take(length), &mut io::sink())?;
             (skipped == length)
@@ -94,7 +95,7 @@ impl<R: Read> TarEntries<R> {
     }
 
     /// Returns the next entry, or `None` after the last one.
-    pub(crate) fn next(&mut self) -> io::Result<Option<TarEntry>> {
+    pub fn next_entry(&mut self) -> io::Result<Option<TarEntry>> {
         let mut extensions = Extensions::default();
         self.extended = 0;
         loop {
@@ -184,7 +185,7 @@ impl<R: Read> TarEntries<R> {
     }
 
     /// Returns the content of the current entry.
-    pub(crate) fn whole(&mut self) -> io::Result<Vec<u8>> {
+    pub fn whole(&mut self) -> io::Result<Vec<u8>> {
         // An entry may have any number of extension headers.
         self.extended = self.extended.saturating_add(self.content);
         if self.extended > EXTENSIONS_MAX {
@@ -201,11 +202,11 @@ impl<R: Read> TarEntries<R> {
     }
 
     /// Returns true after the block that marks the end of the archive. Some tools write none.
-    pub(crate) fn has_end_marker(&self) -> bool {
+    pub fn has_end_marker(&self) -> bool {
         self.has_end_marker
     }
 
-    pub(crate) fn into_inner(self) -> R {
+    pub fn into_inner(self) -> R {
         self.input
     }
 }
@@ -309,7 +310,7 @@ impl Extensions {
 }
 
 /// Returns the path below `/`, without `.` and `..`.
-pub(crate) fn inside(path: &Path) -> PathBuf {
+pub fn inside(path: &Path) -> PathBuf {
     let mut clean = PathBuf::from("/");
     for part in path.components() {
         match part {

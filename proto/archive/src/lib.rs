@@ -1,0 +1,11 @@
+//! Reads tar archives: layers, volumes, and the archives of `docker save` and of OCI tools.
+
+pub mod compression;
+pub mod entries;
+mod files;
+mod local_image;
+
+pub use self::{
+    files::{ArchiveError, ArchiveFiles, DockerImage, Extent, NAME_ANNOTATIONS},
+    local_image::{ArchivedFile, LocalImage, as_blob},
+};
