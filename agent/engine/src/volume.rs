@@ -2,19 +2,17 @@
 //! Processes that do not run as root could not write to it otherwise.
 
 use std::{
-    fs::{self, File, Permissions},
-    io,
-    os::{
-        fd::AsRawFd,
-        unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt, chown, lchown, symlink},
-    },
-    path::{Path, PathBuf},
+    fs::{self, File},
+    io::{self, Read, Seek},
+    os::unix::fs::DirBuilderExt,
+    path::Path,
     time::Duration,
 };
 
-use rustix::fs::{
-    AtFlags, CWD, FileType, Mode, OFlags, ResolveFlags, Timespec, Timestamps, XattrFlags, fstat,
-    lgetxattr, llistxattr, mknodat, openat2, setxattr, utimensat,
+use muster_files::{Destination, EntryChange, FileMetadata, WalkStep, handle, path_of, walk};
+use rustix::{
+    fs::{FileType, Mode, OFlags, ResolveFlags, SeekFrom, openat2, seek},
+    io::Errno,
 };
 
 /// Directories in the volume with a copy that is being made, and with a complete one. Another container may
@@ -39,8 +37,7 @@ pub(crate) fn fill(volume: &Path, root: &Path, target: &str) -> io::Result<()> {
     let (partial, complete) = (volume.join(own_partial()), volume.join(COMPLETE));
     if is_empty(volume, Some(&partial))? {
         fs::DirBuilder::new().mode(0o700).create(&partial)?;
-        let copied = OpenFile::exactly(&partial, FileType::Directory)
-            .and_then(|copy| copy_below(&source.path(), &copy));
+        let copied = copy_below(&source, &partial);
         // Another host may have been faster.
         let is_first =
             copied.is_ok() && is_empty(volume, None)? && fs::rename(&partial, &complete).is_ok();
@@ -49,7 +46,8 @@ pub(crate) fn fill(volume: &Path, root: &Path, target: &str) -> io::Result<()> {
         }
         copied?;
     }
-    let Ok(copy) = OpenFile::exactly(&complete, FileType::Directory) else {
+    let copy = handle(&lock, COMPLETE.as_ref()).ok();
+    let Some(copy) = copy.filter(|copy| copy.metadata().is_ok_and(|found| found.is_dir())) else {
         return Ok(());
     };
     // Another host may move the same entries.
@@ -62,11 +60,14 @@ pub(crate) fn fill(volume: &Path, root: &Path, target: &str) -> io::Result<()> {
             }
         })
     };
-    for entry in fs::read_dir(copy.path())? {
+    for entry in fs::read_dir(path_of(&copy))? {
         let entry = entry?;
         unless_gone(fs::rename(entry.path(), volume.join(entry.file_name())))?;
     }
-    copy_attributes(&source.path(), &OpenFile(lock.try_clone()?))?;
+    let metadata = FileMetadata::read(&source, &source.metadata()?)?;
+    // The final slash makes it a directory, not a link to one.
+    let mut root = Destination::new(&path_of(&lock).join(""))?.with_optional_attributes();
+    root.change(Path::new(""), EntryChange::SetMetadata(&metadata))?;
     unless_gone(fs::remove_dir(&complete))
 }
 
@@ -99,112 +100,60 @@ fn is_empty(volume: &Path, interrupted: Option<&Path>) -> io::Result<bool> {
     Ok(true)
 }
 
-/// Opens the image's directory, whatever links lead to it. Returns a path to the open directory.
-fn source(root: &Path, target: &str) -> io::Result<Option<OpenFile>> {
+/// Opens the image's directory, whatever links lead to it.
+fn source(root: &Path, target: &str) -> io::Result<Option<File>> {
     let root = File::open(root)?;
     let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
     let resolve = ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS;
     match openat2(&root, target, flags, Mode::empty(), resolve) {
-        Ok(dir) => Ok(Some(OpenFile(dir.into()))),
-        Err(rustix::io::Errno::NOENT | rustix::io::Errno::NOTDIR) => Ok(None),
+        Ok(dir) => Ok(Some(dir.into())),
+        Err(Errno::NOENT | Errno::NOTDIR) => Ok(None),
         Err(error) => Err(error.into()),
     }
 }
 
-struct OpenFile(File);
-
-impl OpenFile {
-    /// Opens the entry itself, and fails unless it is of this kind.
-    fn exactly(path: &Path, kind: FileType) -> io::Result<Self> {
-        let file = rustix::fs::open(
-            path,
-            OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC,
-            Mode::empty(),
-        )?;
-        if FileType::from_raw_mode(fstat(&file)?.st_mode) != kind {
-            return Err(io::Error::other(
-                "a container has changed the volume meanwhile",
-            ));
-        }
-        Ok(Self(file.into()))
-    }
-
-    /// Returns a path that leads to exactly this file.
-    fn link(&self) -> PathBuf {
-        format!("/proc/self/fd/{}", self.0.as_raw_fd()).into()
-    }
-
-    /// The final slash makes it a directory, not a link to one.
-    fn path(&self) -> PathBuf {
-        self.link().join("")
-    }
-}
-
-fn copy_below(source: &Path, target: &OpenFile) -> io::Result<()> {
-    for entry in fs::read_dir(source)? {
-        let entry = entry?;
-        let (from, to) = (entry.path(), target.path().join(entry.file_name()));
-        let found = fs::symlink_metadata(&from)?;
-        // None of these calls follows a link that is in the place of the new entry.
-        let kind = FileType::from_raw_mode(found.mode());
-        match kind {
-            FileType::Directory => fs::create_dir(&to)?,
-            FileType::RegularFile => drop(io::copy(
-                &mut File::open(&from)?,
-                &mut File::create_new(&to)?,
-            )?),
-            FileType::Symlink => {
-                symlink(fs::read_link(&from)?, &to)?;
-                lchown(&to, Some(found.uid()), Some(found.gid()))?;
-                continue;
+fn copy_below(source: &File, target: &Path) -> io::Result<()> {
+    let mut copy = Destination::new(target)?.with_optional_attributes();
+    walk(source, &[], &mut |step| match step {
+        WalkStep::Enter(entry) | WalkStep::Leave(entry) if entry.path == Path::new("") => Ok(()),
+        WalkStep::Enter(entry) => {
+            // Some network file systems have no hard links.
+            let first = entry.first_name.as_deref();
+            if first.is_some_and(|first| copy.change(entry.path, EntryChange::Link(first)).is_ok())
+            {
+                return Ok(());
             }
-            _ => mknodat(CWD, &to, kind, Mode::empty(), found.rdev())?,
+            copy.change(entry.path, EntryChange::Create(&entry.metadata))?;
+            if entry.metadata.kind() == FileType::RegularFile {
+                copy_content(&entry.open()?, copy.open(entry.path)?)?;
+            }
+            Ok(())
         }
-        let copy = OpenFile::exactly(&to, kind)?;
-        if kind == FileType::Directory {
-            copy_below(&from, &copy)?;
+        WalkStep::Leave(entry) => {
+            copy.change(entry.path, EntryChange::SetMetadata(&entry.metadata))
         }
-        copy_attributes(&from, &copy)?;
-    }
-    Ok(())
+    })
 }
 
-/// The owner comes first, because a change of owner clears some bits of the mode.
-fn copy_attributes(source: &Path, target: &OpenFile) -> io::Result<()> {
-    let (found, target) = (fs::symlink_metadata(source)?, target.link());
-    chown(&target, Some(found.uid()), Some(found.gid()))?;
-    fs::set_permissions(&target, Permissions::from_mode(found.mode() & 0o7777))?;
-    copy_extended_attributes(source, &target);
-    let times = Timestamps {
-        last_access: Timespec {
-            tv_sec: found.atime(),
-            tv_nsec: found.atime_nsec(),
-        },
-        last_modification: Timespec {
-            tv_sec: found.mtime(),
-            tv_nsec: found.mtime_nsec(),
-        },
-    };
-    Ok(utimensat(CWD, &target, &times, AtFlags::empty())?)
-}
-
-/// Copies file capabilities and the like, as far as the volume's file system has them.
-fn copy_extended_attributes(source: &Path, target: &Path) {
-    let mut names = [0; 4096];
-    let length = llistxattr(source, &mut names).unwrap_or(0);
-    for name in names[..length]
-        .split(|byte| *byte == 0)
-        .filter(|name| !name.is_empty())
-    {
-        let mut value = vec![0; 64 << 10];
-        if let Ok(length) = lgetxattr(source, name, &mut value[..]) {
-            let _ = setxattr(target, name, &value[..length], XattrFlags::empty());
-        }
+/// Holes stay holes.
+fn copy_content(mut from: &File, mut to: &File) -> io::Result<()> {
+    let mut end = 0;
+    loop {
+        let start = match seek(from, SeekFrom::Data(end)) {
+            Err(Errno::NXIO) => return to.set_len(from.metadata()?.len()),
+            start => start?,
+        };
+        end = seek(from, SeekFrom::Hole(start))?;
+        from.seek(io::SeekFrom::Start(start))?;
+        to.seek(io::SeekFrom::Start(start))?;
+        io::copy(&mut from.take(end - start), &mut to)?;
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::{FileExt, MetadataExt, lchown, symlink};
+
     use super::*;
 
     #[test]
@@ -252,14 +201,23 @@ mod tests {
 
         fs::remove_dir_all(volume.join("below")).unwrap();
         symlink(&outside, volume.join("below")).unwrap();
-        assert!(
-            copy_below(
-                &root.join("data"),
-                &OpenFile::exactly(&volume, FileType::Directory).unwrap()
-            )
-            .is_err()
-        );
-        assert!(OpenFile::exactly(&volume.join("below"), FileType::Directory).is_err());
+        let source = File::open(root.join("data")).unwrap();
+        assert!(copy_below(&source, &volume).is_err());
+        assert!(copy_below(&source, &volume.join("below")).is_err());
         assert_eq!(fs::read_dir(outside).unwrap().count(), 0);
+    }
+
+    #[test]
+    fn hard_links_and_holes_of_the_image_stay() {
+        let [root, volume] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        let file = File::create(root.path().join("table")).unwrap();
+        file.write_all_at(b"rows", 1 << 20).unwrap();
+        file.set_len(64 << 20).unwrap();
+        fs::hard_link(root.path().join("table"), root.path().join("twin")).unwrap();
+        fill(volume.path(), root.path(), "/").unwrap();
+        let copy = volume.path().join("twin");
+        assert!(fs::read(&copy).unwrap() == fs::read(root.path().join("twin")).unwrap());
+        let found = copy.metadata().unwrap();
+        assert!(found.nlink() == 2 && found.blocks() < 1024, "{found:?}");
     }
 }

@@ -8,6 +8,3 @@ mod tests;
 
 pub(crate) use self::export::export_layer;
 pub use self::{export::export, import::import};
-
-/// The label belongs to the host's policy, not to the data.
-const SELINUX_LABEL: &[u8] = b"security.selinux";

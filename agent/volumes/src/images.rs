@@ -8,6 +8,7 @@ use std::{
     path::Path,
 };
 
+use muster_files::{self as files, FileMetadata};
 use muster_proto::v1;
 use muster_types::cluster_image::digits;
 use rustic_core::{
@@ -23,7 +24,6 @@ use crate::{
         failed,
     },
     control::Control,
-    files::{self, FileMetadata},
     repository::{self, IndexedRepository, node},
     source::Entry,
     store::note_error,

@@ -6,8 +6,6 @@
 
 mod backup;
 mod control;
-mod destination;
-mod files;
 mod freezer;
 mod images;
 mod repository;

@@ -8,6 +8,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use muster_files::{self as files, Destination, EntryChange, FileMetadata};
 use muster_proto::v1;
 use rustic_core::{DataId, RusticResult, repofile::Node};
 use rustix::fs::FileType;
@@ -16,10 +17,8 @@ use crate::{
     Result,
     backup::failed,
     control::Control,
-    destination::Destination,
-    files::{self, FileMetadata},
     repository::{self, DATA, DUMP, IndexedRepository, fetch, node, size},
-    source::{Entry, EntryChange, Source},
+    source::{Entry, Source},
     store::{
         Store,
         lock::{Lock, LockMode},

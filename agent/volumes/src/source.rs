@@ -15,6 +15,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
+use muster_files::{self as files, EntryChange, FileMetadata, FileTime, at};
 use muster_proto::volume_process::{SET_ASIDE, SINGLE_FILE_MODE};
 use rustix::{
     fs::{FileType, SeekFrom, seek},
@@ -22,10 +23,7 @@ use rustix::{
 };
 use xxhash_rust::xxh3::xxh3_128_with_seed;
 
-use crate::{
-    control::Control,
-    files::{self, FileMetadata, FileTime, at},
-};
+use crate::control::Control;
 
 pub(crate) const BLOCK_BYTES: usize = 128 << 10;
 const SETTLED_AFTER: Duration = Duration::from_secs(1);
@@ -44,16 +42,6 @@ pub(crate) trait Mirror {
     fn write(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()>;
     fn punch(&mut self, offset: u64, length: usize) -> io::Result<()>;
     fn change(&mut self, path: &Path, change: EntryChange<'_>) -> io::Result<()>;
-}
-
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum EntryChange<'a> {
-    Create(&'a FileMetadata),
-    /// Creates another name for the file at this path.
-    Link(&'a Path),
-    /// Comes after the content, and after the entries of a directory.
-    SetMetadata(&'a FileMetadata),
-    Remove,
 }
 
 /// A file as the mirror has it.

@@ -8,12 +8,10 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use muster_files::{self as files, EntryChange};
 use rustix::fs::ioctl_ficlone;
 
-use crate::{
-    files,
-    source::{Entry, EntryChange, Mirror},
-};
+use crate::source::{Entry, Mirror};
 
 const WITHOUT_ROOM: &str = "use the method stop or command";
 

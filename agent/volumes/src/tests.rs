@@ -16,12 +16,12 @@ use std::{
     thread::{self, JoinHandle},
 };
 
+use muster_files::{self as files, EntryChange, FileMetadata};
 use proptest::prelude::*;
 
 use super::*;
 use crate::{
-    files::FileMetadata,
-    source::{Entry, EntryChange, Mirror, Source},
+    source::{Entry, Mirror, Source},
     transfer::{Message, Sender},
 };
 

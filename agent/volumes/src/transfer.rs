@@ -8,15 +8,14 @@ use std::{
     path::Path,
 };
 
+use muster_files::{self as files, Destination, EntryChange, FileMetadata};
 use muster_proto::v1::{self, volume_job_status::State};
 use serde::{Deserialize, Serialize};
 
 use crate::{
     Result,
     control::Control,
-    destination::Destination,
-    files::{self, FileMetadata},
-    source::{BLOCK_BYTES, Entry, EntryChange, Mirror, Source},
+    source::{BLOCK_BYTES, Entry, Mirror, Source},
 };
 
 /// Maximum size of a message. It has room for the longest paths and for large extended attributes.

@@ -1,42 +1,27 @@
-//! Writes a directory as a tar archive. A container may change the directory meanwhile, so no link in it is
-//! followed, and each entry is read through the descriptor that was examined.
+//! Writes a directory as a tar archive. A container may change the directory meanwhile.
 
 use std::{
-    collections::{HashMap, hash_map::Entry},
     ffi::OsStr,
-    fs::{self, File, Metadata},
+    fs::File,
     io::{self, ErrorKind, Read, Write},
-    os::{
-        fd::AsRawFd,
-        unix::{
-            ffi::OsStrExt,
-            fs::{FileTypeExt, MetadataExt},
-        },
-    },
-    path::{Path, PathBuf},
+    os::unix::ffi::OsStrExt,
+    path::Path,
 };
 
-use rustix::{
-    fs::{FileType, Mode, OFlags, getxattr, listxattr, major, minor, readlinkat},
-    io::Errno,
-};
+use muster_files::{FileMetadata, WalkStep, WalkedEntry, walk};
+use rustix::fs::{FileType, major, minor};
 use tar::{Builder, EntryType, Header};
 
-use super::SELINUX_LABEL;
 use crate::process::tree::{OPAQUE, OPAQUE_ATTRIBUTE, WHITEOUT};
 
-/// Maximum depth of directories. Each level keeps a descriptor open.
-const DEPTH_MAX: usize = 512;
-
-/// The kernel's limit for one extended attribute, and for the list of their names.
-const ATTRIBUTE_BYTES_MAX: usize = 64 << 10;
+const BUFFER_BYTES: usize = 64 << 10;
 
 /// Length of the fields for a path and for the target of a link in a header.
 const NAME_BYTES: usize = 100;
 
 /// Writes the archive. After an error it has no end marker, so nobody takes it for complete. Entries of the directory
 /// itself are left out if their names begin with one of `left_out`. Blocks.
-pub fn export(directory: &Path, left_out: &'static [&str], output: impl Write) -> io::Result<()> {
+pub fn export(directory: &Path, left_out: &[&str], output: impl Write) -> io::Result<()> {
     Archive::write_all(directory, left_out, false, output)
 }
 
@@ -47,124 +32,79 @@ pub(crate) fn export_layer(directory: &Path, output: impl Write) -> io::Result<(
 
 struct Archive<W> {
     output: W,
-    left_out: &'static [&'static str],
     is_layer: bool,
-    /// The first path of each file with several names, by device and inode.
-    links: HashMap<(u64, u64), PathBuf>,
     buffer: Vec<u8>,
 }
 
 impl<W: Write> Archive<W> {
-    fn write_all(
-        directory: &Path,
-        left_out: &'static [&str],
-        is_layer: bool,
-        output: W,
-    ) -> io::Result<()> {
+    fn write_all(directory: &Path, left_out: &[&str], is_layer: bool, output: W) -> io::Result<()> {
         let mut archive = Self {
             output,
-            left_out,
             is_layer,
-            links: HashMap::new(),
-            buffer: vec![0; ATTRIBUTE_BYTES_MAX],
+            buffer: vec![0; BUFFER_BYTES],
         };
-        archive.add(&File::open(directory)?, Path::new("."), 0)?;
+        walk(&File::open(directory)?, left_out, &mut |step| match step {
+            WalkStep::Enter(entry) => archive.add(entry),
+            WalkStep::Leave(_) => Ok(()),
+        })?;
         Builder::new(archive.output).into_inner()?.flush()
     }
 
-    fn add(&mut self, file: &File, path: &Path, depth: usize) -> io::Result<()> {
-        let opened = PathBuf::from(format!("/proc/self/fd/{}", file.as_raw_fd()));
-        let at = |error: io::Error| {
-            io::Error::new(error.kind(), format!("{:?}: {error}", path.as_os_str()))
-        };
-        let found = file.metadata().map_err(at)?;
+    fn add(&mut self, entry: &WalkedEntry<'_>) -> io::Result<()> {
+        let (path, found) = (entry.path, &entry.metadata);
         // A layer has no other devices than whiteouts.
-        if self.is_layer && found.file_type().is_char_device() {
+        if self.is_layer && found.kind() == FileType::CharacterDevice {
             let name = [WHITEOUT, path.file_name().unwrap_or_default().as_bytes()].concat();
-            return self.mark(&path.with_file_name(OsStr::from_bytes(&name)), &found);
+            return self.mark(&path.with_file_name(OsStr::from_bytes(&name)), found);
         }
-        self.entry(file, &opened, &found, path).map_err(at)?;
-        if !found.is_dir() {
-            return Ok(());
-        }
-        if self.is_layer && getxattr(&opened, OPAQUE_ATTRIBUTE, &mut self.buffer[..]).is_ok() {
-            self.mark(&path.join(OsStr::from_bytes(OPAQUE)), &found)?;
-        }
-        if depth == DEPTH_MAX {
-            return Err(io::Error::other(format!(
-                "it has more than {DEPTH_MAX} levels of directories"
-            )));
-        }
-        let names = fs::read_dir(&opened)
-            .map_err(at)?
-            .map(|entry| Ok(entry?.file_name()));
-        let mut names = names.collect::<io::Result<Vec<_>>>().map_err(at)?;
-        let left_out = if depth == 0 { self.left_out } else { &[] };
-        names.retain(|name| {
-            !left_out
+        self.entry(entry)?;
+        if self.is_layer
+            && found
+                .attributes
                 .iter()
-                .any(|start| name.as_bytes().starts_with(start.as_bytes()))
-        });
-        names.sort_unstable();
-        for name in names {
-            match rustix::fs::openat(
-                file,
-                &name,
-                OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC,
-                Mode::empty(),
-            ) {
-                Ok(child) => self.add(&child.into(), &path.join(name), depth + 1)?,
-                Err(Errno::NOENT) => {}
-                Err(error) => return Err(at(error.into())),
-            }
+                .any(|(name, _)| name == OPAQUE_ATTRIBUTE)
+        {
+            self.mark(&path.join(OsStr::from_bytes(OPAQUE)), found)?;
         }
         Ok(())
     }
 
     /// Adds an empty file.
-    fn mark(&mut self, path: &Path, found: &Metadata) -> io::Result<()> {
+    fn mark(&mut self, path: &Path, found: &FileMetadata) -> io::Result<()> {
         let mut builder = Builder::new(Vec::new());
         let mut header = Header::new_gnu();
         header.set_mode(0o600);
         header.set_uid(0);
         header.set_gid(0);
-        header.set_mtime(u64::try_from(found.mtime()).unwrap_or_default());
+        header.set_mtime(u64::try_from(found.mtime.0).unwrap_or_default());
         header.set_size(0);
         builder.append_data(&mut header, path, io::empty())?;
         // The builder's own end marker stays out.
         self.output.write_all(builder.get_ref())
     }
 
-    fn entry(
-        &mut self,
-        file: &File,
-        opened: &Path,
-        found: &Metadata,
-        path: &Path,
-    ) -> io::Result<()> {
-        let (mut kind, mut link) = match FileType::from_raw_mode(found.mode()) {
-            FileType::RegularFile => (EntryType::Regular, Vec::new()),
-            FileType::Directory => (EntryType::Directory, Vec::new()),
-            FileType::Symlink => (
-                EntryType::Symlink,
-                readlinkat(file, "", Vec::new())?.into_bytes(),
-            ),
-            FileType::Fifo => (EntryType::Fifo, Vec::new()),
-            FileType::CharacterDevice => (EntryType::Char, Vec::new()),
-            FileType::BlockDevice => (EntryType::Block, Vec::new()),
+    fn entry(&mut self, entry: &WalkedEntry<'_>) -> io::Result<()> {
+        let found = &entry.metadata;
+        let kind = match found.kind() {
             // The format has no sockets, and their applications create them again.
             FileType::Socket | FileType::Unknown => return Ok(()),
+            _ if entry.first_name.is_some() => EntryType::Link,
+            FileType::RegularFile => EntryType::Regular,
+            FileType::Directory => EntryType::Directory,
+            FileType::Symlink => EntryType::Symlink,
+            FileType::Fifo => EntryType::Fifo,
+            FileType::CharacterDevice => EntryType::Char,
+            FileType::BlockDevice => EntryType::Block,
         };
-        if found.nlink() > 1 && !found.is_dir() {
-            match self.links.entry((found.dev(), found.ino())) {
-                Entry::Occupied(first) => {
-                    (kind, link) = (EntryType::Link, first.get().as_os_str().as_bytes().to_vec())
-                }
-                Entry::Vacant(first) => _ = first.insert(path.to_owned()),
-            }
+        let name_of = |path: &Path| [b"./", path.as_os_str().as_bytes()].concat();
+        let link = entry
+            .first_name
+            .as_deref()
+            .map_or_else(|| found.link_target.as_bytes().to_vec(), name_of);
+        let mut name = name_of(entry.path);
+        if kind.is_dir() && !name.ends_with(b"/") {
+            name.push(b'/');
         }
-        let mut name = path.as_os_str().as_bytes().to_vec();
-        name.extend(found.is_dir().then_some(b'/'));
 
         let mut records = Vec::new();
         let mut header = header(kind, found)?;
@@ -179,14 +119,23 @@ impl<W: Write> Archive<W> {
                 record(&mut records, key, value);
             }
         }
-        if found.mtime_nsec() != 0 || found.mtime() < 0 {
+        let (seconds, nanos) = found.mtime;
+        if nanos != 0 || seconds < 0 {
             record(
                 &mut records,
                 b"mtime",
-                format!("{}.{:09}", found.mtime(), found.mtime_nsec()).as_bytes(),
+                format!("{seconds}.{nanos:09}").as_bytes(),
             );
         }
-        self.attributes(opened, &mut records)?;
+        for (name, value) in &found.attributes {
+            if !self.is_layer || !name.as_bytes().starts_with(b"trusted.") {
+                record(
+                    &mut records,
+                    &[b"SCHILY.xattr.", name.as_bytes()].concat(),
+                    value,
+                );
+            }
+        }
         if !records.is_empty() {
             let mut extension = Header::new_ustar();
             extension.set_entry_type(EntryType::XHeader);
@@ -198,33 +147,8 @@ impl<W: Write> Archive<W> {
             return self.write(header, 0, &mut io::empty());
         }
         // A file that shrinks meanwhile is filled up with zeros, as GNU tar does.
-        let mut content = File::open(opened)?.chain(io::repeat(0)).take(found.len());
-        self.write(header, found.len(), &mut content)
-    }
-
-    fn attributes(&mut self, opened: &Path, records: &mut Vec<u8>) -> io::Result<()> {
-        let names = match listxattr(opened, &mut self.buffer[..]) {
-            Ok(length) => self.buffer[..length].to_vec(),
-            Err(Errno::NOTSUP) => return Ok(()),
-            Err(error) => return Err(error.into()),
-        };
-        let is_layer = self.is_layer;
-        for name in names
-            .split(|byte| *byte == 0)
-            .filter(|name| !name.is_empty() && *name != SELINUX_LABEL)
-            .filter(|name| !is_layer || !name.starts_with(b"trusted."))
-        {
-            match getxattr(opened, name, &mut self.buffer[..]) {
-                Ok(length) => record(
-                    records,
-                    &[b"SCHILY.xattr.", name].concat(),
-                    &self.buffer[..length],
-                ),
-                Err(Errno::NODATA) => {}
-                Err(error) => return Err(error.into()),
-            }
-        }
-        Ok(())
+        let mut content = entry.open()?.chain(io::repeat(0)).take(found.size);
+        self.write(header, found.size, &mut content)
     }
 
     fn write(&mut self, mut header: Header, size: u64, content: &mut dyn Read) -> io::Result<()> {
@@ -245,15 +169,15 @@ impl<W: Write> Archive<W> {
     }
 }
 
-fn header(kind: EntryType, found: &Metadata) -> io::Result<Header> {
+fn header(kind: EntryType, found: &FileMetadata) -> io::Result<Header> {
     let mut header = Header::new_ustar();
     header.set_entry_type(kind);
-    header.set_mode(found.mode() & 0o7777);
-    header.set_uid(found.uid().into());
-    header.set_gid(found.gid().into());
-    header.set_mtime(u64::try_from(found.mtime()).unwrap_or_default());
-    header.set_device_major(major(found.rdev()))?;
-    header.set_device_minor(minor(found.rdev()))?;
+    header.set_mode(found.mode & 0o7777);
+    header.set_uid(found.uid.into());
+    header.set_gid(found.gid.into());
+    header.set_mtime(u64::try_from(found.mtime.0).unwrap_or_default());
+    header.set_device_major(major(found.device))?;
+    header.set_device_minor(minor(found.device))?;
     Ok(header)
 }
 

@@ -2,155 +2,159 @@
 //! directories, so no link of the archive leads it outside.
 
 use std::{
-    ffi::OsString,
-    fs::{self, File, Permissions},
-    io::{self, BufRead, ErrorKind, Read, Seek, SeekFrom, Write},
+    fs::{self, Permissions},
+    io::{self, BufRead, ErrorKind, Read},
     os::unix::{
         ffi::OsStrExt,
-        fs::{PermissionsExt, lchown, symlink},
+        fs::{FileExt, PermissionsExt},
     },
     path::{Component, Path, PathBuf},
+    time::SystemTime,
 };
 
 use muster_archive::{
     compression::plain,
     entries::{TarEntries, TarEntry},
 };
-use rustix::fs::{
-    AtFlags, CWD, FileType, Mode, Timespec, Timestamps, XattrFlags, lsetxattr, makedev, mknodat,
-    utimensat,
+use muster_files::{
+    DEPTH_MAX, Destination, EntryChange, FileMetadata, SELINUX_LABEL, write_sparse,
 };
+use rustix::fs::{FileType, makedev};
 use tar::EntryType;
 
-use super::SELINUX_LABEL;
 use crate::space::DiskSpaceGuard;
 
 /// Space that an entry takes besides its content.
 const ENTRY_BYTES: u64 = 4 << 10;
 
-/// Size of one write. A part with nothing but zeros becomes a hole.
+/// Size of one read.
 const PART_BYTES: usize = 64 << 10;
+
+/// Mode of directories that the archive does not list, whatever the umask is.
+const UNLISTED_MODE: u32 = 0o755;
 
 /// Creates `directory` with the content of the archive, which may be compressed with gzip or zstd. Errors of the
 /// kinds `InvalidData` and `UnexpectedEof` are the archive's fault. Blocks.
 pub fn import(input: impl BufRead, directory: &Path) -> io::Result<()> {
-    create_directory(directory)?;
+    fs::create_dir(directory)?;
+    fs::set_permissions(directory, Permissions::from_mode(UNLISTED_MODE))?;
     let mut tree = Tree {
-        root: directory,
+        destination: Destination::new(directory)?,
         checked: PathBuf::new(),
         directories: Vec::new(),
         space: DiskSpaceGuard::new(directory.to_owned()),
     };
     let mut entries = TarEntries::new(plain(input).map_err(of_archive)?);
     while let Some(entry) = entries.next_entry().map_err(of_archive)? {
-        let path = entry.path.clone();
-        tree.put(entry, &mut entries)
-            .map_err(|error| at(&path, &error))?;
+        tree.put(&entry, &mut entries)
+            .map_err(|error| at(&entry.path, &error))?;
     }
     if !entries.has_end_marker() {
         return Err(ErrorKind::UnexpectedEof.into());
     }
     // The checksum of a compressed archive comes last.
     io::copy(&mut entries.into_inner(), &mut io::sink()).map_err(of_archive)?;
-    for (path, entry) in &tree.directories {
-        set_attributes(path, entry).map_err(|error| at(&entry.path, &error))?;
+    for (path, metadata) in &tree.directories {
+        tree.destination
+            .change(path, EntryChange::SetMetadata(metadata))?;
     }
-    Ok(rustix::fs::syncfs(File::open(directory)?)?)
+    tree.destination.sync()
 }
 
-struct Tree<'a> {
-    root: &'a Path,
+struct Tree {
+    destination: Destination,
     /// The last parent that was found to consist of real directories. No entry replaces a directory.
     checked: PathBuf,
-    /// They get their attributes last, because their entries would change times and inherit ACLs.
-    directories: Vec<(PathBuf, TarEntry)>,
+    /// They get their metadata last, because their entries would change times and inherit ACLs.
+    directories: Vec<(PathBuf, FileMetadata)>,
     space: DiskSpaceGuard,
 }
 
-impl Tree<'_> {
-    fn put(&mut self, entry: TarEntry, content: &mut impl Read) -> io::Result<()> {
+impl Tree {
+    fn put(&mut self, entry: &TarEntry, content: &mut impl Read) -> io::Result<()> {
         self.space.take(ENTRY_BYTES)?;
-        let path = self.resolve(&entry.path)?;
-        let there = fs::symlink_metadata(&path).ok();
-        match (there.as_ref().map(fs::Metadata::is_dir), entry.kind) {
-            (None, _) | (Some(true), EntryType::Directory) => {}
-            (Some(true), _) => return Err(damaged("it is a directory and a file")),
-            (Some(false), _) => fs::remove_file(&path)?,
+        let (path, metadata) = (self.resolve(&entry.path)?, metadata(entry)?);
+        let there = self.destination.kind(&path)?;
+        match (there, entry.kind) {
+            (None, _) | (Some(FileType::Directory), EntryType::Directory) => {}
+            (Some(FileType::Directory), _) => return Err(damaged("it is a directory and a file")),
+            (Some(_), _) => self.destination.change(&path, EntryChange::Remove)?,
         }
-        let link = || {
-            entry
-                .link
-                .as_deref()
-                .ok_or_else(|| damaged("the link has no target"))
-        };
-        let node = |kind| {
-            mknodat(
-                CWD,
-                &path,
-                kind,
-                Mode::empty(),
-                makedev(entry.device.0, entry.device.1),
-            )
-        };
-        match entry.kind {
-            EntryType::Directory => {
-                if !there.is_some_and(|there| there.is_dir()) {
-                    create_directory(&path)?;
+        if entry.kind == EntryType::Link {
+            let target = self.resolve(metadata.link_target.as_ref())?;
+            return match self.destination.kind(&target)? {
+                None | Some(FileType::Directory) => {
+                    Err(damaged("the target of the hard link is not in the archive"))
                 }
-                self.directories.push((path, entry));
-                return Ok(());
-            }
-            EntryType::Regular | EntryType::Continuous => self.write(&path, &entry, content)?,
-            EntryType::Symlink => symlink(link()?, &path)?,
-            EntryType::Link => {
-                let target = self.resolve(link()?)?;
-                if !fs::symlink_metadata(&target).is_ok_and(|target| !target.is_dir()) {
-                    return Err(damaged("the target of the hard link is not in the archive"));
-                }
-                return fs::hard_link(target, &path);
-            }
-            EntryType::Fifo => node(FileType::Fifo)?,
-            EntryType::Char => node(FileType::CharacterDevice)?,
-            EntryType::Block => node(FileType::BlockDevice)?,
-            _ => return Err(damaged("the type of the entry is unknown")),
+                Some(_) => self.destination.change(&path, EntryChange::Link(&target)),
+            };
         }
-        set_attributes(&path, &entry)
+        if there != Some(FileType::Directory) {
+            self.destination
+                .change(&path, EntryChange::Create(&metadata))?;
+        }
+        if entry.kind == EntryType::Directory {
+            self.directories.push((path, metadata));
+            return Ok(());
+        }
+        if metadata.kind() == FileType::RegularFile {
+            self.write(&path, entry, content)?;
+        }
+        self.destination
+            .change(&path, EntryChange::SetMetadata(&metadata))
     }
 
-    /// Returns the path on the disk, and creates the directories above it that the archive has not listed.
+    /// Returns the path below the root, and creates the directories above it that the archive has not listed.
     fn resolve(&mut self, path: &Path) -> io::Result<PathBuf> {
-        let mut names: Vec<OsString> = Vec::new();
-        for part in path.components() {
-            match part {
-                Component::Normal(name) => names.push(name.to_owned()),
-                Component::CurDir => {}
-                Component::ParentDir | Component::RootDir | Component::Prefix(_) => {
-                    return Err(damaged("its path leads outside the volume"));
-                }
-            }
+        let parts = path.components().filter(|part| *part != Component::CurDir);
+        let path = PathBuf::from_iter(parts);
+        if !path
+            .components()
+            .all(|part| matches!(part, Component::Normal(_)))
+        {
+            return Err(damaged("its path leads outside the volume"));
         }
-        let Some(name) = names.pop() else {
-            return Ok(self.root.to_owned());
+        if path.components().count() > DEPTH_MAX {
+            return Err(damaged(&format!(
+                "it has more than {DEPTH_MAX} levels of directories"
+            )));
+        }
+        let Some(parent) = path.parent().filter(|parent| *parent != self.checked) else {
+            return Ok(path);
         };
-        let parent: PathBuf = names.iter().collect();
-        if parent != self.checked {
-            let mut above = self.root.to_owned();
-            for name in &names {
-                above.push(name);
-                match fs::symlink_metadata(&above) {
-                    Ok(there) if there.is_dir() => {}
-                    Ok(_) => return Err(damaged("its path leads through a link or a file")),
-                    Err(error) if error.kind() == ErrorKind::NotFound => create_directory(&above)?,
-                    Err(error) => return Err(error),
+        let mut above = PathBuf::new();
+        for name in parent {
+            above.push(name);
+            match self.destination.kind(&above)? {
+                Some(FileType::Directory) => {}
+                Some(_) => return Err(damaged("its path leads through a link or a file")),
+                None => {
+                    let metadata = FileMetadata {
+                        mode: FileType::Directory.as_raw_mode() | UNLISTED_MODE,
+                        uid: nix::unistd::geteuid().as_raw(),
+                        gid: nix::unistd::getegid().as_raw(),
+                        mtime: (
+                            SystemTime::UNIX_EPOCH
+                                .elapsed()
+                                .unwrap_or_default()
+                                .as_secs()
+                                .cast_signed(),
+                            0,
+                        ),
+                        ..FileMetadata::default()
+                    };
+                    self.destination
+                        .change(&above, EntryChange::Create(&metadata))?;
+                    self.directories.push((above.clone(), metadata));
                 }
             }
-            self.checked = parent;
         }
-        Ok(self.root.join(&self.checked).join(name))
+        self.checked = above;
+        Ok(path)
     }
 
     fn write(&mut self, path: &Path, entry: &TarEntry, content: &mut impl Read) -> io::Result<()> {
-        let mut file = File::create_new(path)?;
+        let file = self.destination.open(path)?;
         let whole = [(0, entry.size)];
         let (size, extents) = entry
             .sparse
@@ -170,11 +174,10 @@ impl Tree<'_> {
                 if read == 0 {
                     break;
                 }
-                if part[..] != [0; PART_BYTES] {
-                    self.space.take(read as u64)?;
-                    file.seek(SeekFrom::Start(position))?;
-                    file.write_all(&part)?;
-                }
+                write_sparse(&part, position, |offset, bytes| {
+                    self.space.take(bytes.len() as u64)?;
+                    file.write_all_at(bytes, offset)
+                })?;
                 position += read as u64;
             }
         }
@@ -182,42 +185,34 @@ impl Tree<'_> {
     }
 }
 
-/// The mode does not depend on the daemon's umask.
-fn create_directory(path: &Path) -> io::Result<()> {
-    fs::create_dir(path)?;
-    fs::set_permissions(path, Permissions::from_mode(0o755))
-}
-
-/// The owner comes first, because a change of owner clears set-user-ID bits and capabilities.
-fn set_attributes(path: &Path, entry: &TarEntry) -> io::Result<()> {
-    lchown(path, Some(entry.uid), Some(entry.gid))?;
-    if entry.kind != EntryType::Symlink {
-        fs::set_permissions(path, Permissions::from_mode(entry.mode))?;
-    }
-    for (name, value) in entry
-        .attributes
-        .iter()
-        .filter(|(name, _)| name.as_bytes() != SELINUX_LABEL)
-    {
-        match lsetxattr(path, name, value, XattrFlags::empty()) {
-            // macOS adds attributes that Linux has no namespace for.
-            Err(rustix::io::Errno::NOTSUP) if name.as_bytes().starts_with(b"com.apple.") => {}
-            set => set?,
+fn metadata(entry: &TarEntry) -> io::Result<FileMetadata> {
+    let kind = match entry.kind {
+        EntryType::Symlink | EntryType::Link if entry.link.is_none() => {
+            return Err(damaged("the link has no target"));
         }
-    }
-    let time = Timespec {
-        tv_sec: entry.modified.0,
-        tv_nsec: entry.modified.1.into(),
+        EntryType::Regular | EntryType::Continuous | EntryType::Link => FileType::RegularFile,
+        EntryType::Directory => FileType::Directory,
+        EntryType::Symlink => FileType::Symlink,
+        EntryType::Fifo => FileType::Fifo,
+        EntryType::Char => FileType::CharacterDevice,
+        EntryType::Block => FileType::BlockDevice,
+        _ => return Err(damaged("the type of the entry is unknown")),
     };
-    Ok(utimensat(
-        CWD,
-        path,
-        &Timestamps {
-            last_access: time,
-            last_modification: time,
-        },
-        AtFlags::SYMLINK_NOFOLLOW,
-    )?)
+    let mut attributes = entry.attributes.clone();
+    // macOS adds attributes that Linux has no namespace for.
+    attributes.retain(|(name, _)| {
+        name.as_bytes() != SELINUX_LABEL && !name.as_bytes().starts_with(b"com.apple.")
+    });
+    Ok(FileMetadata {
+        mode: kind.as_raw_mode() | entry.mode,
+        uid: entry.uid,
+        gid: entry.gid,
+        size: entry.size,
+        mtime: entry.modified,
+        device: makedev(entry.device.0, entry.device.1),
+        link_target: entry.link.clone().unwrap_or_default().into(),
+        attributes,
+    })
 }
 
 fn damaged(text: &str) -> io::Error {

@@ -8,6 +8,7 @@ use std::{
     time::Duration,
 };
 
+use muster_files::{self as files, FileMetadata, at};
 use muster_proto::v1;
 use muster_types::lock::MutexExt;
 use rustic_core::{ReadSource, ReadSourceEntry, RusticResult};
@@ -16,7 +17,6 @@ use rustix::fs::FileType;
 use super::failed;
 use crate::{
     control::{self, Control},
-    files::{self, FileMetadata, at},
     repository::{DATA, DUMP, node},
     source::{self, BLOCK_BYTES, Entry, Source, present},
     staging::Staging,

@@ -11,6 +11,7 @@ use std::{
     path::Path,
 };
 
+use muster_files::at;
 use rustic_core::{
     DataId, Id, RusticResult,
     repofile::{Node, SnapshotFile},
@@ -23,7 +24,6 @@ use rustix::{
 use super::{capture::Capture, entries, failed};
 use crate::{
     control::Control,
-    files::at,
     repository::{
         DATA, IndexedRepository, node,
         pack::{self, PackWriter},

@@ -3,16 +3,14 @@
 use std::{io, path::Path};
 
 use base64::{Engine, prelude::BASE64_STANDARD};
+use muster_files::{FileMetadata, FileTime};
 use rustic_core::{
     jiff::Timestamp,
     repofile::{Metadata, Node, NodeType},
 };
 use rustix::fs::FileType;
 
-use crate::{
-    files::{FileMetadata, FileTime},
-    source::Entry,
-};
+use crate::source::Entry;
 
 /// Set-user-id, set-group-id and sticky, in a mode of Linux and in Go's `FileMode`.
 const SPECIAL_BITS: [(u32, u32); 3] = [(0o4000, 1 << 23), (0o2000, 1 << 22), (0o1000, 1 << 20)];

@@ -1,0 +1,20 @@
+//! Files on a node. Moves, backups, exports and the first content of a volume read and write trees in the same way,
+//! so they agree on links, owners and attributes.
+//!
+//! A task can replace any file of such a tree by a link at any time, so no link is followed.
+
+mod atomic;
+mod destination;
+mod handle;
+mod metadata;
+mod space;
+mod walk;
+
+pub use self::{
+    atomic::{Durability, write_atomically},
+    destination::{Destination, EntryChange},
+    handle::{DEPTH_MAX, at, handle, handle_below, path_of},
+    metadata::{FileMetadata, FileTime, SELINUX_LABEL, time},
+    space::{CHECK_BYTES, check_room, punch_hole, write_sparse},
+    walk::{WalkStep, WalkedEntry, walk},
+};
