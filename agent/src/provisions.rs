@@ -8,6 +8,7 @@ use std::{
     sync::{Arc, OnceLock},
 };
 
+use muster_files::{Durability, write_atomically};
 use muster_types::{
     assignment::Assignment,
     container::ContainerSpec,
@@ -109,8 +110,8 @@ fn install(path: &std::path::Path, program: &[u8], task: TaskId) -> io::Result<(
     if fs::read(path).is_ok_and(|present| present == program) {
         return Ok(());
     }
-    let next = path.with_extension(task.to_string());
-    fs::write(&next, program)?;
-    fs::set_permissions(&next, fs::Permissions::from_mode(0o755))?;
-    fs::rename(next, path)
+    write_atomically(path, &task.to_string(), 0o755, Durability::None, |file| {
+        io::Write::write_all(file, program)?;
+        file.set_permissions(fs::Permissions::from_mode(0o755))
+    })
 }

@@ -59,7 +59,7 @@ impl Command {
     /// it. Its standard input is a [`Control`].
     pub fn write(&self, dir: &Path, number: u64) -> std::io::Result<[std::ffi::OsString; 4]> {
         let file = dir.join(format!("command-{number:016x}"));
-        containers::write_whole(&file, self)?;
+        containers::write_json(&file, self)?;
         Ok([
             crate::PROCESS.into(),
             crate::COMMAND.into(),
@@ -126,7 +126,7 @@ fn start(
     let own = CommandDir::make(dir, &definition.id).map_err(failed)?;
     let file = own.0.join("process.json");
     let process = spec::command(command, definition, &ids);
-    containers::write_whole(&file, &process).map_err(failed)?;
+    containers::write_json(&file, &process).map_err(failed)?;
     let base = if command.is_privileged {
         Workload::default()
     } else {

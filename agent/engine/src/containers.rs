@@ -26,6 +26,7 @@ use std::{
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
+use muster_files::{Durability, write_atomically};
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
@@ -137,7 +138,7 @@ impl Containers {
         let new = self.dir.join(format!("{NEW}{}", definition.id));
         let _ = fs::remove_dir_all(&new);
         fs::DirBuilder::new().mode(0o700).create(&new)?;
-        write_whole(&new.join("definition.json"), definition)?;
+        write_json(&new.join("definition.json"), definition)?;
         fs::rename(&new, &dir)
     }
 
@@ -199,7 +200,7 @@ impl Containers {
                     let exit = lost(&started);
                     cgroup::remove(id);
                     // A full disk does not change what happened.
-                    let _ = write_whole(&dir.join(EXIT), &exit);
+                    let _ = write_json(&dir.join(EXIT), &exit);
                     Ok(State::Exited(exit))
                 }
             },
@@ -337,12 +338,16 @@ pub(crate) fn is_locked(dir: &Path) -> io::Result<bool> {
 
 /// Writes a file that appears whole or not at all, unless the host loses power. It can be empty then, and
 /// no container runs any more.
-pub(crate) fn write_whole(path: &Path, value: &impl Serialize) -> io::Result<()> {
+pub(crate) fn write_json(path: &Path, value: &impl Serialize) -> io::Result<()> {
     static NUMBER: AtomicU64 = AtomicU64::new(0);
     let number = NUMBER.fetch_add(1, Ordering::Relaxed);
-    let new = path.with_extension(format!("new-{}-{number}", std::process::id()));
-    fs::write(&new, serde_json::to_vec(value)?)?;
-    fs::rename(new, path)
+    let (temporary, text) = (
+        format!("new-{}-{number}", std::process::id()),
+        serde_json::to_vec(value)?,
+    );
+    write_atomically(path, &temporary, 0o666, Durability::None, |file| {
+        io::Write::write_all(file, &text)
+    })
 }
 
 /// Returns `None` if the file does not exist, and an empty value if it is damaged.

@@ -7,13 +7,14 @@ mod scratch;
 use std::{
     collections::HashMap,
     ffi::OsString,
-    fs::{self, DirBuilder, File},
+    fs::{DirBuilder, File},
     io::{self, Write},
     os::unix::fs::DirBuilderExt,
     path::{Path, PathBuf},
     sync::{Arc, Mutex, Weak},
 };
 
+use muster_files::{Durability, write_atomically};
 use muster_types::lock::MutexExt;
 
 pub(crate) use self::scratch::Scratch;
@@ -143,13 +144,11 @@ impl Store {
     }
 }
 
-/// Writes a file that has all of its content or does not exist. The caller holds the lock.
-fn write_whole(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    let new = path.with_extension(NEW);
-    let mut file = File::create(&new)?;
-    file.write_all(bytes)?;
-    file.sync_all()?;
-    fs::rename(&new, path)
+/// The caller holds the lock.
+fn write_record(path: &Path, bytes: &[u8]) -> io::Result<()> {
+    write_atomically(path, NEW, 0o666, Durability::Content, |file| {
+        file.write_all(bytes)
+    })
 }
 
 /// Runs a function that waits for the disk.

@@ -14,6 +14,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use muster_files::{Durability, write_atomically};
 use muster_types::{assignment::Assignment, container::DnsConfig};
 
 const DIR: &str = "resolv";
@@ -38,11 +39,12 @@ pub(super) fn write(dir: &Path, assignment: &Assignment) -> io::Result<Option<Pa
         return Ok(Some(path));
     }
     fs::create_dir_all(&dir)?;
-    let mut file = tempfile(&dir)?;
-    file.1.write_all(text.as_bytes())?;
-    // Every user in a container reads it.
-    file.1.set_permissions(fs::Permissions::from_mode(0o644))?;
-    fs::rename(&file.0, &path)?;
+    let temporary = format!("{:x}.new", rand::random::<u64>());
+    write_atomically(&path, &temporary, 0o644, Durability::None, |file| {
+        file.write_all(text.as_bytes())?;
+        // Every user in a container reads it, whatever the umask is.
+        file.set_permissions(fs::Permissions::from_mode(0o644))
+    })?;
     Ok(Some(path))
 }
 
@@ -112,12 +114,6 @@ fn reachable(resolv_conf: &str, is_inside: bool) -> String {
         (is_inside || ip.is_ipv4() && !ip.is_loopback()).then(|| format!("nameserver {ip}\n"))
     });
     lines.collect()
-}
-
-/// Creates a file of this call alone. Several tasks may be prepared at once.
-fn tempfile(dir: &Path) -> io::Result<(PathBuf, fs::File)> {
-    let path = dir.join(format!("{:016x}.new", rand::random::<u64>()));
-    fs::File::create_new(&path).map(|file| (path, file))
 }
 
 fn text(server: &str, dns: &DnsConfig, hosts_own: &str) -> String {

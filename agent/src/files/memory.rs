@@ -7,6 +7,7 @@ use std::{
     path::Path,
 };
 
+use muster_files::{Durability, write_atomically};
 use muster_types::file::FileMount;
 use nix::{
     sys::{
@@ -33,21 +34,14 @@ pub(super) fn write(path: &Path, content: &[u8], mount: &FileMount) -> io::Resul
         Ok(()) | Err(_) => {}
     }
     check(dir)?;
-    let temporary = path.with_extension("new");
-    // A killed daemon may have left one.
-    match fs::remove_file(&temporary) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-        Ok(()) | Err(_) => {}
-    }
-    let mut file = File::create_new(&temporary)?;
-    file.set_permissions(Permissions::from_mode(0o600))?;
-    file.write_all(content)?;
-    // The root user of a rootless engine's containers is the user of this daemon.
-    if geteuid().is_root() || (mount.uid, mount.gid) != (0, 0) {
-        fchown(&file, Some(mount.uid), Some(mount.gid))?;
-    }
-    file.set_permissions(Permissions::from_mode(mount.mode))?;
-    fs::rename(&temporary, path)
+    write_atomically(path, "new", 0o600, Durability::None, |file| {
+        file.write_all(content)?;
+        // The root user of a rootless engine's containers is the user of this daemon.
+        if geteuid().is_root() || (mount.uid, mount.gid) != (0, 0) {
+            fchown(&*file, Some(mount.uid), Some(mount.gid))?;
+        }
+        file.set_permissions(Permissions::from_mode(mount.mode))
+    })
 }
 
 /// Rejects a directory on a disk, and one that somebody else has made.

@@ -8,6 +8,7 @@ use std::{
     path::Path,
 };
 
+use muster_files::{Durability, write_atomically};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::files::{StoreError, failed};
@@ -53,13 +54,10 @@ pub(super) fn replace(path: &Path, value: &impl Serialize) -> Result<(), StoreEr
     })
     .map_err(|error| failed("written", path)(io::Error::other(error)))?;
     text = format!("{text}\ncrc32 {:08x}\n", crc32fast::hash(text.as_bytes()));
-    let temporary = path.with_extension("tmp");
-    let written = File::create(&temporary).and_then(|mut file| {
-        file.write_all(text.as_bytes())?;
-        file.sync_data()
-    });
-    written.map_err(failed("written", &temporary))?;
-    fs::rename(&temporary, path).map_err(failed("written", path))
+    write_atomically(path, "tmp", 0o666, Durability::Content, |file| {
+        file.write_all(text.as_bytes())
+    })
+    .map_err(failed("written", path))
 }
 
 pub(super) fn sync_dir(dir: &Path) -> Result<(), StoreError> {

@@ -29,6 +29,7 @@ use std::{
     time::{Duration, UNIX_EPOCH},
 };
 
+use muster_files::{Durability, write_atomically};
 use muster_types::{
     id::{UploadId, VolumeId},
     volume::{Claim, ExpectedContent, Marker, VolumeCopy},
@@ -465,12 +466,10 @@ impl VolumeDirectory {
             fs::create_dir_all(&self.records)?;
             rustix::fs::syncfs(File::open(&self.records)?)?;
         }
-        let new = self.records.join("muster.new");
-        let mut file = File::create(&new)?;
-        file.write_all(&serde_json::to_vec(marker)?)?;
-        file.sync_all()?;
-        fs::rename(new, self.records.join(MARKER))?;
-        File::open(&self.records)?.sync_all()
+        let (path, text) = (self.records.join(MARKER), serde_json::to_vec(marker)?);
+        write_atomically(&path, "new", 0o666, Durability::Full, |file| {
+            file.write_all(&text)
+        })
     }
 }
 

@@ -59,7 +59,7 @@ pub(super) fn create(definition: &Definition, dir: &Path) -> Result<CreatedConta
     }
     let ids = users::find(&root, &definition.user, &definition.groups)?;
     let config = spec::container(definition, &root, &late, &ids);
-    containers::write_whole(&dir.join("config.json"), &config).map_err(failed)?;
+    containers::write_json(&dir.join("config.json"), &config).map_err(failed)?;
 
     let score = fs::read_to_string(OOM_SCORE).map_err(failed)?;
     let started = start(definition, dir, ports, &ids, &mut kept);
@@ -129,7 +129,7 @@ fn start(
         input,
     };
     // Before the command runs, so nobody takes the container for one that never ran.
-    containers::write_whole(&dir.join("started.json"), &started).map_err(failed)?;
+    containers::write_json(&dir.join("started.json"), &started).map_err(failed)?;
     container.start().map_err(|error| workload::error(&error))?;
     Ok((Pid::from_raw(process), output))
 }

@@ -123,7 +123,7 @@ pub(super) fn follow(
     };
     let path = dir.join(containers::EXIT);
     if record.write(&exit, &path).is_err() {
-        containers::write_whole(&path, &exit)?;
+        containers::write_json(&path, &exit)?;
     }
     cgroup::remove(&definition.id);
     clean_up(dir);

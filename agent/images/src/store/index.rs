@@ -10,7 +10,7 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-use super::{CONFIGS, LAYERS, NAMES, NEW, Store, write_whole};
+use super::{CONFIGS, LAYERS, NAMES, NEW, Store, write_record};
 use crate::{
     config::{Config, ConfigFile},
     digest, layer,
@@ -128,14 +128,14 @@ impl Store {
     pub(crate) fn record(&self, id: &str, config: &[u8], names: &[Name]) -> io::Result<Image> {
         let _lock = self.lock()?;
         let file = self.config_file(id).ok_or(ErrorKind::InvalidInput)?;
-        write_whole(&file, config)?;
+        write_record(&file, config)?;
         for name in names {
             let named = NameRecord {
                 name: name.to_string(),
                 id: id.to_owned(),
                 is_of_task: false,
             };
-            write_whole(&self.name_file(&named.name), &serde_json::to_vec(&named)?)?;
+            write_record(&self.name_file(&named.name), &serde_json::to_vec(&named)?)?;
         }
         for part in [LAYERS, CONFIGS, NAMES] {
             File::open(self.path(part))?.sync_all()?;
@@ -168,7 +168,7 @@ impl Store {
             id: id.to_owned(),
             is_of_task: true,
         };
-        write_whole(&self.name_file(&named.name), &serde_json::to_vec(&named)?)
+        write_record(&self.name_file(&named.name), &serde_json::to_vec(&named)?)
     }
 
     pub(super) fn named(&self, name: &str) -> Option<NameRecord> {

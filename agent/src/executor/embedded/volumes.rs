@@ -9,6 +9,7 @@ use crate::executor::{
     volumes::{NamedVolume, VolumeStore},
 };
 use async_trait::async_trait;
+use muster_files::{Durability, write_atomically};
 use std::{
     collections::BTreeSet,
     fs, io,
@@ -174,10 +175,13 @@ impl Volumes {
             Ok(text) => Ok(serde_json::from_slice(&text)?),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 fs::create_dir_all(&dir)?;
-                let new = dir.join("options.new");
-                fs::write(&new, serde_json::to_vec(options)?)?;
-                fs::File::open(&new)?.sync_all()?;
-                fs::rename(new, record)?;
+                let (temporary, text) = (
+                    format!("{:x}.new", rand::random::<u64>()),
+                    serde_json::to_vec(options)?,
+                );
+                write_atomically(&record, &temporary, 0o666, Durability::Content, |file| {
+                    io::Write::write_all(file, &text)
+                })?;
                 Ok(options.clone())
             }
             Err(error) => Err(error),

@@ -9,6 +9,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use muster_files::{Durability, write_atomically};
 use rustic_core::BytesList;
 
 use super::Objects;
@@ -119,23 +120,16 @@ impl Objects for Directory {
 
     fn write(&self, path: &str, content: BytesList) -> Result<()> {
         let path = self.0.join(path);
-        let partial = path.with_extension(format!("{:x}.{PARTIAL}", rand::random::<u32>()));
-        let write = || {
-            let directory = path.parent().unwrap_or(&self.0);
-            create_durably(directory)?;
-            let mut file = File::create_new(&partial)?;
+        let partial = format!("{:x}.{PARTIAL}", rand::random::<u32>());
+        let write = |file: &mut File| {
             content
                 .slice()
                 .iter()
-                .try_for_each(|bytes| file.write_all(bytes))?;
-            file.sync_all()?;
-            fs::rename(&partial, &path)?;
-            File::open(directory)?.sync_all()
+                .try_for_each(|bytes| file.write_all(bytes))
         };
-        write().map_err(|error| {
-            let _ = fs::remove_file(&partial);
-            self.failed(&error)
-        })
+        create_durably(path.parent().unwrap_or(&self.0))
+            .and_then(|()| write_atomically(&path, &partial, 0o666, Durability::Full, write))
+            .map_err(|error| self.failed(&error))
     }
 
     fn remove(&self, path: &str) -> Result<()> {

@@ -164,7 +164,7 @@ impl Record {
         let bytes =
             serde_json::to_vec_pretty(&stored).context("cannot encode the membership record")?;
         fs::create_dir_all(dir).with_context(|| format!("cannot create {}", dir.display()))?;
-        write_durably(&dir.join(RECORD_FILE), &bytes, 0o600)
+        write_durably(&dir.join(RECORD_FILE), &bytes)
             .with_context(|| format!("cannot write the membership record in {}", dir.display()))
     }
 

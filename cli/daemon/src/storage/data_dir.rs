@@ -60,7 +60,7 @@ impl DataDir {
             Err(TryLockError::Error(error)) => return Err(unwritable(error)),
         }
         if !path.join(FORMAT_FILE).exists() {
-            crate::storage::files::write_durably(&path.join(FORMAT_FILE), FORMAT.as_bytes(), 0o600)
+            crate::storage::files::write_durably(&path.join(FORMAT_FILE), FORMAT.as_bytes())
                 .map_err(unwritable)?;
         }
         Ok(Self {
