@@ -5,8 +5,7 @@ use std::{collections::BTreeMap, fmt};
 use muster_proto::{convert::ConvertError, v1};
 use muster_types::{
     endpoint::ClosedPort,
-    node::{Availability, NodeState, Role},
-    resources::Resources,
+    node::{Availability, NodeDescription, NodeState, Role},
     time::Timestamp,
 };
 
@@ -23,27 +22,17 @@ pub struct Node {
     pub availability: Availability,
     pub labels: BTreeMap<String, String>,
     /// `None` until the first session of the node's agent.
-    pub description: Option<Description>,
+    pub description: Option<NodeDescription>,
     pub address: String,
     pub state: NodeState,
     pub leader: bool,
     /// The node's part in Raft as the leader sees it. `None` for a node without a part in Raft.
-    pub manager: Option<Manager>,
+    pub manager: Option<v1::ManagerStatus>,
     /// Time at which the node was last seen by a leader.
     pub last_seen: Option<Timestamp>,
     pub certificate_expires_at: Option<Timestamp>,
     /// Published ports that the node could not open.
     pub closed_ports: Vec<ClosedPort>,
-}
-
-/// A node's part in Raft.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Manager {
-    pub raft_id: u64,
-    pub voter: bool,
-    pub reachable: bool,
-    /// Number of log entries that the node does not have yet.
-    pub lag: u64,
 }
 
 /// The node's part in the cluster's decisions, in one word.
@@ -73,20 +62,6 @@ impl fmt::Display for ManagerStatus {
     }
 }
 
-#[derive(Clone, Debug)]
-pub struct Description {
-    pub hostname: String,
-    pub os: String,
-    pub arch: String,
-    pub resources: Resources,
-    pub engine: String,
-    pub engine_version: String,
-    pub engine_labels: BTreeMap<String, String>,
-    pub engine_unavailable: Option<String>,
-    pub muster_version: String,
-    pub problems: Vec<String>,
-}
-
 impl Node {
     /// Returns the hostname, or the id if the node never reported a hostname.
     #[must_use]
@@ -110,32 +85,13 @@ impl Node {
     /// node that was just demoted may still have one.
     #[must_use]
     pub fn manager_status(&self) -> ManagerStatus {
-        match (self.leader, self.manager, self.role) {
-            (true, ..) => ManagerStatus::Leader,
-            (
-                false,
-                Some(Manager {
-                    voter: true,
-                    reachable: true,
-                    ..
-                }),
-                Role::Manager,
-            ) => ManagerStatus::Reachable,
-            (
-                false,
-                Some(Manager {
-                    voter: true,
-                    reachable: false,
-                    ..
-                }),
-                Role::Manager,
-            ) => ManagerStatus::Unreachable,
-            // A promoted node has no part in Raft until it begins to catch up.
-            (false, Some(Manager { voter: false, .. }) | None, Role::Manager) => {
-                ManagerStatus::Learner
-            }
-            (false, Some(_), Role::Worker) => ManagerStatus::Leaving,
-            (false, None, Role::Worker) => ManagerStatus::None,
+        match (self.role, self.manager) {
+            _ if self.leader => ManagerStatus::Leader,
+            (Role::Manager, Some(part)) if part.voter && part.reachable => ManagerStatus::Reachable,
+            (Role::Manager, Some(part)) if part.voter => ManagerStatus::Unreachable,
+            (Role::Manager, _) => ManagerStatus::Learner,
+            (Role::Worker, Some(_)) => ManagerStatus::Leaving,
+            (Role::Worker, None) => ManagerStatus::None,
         }
     }
 }
@@ -164,6 +120,7 @@ impl TryFrom<v1::Node> for Node {
             v1::NodeState::Ready => NodeState::Ready,
             v1::NodeState::Down => NodeState::Down,
         };
+        let description = node.description.map(TryInto::try_into).transpose();
         Ok(Self {
             id: node.id,
             version: node.version,
@@ -172,54 +129,15 @@ impl TryFrom<v1::Node> for Node {
             role,
             availability,
             labels: node.labels.into_iter().collect(),
-            description: node.description.map(Description::from),
+            description: description.map_err(|why| unreadable("a node's description", why))?,
             address: node.address,
             state,
             leader: node.leader,
-            manager: node.manager.map(Manager::from),
+            manager: node.manager,
             last_seen: node.last_seen.map(Timestamp::from_millis),
             certificate_expires_at: node.certificate_expires_at.map(Timestamp::from_millis),
             closed_ports: closed_ports.map_err(|why| unreadable("a closed port", why))?,
         })
-    }
-}
-
-impl From<v1::ManagerStatus> for Manager {
-    fn from(
-        v1::ManagerStatus {
-            raft_id,
-            voter,
-            reachable,
-            lag,
-        }: v1::ManagerStatus,
-    ) -> Self {
-        Self {
-            raft_id,
-            voter,
-            reachable,
-            lag,
-        }
-    }
-}
-
-impl From<v1::NodeDescription> for Description {
-    fn from(description: v1::NodeDescription) -> Self {
-        let resources = description.resources.unwrap_or_default();
-        Self {
-            hostname: description.hostname,
-            os: description.os,
-            arch: description.arch,
-            resources: Resources {
-                nano_cpus: resources.nano_cpus,
-                memory_bytes: resources.memory_bytes,
-            },
-            engine: description.engine,
-            engine_version: description.engine_version,
-            engine_labels: description.engine_labels.into_iter().collect(),
-            engine_unavailable: description.engine_unavailable,
-            muster_version: description.muster_version,
-            problems: description.problems,
-        }
     }
 }
 

@@ -1,8 +1,9 @@
 //! A node as JSON.
 
+use muster_types::node::NodeDescription;
 use serde_json::{Value, json};
 
-use crate::object::{ManagerStatus, Node, node::Description};
+use crate::object::{ManagerStatus, Node};
 
 #[must_use]
 pub fn node(node: &Node) -> Value {
@@ -39,7 +40,7 @@ fn manager_status(node: &Node) -> Value {
     })
 }
 
-fn description(description: &Description) -> Value {
+fn description(description: &NodeDescription) -> Value {
     json!({
         "Hostname": description.hostname,
         "Platform": {"Architecture": description.arch, "OS": description.os},
@@ -51,7 +52,7 @@ fn description(description: &Description) -> Value {
             "Name": description.engine,
             "EngineVersion": description.engine_version,
             "Labels": description.engine_labels,
-            "Unavailable": description.engine_unavailable,
+            "Unavailable": description.engine_health.problem(),
         },
         "MusterVersion": description.muster_version,
         "Problems": description.problems,

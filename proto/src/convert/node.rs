@@ -14,10 +14,7 @@ use crate::v1;
 
 impl From<&NodeDescription> for v1::NodeDescription {
     fn from(domain: &NodeDescription) -> Self {
-        let engine_unavailable = match &domain.engine_health {
-            EngineHealth::Ok => None,
-            EngineHealth::Unavailable(why) => Some(why.clone()),
-        };
+        let engine_unavailable = domain.engine_health.problem().cloned();
         Self {
             hostname: domain.hostname.clone(),
             os: domain.os.clone(),

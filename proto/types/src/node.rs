@@ -67,6 +67,17 @@ pub enum EngineHealth {
     Unavailable(String),
 }
 
+impl EngineHealth {
+    /// Returns why the engine is unavailable.
+    #[must_use]
+    pub fn problem(&self) -> Option<&String> {
+        match self {
+            Self::Ok => None,
+            Self::Unavailable(why) => Some(why),
+        }
+    }
+}
+
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeDescription {
     pub hostname: String,

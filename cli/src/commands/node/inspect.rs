@@ -99,7 +99,11 @@ fn pretty(node: &Node, now: Timestamp) -> String {
         lines.under("Labels", labels(&description.engine_labels));
         lines.under(
             "Unavailable",
-            description.engine_unavailable.clone().unwrap_or_default(),
+            description
+                .engine_health
+                .problem()
+                .cloned()
+                .unwrap_or_default(),
         );
         lines.top("Muster Version", &description.muster_version);
         for problem in &description.problems {

@@ -1,5 +1,6 @@
 //! `muster node ls`.
 
+use muster_types::node::NodeDescription;
 use muster_types::{
     node::NodeState,
     show::{self, counted},
@@ -15,7 +16,7 @@ use crate::{
         list::{Column, List, ListFlags},
         text::{Truncate, labels},
     },
-    object::{Node, node::Description},
+    object::Node,
 };
 
 /// List the nodes of the cluster
@@ -146,7 +147,7 @@ fn status(node: &Node, now: Timestamp) -> String {
     }
     let described = node.description.as_ref();
     let has_no_engine =
-        described.is_some_and(|description| description.engine_unavailable.is_some());
+        described.is_some_and(|description| description.engine_health.problem().is_some());
     // `problems` includes one problem for each closed port.
     let problems = described.map_or(0, |description| description.problems.len());
     let problem = match (has_no_engine, node.closed_ports.as_slice(), problems) {
@@ -183,13 +184,14 @@ fn row(node: &Node, own: Option<&str>, now: Timestamp) -> Vec<String> {
     let described = node.description.as_ref();
     let problems = described.map_or_else(Vec::new, |description| {
         description
-            .engine_unavailable
-            .iter()
+            .engine_health
+            .problem()
+            .into_iter()
             .chain(&description.problems)
             .cloned()
             .collect()
     });
-    let said = |part: &dyn Fn(&Description) -> String| described.map_or_else(String::new, part);
+    let said = |part: &dyn Fn(&NodeDescription) -> String| described.map_or_else(String::new, part);
     vec![
         node.id.clone(),
         format!("{}{}", node.id, star(node, own)),

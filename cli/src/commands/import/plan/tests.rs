@@ -4,12 +4,12 @@ use std::{collections::BTreeMap, io::Write as _, time::Duration};
 
 use base64::{Engine, prelude::BASE64_STANDARD};
 use flate2::{Compression, write::GzEncoder};
+use muster_proto::v1;
 use muster_types::{
     file::{FileKind, FileMount, FilePin},
     id::{FileId, NodeId},
     network::NetworkAttachment,
     node::{Availability, NodeState, Role},
-    resources::Resources,
     service::{Mode, ServiceSpec},
     time::Timestamp,
     version::Revision,
@@ -28,7 +28,7 @@ use crate::{
         journal::SwitchJournal,
         survey::{ContainerVolumes, SwarmSurvey},
     },
-    object::{Node, Service, node::Description},
+    object::{Node, Service},
 };
 
 fn read<T: DeserializeOwned>(json: Value) -> T {
@@ -36,6 +36,12 @@ fn read<T: DeserializeOwned>(json: Value) -> T {
 }
 
 fn own_node(number: u32) -> Node {
+    let description = v1::NodeDescription {
+        hostname: format!("host{number}"),
+        engine: "docker".to_owned(),
+        resources: Some(v1::Resources::default()),
+        ..Default::default()
+    };
     Node {
         id: NodeId::from_bits(number.into()).to_string(),
         version: 1,
@@ -44,18 +50,7 @@ fn own_node(number: u32) -> Node {
         role: Role::Worker,
         availability: Availability::Active,
         labels: BTreeMap::new(),
-        description: Some(Description {
-            hostname: format!("host{number}"),
-            os: String::new(),
-            arch: String::new(),
-            resources: Resources::default(),
-            engine: "docker".to_owned(),
-            engine_version: String::new(),
-            engine_labels: BTreeMap::new(),
-            engine_unavailable: None,
-            muster_version: String::new(),
-            problems: Vec::new(),
-        }),
+        description: Some(description.try_into().expect("a description")),
         address: String::new(),
         state: NodeState::Ready,
         leader: false,
