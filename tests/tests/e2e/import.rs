@@ -229,11 +229,16 @@ fn each_slot_starts_on_the_host_where_swarm_ran_it() {
     // Both replicas share a host, which the scheduler would not choose once all hosts have the label.
     laptop.ok(&script(
         r#"docker node update --label-add disk=ssd $(node 2)
-create files --replicas 2 --constraint node.labels.disk==ssd --mount source=files,target=/data box:1 sh -c "$IDLE""#,
+create files --replicas 2 --constraint node.labels.disk==ssd --mount source=files,target=/data box:1 sh -c "$IDLE"
+mkdir path device
+create path --constraint node.labels.disk==ssd --mount type=bind,source=$PWD/path,target=/data box:1 sh -c "$IDLE"
+bind=volume-opt=type=none,volume-opt=o=bind,volume-opt=device=$PWD/device
+create device --constraint node.labels.disk==ssd --mount source=device,target=/data,$bind box:1 sh -c "$IDLE""#,
     ));
-    until_running(&laptop, 2);
+    until_running(&laptop, 4);
     laptop.ok(&script(
-        "docker -H $DOCKER2 exec $(on 2 files | sed -n 1p) sh -c 'echo upload >/data/rows'",
+        "for app in files path device; do docker -H $DOCKER2 exec $(on 2 $app | sed -n 1p) sh -c \
+         'echo upload >/data/rows'; done",
     ));
     laptop.until(&script(
         "for host in 0 1; do docker node update --label-add disk=ssd $(node $host); done",
@@ -241,11 +246,18 @@ create files --replicas 2 --constraint node.labels.disk==ssd --mount source=file
 
     let plan = laptop.ok(&import("swarm"));
     assert!(plan.contains("nothing pins files on host"), "{plan}");
-    laptop.ok(&import("switch files"));
-    for slot in [1, 2] {
-        let rows = laptop.ok(&format!("admin exec files.{slot} cat /data/rows"));
+    for service in ["files", "path", "device"] {
+        laptop.ok(&import(&format!("switch {service}")));
+    }
+    for task in ["files.1", "files.2", "path", "device"] {
+        let rows = laptop.ok(&format!("admin exec {task} cat /data/rows"));
         assert_eq!(rows, "upload");
     }
+    // The test's hosts share their directories, so the data alone does not show the host.
+    assert_eq!(
+        laptop.ok(&script("{ on 2 path; on 2 device; } | wc -l")),
+        "2"
+    );
 }
 
 #[muster_lab::test(full(docker), minutes = 8)]
@@ -321,6 +333,41 @@ create web --network back --secret key box:1 sh -c "$IDLE""#,
     laptop.ok(&import("switch --undo --discard-changes web"));
     let image = laptop.ok(&script("docker service ls --format '{{.Image}}'"));
     assert_eq!(image, "box:1");
+
+    // Swarm's spec comes with Swarm's secret.
+    laptop.fails(&import("switch web"), "run `muster import swarm`");
+    laptop.ok(&import("swarm"));
+    laptop.ok(&import("switch web"));
+    assert_eq!(laptop.ok("admin exec web cat /run/secrets/key"), "old");
+}
+
+#[muster_lab::test(full(docker), minutes = 5)]
+fn a_finished_switch_is_not_resumed_and_a_refused_undo_changes_nothing() {
+    require!(busybox::present());
+    let laptop = empty_swarm();
+    laptop.ok(&script(
+        r#"docker network create -d overlay back
+create web --network back --replicas 2 --mount source=files,target=/data box:1 sh -c "$IDLE"
+create old --network back box:1 sh -c "$IDLE""#,
+    ));
+    until_running(&laptop, 3);
+    let hosts = || laptop.ok(&script("for host in 0 1 2; do on $host web | wc -l; done"));
+    let before = hosts();
+    laptop.ok(&import("swarm"));
+    kill_at(&laptop, "switch web", "starting");
+    assert!(laptop.ok(&import("switch web")).contains("after a pause"));
+
+    laptop.ok("admin service rm old");
+    let said = laptop.ok(&import("switch web"));
+    assert!(
+        said.contains("service old has been removed") && said.contains("already"),
+        "{said}"
+    );
+    laptop.fails(&import("switch --undo web"), "service old: it was removed");
+    assert_eq!(laptop.ok("admin service ls --format '{{.Name}}'"), "web");
+    laptop.ok(&import("switch --undo --discard-changes web"));
+    until_running(&laptop, 3);
+    assert_eq!(hosts(), before);
 }
 
 /// Docker sorts the lists of this file. The ids are those of Swarm's nodes.

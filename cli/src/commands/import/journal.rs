@@ -10,22 +10,38 @@ use std::{
 
 use base64::{Engine, prelude::BASE64_STANDARD};
 use flate2::{Compression, read::GzDecoder, write::GzEncoder};
+use http::Method;
 use muster_types::file::FilePin;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::swarm::{SwarmFile, SwarmSpec};
+use super::{
+    engine::SwarmEngine,
+    swarm::{SwarmFile, SwarmSpec},
+};
+use crate::error::Error;
 
 /// Begins the names of the objects that the import itself creates in Swarm.
 pub(super) const OWN_PREFIX: &str = "muster-import-";
+/// The label of the config that says whether the switch has succeeded. Released versions wrote none.
+const FINISHED_LABEL: &str = "muster.import.finished";
+/// The label in which an undo notes [`DataHosts`] as JSON, because the tasks that show them are gone afterwards.
+const HOSTS_LABEL: &str = "muster.import.hosts";
 /// Time for a task to stop, beyond its grace period.
 const STOP_MARGIN: Duration = Duration::from_secs(120);
+
+/// Swarm's nodes with the data of each service.
+pub(super) type DataHosts = BTreeMap<String, BTreeSet<String>>;
 
 #[derive(Clone, Debug)]
 pub(super) struct SwitchJournal {
     /// Id of the config.
     pub(super) id: String,
     pub(super) services: Vec<SavedService>,
+    /// `None` if a released version has written it.
+    pub(super) is_finished: Option<bool>,
+    /// Empty unless an undo has begun.
+    pub(super) undo_hosts: DataHosts,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -45,7 +61,7 @@ pub(super) struct SavedService {
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub(super) struct SwarmActivity {
-    /// Swarm's node for each of Muster's slots. Empty unless the service is replicated.
+    /// Swarm's node for each of Muster's slots. Empty for a global service.
     pub(super) hosts: BTreeMap<u32, String>,
     /// Swarm's node of each task that kept running.
     pub(super) running: Vec<String>,
@@ -67,9 +83,14 @@ pub(super) fn stacks<'a>(services: impl IntoIterator<Item = &'a SavedService>) -
 impl SwitchJournal {
     pub(super) fn read(config: &SwarmFile) -> Option<Self> {
         let bytes = BASE64_STANDARD.decode(&config.spec.data).ok()?;
+        let label = |key| config.spec.labels.get(key);
         Some(Self {
             id: config.id.clone(),
             services: serde_json::from_reader(GzDecoder::new(&bytes[..])).ok()?,
+            is_finished: label(FINISHED_LABEL).and_then(|value| value.parse().ok()),
+            undo_hosts: label(HOSTS_LABEL)
+                .and_then(|hosts| serde_json::from_str(hosts).ok())
+                .unwrap_or_default(),
         })
     }
 
@@ -79,7 +100,28 @@ impl SwitchJournal {
         packed.write_all(&serde_json::to_vec(services)?)?;
         let first = services.first().map_or("", |saved| saved.id.as_str());
         let data = BASE64_STANDARD.encode(packed.finish()?);
-        Ok(json!({"Name": format!("{OWN_PREFIX}{first}"), "Data": data}))
+        Ok(
+            json!({"Name": format!("{OWN_PREFIX}{first}"), "Data": data, "Labels": {FINISHED_LABEL: "false"}}),
+        )
+    }
+
+    pub(super) async fn set_progress(
+        &self,
+        engine: &SwarmEngine,
+        is_finished: Option<bool>,
+        undo_hosts: Option<&DataHosts>,
+    ) -> Result<(), Error> {
+        let path = format!("/configs/{}", self.id);
+        let SwarmFile { version, spec, .. } = engine.get(&path).await?;
+        let mut labels =
+            BTreeMap::from_iter(is_finished.map(|value| (FINISHED_LABEL, value.to_string())));
+        labels.extend(undo_hosts.map(|hosts| (HOSTS_LABEL, json!(hosts).to_string())));
+        let spec = json!({"Name": spec.name, "Data": spec.data, "Labels": labels});
+        let path = format!("{path}/update?version={}", version.index);
+        engine
+            .call(Method::POST, &path, spec.to_string().into_bytes())
+            .await
+            .map(drop)
     }
 
     pub(super) fn has(&self, name: &str) -> bool {

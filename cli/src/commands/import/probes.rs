@@ -7,27 +7,40 @@ use muster_types::{pin::digest_of, service::ServiceSpec};
 
 use super::{
     copy,
-    plan::switch::ImageProbe,
+    plan::switch::{ImageProbe, SwitchPlan},
     survey::{PROBE_PREFIX, own_services},
     wait,
 };
-use crate::{connect::Daemon, error::Error, object, preview};
+use crate::{
+    connect::Daemon,
+    error::Error,
+    object::{self, Task},
+    preview,
+};
 
 /// Least time for the pulls, and for the removal of the probes. Neither is part of the pause.
 const TIMEOUT_MIN: Duration = Duration::from_secs(120);
 
-/// Checks with a dry run that the nodes have a place for all probes at once.
-pub(super) async fn check_placement(daemon: &Daemon, probes: &[ImageProbe]) -> Result<(), Error> {
-    if probes.is_empty() {
-        return Ok(());
-    }
+/// Checks with a dry run that the managers admit the services, and that the nodes have a place for all probes at once.
+pub(super) async fn check(daemon: &Daemon, plan: &SwitchPlan) -> Result<(), Error> {
+    let probes = &plan.probes;
     // A killed command may have left probes under their real names.
     let name = |probe: &ImageProbe| format!("{}-0", probe.spec.name);
-    let requests = probes.iter().map(|probe| {
-        let spec = ServiceSpec {
-            name: name(probe),
-            ..probe.spec.clone()
-        };
+    let renamed = probes.iter().map(|probe| ServiceSpec {
+        name: name(probe),
+        ..probe.spec.clone()
+    });
+    let held = plan.starts.iter().enumerate().map(|(number, start)| {
+        let mut spec = start.spec.clone().held();
+        spec.name = format!("{PROBE_PREFIX}{number}");
+        // The imported service has them.
+        spec.task
+            .networks
+            .iter_mut()
+            .for_each(|network| network.aliases.clear());
+        spec
+    });
+    let requests = renamed.chain(held).map(|spec| {
         let create = v1::CreateServiceRequest {
             spec: Some((&spec).into()),
             login: None,
@@ -90,13 +103,22 @@ pub(super) async fn remove(daemon: &Daemon) -> Result<(), Error> {
             daemon.control().remove_service(request).await?;
         }
     }
-    wait(TIMEOUT_MIN, async || {
+    stopped(daemon, TIMEOUT_MIN, |task| {
+        task.service_name.starts_with(PROBE_PREFIX) && !task.node_is_down
+    })
+    .await
+}
+
+/// Waits until these of Muster's tasks have no containers that run.
+pub(super) async fn stopped(
+    daemon: &Daemon,
+    timeout: Duration,
+    is_awaited: impl Fn(&Task) -> bool,
+) -> Result<(), Error> {
+    wait(timeout, async || {
         let tasks = daemon.tasks(v1::ListTasksRequest::default()).await?;
         let left = tasks.iter().find(|task| {
-            task.service_name.starts_with(PROBE_PREFIX)
-                && task.node_id.is_some()
-                && !task.node_is_down
-                && !task.status.state.is_final()
+            is_awaited(task) && task.node_id.is_some() && !task.status.state.is_final()
         });
         Ok(left.map(|task| {
             let name = task.name();

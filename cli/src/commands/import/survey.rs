@@ -45,6 +45,7 @@ pub(super) struct SwarmSurvey {
     pub(super) journals: Vec<SwitchJournal>,
     /// By id, each with Muster's node on the same host.
     pub(super) nodes: BTreeMap<String, (SwarmNode, Option<Node>)>,
+    pub(super) own_nodes: Vec<Node>,
     /// By name.
     pub(super) own_services: BTreeMap<String, Service>,
     pub(super) own_tasks: Vec<Task>,
@@ -120,6 +121,7 @@ impl SwarmSurvey {
             let own = counterpart(&node, &own_nodes);
             survey.nodes.insert(node.id.clone(), (node, own));
         }
+        survey.own_nodes = own_nodes;
         survey.read_files(engine, daemon).await?;
         survey.read_networks(engine).await?;
         survey.read_containers(engine).await;
@@ -172,7 +174,7 @@ impl SwarmSurvey {
     async fn read_containers(&mut self, engine: &SwarmEngine) {
         let mut images: BTreeMap<&str, Option<ContainerVolumes>> = BTreeMap::new();
         for task in &self.tasks {
-            if !task.may_run() || !task.has_container() || task.service_id.is_empty() {
+            if !task.has_container() || task.service_id.is_empty() {
                 continue;
             }
             let container = &task.status.container_status.container_id;
@@ -221,6 +223,14 @@ impl SwarmSurvey {
 
     pub(super) fn own_node(&self, node: &str) -> Option<&Node> {
         self.nodes.get(node)?.1.as_ref()
+    }
+
+    /// Returns the id in Swarm of Muster's node, if Swarm can start tasks on that node's volumes.
+    pub(super) fn node_of(&self, own_id: &str) -> Option<&str> {
+        let mut ids = self.nodes.keys().map(String::as_str);
+        ids.find(|id| {
+            self.is_ready(id) && self.engine_sharer(id).is_some_and(|own| own.id == own_id)
+        })
     }
 
     pub(super) fn is_ready(&self, node: &str) -> bool {

@@ -14,7 +14,7 @@ use muster_types::service::STACK_LABEL;
 use serde::{Deserialize, Deserializer, Serialize, de::IgnoredAny};
 use serde_json::{Value, json};
 
-/// The label with the constraint that an undo has added in Swarm.
+/// The label with the constraints that an undo has added in Swarm, between commas.
 const PIN_LABEL: &str = "muster.import.constraint";
 
 macro_rules! objects {
@@ -153,7 +153,12 @@ objects! {
     SwarmFile {
         #[serde(rename = "ID")]
         id: String,
+        version: ObjectVersion,
         spec: SwarmFileSpec,
+    }
+
+    ObjectVersion {
+        index: u64,
     }
 
     SwarmFileSpec {
@@ -191,6 +196,8 @@ objects! {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(super) enum SwarmTaskState {
+    New,
+    Pending,
     Assigned,
     Accepted,
     Preparing,
@@ -199,7 +206,7 @@ pub(super) enum SwarmTaskState {
     Running,
     Complete,
     Failed,
-    /// It has no node yet, or was stopped or given up.
+    /// It was stopped or given up.
     #[default]
     #[serde(other)]
     Other,
@@ -209,7 +216,15 @@ impl SwarmTask {
     /// Returns whether it has a container that runs or is about to.
     pub(super) fn may_run(&self) -> bool {
         use SwarmTaskState::{Complete, Failed, Other};
-        !matches!(self.status.state, Complete | Failed | Other)
+        !self.is_pending() && !matches!(self.status.state, Complete | Failed | Other)
+    }
+
+    /// Returns whether it waits for a node.
+    pub(super) fn is_pending(&self) -> bool {
+        matches!(
+            self.status.state,
+            SwarmTaskState::New | SwarmTaskState::Pending
+        )
     }
 
     pub(super) fn has_container(&self) -> bool {
@@ -283,21 +298,20 @@ impl SwarmSpec {
         placement.map_or_else(Vec::new, |placement| placement.constraints.clone())
     }
 
-    /// Returns the JSON with a constraint on the node, which the next switch removes again.
-    pub(super) fn tied_to(&self, node: &str) -> Value {
-        let (mut json, mut all) = (self.json.clone(), self.constraints());
-        let constraint = format!("node.id=={node}");
-        if !all.contains(&constraint) {
-            json["Labels"][PIN_LABEL] = constraint.as_str().into();
-            all.push(constraint);
-            json["TaskTemplate"]["Placement"]["Constraints"] = all.into();
+    /// Returns the JSON with further constraints, which the next switch removes again.
+    pub(super) fn constrained(&self, mut added: Vec<String>) -> Value {
+        let (mut json, all) = (self.json.clone(), self.constraints());
+        added.retain(|constraint| !all.contains(constraint));
+        if !added.is_empty() {
+            json["Labels"][PIN_LABEL] = added.join(",").into();
+            json["TaskTemplate"]["Placement"]["Constraints"] = [all, added].concat().into();
         }
         json
     }
 }
 
 impl SwarmService {
-    /// Returns the spec with the ports that Swarm has chosen, and without the constraint of an earlier undo.
+    /// Returns the spec with the ports that Swarm has chosen, and without the constraints of an earlier undo.
     pub(super) fn spec_to_save(&self) -> SwarmSpec {
         let (mut json, typed) = (self.spec.json.clone(), &self.spec.typed);
         let key = |port: &Port| {
@@ -317,7 +331,7 @@ impl SwarmService {
         if let Some(added) = typed.labels.get(PIN_LABEL) {
             let (mut labels, mut constraints) = (typed.labels.clone(), self.spec.constraints());
             labels.remove(PIN_LABEL);
-            constraints.retain(|one| one != added);
+            constraints.retain(|one| added.split(',').all(|added| added != one));
             json["Labels"] = json!(labels);
             json["TaskTemplate"]["Placement"]["Constraints"] = constraints.into();
         }

@@ -10,7 +10,7 @@ use tokio::time::Instant;
 use super::{
     CONCURRENT_MAX, Clusters, ImportFlags, copy,
     engine::SwarmEngine,
-    journal::{SavedService, SwitchJournal, stacks},
+    journal::{DataHosts, SavedService, SwitchJournal, stacks},
     plan::switch::{MONITOR, ServiceStart, SwitchGroup, SwitchPlan, is_running},
     probes,
     survey::SwarmSurvey,
@@ -36,6 +36,11 @@ pub(super) async fn run(
     let (survey, daemon) = (SwarmSurvey::take(clusters).await?, &clusters.daemon);
     let group = SwitchGroup::find(&survey, stack, flags.anonymous_volumes()).map_err(unchanged)?;
     if group.is_switched() {
+        for name in group.removed() {
+            context.out.note(format_args!(
+                "service {name} has been removed since the switch"
+            ));
+        }
         return context.out.line(format_args!(
             "Muster has {} already; `muster status` shows whether all is well",
             group.stacks()
@@ -50,8 +55,9 @@ pub(super) async fn run(
     if !flags.dry_run {
         probes::remove(daemon).await.map_err(unchanged)?;
     }
-    let placed = probes::check_placement(daemon, &plan.probes).await;
-    placed.map_err(unchanged)?;
+    if group.journal.is_none() {
+        probes::check(daemon, &plan).await.map_err(unchanged)?;
+    }
     if flags.dry_run {
         return Ok(());
     }
@@ -67,31 +73,47 @@ pub(super) async fn run(
         digests = pulled.map_err(unchanged)?;
     }
     // A pull can take minutes, in which Swarm may have moved a task or received a deployment.
-    let survey = SwarmSurvey::take(clusters).await?;
+    let (survey, checked) = (SwarmSurvey::take(clusters).await?, group);
     let group = SwitchGroup::find(&survey, stack, flags.anonymous_volumes()).map_err(unchanged)?;
+    if let Some(name) = group.changed_since(&checked) {
+        return Err(unchanged(format!(
+            "service {name} has just changed in Swarm; repeat the command"
+        )));
+    }
     let plan = group.plan(stack).map_err(unchanged)?;
     pin_volumes(daemon, &plan).await.map_err(unchanged)?;
     let journal = match group.journal {
-        Some(journal) => journal.clone(),
+        Some(journal) => {
+            journal
+                .set_progress(&clusters.engine, Some(false), None)
+                .await?;
+            journal.clone()
+        }
         None => write_journal(&clusters.engine, &group, &digests).await?,
     };
     // A task that Swarm cannot stop would also prevent the undo.
     stopped(&clusters.engine, &survey, &journal).await?;
     let out = &mut *context.out;
     match hand_over(clusters, &survey, &journal, &plan, timeout, out).await {
-        Ok(pause) => out.line(format_args!(
-            "Muster runs {} after a pause of {:.1} s; `muster import switch --undo {stack}` gives \
-             it back",
-            group.stacks(),
-            pause.as_secs_f64()
-        )),
+        Ok(pause) => {
+            journal
+                .set_progress(&clusters.engine, Some(true), None)
+                .await?;
+            out.line(format_args!(
+                "Muster runs {} after a pause of {:.1} s; `muster import switch --undo {stack}` \
+                 gives it back",
+                group.stacks(),
+                pause.as_secs_f64()
+            ))
+        }
         Err(error) => {
             out.note(format_args!("the switch has failed: {error}"));
             let request = UndoRequest {
                 stack,
                 timeout: timeout.max(journal.stop_timeout()),
                 is_dry_run: false,
-                discards_changes: true,
+                // Users may have changed the services since an earlier run was interrupted.
+                discards_changes: group.journal.is_none(),
             };
             undo::run(clusters, &request, out).await?;
             Err(Error::Failed(
@@ -130,7 +152,12 @@ async fn write_journal(
     let services: Vec<_> = services.collect();
     let config = SwitchJournal::config(&services)?;
     let id = engine.create("/configs/create", &config).await?;
-    Ok(SwitchJournal { id, services })
+    Ok(SwitchJournal {
+        id,
+        services,
+        is_finished: Some(false),
+        undo_hosts: DataHosts::new(),
+    })
 }
 
 /// Stops the group in Swarm, and starts it in Muster. Returns the pause.

@@ -3,13 +3,15 @@
 use std::time::Duration;
 
 use muster_proto::v1;
+use muster_types::file::FileKind;
 use tokio::time::Instant;
 
 use super::{
     Clusters, copy,
     engine::SwarmEngine,
     journal::{SwitchJournal, stacks},
-    plan::{service::ImportedService, undo::UndoPlan},
+    plan::{copy::ORIGIN_LABEL, service::ImportedService, undo::UndoPlan},
+    probes,
     survey::{SwarmSurvey, is_held},
     swarm::{ObjectId, SwarmService},
     switch, wait,
@@ -41,16 +43,22 @@ pub(super) async fn run(
 ) -> Result<(), Error> {
     let Clusters { engine, daemon } = clusters;
     let mut survey = SwarmSurvey::take(clusters).await?;
-    let journal = survey.journal(request.stack).cloned().ok_or_else(|| {
-        Error::Failed(format!(
+    let Some(journal) = survey.journal(request.stack).cloned() else {
+        // A switch that was killed during its pull has no journal yet.
+        if !request.is_dry_run
+            && survey
+                .services
+                .iter()
+                .any(|one| one.spec.stack() == request.stack)
+        {
+            probes::remove(daemon).await?;
+        }
+        return Err(Error::Failed(format!(
             "{} was not switched; `muster import swarm --dry-run` shows the state of each stack",
             request.stack
-        ))
-    })?;
-    if !request.is_dry_run && restore_held(daemon, &survey, &journal, out).await {
-        survey = SwarmSurvey::take(clusters).await?;
-    }
-    let plan = UndoPlan::new(&survey, &journal).map_err(|why| unchanged(&why))?;
+        )));
+    };
+    let mut plan = UndoPlan::new(&survey, &journal).map_err(|why| unchanged(&why))?;
     for change in &plan.changes {
         out.line(format_args!("since the switch: {}", one_line(change)))?;
     }
@@ -63,6 +71,30 @@ pub(super) async fn run(
     let names = stacks(&journal.services);
     if request.is_dry_run {
         return out.line(format_args!("Swarm can take {names} back"));
+    }
+    let restored = restore_held(daemon, &survey, &journal, out).await;
+    if !restored.is_empty() {
+        survey = SwarmSurvey::take(clusters).await?;
+        plan = match UndoPlan::new(&survey, &journal) {
+            Ok(plan) => plan,
+            Err(why) => {
+                // A held service would block the deployments of its stack.
+                for own in restored
+                    .iter()
+                    .filter_map(|name| survey.own_services.get(name))
+                {
+                    let request = v1::RemoveServiceRequest { id: own.id.clone() };
+                    daemon.control().remove_service(request).await?;
+                }
+                return Err(unchanged(&why));
+            }
+        };
+    }
+    journal
+        .set_progress(engine, journal.is_finished, Some(&plan.hosts))
+        .await?;
+    for (kind, name) in &plan.changed_files {
+        forget_origin(daemon, *kind, name).await?;
     }
     let began = Instant::now();
     out.note(format_args!("stopping {names} in Muster"));
@@ -87,25 +119,43 @@ pub(super) async fn run(
     ))
 }
 
-/// Creates the held services that a switch has removed before it was interrupted, because they lead to their volumes.
-/// Returns whether any was missing.
+/// Creates held services in place of missing ones, because they lead to their volumes. Returns their names.
 async fn restore_held(
     daemon: &Daemon,
     survey: &SwarmSurvey,
     journal: &SwitchJournal,
     out: &mut Out,
-) -> bool {
-    let mut missing = journal.services.clone();
+) -> Vec<String> {
+    let (mut missing, mut names) = (journal.services.clone(), Vec::new());
     missing.retain(|saved| !survey.own_services.contains_key(saved.spec.name()));
-    let is_any_missing = !missing.is_empty();
     for saved in missing {
         let spec = ImportedService::from_journal(survey, saved).spec.held();
-        if let Err(error) = copy::create(daemon, &spec).await {
-            let name = &spec.name;
-            out.warn(&[format!("service {name} is no longer imported: {error}")]);
+        match copy::create(daemon, &spec).await {
+            Ok(_) => names.push(spec.name),
+            Err(error) => out.warn(&[format!(
+                "service {} is no longer imported: {error}",
+                spec.name
+            )]),
         }
     }
-    is_any_missing
+    names
+}
+
+/// Makes the next import copy Swarm's content again. A switch would combine Muster's with Swarm's specs otherwise.
+async fn forget_origin(daemon: &Daemon, kind: FileKind, name: &str) -> Result<(), Error> {
+    let (mut file, _) = daemon.file(kind, name).await?;
+    file.spec
+        .labels
+        .insert(ORIGIN_LABEL.to_owned(), String::new());
+    let request = v1::UpdateFileRequest {
+        kind: v1::FileKind::from(kind).into(),
+        file: file.id,
+        version: file.version,
+        labels: file.spec.labels,
+        content: None,
+    };
+    daemon.control().update_file(request).await?;
+    Ok(())
 }
 
 /// Holds Muster's services, and waits until their tasks have stopped.
@@ -121,19 +171,8 @@ async fn hold(daemon: &Daemon, plan: &UndoPlan, journal: &SwitchJournal) -> Resu
         })
         .await?;
     }
-    wait(journal.stop_timeout(), async || {
-        let tasks = daemon.tasks(v1::ListTasksRequest::default()).await?;
-        let left = tasks.iter().find(|task| {
-            journal.has(&task.service_name)
-                && task.node_id.is_some()
-                && !task.status.state.is_final()
-        });
-        Ok(left.map(|task| {
-            format!(
-                "task {} has not stopped; check its node, and repeat the command with --undo",
-                task.name()
-            )
-        }))
+    probes::stopped(daemon, journal.stop_timeout(), |task| {
+        journal.has(&task.service_name)
     })
     .await
 }
@@ -147,11 +186,13 @@ async fn late_service(
     let late = journal.services.iter().find(|saved| {
         let name = saved.spec.name();
         let now = services.iter().find(|one| one.spec.name() == name);
-        now.is_some_and(|now| {
-            let (counts, before) = (&now.service_status, saved.activity.as_ref());
-            let needed = before.map_or(counts.desired_tasks, |before| before.running.len());
-            counts.running_tasks < needed.min(counts.desired_tasks)
-        })
+        !saved.is_complete()
+            && now.is_none_or(|now| {
+                let (counts, before) = (&now.service_status, saved.activity.as_ref());
+                let needed = before.map_or(counts.desired_tasks, |before| before.running.len());
+                // A global service desires no tasks just after its creation, and fewer if nodes have left.
+                counts.running_tasks < needed.min(counts.desired_tasks.max(1))
+            })
     });
     Ok(late.map(|saved| {
         format!(

@@ -347,26 +347,19 @@ fn rejected(error: OperationError) -> Status {
 
 /// Rejects a volume whose files the nodes cannot read and replace.
 fn check_local(state: &State, name: &str) -> Result<(), Status> {
-    let (known, has_storage) = (
-        state.volumes(),
-        volumes::host_storage::of(state, name).is_some(),
-    );
-    let why = known.copies(name).find_map(|(node, copy)| {
+    let has_storage = volumes::host_storage::of(state, name).is_some();
+    let why = listing::storage(state, name).map(|(node, storage)| {
         let node = volumes::node_name(state, node);
-        match copy {
-            VolumeCopy::Remote if !has_storage => Some(format!(
-                "volume {name} has a driver or options on node {node}, and cannot be pinned; use \
-                 the tools of its storage instead"
-            )),
-            VolumeCopy::OnDevice if !has_storage => Some(format!(
+        if storage == v1::volume::Storage::UnknownDevice {
+            format!(
                 "volume {name} has options on node {node} that no service names; add them to its \
                  mount, or as driver_opts"
-            )),
-            VolumeCopy::Shared if known.get(name).is_none() => Some(format!(
-                "volume {name} is on a shared file system on node {node}, and is not pinned; use \
-                 the tools of its storage instead"
-            )),
-            _ => None,
+            )
+        } else {
+            format!(
+                "volume {name} has a driver or is on a shared file system on node {node}, and \
+                 cannot be pinned; use the tools of its storage instead"
+            )
         }
     });
     // Only a mount, with its grant, gives access to a path of a host.

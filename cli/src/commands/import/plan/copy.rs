@@ -112,6 +112,15 @@ fn notes(survey: &SwarmSurvey, specs: &[&ServiceSpec]) -> BTreeSet<String> {
             ));
             continue;
         };
+        let mut labels = node.spec.labels.iter();
+        if let Some((key, _)) =
+            labels.find(|(key, value)| own.labels.get(*key).is_some_and(|own| own != *value))
+        {
+            notes.insert(format!(
+                "label {key} of host {host} keeps its value in Muster; `muster node update` \
+                 changes it"
+            ));
+        }
         let theirs = format!("{} {}", node.spec.availability, node.spec.role);
         let ours = format!("{} {}", own.availability, own.role).to_lowercase();
         if ours != theirs {

@@ -2,28 +2,50 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use muster_proto::v1::volume::Storage;
 use muster_types::{
     mount::{MountSource, plain_path},
+    placement::{Comparison, Constraint, NodeField},
     service::{Mode, ServiceSpec},
     volume::Pinning,
 };
 
-use super::{AnonymousVolumes, service::ImportedService};
+use super::{
+    AnonymousVolumes,
+    service::{ImportedService, by_slot},
+};
 use crate::commands::import::{journal::SwarmActivity, survey::SwarmSurvey, swarm::SwarmTask};
 
-/// Returns whether the tasks have data on the disks of their hosts, and could start on others.
-pub(super) fn depends_on_hosts(spec: &ServiceSpec) -> bool {
+/// Returns whether the tasks have data on the disks of their hosts. A global service often reads each host's own files.
+pub(super) fn has_data(spec: &ServiceSpec) -> bool {
     let mut mounts = spec.task.container.mounts.iter();
-    !spec.mode.is_global() && mounts.any(|mount| spec.pinning(mount).is_some())
+    mounts.any(|mount| spec.pinning(mount).is_some() && !(mount.read_only && spec.mode.is_global()))
 }
 
-impl SwarmActivity {
-    /// Returns Swarm's node if all slots were on the same one.
-    pub(super) fn only_host(&self) -> Option<&str> {
-        let mut hosts = self.hosts.values();
-        let first = hosts.next()?;
-        hosts.all(|host| host == first).then_some(first.as_str())
-    }
+/// Returns whether the tasks could start on other hosts than those with their data.
+pub(super) fn depends_on_hosts(spec: &ServiceSpec) -> bool {
+    !spec.mode.is_global() && has_data(spec)
+}
+
+/// Returns constraints that allow only `nodes`, or none without nodes. Constraints have no "or", so several nodes are
+/// chosen by excluding the rest of `all`.
+pub(super) fn ties<'a>(
+    nodes: &BTreeSet<&'a str>,
+    all: impl Iterator<Item = &'a str>,
+) -> Vec<Constraint> {
+    let (comparison, ids): (_, Vec<&str>) = match nodes.len() {
+        0 | 1 => (Comparison::Equal, nodes.iter().copied().collect()),
+        _ => (
+            Comparison::NotEqual,
+            all.filter(|id| !nodes.contains(id)).collect(),
+        ),
+    };
+    let constraint = |id: &str| Constraint {
+        field: NodeField::Id,
+        comparison,
+        value: id.to_owned(),
+    };
+    ids.into_iter().map(constraint).collect()
 }
 
 fn host_names<'a>(survey: &'a SwarmSurvey, nodes: impl Iterator<Item = &'a String>) -> String {
@@ -51,7 +73,8 @@ impl ImportedService {
                     format!("{name} leads to Muster's API, and no longer to Docker Engine")
                 }
                 Some(Pinning::Always) if is_volume => {
-                    self.pin(survey, name, tasks);
+                    let is_plain = matches!(&mount.source, MountSource::Volume { options, .. } if options.is_local());
+                    self.pin(survey, name, is_plain, tasks);
                     continue;
                 }
                 None => continue,
@@ -88,7 +111,7 @@ impl ImportedService {
     }
 
     /// Finds the host of each volume that the name stands for. The last of `tasks` counts most.
-    fn pin(&mut self, survey: &SwarmSurvey, written: &str, tasks: &[&SwarmTask]) {
+    fn pin(&mut self, survey: &SwarmSurvey, written: &str, is_plain: bool, tasks: &[&SwarmTask]) {
         let source = written
             .replace(' ', "")
             .replace("{{.Service.Name}}", &self.spec.name);
@@ -109,6 +132,18 @@ impl ImportedService {
             ),
         }
         for (name, node) in places {
+            let own = survey.own_volumes.iter().find(|own| own.name == name);
+            match own.map_or(Storage::Unspecified, |own| own.storage()) {
+                Storage::Unspecified => {}
+                Storage::UnknownDevice if !is_plain => {}
+                Storage::Shared => {
+                    self.differences.push(format!("volume {name} is on shared storage, and is not pinned"));
+                    continue;
+                }
+                Storage::UnknownDevice => self.obstacles.push(format!(
+                    "its volume {name} was created with options; add them to its mount, or as driver_opts"
+                )),
+            }
             if name.contains("{{") {
                 self.obstacles.push(format!(
                     "the volume {name} could get another name here; write its name without that \
@@ -142,9 +177,14 @@ impl ImportedService {
     ) {
         let mut paths: BTreeMap<String, Vec<&String>> = BTreeMap::new();
         let (mut unknown, mut guessed) = (BTreeSet::new(), Vec::new());
-        for task in tasks
-            .iter()
-            .filter(|task| task.may_run() && task.has_container())
+        // The container of a task that has stopped for good can have the only copy. Each run of a job starts empty.
+        let counts = |task: &&&SwarmTask| {
+            task.has_container() && (task.may_run() || !self.spec.mode.is_job())
+        };
+        let slots = by_slot(tasks);
+        for task in slots
+            .values()
+            .filter_map(|tasks| tasks.iter().rfind(counts))
         {
             let container = &task.spec.container_spec;
             let found = survey.container_volumes.get(&task.id);

@@ -13,6 +13,7 @@ use muster_types::{
     file::FileKind,
     id::NodeId,
     mount::MountSource,
+    pin::digest_of,
     placement::NodeField,
     privileges,
     restart::RestartCondition,
@@ -24,7 +25,7 @@ use muster_types::{
 };
 use serde::Deserialize;
 
-use super::{AnonymousVolumes, copy::ORIGIN_LABEL};
+use super::{AnonymousVolumes, copy::ORIGIN_LABEL, data::has_data};
 use crate::commands::import::{
     journal::{SavedService, SwarmActivity},
     survey::SwarmSurvey,
@@ -277,7 +278,7 @@ impl ImportedService {
             && tasks.last().is_some_and(|task| has_succeeded(task));
         (self.spec.mode.is_job() || has_exited)
             && self.spec.runs.schedule().is_none()
-            && !tasks.iter().any(|task| task.may_run())
+            && !tasks.iter().any(|task| task.may_run() || task.is_pending())
     }
 
     /// Only a job or a service without replicas can be at rest here, and Swarm keeps the ports.
@@ -297,9 +298,11 @@ impl ImportedService {
             self.complete();
         } else {
             self.fate = SwarmFate::Ignore;
-            self.obstacles.clear();
-            self.differences =
-                vec!["it has finished, and stays in Swarm because it would run again".to_owned()];
+            self.differences = std::mem::take(&mut self.obstacles);
+            self.differences.push(
+                "it has finished, and stays in Swarm; a deployment of its file runs it again"
+                    .to_owned(),
+            );
         }
     }
 
@@ -338,9 +341,21 @@ impl ImportedService {
             | Mode::GlobalJob => {}
         }
         if activity.hosts.len() > SwarmOrigin::SLOTS_MAX {
+            let slots = SwarmOrigin::SLOTS_MAX;
+            let finding = format!("only its first {slots} tasks start on their present hosts");
+            if has_data(&self.spec) {
+                self.obstacles.push(format!(
+                    "{finding}, which have their data; scale it to {slots}"
+                ));
+            } else {
+                self.differences.push(finding);
+            }
+        }
+        let container = &self.spec.task.container;
+        if running > 0 && digest_of(container).is_none() {
             self.differences.push(format!(
-                "only its first {} tasks start on their present hosts",
-                SwarmOrigin::SLOTS_MAX
+                "its image has no digest, so it gets what {} names at the switch",
+                container.image
             ));
         }
         let active = tasks.iter().filter(|task| task.may_run());
@@ -350,6 +365,11 @@ impl ImportedService {
                 self.obstacles.push(format!(
                     "host {} is down, so Swarm cannot stop the task there; start it, or run \
                      `docker node rm`",
+                    survey.hostname(node)
+                ));
+            } else if self.spec.mode.is_global() && survey.own_node(node).is_none() {
+                self.differences.push(format!(
+                    "host {} is not a node of Muster, so its task there ends",
                     survey.hostname(node)
                 ));
             }
@@ -389,7 +409,7 @@ fn has_succeeded(task: &SwarmTask) -> bool {
 }
 
 /// A global service has a slot for each node. The tasks keep their order.
-fn by_slot<'a>(tasks: &[&'a SwarmTask]) -> BTreeMap<(u32, &'a str), Vec<&'a SwarmTask>> {
+pub(super) fn by_slot<'a>(tasks: &[&'a SwarmTask]) -> BTreeMap<(u32, &'a str), Vec<&'a SwarmTask>> {
     let mut slots: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for &task in tasks {
         let node = if task.slot == 0 {
@@ -406,8 +426,12 @@ fn by_slot<'a>(tasks: &[&'a SwarmTask]) -> BTreeMap<(u32, &'a str), Vec<&'a Swar
 fn observe(tasks: &[&SwarmTask], mode: Mode, now: Duration) -> SwarmActivity {
     let (mut activity, mut beyond) = (SwarmActivity::default(), Vec::new());
     let replicas = match mode {
-        Mode::Replicated { replicas } => replicas,
-        Mode::Global | Mode::ReplicatedJob { .. } | Mode::GlobalJob => 0,
+        Mode::Replicated { replicas }
+        | Mode::ReplicatedJob {
+            completions: replicas,
+            ..
+        } => replicas,
+        Mode::Global | Mode::GlobalJob => 0,
     };
     for ((slot, _), tasks) in by_slot(tasks) {
         let in_state = |state| tasks.iter().rfind(|task| task.status.state == state);

@@ -8,7 +8,6 @@ use muster_types::{
     mount::MountSource,
     network::EndpointMode,
     node::Availability,
-    placement::{Comparison, Constraint, NodeField},
     restart::RestartCondition,
     runs::IDLE_PATH,
     service::{Mode, ServiceSpec},
@@ -18,16 +17,17 @@ use muster_types::{
 use super::{
     AnonymousVolumes,
     copy::missing_files,
-    data::depends_on_hosts,
+    data::{depends_on_hosts, has_data, ties},
     groups, report,
     service::{ImportedService, ServiceLink, SwarmFate},
+    undo::has_finished,
 };
 use crate::{
     commands::import::{
-        journal::{SavedService, SwarmActivity, SwitchJournal, stacks},
+        journal::{SavedService, SwitchJournal, stacks},
         survey::{PROBE_PREFIX, SwarmSurvey, is_held},
     },
-    object::Task,
+    object::{Service, Task},
 };
 
 /// Time for which the tasks must keep running before the switch has succeeded.
@@ -134,10 +134,44 @@ impl<'a> SwitchGroup<'a> {
         report(self.survey, &self.services)
     }
 
+    /// Returns whether nothing is left to do. A switch that has finished is never resumed, because its services may
+    /// have been changed or removed on purpose.
     pub(in crate::commands::import) fn is_switched(&self) -> bool {
-        self.services.iter().all(|service| {
-            service.fate != SwarmFate::Remove && self.survey.active(&service.spec.name).is_some()
-        })
+        let survey = self.survey;
+        self.newcomer.is_none()
+            && self.journal.map_or_else(
+                || {
+                    self.services.iter().all(|one| {
+                        one.fate != SwarmFate::Remove && survey.active(&one.spec.name).is_some()
+                    })
+                },
+                |journal| has_finished(survey, journal),
+            )
+    }
+
+    /// Returns the names of its services that Muster no longer has.
+    pub(in crate::commands::import) fn removed(&self) -> impl Iterator<Item = &String> {
+        let names = self.services.iter().map(|service| &service.spec.name);
+        names.filter(|name| !self.survey.own_services.contains_key(*name))
+    }
+
+    /// Returns a service that Swarm has added, changed or removed since an earlier survey.
+    pub(in crate::commands::import) fn changed_since(
+        &self,
+        earlier: &SwitchGroup<'_>,
+    ) -> Option<String> {
+        let specs = |group: &SwitchGroup<'_>| -> BTreeMap<String, ServiceSpec> {
+            group
+                .services
+                .iter()
+                .map(|one| (one.spec.name.clone(), one.spec.clone()))
+                .collect()
+        };
+        let (now, before) = (specs(self), specs(earlier));
+        let mut names = now.keys().chain(before.keys());
+        names
+            .find(|name| now.get(*name) != before.get(*name))
+            .cloned()
     }
 
     /// Fails with the first obstacle.
@@ -165,7 +199,17 @@ impl<'a> SwitchGroup<'a> {
         let removed = removed.filter(|service| service.fate == SwarmFate::Remove);
         let starts = self.services.iter().map(|service| ServiceStart {
             spec: service.switched(self.survey),
-            needed: service.needed(self.survey),
+            needed: service.needed(self.survey).map(|needed| {
+                // Users may have scaled it down since an earlier run was interrupted.
+                match self
+                    .survey
+                    .active(&service.spec.name)
+                    .map(|own| own.spec.mode)
+                {
+                    Some(Mode::Replicated { replicas }) => needed.min(replicas as usize),
+                    _ => needed,
+                }
+            }),
         });
         Ok(SwitchPlan {
             probes: probed.filter_map(|service| self.probe(service)).collect(),
@@ -192,7 +236,7 @@ impl<'a> SwitchGroup<'a> {
                 let mut ports = service.spec.endpoint.ingress_ports();
                 ports.any(|own| own.conflicts_with(port))
             });
-            if has_volume || has_port {
+            if has_volume || has_port || self.has_host_port(service, other) {
                 return Err(format!(
                     "Muster's service {} has a volume or a port of {}; remove that service",
                     other.spec.name, service.spec.name
@@ -200,6 +244,31 @@ impl<'a> SwitchGroup<'a> {
             }
         }
         Ok(())
+    }
+
+    /// Returns whether a task of `other` has a port on one of the hosts that the service needs it on.
+    fn has_host_port(&self, service: &ImportedService, other: &Service) -> bool {
+        let hosts = service.saved.activity.iter().flat_map(|one| &one.running);
+        let nodes: Vec<_> = hosts
+            .filter_map(|host| Some(&self.survey.own_node(host)?.id))
+            .collect();
+        let tasks = self.survey.own_tasks.iter().filter(|task| {
+            task.service_id == other.id
+                && task.is_active()
+                && task
+                    .node_id
+                    .as_ref()
+                    .is_some_and(|node| nodes.contains(&node))
+        });
+        let mut ports = tasks.flat_map(|task| &task.host_ports);
+        ports.any(|port| {
+            service
+                .spec
+                .endpoint
+                .ports
+                .iter()
+                .any(|own| own.conflicts_with(port))
+        })
     }
 
     fn check_imported(&self, service: &ImportedService) -> Result<(), String> {
@@ -220,8 +289,12 @@ impl<'a> SwitchGroup<'a> {
     /// Tasks with data start on the hosts that have it, or not at all.
     fn check_hosts(&self, service: &ImportedService) -> Result<(), String> {
         let activity = service.saved.activity.iter();
-        let activity = activity.filter(|_| depends_on_hosts(&service.spec));
-        for host in activity.flat_map(|activity| &activity.running) {
+        let activity = activity.filter(|_| has_data(&service.spec));
+        for host in activity.flat_map(|activity| activity.hosts.values().chain(&activity.running)) {
+            // A host that has left the Swarm has lost its data there too.
+            if !self.survey.nodes.contains_key(host) {
+                continue;
+            }
             let own = self.survey.engine_sharer(host);
             if own.is_none_or(|own| own.availability != Availability::Active) {
                 return Err(format!(
@@ -282,17 +355,21 @@ impl<'a> SwitchGroup<'a> {
         };
         spec.endpoint.mode = EndpointMode::RoundRobin;
         spec.task.restart.condition = RestartCondition::None;
-        let activity = service.saved.activity.as_ref();
-        let host = activity.and_then(SwarmActivity::only_host);
-        let host = host.filter(|_| depends_on_hosts(&of));
-        let on_host = host.and_then(|host| self.survey.own_node(host));
+        // Like the task, a probe must not fall back on another node than the one with the data.
+        let hosts = service
+            .saved
+            .activity
+            .iter()
+            .filter(|_| depends_on_hosts(&of));
+        let nodes = hosts
+            .flat_map(|one| one.hosts.values())
+            .filter_map(|host| self.survey.own_node(host));
+        let ties = ties(
+            &nodes.map(|own| own.id.as_str()).collect(),
+            self.survey.own_nodes.iter().map(|own| own.id.as_str()),
+        );
         (spec.task.resources, spec.task.placement) = (of.task.resources, of.task.placement);
-        let constraints = &mut spec.task.placement.constraints;
-        constraints.extend(on_host.map(|own| Constraint {
-            field: NodeField::Id,
-            comparison: Comparison::Equal,
-            value: own.id.clone(),
-        }));
+        spec.task.placement.constraints.extend(ties);
         let container = &mut spec.task.container;
         container.entrypoint = vec![IDLE_PATH.to_owned()];
         container.args = vec!["idle".to_owned()];

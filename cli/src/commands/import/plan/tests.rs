@@ -11,6 +11,7 @@ use muster_types::{
     network::NetworkAttachment,
     node::{Availability, NodeState, Role},
     service::{Mode, ServiceSpec},
+    task::Slot,
     time::Timestamp,
     version::Revision,
 };
@@ -27,6 +28,7 @@ use crate::{
     commands::import::{
         journal::SwitchJournal,
         survey::{ContainerVolumes, SwarmSurvey},
+        swarm::SwarmService,
     },
     object::{Node, Service},
 };
@@ -106,7 +108,7 @@ fn volume() -> Value {
 /// Slot, number of the host, and state.
 type TaskRow = (u32, u32, &'static str);
 
-/// Returns two hosts in both clusters, and the service `db`, which is imported. Its tasks have just changed.
+/// Returns three hosts in both clusters, and the service `db`, which is imported. Its tasks have just changed.
 fn swarm(mut spec: Value, tasks: &[TaskRow]) -> SwarmSurvey {
     let digest = "a".repeat(64);
     spec["TaskTemplate"]["ContainerSpec"]["Image"] = format!("db:1@sha256:{digest}").into();
@@ -118,13 +120,14 @@ fn swarm(mut spec: Value, tasks: &[TaskRow]) -> SwarmSurvey {
     };
     let network = json!({"Id": "net1", "Name": "back", "Driver": "overlay", "Labels": null});
     survey.networks.insert("net1".to_owned(), read(network));
-    for number in [1, 2] {
+    for number in [1, 2, 3] {
         let (id, hostname) = (format!("n{number}"), format!("host{number}"));
         let description = json!({"Hostname": hostname});
         let node = json!({"ID": id, "Description": description, "Status": {"State": "ready"}});
         survey
             .nodes
             .insert(id, (read(node), Some(own_node(number))));
+        survey.own_nodes.push(own_node(number));
     }
     for (index, (slot, host, state)) in tasks.iter().enumerate() {
         let id = format!("t{index}");
@@ -398,4 +401,204 @@ fn a_held_service_goes_with_swarms_unless_a_journal_has_it() {
     assert_eq!(orphans(&survey), 0);
     survey.journals.clear();
     assert_eq!(orphans(&survey), 1);
+}
+
+fn is_switched(survey: &SwarmSurvey) -> bool {
+    SwitchGroup::find(survey, "db", Protect)
+        .expect("a group")
+        .is_switched()
+}
+
+fn undo(survey: &SwarmSurvey) -> Result<UndoPlan, String> {
+    UndoPlan::new(survey, &survey.journals[0])
+}
+
+#[test]
+fn only_a_switch_that_has_not_finished_is_resumed() {
+    type Edit = fn(&mut SwarmSurvey);
+    fn edit_spec(survey: &mut SwarmSurvey, edit: fn(ServiceSpec) -> ServiceSpec) {
+        let spec = survey.own_services["db"].spec.clone();
+        add_own(survey, edit(spec));
+    }
+    let (untouched, removed): (Edit, Edit) = (|_| {}, |survey| survey.own_services.clear());
+    let held: Edit = |survey| edit_spec(survey, ServiceSpec::held);
+    let scaled: Edit = |survey| {
+        edit_spec(survey, |spec| ServiceSpec {
+            mode: Mode::Replicated { replicas: 7 },
+            ..spec
+        })
+    };
+    let rows = [
+        (Some(false), untouched, false, ""),
+        (Some(false), removed, false, ""),
+        (Some(false), scaled, false, "7"),
+        (Some(true), untouched, true, ""),
+        (Some(true), removed, true, "service db: it was removed"),
+        (Some(true), held, false, ""),
+        (None, untouched, true, ""),
+    ];
+    for (row, (is_finished, edit, expected, change)) in rows.into_iter().enumerate() {
+        let mut survey = switched(swarm(replicated(1, Value::Null), &[(1, 1, "running")]));
+        assert_eq!(survey.journals[0].is_finished, Some(false));
+        survey.journals[0].is_finished = is_finished;
+        edit(&mut survey);
+        assert_eq!(is_switched(&survey), expected, "row {row}");
+        let changes = undo(&survey).expect("a plan").changes.join("\n");
+        assert!(
+            changes.is_empty() == change.is_empty() && changes.contains(change),
+            "row {row}: {changes}"
+        );
+    }
+}
+
+/// Adds a task of Muster's `db`.
+fn add_task(survey: &mut SwarmSurvey, slot: u32, host: u32) {
+    let task = v1::Task {
+        service_name: "db".to_owned(),
+        slot: Some(Slot::Number(slot).into()),
+        node_id: Some(own_node(host).id),
+        spec: Some((&survey.own_services["db"].spec.task).into()),
+        desired: v1::DesiredState::Running.into(),
+        status: Some(v1::TaskStatus {
+            state: v1::TaskState::Running.into(),
+            running_at: Some(1),
+            ..Default::default()
+        }),
+        ..Default::default()
+    };
+    survey.own_tasks.push(task.try_into().expect("a task"));
+}
+
+#[test]
+fn the_undo_keeps_a_service_on_the_hosts_of_its_unpinned_data() {
+    let rows: [(&[u32], Result<Value, &str>); 4] = [
+        (&[], Ok(json!(["node.hostname!=host3", "node.id!=n3"]))),
+        (&[2, 2], Ok(json!(["node.hostname!=host3", "node.id==n2"]))),
+        (
+            &[1, 3],
+            Err("host host3, which does not meet node.hostname!=host3"),
+        ),
+        (&[2, 9], Ok(json!(["node.hostname!=host3", "node.id==n2"]))),
+    ];
+    for (hosts, expected) in rows {
+        let mut spec = replicated(2, volume());
+        spec["TaskTemplate"]["Placement"] = json!({"Constraints": ["node.hostname!=host3"]});
+        let mut survey = switched(swarm(spec, &[(1, 1, "running"), (2, 2, "running")]));
+        survey.journals[0].is_finished = Some(true);
+        for (slot, host) in (1..).zip(hosts) {
+            add_task(&mut survey, slot, *host);
+        }
+        match (undo(&survey), expected) {
+            (Ok(plan), Ok(constraints)) => {
+                let spec = &plan.creations["db"];
+                assert_eq!(
+                    spec["TaskTemplate"]["Placement"]["Constraints"],
+                    constraints
+                );
+                let is_listed = plan.changes.join("").contains("does not get its data");
+                assert_eq!(is_listed, hosts.contains(&9));
+                let again: SwarmService = read(json!({"Spec": spec}));
+                let saved = Value::from(again.spec_to_save());
+                assert_eq!(
+                    saved["TaskTemplate"]["Placement"]["Constraints"],
+                    json!(["node.hostname!=host3"])
+                );
+            }
+            (Err(why), Err(part)) => assert!(why.contains(part), "{why}"),
+            other => panic!("{hosts:?}: {other:?}"),
+        }
+    }
+}
+
+#[test]
+fn a_failed_switch_returns_to_swarms_hosts_and_a_repeated_undo_to_the_same() {
+    let mut survey = switched(swarm(
+        replicated(2, volume()),
+        &[(1, 2, "running"), (2, 2, "running")],
+    ));
+    add_task(&mut survey, 1, 3);
+    add_task(&mut survey, 2, 3);
+    let hosts =
+        |survey: &SwarmSurvey| Vec::from_iter(undo(survey).expect("a plan").hosts["db"].clone());
+    assert_eq!(hosts(&survey), ["n2"]);
+    survey.journals[0].is_finished = Some(true);
+    assert_eq!(hosts(&survey), ["n3"]);
+
+    survey.journals[0].undo_hosts = undo(&survey).expect("a plan").hosts;
+    let held = survey.own_services["db"].spec.clone().held();
+    add_own(&mut survey, held);
+    survey.own_tasks.clear();
+    assert_eq!(hosts(&survey), ["n3"]);
+}
+
+#[test]
+fn data_needs_its_host_in_every_mode_and_state() {
+    let bind = || json!([{"Type": "bind", "Source": "/srv/files", "Target": "/db"}]);
+    let mut nightly = replicated(1, bind());
+    nightly["Labels"] =
+        json!({"swarm.cronjob.enable": "true", "swarm.cronjob.schedule": "0 3 * * *"});
+    let rows = [
+        (spec(json!({"Global": {}}), volume()), (0, 2, "running")),
+        (replicated(1, bind()), (1, 2, "failed")),
+        (nightly, (1, 2, "complete")),
+    ];
+    for (spec, task) in rows {
+        let mut survey = swarm(spec, &[task]);
+        plan(&survey).expect("a plan");
+        survey.nodes.get_mut("n2").expect("a node").1 = None;
+        assert!(
+            plan(&survey)
+                .expect_err(task.2)
+                .contains("has data on host host2")
+        );
+    }
+}
+
+#[test]
+fn a_stopped_container_keeps_its_volume_without_a_name() {
+    let unnamed = || replicated(1, json!([{"Type": "volume", "Target": "/db"}]));
+    let said = plan(&swarm(unnamed(), &[(1, 2, "failed")])).expect_err("an obstacle");
+    assert!(said.contains("at /db on host host2;"), "{said}");
+    let said =
+        plan(&swarm(unnamed(), &[(1, 2, "failed"), (1, 1, "running")])).expect_err("an obstacle");
+    assert!(said.contains("at /db on host host1;"), "{said}");
+}
+
+#[test]
+fn a_volume_that_cannot_be_pinned_is_known_before_the_switch() {
+    use v1::volume::Storage;
+    for (storage, pins) in [
+        (Storage::Unspecified, Some(1)),
+        (Storage::Shared, Some(0)),
+        (Storage::UnknownDevice, None),
+    ] {
+        let mut survey = swarm(replicated(1, volume()), &[(1, 2, "running")]);
+        survey.own_volumes.push(v1::Volume {
+            name: "data".to_owned(),
+            storage: storage.into(),
+            ..Default::default()
+        });
+        assert_eq!(
+            plan(&survey).ok().map(|plan| plan.pins.len()),
+            pins,
+            "{storage:?}"
+        );
+    }
+}
+
+#[test]
+fn a_deployment_during_the_pull_is_noticed() {
+    let [before, moved, scaled] = [(1, 1), (1, 2), (2, 1)]
+        .map(|(replicas, host)| swarm(replicated(replicas, Value::Null), &[(1, host, "running")]));
+    let [before, moved, scaled] = [&before, &moved, &scaled]
+        .map(|survey| SwitchGroup::find(survey, "db", Protect).expect("a group"));
+    assert_eq!(moved.changed_since(&before), None);
+    assert_eq!(scaled.changed_since(&before).as_deref(), Some("db"));
+}
+
+#[test]
+fn a_job_with_a_task_that_waits_has_not_finished() {
+    let job = spec(json!({"ReplicatedJob": {}}), Value::Null);
+    let said = plan(&swarm(job, &[(1, 1, "failed"), (1, 1, "pending")])).expect_err("an obstacle");
+    assert!(said.contains("still running"), "{said}");
 }

@@ -1,27 +1,35 @@
 //! The plan of `muster import switch --undo`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use muster_types::{pin::digest_of, service::ServiceSpec, stack::owner, version::Revision};
+use muster_types::{
+    file::{FileKind, FileMount},
+    pin::digest_of,
+    placement::{Comparison, NodeField},
+    service::ServiceSpec,
+    stack::owner,
+    task::Slot,
+    version::Revision,
+};
 use serde_json::Value;
 
 use super::{
-    data::depends_on_hosts,
+    data::{depends_on_hosts, ties},
     service::{ImportedService, ServiceLink, unlabel_volumes},
 };
 use crate::{
     commands::{
         import::{
-            journal::{SavedService, SwarmActivity, SwitchJournal},
+            journal::{DataHosts, SavedService, SwitchJournal},
             survey::{SwarmSurvey, is_held},
         },
         volume::progress::is_active,
     },
-    object::Service,
+    object::{Service, node},
     spec::difference,
 };
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(in crate::commands::import) struct UndoPlan {
     /// What has changed since the switch. The undo reverts it, or leaves it behind.
     pub(in crate::commands::import) changes: Vec<String>,
@@ -29,6 +37,9 @@ pub(in crate::commands::import) struct UndoPlan {
     pub(in crate::commands::import) holds: Vec<String>,
     /// The specs for Swarm, by name.
     pub(in crate::commands::import) creations: BTreeMap<String, Value>,
+    pub(in crate::commands::import) hosts: DataHosts,
+    /// Secrets and configs that have other content than Swarm's.
+    pub(in crate::commands::import) changed_files: BTreeSet<(FileKind, String)>,
 }
 
 impl UndoPlan {
@@ -38,34 +49,45 @@ impl UndoPlan {
         journal: &SwitchJournal,
     ) -> Result<Self, String> {
         check(survey, journal)?;
-        let nodes = volume_nodes(survey, journal)?;
-        let mut plan = Self {
-            changes: Vec::new(),
-            holds: Vec::new(),
-            creations: BTreeMap::new(),
-        };
+        let pinned = volume_nodes(survey, journal)?;
+        let mut plan = Self::default();
         let convert = |saved: &SavedService| ImportedService::from_journal(survey, saved.clone());
         let services: Vec<_> = journal.services.iter().map(convert).collect();
+        let has_finished = has_finished(survey, journal);
         for service in &services {
             let (saved, name) = (&service.saved, service.saved.spec.name());
+            let mut lines = Vec::new();
             if let Some(own) = survey.active(name) {
                 plan.holds.push(own.id.clone());
-                let lines = changes(service, own).into_iter();
-                plan.changes
-                    .extend(lines.map(|line| format!("service {name}: {line}")));
+                lines = changes(service, own);
+                let files = changed_files(saved, own);
+                plan.changed_files
+                    .extend(files.map(|file| (file.kind, file.name.clone())));
+            } else if has_finished {
+                lines.push("it was removed".to_owned());
             }
-            if saved.is_complete() {
-                continue;
+            if !saved.is_complete() {
+                let hosts = match pinned.get(name) {
+                    _ if !depends_on_hosts(&service.spec) => BTreeSet::new(),
+                    Some(host) => [*host].into(),
+                    None => data_hosts(survey, journal, saved, &mut lines),
+                };
+                hosts
+                    .iter()
+                    .try_for_each(|host| check_constraints(survey, service, host))?;
+                // Swarm would start it on any node, without its data.
+                let ties = ties(&hosts, survey.nodes.keys().map(String::as_str));
+                let spec = saved
+                    .spec
+                    .constrained(ties.iter().map(ToString::to_string).collect());
+                plan.creations.insert(name.to_owned(), spec);
+                plan.hosts.insert(
+                    name.to_owned(),
+                    hosts.into_iter().map(str::to_owned).collect(),
+                );
             }
-            // Swarm would start it on any node, without its data.
-            let before = saved.activity.as_ref().and_then(SwarmActivity::only_host);
-            let before =
-                before.filter(|host| depends_on_hosts(&service.spec) && survey.is_ready(host));
-            let spec = match nodes.get(name).copied().or(before) {
-                Some(node) => saved.spec.tied_to(node),
-                None => Value::from(saved.spec.clone()),
-            };
-            plan.creations.insert(name.to_owned(), spec);
+            plan.changes
+                .extend(lines.iter().map(|line| format!("service {name}: {line}")));
         }
         if !plan.holds.is_empty() {
             let others = survey.own_services.values();
@@ -75,6 +97,102 @@ impl UndoPlan {
         }
         Ok(plan)
     }
+}
+
+/// Returns whether Muster has taken over, and no undo has begun. A journal of a released version does not say so, and
+/// counts as finished while Muster runs one of its services.
+pub(super) fn has_finished(survey: &SwarmSurvey, journal: &SwitchJournal) -> bool {
+    let is_open = |saved: &SavedService| {
+        let name = saved.spec.name();
+        survey.own_services.get(name).is_some_and(is_held)
+            || !saved.is_complete() && survey.service(name).is_some()
+    };
+    let is_active = |saved: &SavedService| survey.active(saved.spec.name()).is_some();
+    !journal.services.iter().any(is_open)
+        && journal
+            .is_finished
+            .unwrap_or_else(|| journal.services.iter().any(is_active))
+}
+
+/// Returns Swarm's nodes with the unpinned data of a service: where each slot has last run. Adds a line for each node
+/// whose data Swarm will not get.
+fn data_hosts<'a>(
+    survey: &'a SwarmSurvey,
+    journal: &'a SwitchJournal,
+    saved: &'a SavedService,
+    lines: &mut Vec<String>,
+) -> BTreeSet<&'a str> {
+    let name = saved.spec.name();
+    if let Some(noted) = journal
+        .undo_hosts
+        .get(name)
+        .filter(|_| survey.active(name).is_none())
+    {
+        return noted.iter().map(String::as_str).collect();
+    }
+    let mut tasks: Vec<_> = survey.own_tasks.iter().collect();
+    tasks.retain(|task| task.service_name == name && task.status.running_at.is_some());
+    tasks.sort_by_key(|task| task.created_at);
+    let last: BTreeMap<_, _> = tasks
+        .iter()
+        .filter_map(|task| Some((task.slot, task.node_id.as_deref()?)))
+        .collect();
+    // The tasks of a switch that has failed may have been restarted anywhere, on empty volumes.
+    let has_served = journal.is_finished != Some(false);
+    let before = saved.activity.iter().flat_map(|activity| &activity.hosts);
+    let before = before.filter(|(slot, host)| {
+        survey.is_ready(host) && !(has_served && last.contains_key(&Slot::Number(**slot)))
+    });
+    let mut hosts: BTreeSet<_> = before.map(|(_, host)| host.as_str()).collect();
+    for own in BTreeSet::from_iter(last.values()) {
+        match survey.node_of(own) {
+            Some(host) if has_served || hosts.contains(host) => _ = hosts.insert(host),
+            Some(_) | None => lines.push(format!(
+                "Swarm does not get its data on node {}",
+                node::name(&survey.own_nodes, own)
+            )),
+        }
+    }
+    if has_served && last.is_empty() && !hosts.is_empty() {
+        lines.push(
+            "no task shows the hosts of its data, so it returns to those before the switch"
+                .to_owned(),
+        );
+    }
+    hosts
+}
+
+/// Swarm has to start the service on the host with its data.
+fn check_constraints(
+    survey: &SwarmSurvey,
+    service: &ImportedService,
+    host: &str,
+) -> Result<(), String> {
+    let Some((node, own)) = survey.nodes.get(host) else {
+        return Ok(());
+    };
+    for constraint in &service.spec.task.placement.constraints {
+        let value = match &constraint.field {
+            NodeField::Id => own.as_ref().map(|own| &own.id),
+            NodeField::Hostname => Some(&node.description.hostname),
+            NodeField::Role => Some(&node.spec.role),
+            NodeField::Label(key) => node.spec.labels.get(key),
+            NodeField::Ip
+            | NodeField::PlatformOs
+            | NodeField::PlatformArch
+            | NodeField::EngineLabel(_) => continue,
+        };
+        let is_equal = value.is_some_and(|value| value.eq_ignore_ascii_case(&constraint.value));
+        if is_equal != (constraint.comparison == Comparison::Equal) {
+            return Err(format!(
+                "service {} has data on host {}, which does not meet {constraint} in Swarm; change \
+                 that node there, or move the data",
+                service.spec.name,
+                survey.hostname(host)
+            ));
+        }
+    }
+    Ok(())
 }
 
 fn check(survey: &SwarmSurvey, journal: &SwitchJournal) -> Result<(), String> {
@@ -122,10 +240,7 @@ fn volume_nodes<'a>(
         if volume.id.is_empty() || volume.node_id.is_empty() {
             continue;
         }
-        let node = survey.nodes.keys().find(|id| {
-            let own = survey.engine_sharer(id);
-            survey.is_ready(id) && own.is_some_and(|own| own.id == volume.node_id)
-        });
+        let node = survey.node_of(&volume.node_id);
         let is_copied = volume.operation.as_ref().is_some_and(is_active);
         let Some(node) = node.filter(|_| !is_copied) else {
             return Err(format!(
@@ -135,8 +250,15 @@ fn volume_nodes<'a>(
             ));
         };
         for user in users {
-            let other = nodes.insert(user.as_str(), node.as_str());
-            if other.is_some_and(|other| other != node.as_str()) {
+            let is_global = survey
+                .own_services
+                .get(user)
+                .is_some_and(|own| own.spec.mode.is_global());
+            if !is_global
+                && nodes
+                    .insert(user.as_str(), node)
+                    .is_some_and(|other| other != node)
+            {
                 return Err(format!(
                     "Swarm cannot place the tasks of {user} at volumes on several nodes; bring \
                      them to one with `muster volume move`"
@@ -177,16 +299,21 @@ fn changes(switched: &ImportedService, own: &Service) -> Vec<String> {
     {
         lines.push(format!("image {} has another digest", now.image));
     }
-    for file in &now.files {
-        let is_new = file.pin.is_some_and(|pin| match &saved.file_pins {
+    let files = changed_files(saved, own);
+    lines.extend(files.map(|file| format!("{} {} has new content", file.kind, file.name)));
+    lines
+}
+
+fn changed_files<'a>(
+    saved: &SavedService,
+    own: &'a Service,
+) -> impl Iterator<Item = &'a FileMount> {
+    own.spec.task.container.files.iter().filter(|file| {
+        file.pin.is_some_and(|pin| match &saved.file_pins {
             Some(pins) => !pins.contains(&pin),
             None => pin.revision != Revision::FIRST,
-        });
-        if is_new {
-            lines.push(format!("{} {} has new content", file.kind, file.name));
-        }
-    }
-    lines
+        })
+    })
 }
 
 /// Describes a service outside of the journal that is in one of its stacks or networks.

@@ -11,7 +11,10 @@ use muster_core::{
     state::{BackupSubject, State},
     volumes::{self, VolumeUsers, removal},
 };
-use muster_proto::v1::{self, volume::State as VolumeState};
+use muster_proto::v1::{
+    self,
+    volume::{State as VolumeState, Storage},
+};
 use muster_types::{
     host_storage::is_path,
     id::NodeId,
@@ -59,6 +62,18 @@ pub(super) fn volumes(state: &State, down: &BTreeSet<NodeId>, names: &[String]) 
         .into_iter()
         .filter_map(|name| listing.volume(name, users.get(name).unwrap_or(&nobody)))
         .collect()
+}
+
+/// Returns a node whose copy keeps the volume from being pinned, with the reason.
+pub(super) fn storage(state: &State, name: &str) -> Option<(NodeId, Storage)> {
+    let known = state.volumes();
+    let has_storage = || volumes::host_storage::of(state, name).is_some();
+    known.copies(name).find_map(|(node, copy)| match copy {
+        VolumeCopy::Remote if !has_storage() => Some((node, Storage::Shared)),
+        VolumeCopy::Shared if known.get(name).is_none() => Some((node, Storage::Shared)),
+        VolumeCopy::OnDevice if !has_storage() => Some((node, Storage::UnknownDevice)),
+        _ => None,
+    })
 }
 
 /// Adds what the nodes have measured.
@@ -131,6 +146,9 @@ impl Listing<'_> {
                         .iter()
                         .any(|service| volumes::is_of_a_slot(self.state, service, name))),
             copies,
+            storage: storage(self.state, name)
+                .map_or(Storage::Unspecified, |(_, storage)| storage)
+                .into(),
             backup: super::stores::status(
                 self.state,
                 &self.policies,
