@@ -10,5 +10,4 @@ pub mod forward;
 pub mod guard;
 pub(crate) mod logs;
 pub mod membership;
-pub(crate) mod notifier;
 pub mod raft;

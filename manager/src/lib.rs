@@ -23,6 +23,7 @@ pub mod leases;
 pub mod manager;
 pub mod membership;
 mod names;
+mod notifier;
 pub mod platform;
 pub mod raft;
 pub mod raft_group;

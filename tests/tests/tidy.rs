@@ -251,6 +251,7 @@ const MANAGER_LAYERS: &[&str] = &[
     "dispatcher",
     "leader",
     "handle",
+    "notifier",
     "api",
     "manager",
 ];

@@ -467,6 +467,6 @@ async fn loops_of(handle: Handle, stop: CancellationToken) {
     };
     tokio::join!(
         starter.run(stop.clone()),
-        crate::api::notifier::run(handle, stop)
+        crate::notifier::run(handle, stop)
     );
 }

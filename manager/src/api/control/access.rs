@@ -28,10 +28,10 @@ use super::{
     request::{Repetition, RequestContext},
 };
 use crate::{
-    api::{audit::UNKNOWN_CALLER, authorization::CallerName, forward::PassedOn, notifier},
+    api::{audit::UNKNOWN_CALLER, authorization::CallerName, forward::PassedOn},
     ca,
     handle::Handle,
-    status,
+    notifier, status,
 };
 
 /// Maximum number of stacks of one token.

@@ -131,7 +131,7 @@ async fn deliver(handle: Handle, name: String, webhook: Webhook, due: Notificati
     }
 }
 
-pub(super) fn url(handle: &Handle, webhook: &Webhook) -> Result<reqwest::Url, String> {
+pub(crate) fn url(handle: &Handle, webhook: &Webhook) -> Result<reqwest::Url, String> {
     let name = &webhook.url_secret;
     let content = handle.replica.read(|state| {
         let file = state.file_named(FileKind::Secret, name)?;
@@ -160,7 +160,7 @@ pub(super) fn url(handle: &Handle, webhook: &Webhook) -> Result<reqwest::Url, St
 }
 
 /// Posts a test message if nothing is due.
-pub(super) async fn post(
+pub(crate) async fn post(
     handle: &Handle,
     webhook: &Webhook,
     due: &Notification,
