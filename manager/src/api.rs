@@ -1,13 +1,13 @@
 //! The RPCs: who may call them, how calls reach the leader, and what they do. Only the agents'
 //! sessions are elsewhere, in [`crate::dispatcher`].
 
+pub mod access_check;
 pub mod audit;
 pub mod authorization;
 pub mod containers;
 pub mod control;
 pub mod events;
 pub mod forward;
-pub mod guard;
 pub(crate) mod logs;
 pub mod membership;
 pub mod raft;

@@ -1,7 +1,7 @@
 //! The table of rights: each RPC for users, with the least role that may call it.
 //!
 //! Managers enforce it. Docker's API maps its routes to these RPCs, and the dashboard offers the buttons that it
-//! allows. The limits within a call, such as a token's stacks, are in `manager/src/api/guard`.
+//! allows. The limits within a call, such as a token's stacks, are in `manager/src/api/access_check`.
 
 use muster_types::access::AccessRole::{self, Admin, Deployer, Operator, Viewer};
 

@@ -248,7 +248,7 @@ fn admit(audience: Audience, caller: Caller) -> Result<(), AccessDenied> {
             Host | Users => Ok(()),
             Nodes | Managers | Newcomers | Renewers => Err(AccessDenied::NodesOnly),
         },
-        // The guard checks its role and its stacks.
+        // The access check examines its role and its stacks.
         Caller::Token(_) => match audience {
             Users => Ok(()),
             Host => Err(AccessDenied::NotByToken),

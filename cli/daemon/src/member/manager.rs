@@ -91,26 +91,31 @@ pub(super) fn services(manager: &muster_manager::Handle, keeper: &IdentityKeeper
     let connect: Arc<dyn Connect> = Arc::new(TlsDialer::new(keeper.clone()));
     let auditor = manager.auditor(Arc::clone(&connect));
     let (images, blobs) = manager.images(Arc::clone(&connect)).servers();
-    let routes =
-        Routes::new(manager.forward(Arc::clone(&connect), auditor.guard(manager.control())))
-            .add_service(manager.forward(Arc::clone(&connect), manager.membership()))
-            .add_service(manager.forward(Arc::clone(&connect), auditor.guard(manager.volumes())))
-            .add_service(manager.forward(Arc::clone(&connect), auditor.guard(manager.stacks())))
-            .add_service(manager.forward(Arc::clone(&connect), auditor.guard(manager.routes())))
-            .add_service(auditor.guard(manager.containers(Arc::clone(&connect))))
-            .add_service(auditor.guard(manager.volume_data(Arc::clone(&connect))))
-            .add_service(manager.forward(Arc::clone(&connect), auditor.guard(manager.access())))
-            .add_service(manager.forward(
-                Arc::clone(&connect),
-                auditor.guard(manager.overview(Arc::clone(&connect))),
-            ))
-            .add_service(auditor.guard(auditor.server()))
-            .add_service(auditor.guard(manager.events(Arc::clone(&connect))))
-            .add_service(manager.forward(Arc::clone(&connect), auditor.guard(manager.jobs())))
-            .add_service(manager.forward(connect, auditor.guard(images)))
-            .add_service(auditor.guard(blobs))
-            .add_service(manager.dispatcher())
-            .add_service(manager.raft());
+    let routes = Routes::new(manager.forward(
+        Arc::clone(&connect),
+        auditor.check_access(manager.control()),
+    ))
+    .add_service(manager.forward(Arc::clone(&connect), manager.membership()))
+    .add_service(manager.forward(
+        Arc::clone(&connect),
+        auditor.check_access(manager.volumes()),
+    ))
+    .add_service(manager.forward(Arc::clone(&connect), auditor.check_access(manager.stacks())))
+    .add_service(manager.forward(Arc::clone(&connect), auditor.check_access(manager.routes())))
+    .add_service(auditor.check_access(manager.containers(Arc::clone(&connect))))
+    .add_service(auditor.check_access(manager.volume_data(Arc::clone(&connect))))
+    .add_service(manager.forward(Arc::clone(&connect), auditor.check_access(manager.access())))
+    .add_service(manager.forward(
+        Arc::clone(&connect),
+        auditor.check_access(manager.overview(Arc::clone(&connect))),
+    ))
+    .add_service(auditor.check_access(auditor.server()))
+    .add_service(auditor.check_access(manager.events(Arc::clone(&connect))))
+    .add_service(manager.forward(Arc::clone(&connect), auditor.check_access(manager.jobs())))
+    .add_service(manager.forward(connect, auditor.check_access(images)))
+    .add_service(auditor.check_access(blobs))
+    .add_service(manager.dispatcher())
+    .add_service(manager.raft());
     BoxCloneSyncService::new(routes.prepare())
 }
 

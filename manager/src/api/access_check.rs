@@ -41,20 +41,20 @@ use crate::{handle::access::valid_token, replica::current_call, status};
 type BoxedService = BoxCloneSyncService<http::Request<Body>, http::Response<Body>, Infallible>;
 
 #[derive(Clone, Debug)]
-pub struct Guarded<S> {
+pub struct AccessChecked<S> {
     auditor: Arc<Auditor>,
     inner: S,
 }
 
-impl<S: NamedService> NamedService for Guarded<S> {
+impl<S: NamedService> NamedService for AccessChecked<S> {
     const NAME: &'static str = S::NAME;
 }
 
-impl<S: PassedOn> PassedOn for Guarded<S> {
+impl<S: PassedOn> PassedOn for AccessChecked<S> {
     const REQUEST_BYTES_MAX: usize = S::REQUEST_BYTES_MAX;
 }
 
-impl<S> Service<http::Request<Body>> for Guarded<S>
+impl<S> Service<http::Request<Body>> for AccessChecked<S>
 where
     S: Service<http::Request<Body>, Response = http::Response<Body>, Error = Infallible>
         + Clone
@@ -88,8 +88,8 @@ where
 }
 
 impl Auditor {
-    pub fn guard<S>(self: &Arc<Self>, inner: S) -> Guarded<S> {
-        Guarded {
+    pub fn check_access<S>(self: &Arc<Self>, inner: S) -> AccessChecked<S> {
+        AccessChecked {
             auditor: Arc::clone(self),
             inner,
         }
