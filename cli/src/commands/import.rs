@@ -114,7 +114,7 @@ pub async fn run(
         engine: SwarmEngine::open(&flags.docker_socket).await?,
         daemon: context.connect().await?,
     };
-    managers::check_settings(&clusters.daemon, SettingsLevel::Delivery).await?;
+    managers::check_settings(&clusters.daemon, SettingsLevel::Privileges).await?;
     match &command {
         Command::Swarm(_) => copy::run(&clusters, flags, standalone, context.out).await,
         Command::Switch {

@@ -21,7 +21,7 @@ pub async fn check(daemon: &Daemon, spec: &ServiceSpec) -> Result<(), Error> {
 #[must_use]
 pub fn level(spec: &ServiceSpec) -> SettingsLevel {
     Some(spec.settings())
-        .filter(|level| *level >= SettingsLevel::Delivery)
+        .filter(|level| *level >= SettingsLevel::Privileges)
         .unwrap_or_else(|| spec.task.settings())
 }
 

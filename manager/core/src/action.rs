@@ -20,7 +20,7 @@ use muster_types::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::command::{APPLICATIONS, FIRST_RELEASE, KEPT_CONTAINERS, NETWORKS};
+use crate::command::{FIRST_RELEASE, JOBS, KEPT_CONTAINERS, NETWORKS};
 
 /// Addresses that a task gets in one network.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -174,7 +174,7 @@ impl Action {
             Action::CreateTask { grants, .. } | Action::AssignTask { grants, .. }
                 if grants.iter().any(|grant| grant.makes_room) =>
             {
-                APPLICATIONS
+                JOBS
             }
             Action::CreateTask { grants, .. } | Action::AssignTask { grants, .. }
                 if !grants.is_empty() =>

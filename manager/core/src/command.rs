@@ -1,13 +1,13 @@
 //! Contents of the Raft log. A command is self-contained: the leader has stamped its time and ids.
 
 mod access;
-mod applications;
-mod compatibility;
-mod delivery;
+mod container_options;
 mod docker_api;
 mod formats;
 mod operations;
+mod platforms;
 mod routing;
+mod runs;
 mod services;
 mod stacks;
 mod volumes;
@@ -31,15 +31,15 @@ use muster_types::{
 use serde::{Deserialize, Serialize};
 
 pub use self::formats::{
-    ACCESS, APPLICATIONS, COMPATIBILITY, DELIVERY, DEPARTURES, DOCKER_API, FILES, FIRST_RELEASE,
-    HEALTH_TIMING, KEPT_CONTAINERS, LAST_SEEN, LOG_FORMAT, NETWORKS, OPERATIONS, PROVENANCE,
-    ROUTES, STACKS, SWARMS_MEANINGS, VOLUMES,
+    ACCESS, DEPARTURES, DOCKER_API, FILES, FIRST_RELEASE, HEALTH_TIMING, JOBS, KEPT_CONTAINERS,
+    LAST_SEEN, LOG_FORMAT, NETWORKS, OPERATIONS, PLATFORMS, PROVENANCE, ROUTES, RUNS, STACKS,
+    SWARMS_MEANINGS, VOLUMES,
 };
 pub use self::{
     access::AccessCommand,
-    delivery::{ImageCommand, RunCommand},
     operations::OperationCommand,
     routing::RoutingCommand,
+    runs::{ImageCommand, RunCommand},
     stacks::{BeginDeployment, ReleasePart, ReleaseSource, Schedule, StackCommand, StepEvent},
     volumes::VolumeCommand,
 };
@@ -342,7 +342,7 @@ impl Command {
     #[must_use]
     pub fn format(&self) -> u16 {
         match self {
-            Command::AdoptFormat(format) => COMPATIBILITY.max(*format),
+            Command::AdoptFormat(format) => PLATFORMS.max(*format),
             Command::Volumes(command) => command.format(),
             Command::Run { command, .. } if matches!(**command, RunCommand::Stop { .. }) => {
                 PROVENANCE
@@ -362,20 +362,20 @@ impl Command {
             Command::Images(command) if matches!(&**command, ImageCommand::Push(image) if image.copy_of.is_some()) => {
                 PROVENANCE
             }
-            Command::Images(_) | Command::Run { .. } => DELIVERY,
-            command if delivery::are_in(command) => DELIVERY,
+            Command::Images(_) | Command::Run { .. } => RUNS,
+            command if runs::are_in(command) => RUNS,
             Command::Access(_) => ACCESS,
             Command::Routing(_) => ROUTES,
             command if services::any(command, ServiceSpec::uses_routing) => ROUTES,
             Command::Stack(_) => STACKS,
-            command if compatibility::are_in(command) => COMPATIBILITY,
+            command if platforms::are_in(command) => PLATFORMS,
             command if docker_api::are_in(command) => DOCKER_API,
             Command::NoteExec { .. } | Command::SetUnlockKey(_) => DOCKER_API,
-            command if applications::are_in(command) => APPLICATIONS,
+            command if container_options::are_in(command) => JOBS,
             Command::AttachContainer { .. }
             | Command::DetachContainer { .. }
             | Command::StoreCredentials { .. }
-            | Command::RemoveCredentials { .. } => APPLICATIONS,
+            | Command::RemoveCredentials { .. } => JOBS,
             Command::CreateFile { .. }
             | Command::UpdateFile { .. }
             | Command::RemoveFile { .. } => FILES,
@@ -531,7 +531,7 @@ mod tests {
             let mut spec = ServiceSpec::new("import", "app:1");
             spec.mode = mode;
             let (id, spec) = (ServiceId::from_bits(1), Box::new(spec));
-            assert_eq!(Command::CreateService { id, spec }.format(), APPLICATIONS);
+            assert_eq!(Command::CreateService { id, spec }.format(), JOBS);
         }
     }
 

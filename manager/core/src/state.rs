@@ -58,8 +58,7 @@ use self::{
     task_table::TaskTable,
 };
 use crate::command::{
-    APPLICATIONS, COMPATIBILITY, CommandOutcome, FILES, LAST_SEEN, LOG_FORMAT, LogPosition,
-    NETWORKS,
+    CommandOutcome, FILES, JOBS, LAST_SEEN, LOG_FORMAT, LogPosition, NETWORKS, PLATFORMS,
 };
 
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -196,16 +195,16 @@ impl State {
         self.newest_entry >= FILES
     }
 
-    /// Returns whether somebody has used a feature that came with [`APPLICATIONS`].
+    /// Returns whether somebody has used a feature that came with [`JOBS`].
     #[must_use]
-    pub fn uses_applications(&self) -> bool {
-        self.newest_entry >= APPLICATIONS
+    pub fn uses_jobs(&self) -> bool {
+        self.newest_entry >= JOBS
     }
 
-    /// Returns whether somebody has used a feature that came with [`COMPATIBILITY`].
+    /// Returns whether somebody has used a feature that came with [`PLATFORMS`].
     #[must_use]
-    pub fn uses_compatibility(&self) -> bool {
-        self.newest_entry >= COMPATIBILITY
+    pub fn uses_platforms(&self) -> bool {
+        self.newest_entry >= PLATFORMS
     }
 
     /// Returns whether the cluster pins volumes.
@@ -231,8 +230,8 @@ impl State {
     }
 
     #[must_use]
-    pub fn uses_delivery(&self) -> bool {
-        self.newest_entry >= crate::command::DELIVERY
+    pub fn uses_runs(&self) -> bool {
+        self.newest_entry >= crate::command::RUNS
     }
 
     #[must_use]

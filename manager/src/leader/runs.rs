@@ -42,7 +42,7 @@ impl RunStarter {
                 if std::mem::replace(&mut term, self.replica.leading()) != term {
                     self.clients.locked().clear();
                 }
-                let delay = if term.is_some() && self.replica.read(State::uses_delivery) {
+                let delay = if term.is_some() && self.replica.read(State::uses_runs) {
                     self.pass().await
                 } else {
                     INTERVAL_MAX

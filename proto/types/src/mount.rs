@@ -199,7 +199,7 @@ impl Mount {
         matches!(&self.source, MountSource::Tmpfs { options, .. } if !options.is_empty())
     }
 
-    /// Returns whether agents and managers without [`crate::task::SettingsLevel::Applications`] would
+    /// Returns whether agents and managers without [`crate::task::SettingsLevel::ContainerOptions`] would
     /// misread the mount.
     #[must_use]
     pub fn is_newer(&self) -> bool {

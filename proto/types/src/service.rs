@@ -146,9 +146,9 @@ impl ServiceSpec {
             credentials: _,
         } = self;
         let of_mode = if *runs != RunSettings::default() || *role != ServiceRole::Ordinary {
-            SettingsLevel::Delivery
+            SettingsLevel::Privileges
         } else if mode.is_job() {
-            SettingsLevel::Applications
+            SettingsLevel::ContainerOptions
         } else {
             SettingsLevel::First
         };

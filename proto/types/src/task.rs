@@ -32,25 +32,28 @@ pub enum SettingsLevel {
     #[default]
     First,
     /// Settings that applications from Compose files need.
-    Applications,
+    #[serde(rename = "Applications")]
+    ContainerOptions,
     /// The choice of no-new-privileges, an empty entrypoint, options of a tmpfs, and conditions in
     /// placeholders.
-    Compatibility,
+    #[serde(rename = "Compatibility")]
+    SecurityOptions,
     /// Devices and privileges, images of the cluster, schedules and single runs.
-    Delivery,
+    #[serde(rename = "Delivery")]
+    Privileges,
 }
 
 impl SettingsLevel {
-    pub const NEWEST: SettingsLevel = SettingsLevel::Delivery;
+    pub const NEWEST: SettingsLevel = SettingsLevel::Privileges;
 
     /// Returns the number of the generation on the wire.
     #[must_use]
     pub fn number(self) -> u32 {
         match self {
             SettingsLevel::First => 0,
-            SettingsLevel::Applications => 1,
-            SettingsLevel::Compatibility => 2,
-            SettingsLevel::Delivery => 3,
+            SettingsLevel::ContainerOptions => 1,
+            SettingsLevel::SecurityOptions => 2,
+            SettingsLevel::Privileges => 3,
         }
     }
 
@@ -59,9 +62,9 @@ impl SettingsLevel {
     pub fn known(number: u32) -> Self {
         match number {
             0 => SettingsLevel::First,
-            1 => SettingsLevel::Applications,
-            2 => SettingsLevel::Compatibility,
-            _ => SettingsLevel::Delivery,
+            1 => SettingsLevel::ContainerOptions,
+            2 => SettingsLevel::SecurityOptions,
+            _ => SettingsLevel::Privileges,
         }
     }
 
@@ -160,20 +163,20 @@ impl TaskSpec {
                 .first()
                 .is_some_and(|path| path == crate::runs::IDLE_PATH)
         {
-            return SettingsLevel::Delivery;
+            return SettingsLevel::Privileges;
         }
         if no_new_privileges.is_some()
             || container.clears_entrypoint()
             || mounts.iter().any(Mount::has_tmpfs_options)
             || placeholder::has_any_logic(container)
         {
-            return SettingsLevel::Compatibility;
+            return SettingsLevel::SecurityOptions;
         }
         if !options.is_default()
             || mounts.iter().any(Mount::is_newer)
             || files.iter().any(|file| file.has_placeholders)
         {
-            return SettingsLevel::Applications;
+            return SettingsLevel::ContainerOptions;
         }
         SettingsLevel::First
     }

@@ -377,7 +377,7 @@ async fn for_leader(
         })
             .into()
     });
-    let has_new_settings = spec.settings() >= SettingsLevel::Compatibility;
+    let has_new_settings = spec.settings() >= SettingsLevel::SecurityOptions;
     if credentials.is_none() && !has_new_settings {
         return Ok(None);
     }
@@ -386,7 +386,7 @@ async fn for_leader(
         .get_cluster(v1::GetClusterRequest {})
         .await?
         .into_inner();
-    if SettingsLevel::known(cluster.settings) >= SettingsLevel::Compatibility {
+    if SettingsLevel::known(cluster.settings) >= SettingsLevel::SecurityOptions {
         return Ok(credentials);
     }
     if has_new_settings {

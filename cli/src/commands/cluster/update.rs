@@ -163,7 +163,7 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
         }
         if let Some(change) = &access {
             if change.privileges.is_some() {
-                managers::check_settings(&daemon, SettingsLevel::Delivery).await?;
+                managers::check_settings(&daemon, SettingsLevel::Privileges).await?;
             }
             daemon
                 .access()
@@ -174,10 +174,10 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
             return Ok(before.id);
         }
         if args.default_no_new_privileges == Some(false) {
-            managers::check_settings(&daemon, SettingsLevel::Compatibility).await?;
+            managers::check_settings(&daemon, SettingsLevel::SecurityOptions).await?;
         }
         if !spec.required.is_empty() {
-            managers::check_settings(&daemon, SettingsLevel::Applications).await?;
+            managers::check_settings(&daemon, SettingsLevel::ContainerOptions).await?;
         }
         let request = v1::UpdateClusterRequest {
             version: before.version,

@@ -58,7 +58,7 @@ pub async fn run(kind: FileKind, args: Args, context: &mut Context<'_>) -> Resul
     }
     let daemon = context.connect().await?;
     if spec.has_placeholders {
-        managers::check_settings(&daemon, SettingsLevel::Applications).await?;
+        managers::check_settings(&daemon, SettingsLevel::ContainerOptions).await?;
     }
     let request = v1::CreateFileRequest {
         spec: Some((&spec).into()),

@@ -94,7 +94,7 @@ impl AuthFlag {
         if !self.with_registry_auth {
             return Ok(credentials);
         }
-        let is_leader_older = daemon.cluster().await?.settings < SettingsLevel::Compatibility;
+        let is_leader_older = daemon.cluster().await?.settings < SettingsLevel::SecurityOptions;
         let config = DockerConfig::read(context.environment)?;
         if let Some(warning) = config.warning() {
             context.out.warn(&[warning]);

@@ -107,7 +107,7 @@ fn check_names(
         };
         let is_taken = |alias: &&String| {
             let mut names =
-                addresses::reserved_names(&service.spec, attachment, state.uses_compatibility());
+                addresses::reserved_names(&service.spec, attachment, state.uses_platforms());
             names.any(|known| known.eq_ignore_ascii_case(alias))
         };
         if let Some(alias) = container.aliases.iter().find(is_taken) {

@@ -24,18 +24,18 @@ pub const NETWORKS: u16 = 5;
 /// Secrets and configs, services that use them, and nodes that can have such tasks.
 pub const FILES: u16 = 6;
 /// Jobs and registry credentials. Settings of tasks that are newer than
-/// [`muster_types::task::Settings::First`], and nodes that know them. Placeholders in secrets and configs.
+/// [`muster_types::task::SettingsLevel::First`], and nodes that know them. Placeholders in secrets and configs.
 /// Practices that the cluster requires of services. Containers in networks that were started without
 /// Muster, and addresses that idle nodes give up in a full network.
-pub const APPLICATIONS: u16 = 7;
+pub const JOBS: u16 = 7;
 /// Specs with what a client of Docker's API wrote. Processes that users start in containers. The
 /// key that unlocks managers.
 pub const DOCKER_API: u16 = 8;
 
-/// Settings of tasks of [`muster_types::task::Settings::Compatibility`], and nodes that know them. Registry
+/// Settings of tasks of [`muster_types::task::SettingsLevel::SecurityOptions`], and nodes that know them. Registry
 /// credentials and platforms of services. Clusters that allow new privileges. From the first such entry on,
 /// the short names of stacks' services reserve nothing in a network.
-pub const COMPATIBILITY: u16 = 9;
+pub const PLATFORMS: u16 = 9;
 
 /// Pinned volumes, and the volumes that nodes have. From the first such entry on, placements bind volumes.
 pub const VOLUMES: u16 = 10;
@@ -53,7 +53,7 @@ pub const ACCESS: u16 = 14;
 
 /// Images of the cluster, schedules, single runs, devices and privileges, and services that wait for their switch from
 /// Swarm. Plans refer to these only after a command of this format.
-pub const DELIVERY: u16 = 15;
+pub const RUNS: u16 = 15;
 
 /// Superseded copies of volumes, read-only and inherited stores, the reasons of backups, and moves
 /// that return. From the first such entry on, a later generation that appears after a restore can

@@ -103,7 +103,7 @@ pub(crate) fn virtual_addresses(
             .network_named(name)
             .ok_or_else(|| Rejection::NoNetworkNamed(name.clone()))?;
         check_size(network, spec)?;
-        check_names(state, id, spec, attachment, state.uses_compatibility())?;
+        check_names(state, id, spec, attachment, state.uses_platforms())?;
         let has = state.service(id).into_iter();
         let kept = has
             .flat_map(|service| &service.virtual_addresses)
@@ -176,7 +176,7 @@ pub fn needs_shared_names(state: &State, id: ServiceId, spec: &ServiceSpec) -> b
         attachments
             .all(|attachment| check_names(state, id, spec, attachment, shares_short_names).is_ok())
     };
-    !state.uses_compatibility() && !passes(false) && passes(true)
+    !state.uses_platforms() && !passes(false) && passes(true)
 }
 
 /// Rejects a name that already stands for another service in the network, or is the alias of a

@@ -36,7 +36,7 @@ use serde::{Deserialize, Serialize};
 pub use self::error::SnapshotError;
 use self::rows::TableRows;
 use super::{State, requests, stacks::Stacks};
-use crate::command::{APPLICATIONS, DOCKER_API, FILES, LogPosition, NETWORKS, OPERATIONS, STACKS};
+use crate::command::{DOCKER_API, FILES, JOBS, LogPosition, NETWORKS, OPERATIONS, STACKS};
 
 /// Newest snapshot format. It is raised when managers of the previous release could not read a
 /// snapshot, and only together with the log format: a leader sends its snapshots to such managers
@@ -50,11 +50,11 @@ const BEFORE_NETWORKS: u16 = 3;
 /// Format of the versions without secrets and configs.
 const BEFORE_FILES: u16 = 4;
 /// Format of the versions with secrets, but without jobs and registry logins.
-const BEFORE_APPLICATIONS: u16 = 5;
+const BEFORE_JOBS: u16 = 5;
 /// Format of the versions without Docker's API.
 const BEFORE_DOCKER_API: u16 = 6;
 /// Format of the versions in which every container has no-new-privileges.
-const BEFORE_COMPATIBILITY: u16 = 7;
+const BEFORE_PLATFORMS: u16 = 7;
 
 /// Format of the versions that pin no volumes.
 const BEFORE_VOLUMES: u16 = 8;
@@ -66,7 +66,7 @@ const BEFORE_OPERATIONS: u16 = 10;
 const BEFORE_ROUTES: u16 = 11;
 /// Format of the versions without access tokens.
 const BEFORE_ACCESS: u16 = 12;
-const BEFORE_DELIVERY: u16 = 13;
+const BEFORE_RUNS: u16 = 13;
 const BEFORE_PROVENANCE: u16 = 14;
 
 /// Returns the lowest format that can represent the state. Going back to the previous release thus
@@ -74,10 +74,10 @@ const BEFORE_PROVENANCE: u16 = 14;
 fn format(state: &State) -> u16 {
     if state.uses_provenance() {
         SNAPSHOT_FORMAT
-    } else if state.uses_delivery() {
+    } else if state.uses_runs() {
         BEFORE_PROVENANCE
     } else if state.newest_entry >= crate::command::ACCESS {
-        BEFORE_DELIVERY
+        BEFORE_RUNS
     } else if state.uses_routes() {
         BEFORE_ACCESS
     } else if state.newest_entry >= OPERATIONS {
@@ -86,14 +86,14 @@ fn format(state: &State) -> u16 {
         BEFORE_OPERATIONS
     } else if state.uses_volumes() {
         BEFORE_STACKS
-    } else if state.uses_compatibility() {
+    } else if state.uses_platforms() {
         BEFORE_VOLUMES
     } else if state.newest_entry >= DOCKER_API {
-        BEFORE_COMPATIBILITY
-    } else if state.newest_entry >= APPLICATIONS {
+        BEFORE_PLATFORMS
+    } else if state.newest_entry >= JOBS {
         BEFORE_DOCKER_API
     } else if state.newest_entry >= FILES {
-        BEFORE_APPLICATIONS
+        BEFORE_JOBS
     } else if state.newest_entry >= NETWORKS {
         BEFORE_FILES
     } else if state.is_beyond_first_release() {
@@ -535,12 +535,12 @@ mod tests {
         state.newest_entry = NETWORKS;
         assert_eq!(Snapshot::of(&state).format, BEFORE_FILES);
         state.newest_entry = FILES;
-        assert_eq!(Snapshot::of(&state).format, BEFORE_APPLICATIONS);
-        state.newest_entry = APPLICATIONS;
+        assert_eq!(Snapshot::of(&state).format, BEFORE_JOBS);
+        state.newest_entry = JOBS;
         assert_eq!(Snapshot::of(&state).format, BEFORE_DOCKER_API);
         state.newest_entry = DOCKER_API;
         assert_eq!(Snapshot::of(&state).format, 7);
-        state.newest_entry = crate::state::COMPATIBILITY;
+        state.newest_entry = crate::state::PLATFORMS;
         assert_eq!(Snapshot::of(&state).format, 8);
         state.newest_entry = crate::state::VOLUMES;
         assert_eq!(Snapshot::of(&state).format, 9);
@@ -550,7 +550,7 @@ mod tests {
         assert_eq!(Snapshot::of(&state).format, 11);
         state.newest_entry = crate::state::ROUTES;
         assert_eq!(Snapshot::of(&state).format, 12);
-        state.newest_entry = crate::command::DELIVERY;
+        state.newest_entry = crate::command::RUNS;
         assert_eq!(Snapshot::of(&state).format, 14);
         state.newest_entry = crate::command::LOG_FORMAT;
         assert_eq!(Snapshot::of(&state).format, SNAPSHOT_FORMAT);

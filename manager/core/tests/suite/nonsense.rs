@@ -3,8 +3,8 @@
 //! must cope with every resulting state.
 
 mod access;
-mod delivery;
 mod routing;
+mod runs;
 mod stacks;
 mod volumes;
 
@@ -559,7 +559,7 @@ pub(crate) fn command() -> impl Strategy<Value = Command> {
         3 => volumes::command().prop_map(Command::Volumes),
         2 => routing::command().prop_map(Command::from),
         2 => access::command().prop_map(Command::from),
-        2 => (id().prop_map(ServiceId::from_bits), 0..9_u8, at()).prop_map(delivery::command),
+        2 => (id().prop_map(ServiceId::from_bits), 0..9_u8, at()).prop_map(runs::command),
         1 => id().prop_map(|task| Command::NoteExec { task: TaskId::from_bits(task), program: "sh".to_owned() }),
         4 => prop::collection::vec(report(), 0..6).prop_map(|reports| Command::ReportTasks { reports }),
         2 => prop::collection::vec((id(), index(), id()), 0..4).prop_map(|moves| Command::MoveTasks {

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use muster_core::{command::COMPATIBILITY, state::State};
+use muster_core::{command::PLATFORMS, state::State};
 use muster_proto::v1;
 use muster_types::{
     endpoint::{PortConfig, PublishMode},
@@ -166,7 +166,7 @@ pub(super) fn keep_useful_platforms(state: &State, spec: &mut ServiceSpec) {
             .iter()
             .any(|one| one.runs_on(&node.os, &node.arch))
     });
-    if !(state.uses_compatibility() || excludes_any && state.log_format() >= COMPATIBILITY) {
+    if !(state.uses_platforms() || excludes_any && state.log_format() >= PLATFORMS) {
         platforms.clear();
     }
 }

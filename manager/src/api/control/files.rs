@@ -53,7 +53,7 @@ impl Control {
         if spec.has_placeholders
             && content.is_some_and(|content| content::has_logic(&content.bytes))
         {
-            self.adopt_compatibility().await?;
+            self.adopt_platforms().await?;
         }
         Ok(())
     }

@@ -218,7 +218,7 @@ impl ClusterImages for ImageService {
             self.control.handle.state().await?,
             self.control.handle.leases.down_now(),
         );
-        if state.log_format() < muster_core::command::DELIVERY {
+        if state.log_format() < muster_core::command::RUNS {
             return Err(Status::unimplemented(
                 "a manager keeps no images; upgrade all managers",
             ));

@@ -25,8 +25,8 @@ const OF_FIRST_SETTINGS: &[&str] = &[
     "mode",
     "networks",
 ];
-/// Fields that came with [`SettingsLevel::Compatibility`]. `options` is that of a tmpfs.
-const OF_COMPATIBILITY: [(&str, &str); 2] =
+/// Fields that came with [`SettingsLevel::SecurityOptions`]. `options` is that of a tmpfs.
+const OF_SECURITY_OPTIONS: [(&str, &str); 2] =
     [("container", "no_new_privileges"), ("Tmpfs", "options")];
 
 /// Field with keys that users choose.
@@ -38,7 +38,7 @@ pub(super) enum KnownFields {
     Everything,
     /// All but privileges.
     Compatibility,
-    /// All but [`OF_COMPATIBILITY`].
+    /// All but [`OF_SECURITY_OPTIONS`].
     Applications,
     These(&'static [&'static str]),
 }
@@ -49,9 +49,9 @@ impl KnownFields {
     /// has no effect.
     pub(super) fn of(settings: u32, names_files: bool) -> Self {
         match (SettingsLevel::known(settings), names_files) {
-            (SettingsLevel::Delivery, _) => KnownFields::Everything,
-            (SettingsLevel::Compatibility, _) => KnownFields::Compatibility,
-            (SettingsLevel::Applications, _) => KnownFields::Applications,
+            (SettingsLevel::Privileges, _) => KnownFields::Everything,
+            (SettingsLevel::SecurityOptions, _) => KnownFields::Compatibility,
+            (SettingsLevel::ContainerOptions, _) => KnownFields::Applications,
             (SettingsLevel::First, true) => KnownFields::These(OF_FIRST_SETTINGS),
             (SettingsLevel::First, false) => KnownFields::These(&[]),
         }
@@ -60,7 +60,7 @@ impl KnownFields {
     fn has(self, parent: &str, field: &str) -> bool {
         match self {
             KnownFields::Everything | KnownFields::Compatibility => true,
-            KnownFields::Applications => !OF_COMPATIBILITY.contains(&(parent, field)),
+            KnownFields::Applications => !OF_SECURITY_OPTIONS.contains(&(parent, field)),
             KnownFields::These(fields) => fields.contains(&field),
         }
     }

@@ -2,7 +2,7 @@
 //! Its commands then go to a [`Simulation`] in place of the log.
 
 use muster_core::{
-    command::{COMPATIBILITY, Command, VOLUMES, VolumeCommand},
+    command::{Command, PLATFORMS, VOLUMES, VolumeCommand},
     plan,
     preview::Simulation,
     rejection::Rejection,
@@ -170,8 +170,8 @@ fn prerequisites(state: &State, command: &Command) -> Vec<Command> {
     }) {
         commands.push(Command::AdoptFormat(format));
     }
-    if !state.uses_compatibility() && plan::needs_shared_names(state, *id, spec) {
-        commands.push(Command::AdoptFormat(COMPATIBILITY));
+    if !state.uses_platforms() && plan::needs_shared_names(state, *id, spec) {
+        commands.push(Command::AdoptFormat(PLATFORMS));
     }
     commands
 }

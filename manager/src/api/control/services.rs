@@ -7,7 +7,7 @@ mod settings;
 use muster_core::{
     apply,
     change::Change,
-    command::{COMPATIBILITY, Command, RolloutControl},
+    command::{Command, PLATFORMS, RolloutControl},
     plan,
     rejection::Rejection,
     state::State,
@@ -75,7 +75,7 @@ impl Control {
             Repetition::Done(version) => Ok(updated(version, Vec::new())),
             Repetition::New(change) => {
                 self.check_first(&change.command)?;
-                if change.command.format() >= muster_core::command::DELIVERY {
+                if change.command.format() >= muster_core::command::RUNS {
                     self.prepare_format(&change.command).await?;
                 }
                 // The logs of `before_update` are kept from this format on.
@@ -277,16 +277,16 @@ impl Control {
             plan::needs_shared_names(state, id, &admitted.spec)
         });
         if needs_shared_names && !is_dry_run {
-            self.adopt_compatibility().await?;
+            self.adopt_platforms().await?;
         }
         Ok(admitted)
     }
 
-    /// Begins the use of the log format [`COMPATIBILITY`]. Fails while a manager does not read it.
-    pub(super) async fn adopt_compatibility(&self) -> Result<(), Status> {
+    /// Begins the use of the log format [`PLATFORMS`]. Fails while a manager does not read it.
+    pub(super) async fn adopt_platforms(&self) -> Result<(), Status> {
         let replica = &self.handle.replica;
-        if !replica.read(State::uses_compatibility) {
-            let adopted = replica.propose(Command::AdoptFormat(COMPATIBILITY)).await;
+        if !replica.read(State::uses_platforms) {
+            let adopted = replica.propose(Command::AdoptFormat(PLATFORMS)).await;
             adopted.map_err(|error| status::unproposed(&error))?;
         }
         Ok(())

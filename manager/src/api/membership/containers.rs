@@ -68,7 +68,7 @@ impl Membership {
         self.check_first(&command)?;
         // Without an entry of this format, no container is in a network, and the command would be the
         // first one for nothing.
-        if self.handle.replica.read(State::uses_applications) {
+        if self.handle.replica.read(State::uses_jobs) {
             self.propose(command).await?;
         }
         Ok(v1::DetachContainerResponse {})

@@ -49,12 +49,12 @@ impl Session {
     /// back to such a version.
     fn propose_description(&mut self, mut description: NodeDescription) {
         let (networks, files, settings) = self.replica.read(|state| {
-            let settings = if state.uses_delivery() {
-                SettingsLevel::Delivery
-            } else if state.uses_compatibility() {
-                SettingsLevel::Compatibility
-            } else if state.uses_applications() {
-                SettingsLevel::Applications
+            let settings = if state.uses_runs() {
+                SettingsLevel::Privileges
+            } else if state.uses_platforms() {
+                SettingsLevel::SecurityOptions
+            } else if state.uses_jobs() {
+                SettingsLevel::ContainerOptions
             } else {
                 SettingsLevel::First
             };
@@ -66,7 +66,7 @@ impl Session {
             description.networking = Networking::default();
         }
         description.takes_files &= files;
-        if settings < SettingsLevel::Delivery {
+        if settings < SettingsLevel::Privileges {
             description.devices = Default::default();
         }
         description.settings = description.settings.min(settings);

@@ -34,7 +34,7 @@ pub(crate) fn node_description() -> impl Strategy<Value = NodeDescription> {
     let networking = (option::of(text()), vec(subnet(), 0..3));
     let settings = prop_oneof![
         Just(SettingsLevel::First),
-        Just(SettingsLevel::Applications)
+        Just(SettingsLevel::ContainerOptions)
     ];
     let networking = networking.prop_map(|(unavailable, subnets)| Networking {
         unavailable,

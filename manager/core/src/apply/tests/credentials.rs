@@ -4,7 +4,7 @@ use muster_types::{file::SealedContent, registry::Registry};
 
 use super::*;
 use crate::{
-    command::{APPLICATIONS, FILES},
+    command::{FILES, JOBS},
     state::snapshot::Snapshot,
 };
 
@@ -30,7 +30,7 @@ fn credentials_replace_the_earlier_ones_for_their_registry() {
         Registry::docker_hub(),
         Registry::of_image("ghcr.io/team/app"),
     );
-    assert_eq!(store_credentials(&hub, "anna").format(), APPLICATIONS);
+    assert_eq!(store_credentials(&hub, "anna").format(), JOBS);
     for (registry, username) in [(&other, "anna"), (&hub, "anna"), (&hub, "bert")] {
         log.done(store_credentials(registry, username));
     }

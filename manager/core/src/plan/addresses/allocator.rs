@@ -14,7 +14,7 @@ use muster_types::{
 use super::{idle_nodes, pair, pair_without};
 use crate::{
     action::AddressGrant,
-    command::APPLICATIONS,
+    command::JOBS,
     state::{
         State,
         addresses::{self, AddressHolder, HeldAddresses},
@@ -91,7 +91,7 @@ impl<'a> Allocator<'a> {
         let known = known.filter(|_| !self.vacated.contains(&(network.id, node)));
         let known = known.or_else(|| self.gateways.get(&(network.id, node)).copied());
         let mut found = pair(network, held, known, task.id);
-        if found.is_none() && self.state.log_format() >= APPLICATIONS {
+        if found.is_none() && self.state.log_format() >= JOBS {
             let idle = self
                 .idle
                 .entry(network.id)
@@ -180,6 +180,6 @@ mod tests {
     #[test]
     fn idle_nodes_make_room_if_all_managers_read_the_format_for_it() {
         assert_eq!(granted(FILES), [false, false]);
-        assert_eq!(granted(APPLICATIONS), [true, false]);
+        assert_eq!(granted(JOBS), [true, false]);
     }
 }

@@ -168,7 +168,7 @@ impl ImageService {
         let (handle, mut last) = (&self.control.handle, None::<(BTreeSet<NodeId>, Instant)>);
         loop {
             sleep(CHECK_INTERVAL).await;
-            if handle.replica.leading().is_none() || !handle.replica.read(State::uses_delivery) {
+            if handle.replica.leading().is_none() || !handle.replica.read(State::uses_runs) {
                 last = None;
                 continue;
             }

@@ -1,7 +1,7 @@
 //! Registry credentials that come with a deployment. They belong to its services.
 
 use muster_core::{
-    command::{COMPATIBILITY, Command},
+    command::{Command, PLATFORMS},
     state::State,
 };
 use muster_proto::v1;
@@ -45,7 +45,7 @@ impl Control {
                 let RegistryCredentials {
                     registry, username, ..
                 } = login;
-                if self.handle.replica.read(State::log_format) >= COMPATIBILITY {
+                if self.handle.replica.read(State::log_format) >= PLATFORMS {
                     spec.credentials = Some(Box::new(ServiceCredentials {
                         registry,
                         username,

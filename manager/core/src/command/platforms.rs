@@ -1,4 +1,4 @@
-//! The commands that need the log format [`super::COMPATIBILITY`] because of their contents.
+//! The commands that need the log format [`super::PLATFORMS`] because of their contents.
 
 use muster_types::task::SettingsLevel;
 
@@ -6,7 +6,7 @@ use super::Command;
 
 pub(super) fn are_in(command: &Command) -> bool {
     if let Command::CreateService { spec, .. } | Command::UpdateService { spec, .. } = command {
-        return spec.settings() >= SettingsLevel::Compatibility
+        return spec.settings() >= SettingsLevel::SecurityOptions
             || spec.credentials.is_some()
             || !spec.task.placement.platforms.is_empty();
     }
@@ -16,5 +16,5 @@ pub(super) fn are_in(command: &Command) -> bool {
     if let Command::UpdateCluster { spec, .. } = command {
         return !spec.no_new_privileges;
     }
-    matches!(command, Command::DescribeNode { description, .. } if description.settings >= SettingsLevel::Compatibility)
+    matches!(command, Command::DescribeNode { description, .. } if description.settings >= SettingsLevel::SecurityOptions)
 }

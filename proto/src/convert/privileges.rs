@@ -1,10 +1,6 @@
-//! Privileges, and images of the cluster.
+//! Devices and privileges of containers.
 
-use muster_types::{
-    cluster_image::ImageVariant,
-    placement::Platform,
-    privileges::{Device, Privileges},
-};
+use muster_types::privileges::{Device, Privileges};
 
 use crate::v1;
 
@@ -48,35 +44,6 @@ impl From<v1::Privileges> for Privileges {
             security_options: wire.security_options.into_iter().collect(),
             host_pid: wire.host_pid,
             host_ipc: wire.host_ipc,
-        }
-    }
-}
-
-impl From<&ImageVariant> for v1::ImageVariant {
-    fn from(domain: &ImageVariant) -> Self {
-        let ImageVariant {
-            platform,
-            config,
-            layers,
-        } = domain.clone();
-        Self {
-            os: platform.os,
-            architecture: platform.architecture,
-            config,
-            layers,
-        }
-    }
-}
-
-impl From<v1::ImageVariant> for ImageVariant {
-    fn from(wire: v1::ImageVariant) -> Self {
-        Self {
-            platform: Platform {
-                os: wire.os,
-                architecture: wire.architecture,
-            },
-            config: wire.config,
-            layers: wire.layers,
         }
     }
 }

@@ -100,6 +100,6 @@ pub(super) fn are_in(command: &Command) -> bool {
             }
         );
     }
-    matches!(command, Command::DescribeNode { description, .. } if description.settings >= SettingsLevel::Delivery)
-        || services::any(command, |spec| spec.settings() >= SettingsLevel::Delivery)
+    matches!(command, Command::DescribeNode { description, .. } if description.settings >= SettingsLevel::Privileges)
+        || services::any(command, |spec| spec.settings() >= SettingsLevel::Privileges)
 }
