@@ -30,6 +30,7 @@ use muster_types::{
 };
 use serde::{Deserialize, Serialize};
 
+pub(crate) use self::formats::SHARED_SHORT_NAMES;
 pub use self::formats::{
     ACCESS, DEPARTURES, DOCKER_API, FILES, FIRST_RELEASE, HEALTH_TIMING, JOBS, KEPT_CONTAINERS,
     LAST_SEEN, LOG_FORMAT, NETWORKS, OPERATIONS, PLATFORMS, PROVENANCE, ROUTES, RUNS, STACKS,

@@ -57,9 +57,7 @@ use self::{
     files::Files,
     task_table::TaskTable,
 };
-use crate::command::{
-    CommandOutcome, FILES, JOBS, LAST_SEEN, LOG_FORMAT, LogPosition, NETWORKS, PLATFORMS,
-};
+use crate::command::{CommandOutcome, FILES, JOBS, LAST_SEEN, LOG_FORMAT, LogPosition, NETWORKS};
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct State {
@@ -201,10 +199,10 @@ impl State {
         self.newest_entry >= JOBS
     }
 
-    /// Returns whether somebody has used a feature that came with [`PLATFORMS`].
+    /// Returns whether somebody has used a feature that came with [`crate::command::PLATFORMS`].
     #[must_use]
     pub fn uses_platforms(&self) -> bool {
-        self.newest_entry >= PLATFORMS
+        self.newest_entry >= crate::command::SHARED_SHORT_NAMES
     }
 
     /// Returns whether the cluster pins volumes.

@@ -36,7 +36,7 @@ use serde::{Deserialize, Serialize};
 pub use self::error::SnapshotError;
 use self::rows::TableRows;
 use super::{State, requests, stacks::Stacks};
-use crate::command::{DOCKER_API, FILES, JOBS, LogPosition, NETWORKS, OPERATIONS, STACKS};
+use crate::command::{DOCKER_API, FILES, JOBS, LogPosition, NETWORKS};
 
 /// Newest snapshot format. It is raised when managers of the previous release could not read a
 /// snapshot, and only together with the log format: a leader sends its snapshots to such managers
@@ -56,14 +56,8 @@ const BEFORE_DOCKER_API: u16 = 6;
 /// Format of the versions in which every container has no-new-privileges.
 const BEFORE_PLATFORMS: u16 = 7;
 
-/// Format of the versions that pin no volumes.
-const BEFORE_VOLUMES: u16 = 8;
 /// Format of the versions in which a stack is only a label.
 const BEFORE_STACKS: u16 = 9;
-/// Format of the versions that neither move nor back up volumes.
-const BEFORE_OPERATIONS: u16 = 10;
-/// Format of the versions without routes.
-const BEFORE_ROUTES: u16 = 11;
 /// Format of the versions without access tokens.
 const BEFORE_ACCESS: u16 = 12;
 const BEFORE_RUNS: u16 = 13;
@@ -78,16 +72,10 @@ fn format(state: &State) -> u16 {
         BEFORE_PROVENANCE
     } else if state.newest_entry >= crate::command::ACCESS {
         BEFORE_RUNS
-    } else if state.uses_routes() {
+    } else if state.newest_entry > crate::command::VOLUMES {
         BEFORE_ACCESS
-    } else if state.newest_entry >= OPERATIONS {
-        BEFORE_ROUTES
-    } else if state.newest_entry >= STACKS {
-        BEFORE_OPERATIONS
-    } else if state.uses_volumes() {
-        BEFORE_STACKS
     } else if state.uses_platforms() {
-        BEFORE_VOLUMES
+        BEFORE_STACKS
     } else if state.newest_entry >= DOCKER_API {
         BEFORE_PLATFORMS
     } else if state.newest_entry >= JOBS {
@@ -540,16 +528,11 @@ mod tests {
         assert_eq!(Snapshot::of(&state).format, BEFORE_DOCKER_API);
         state.newest_entry = DOCKER_API;
         assert_eq!(Snapshot::of(&state).format, 7);
-        state.newest_entry = crate::state::PLATFORMS;
-        assert_eq!(Snapshot::of(&state).format, 8);
-        state.newest_entry = crate::state::VOLUMES;
-        assert_eq!(Snapshot::of(&state).format, 9);
-        state.newest_entry = STACKS;
-        assert_eq!(Snapshot::of(&state).format, 10);
-        state.newest_entry = OPERATIONS;
-        assert_eq!(Snapshot::of(&state).format, 11);
-        state.newest_entry = crate::state::ROUTES;
-        assert_eq!(Snapshot::of(&state).format, 12);
+        // Earlier versions have written entries of the formats 9, 11 and 12.
+        for (entry, snapshot) in [(9, 9), (10, 9), (11, 12), (12, 12), (13, 12)] {
+            state.newest_entry = entry;
+            assert_eq!(Snapshot::of(&state).format, snapshot);
+        }
         state.newest_entry = crate::command::RUNS;
         assert_eq!(Snapshot::of(&state).format, 14);
         state.newest_entry = crate::command::LOG_FORMAT;
