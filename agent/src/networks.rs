@@ -15,7 +15,8 @@ use std::{
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
-use muster_network::{Client, Command, DesiredView, LocalTask, Status, View};
+use muster_network::{Client, DesiredView, LocalTask, Status, View};
+use muster_process::Command;
 use muster_types::{
     assignment::Assignment,
     id::{NetworkId, NodeId, ServiceId, TaskId},

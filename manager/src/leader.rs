@@ -23,13 +23,13 @@ use std::{collections::BTreeSet, future::Future, pin::Pin, sync::Arc, time::Dura
 
 use futures_util::future::OptionFuture;
 use muster_core::{
-    command::{Command, CommandOutcome, Move},
+    command::{Command, Move},
     plan::{
         DirtySet, Plan,
         affected::{OutageWatch, slots_of_nodes},
         rebalance::{self, HoldReason, Rebalance, Relocation},
     },
-    state::State,
+    state::{CommandOutcome, State},
 };
 use muster_types::{id::NodeId, time::Timestamp, version::Term};
 use tokio::time::{MissedTickBehavior, interval, sleep};

@@ -22,7 +22,7 @@ pub mod wire;
 
 use std::{sync::Arc, time::Duration};
 
-use muster_core::recovery::RAFT_ID_BITS;
+use muster_core::state::RAFT_ID_BITS;
 use muster_types::version::Term;
 
 pub use crate::platform::Peer;

@@ -11,7 +11,7 @@ use std::{
     path::PathBuf,
 };
 
-use muster_core::command::CommandOutcome;
+use muster_core::state::CommandOutcome;
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::batch::Batch;

@@ -8,8 +8,9 @@ use std::{sync::Arc, time::Duration};
 
 use muster_core::{
     apply::TouchedObjects,
-    command::{Command, CommandOutcome, DEPARTURES, DOCKER_API, Departure},
-    state::State,
+    command::{Command, Departure},
+    formats::{DEPARTURES, DOCKER_API},
+    state::{CommandOutcome, State},
 };
 use muster_types::{
     id::RequestId,

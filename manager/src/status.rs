@@ -1,7 +1,7 @@
 //! The one place where errors become gRPC statuses. The message is for the user: one sentence about
 //! what happened and one about what to do, written where the error is defined.
 
-use muster_core::{command::CommandOutcome, rejection::Rejection};
+use muster_core::{rejection::Rejection, state::CommandOutcome};
 use muster_proto::{
     metadata::{
         ELECTING_METADATA, LEADER_METADATA, NEXT_MANAGER_METADATA, NOT_AS_SUCH_METADATA,

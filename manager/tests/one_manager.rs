@@ -5,9 +5,9 @@ use std::{collections::BTreeSet, future::Future, path::Path, sync::Arc, time::Du
 
 use async_trait::async_trait;
 use muster_core::{
-    command::{Command, CommandOutcome},
+    command::Command,
     rejection::Rejection,
-    state::State,
+    state::{CommandOutcome, State},
 };
 use muster_manager::{
     Bootstrap, Config, Handle, Manager, OpenError, Platform, Start, ca::ClusterKey,

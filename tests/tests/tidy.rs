@@ -256,6 +256,41 @@ const MANAGER_LAYERS: &[&str] = &[
     "manager",
 ];
 
+/// The same for `manager/core/src`.
+const CORE_LAYERS: &[&str] = &[
+    "formats",
+    "rejection",
+    "state",
+    "liveness",
+    "lease_timing",
+    "action",
+    "command",
+    "rows",
+    "constraints",
+    "cleanup",
+    "notifications",
+    "effect",
+    "volumes",
+    "images",
+    "access",
+    "routing",
+    "assign",
+    "plan",
+    "progress",
+    "runs",
+    "operations",
+    "drain",
+    "release",
+    "change",
+    "admission",
+    "events",
+    "problems",
+    "apply",
+    "preview",
+    "stack",
+    "recovery",
+];
+
 /// The same for `cli/daemon/src`.
 const DAEMON_LAYERS: &[&str] = &[
     "settings",
@@ -766,8 +801,9 @@ fn a_layer_may_only_use_itself_and_those_below() {
 }
 
 #[test]
-fn the_modules_of_manager_daemon_and_commands_depend_one_way() {
+fn the_modules_of_core_manager_daemon_and_commands_depend_one_way() {
     let crates = [
+        ("manager/core/src/", CORE_LAYERS),
         ("manager/src/", MANAGER_LAYERS),
         ("cli/daemon/src/", DAEMON_LAYERS),
         ("cli/src/", CLI_LAYERS),

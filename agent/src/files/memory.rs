@@ -1,7 +1,7 @@
 //! Files in a directory in memory, which only this user can open. Blocking, but never on a disk.
 
 use std::{
-    fs::{self, DirBuilder, File, Permissions},
+    fs::{self, DirBuilder, Permissions},
     io::{self, Write as _},
     os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt, fchown},
     path::Path,

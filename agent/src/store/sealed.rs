@@ -3,7 +3,7 @@
 //! loss it holds the old value or the new one. Blocking.
 
 use std::{
-    fs::{self, File},
+    fs::File,
     io::{self, Write as _},
     path::Path,
 };

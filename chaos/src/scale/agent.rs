@@ -81,7 +81,7 @@ impl Agent {
             availability: v1::Availability::Active.into(),
             hostname: hostname.clone(),
             muster_version: muster_version.clone(),
-            log_format: muster_core::command::LOG_FORMAT.into(),
+            log_format: muster_core::formats::LOG_FORMAT.into(),
         };
         let listener = TcpListener::bind(&advertise_addr).await?;
         let responder = tokio::spawn(async move {

@@ -14,14 +14,14 @@ use std::{collections::BTreeMap, time::Duration};
 use muster_core::{
     action::Action,
     apply::apply,
-    command::{Command, CommandEntry, CommandOutcome, LogPosition},
+    command::{Command, CommandEntry},
     liveness::Liveness,
     plan::{
         DirtySet, IdSource, Plan, PlanInput,
         affected::{OutageWatch, slots_of_nodes},
         plan,
     },
-    state::State,
+    state::{CommandOutcome, LogPosition, State},
 };
 use muster_types::{
     assignment::TaskReport,

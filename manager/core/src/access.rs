@@ -6,7 +6,7 @@ pub mod policy;
 use std::{collections::BTreeMap, net::Ipv4Addr};
 
 use muster_types::{
-    access::{Grant, MANAGERS_SERVICE},
+    access::MANAGERS_SERVICE,
     assignment::{Backend, IngressService},
     id::{ServiceId, TaskId},
     route::{
@@ -14,41 +14,8 @@ use muster_types::{
         table::{PathMatch, RouteRule, RoutedService},
     },
 };
-use serde::{Deserialize, Serialize};
 
 use crate::state::State;
-
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
-pub enum AccessError {
-    #[error(
-        "a token named {0} exists already; choose another name, or remove it with `muster token rm {0}`"
-    )]
-    TokenExists(String),
-    #[error("no token {0:?}; `muster token ls` lists them")]
-    NoToken(String),
-    #[error("this link was used already or has expired; get another with `muster dashboard`")]
-    LinkUsed,
-    #[error("there can be at most {max} {what}; remove some first")]
-    TooMany { what: String, max: usize },
-    #[error("the stack has no grant {0}; `muster stack allow STACK` lists its grants")]
-    NoGrant(Grant),
-    #[error(
-        "a webhook named {0} exists already; choose another name, or remove it with `muster notify rm {0}`"
-    )]
-    WebhookExists(String),
-    #[error("no webhook {0:?}; `muster notify ls` lists them")]
-    NoWebhook(String),
-    #[error(
-        "secret {secret} has the URL of webhook {webhook}; remove that first with `muster notify rm {webhook}`"
-    )]
-    SecretInUse { secret: String, webhook: String },
-    #[error("service {service} has a route for {host}; give the dashboard a host name of its own")]
-    HostRouted { host: String, service: String },
-    #[error(
-        "port {0} is for routes or published by a service; choose another port, or move that one first"
-    )]
-    PortTaken(u16),
-}
 
 /// Adds the route from the access host to the managers. No service shares that host, because it would get the cookies.
 pub(crate) fn add_route(state: &State, routed: &mut BTreeMap<ServiceId, RoutedService>) {

@@ -2,7 +2,7 @@
 //! choice. Each action names the version of the object that it was made for. If the object has
 //! changed since, the action is skipped and the rest of the plan is applied.
 
-use crate::command::{OPERATIONS, PROVENANCE, VOLUMES};
+use crate::formats::{OPERATIONS, PROVENANCE, VOLUMES};
 use muster_types::{id::VolumeId, volume::UnsearchedNodes, waiting::VolumeObstacle};
 use std::{collections::BTreeMap, net::Ipv4Addr};
 
@@ -20,7 +20,7 @@ use muster_types::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::command::{FIRST_RELEASE, JOBS, KEPT_CONTAINERS, NETWORKS};
+use crate::formats::{FIRST_RELEASE, JOBS, KEPT_CONTAINERS, NETWORKS};
 
 /// Addresses that a task gets in one network.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -157,7 +157,7 @@ impl Action {
             | Action::AssignTask { volumes, .. }
                 if volumes.iter().any(|binding| binding.storage.is_some()) =>
             {
-                crate::command::PROVENANCE
+                crate::formats::PROVENANCE
             }
             Action::BindVolumes { .. } => VOLUMES,
             Action::CreateTask { volumes, .. } | Action::AssignTask { volumes, .. }

@@ -24,7 +24,7 @@ use crate::{
         policy::{MissingGrants, PolicyCheck, kind_of},
     },
     change::{Change, ObjectKind, Operation},
-    runs::RunError,
+    rejection::RunError,
     state::State,
 };
 
@@ -276,7 +276,7 @@ pub fn replaced_secret<'a>(
     };
     let is_replaced = |mount: &&FileMount| {
         let pin = mount.pin.filter(|_| !had(mount) && !after.mode.is_job());
-        pin.is_some_and(|pin| crate::stack::rotation::is_replaced(state, pin))
+        pin.is_some_and(|pin| crate::release::rotation::is_replaced(state, pin))
     };
     let found = after.task.container.files.iter().find(is_replaced);
     found.map(|mount| mount.name.as_str())

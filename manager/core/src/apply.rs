@@ -37,12 +37,12 @@ pub(crate) use self::{
     stack::{interrupt_deployments, is_held_by_tasks},
 };
 use crate::{
-    command::{Command, CommandEntry, CommandOutcome, LAST_SEEN, LogPosition},
+    command::{Command, CommandEntry},
     events,
-    operations::settings,
+    formats::LAST_SEEN,
     rejection::Rejection,
-    state::State,
-    volumes::owners,
+    state::{CommandOutcome, LogPosition, State},
+    volumes::{backup_settings, owners},
 };
 
 /// Position and time of the entry that is being applied.
@@ -82,7 +82,7 @@ pub fn apply_with_events(
     state.stamped = stamp.at;
     if entry.format >= LAST_SEEN && entry.format > state.newest_entry {
         state.newest_entry = entry.format;
-        settings::follow_labels(state);
+        backup_settings::follow_labels(state);
         owners::follow_mounts(state);
     }
     if is_new_leader {
@@ -97,7 +97,7 @@ pub fn apply_with_events(
         Ok(outcome) => {
             state.files.collect();
             if std::mem::take(&mut touched.backup_labels) {
-                settings::follow_labels(state);
+                backup_settings::follow_labels(state);
                 owners::follow_mounts(state);
             }
             touched.nodes_of_scopes(state, stamp.version());
@@ -281,7 +281,7 @@ fn dispatch(
         Command::NoteLastSeen { nodes } => node::note_last_seen(state, stamp, nodes),
         Command::AdoptFormat(format) => {
             // Running tasks now pin their host storage.
-            if *format == crate::command::PROVENANCE {
+            if *format == crate::formats::PROVENANCE {
                 touched.every_service(state.services.keys().copied());
             }
             stamp.version()

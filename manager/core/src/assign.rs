@@ -6,11 +6,11 @@
 
 pub mod networks;
 
+use crate::rows::{serving, with_values};
 use crate::volumes;
 use muster_types::volume::Pinning;
 use std::{
     collections::{BTreeMap, BTreeSet},
-    net::IpAddr,
     sync::Arc,
 };
 
@@ -19,13 +19,12 @@ use muster_types::{
     cluster::ClusterSpec,
     endpoint::PublishMode,
     id::{NodeId, TaskId},
-    node::{Node, NodeDescription, NodeOrders, Role},
-    placeholder::PlaceholderValues,
+    node::{Node, NodeOrders, Role},
     resources::{Limits, ResourceRequirements},
     runs::RunKind,
     service::Service,
     task::Task,
-    task_state::{DesiredState, TaskState},
+    task_state::DesiredState,
     version::{Fence, TemplateVersion},
 };
 
@@ -112,13 +111,6 @@ fn assigned_state(task: &Task) -> DesiredState {
     } else {
         task.desired
     }
-}
-
-/// Returns where a task takes traffic if it is ready. A task leaves the rotation as soon as it is
-/// marked for shutdown.
-pub(crate) fn serving(task: &Task) -> Option<(NodeId, IpAddr)> {
-    let serves = task.status.state == TaskState::Running && task.desired == DesiredState::Running;
-    task.node_id.zip(task.status.address).filter(|_| serves)
 }
 
 /// Returns the orders for `node`, or None if it is not a member.
@@ -221,30 +213,6 @@ fn skips_image_check(state: &State, task: &Task) -> bool {
         })
 }
 
-/// Calls `fill` with the present values of the task's placeholders.
-pub fn with_values<T>(
-    state: &State,
-    task: &Task,
-    fill: impl FnOnce(PlaceholderValues<'_>) -> T,
-) -> T {
-    let node = task.node_id.and_then(|node| state.node(node));
-    let description = node.and_then(|node| node.description.as_ref());
-    let described = |field: fn(&NodeDescription) -> &String| description.map_or("", |it| field(it));
-    let service = state.service(task.service_id);
-    let labels = service.map(|service| service.spec.all_labels());
-    fill(PlaceholderValues {
-        service_id: task.service_id,
-        service_name: &task.service_name,
-        service_labels: &labels.unwrap_or_default(),
-        node_id: task.node_id.unwrap_or(NodeId::from_bits(0)),
-        node_hostname: described(|description| &description.hostname),
-        node_os: described(|description| &description.os),
-        node_architecture: described(|description| &description.arch),
-        task_id: task.id,
-        slot: task.slot,
-    })
-}
-
 /// Returns the effective limits of a task. Requested limits take precedence over the cluster's
 /// defaults. A default is never below a reservation: a task may always use the resources that are
 /// reserved for it.
@@ -264,6 +232,7 @@ pub fn limits(cluster: &ClusterSpec, requested: &ResourceRequirements) -> Limits
 
 #[cfg(test)]
 mod tests {
+    use muster_types::task_state::TaskState;
     use muster_types::{id::ServiceId, resources::Resources};
 
     use super::*;

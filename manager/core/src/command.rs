@@ -3,7 +3,6 @@
 mod access;
 mod container_options;
 mod docker_api;
-mod formats;
 mod operations;
 mod platforms;
 mod routing;
@@ -30,28 +29,19 @@ use muster_types::{
 };
 use serde::{Deserialize, Serialize};
 
-pub(crate) use self::formats::SHARED_SHORT_NAMES;
-pub use self::formats::{
-    ACCESS, DEPARTURES, DOCKER_API, FILES, FIRST_RELEASE, HEALTH_TIMING, JOBS, KEPT_CONTAINERS,
-    LAST_SEEN, LOG_FORMAT, NETWORKS, OPERATIONS, PLATFORMS, PROVENANCE, ROUTES, RUNS, STACKS,
-    SWARMS_MEANINGS, VOLUMES,
-};
 pub use self::{
     access::AccessCommand,
     operations::OperationCommand,
     routing::RoutingCommand,
     runs::{ImageCommand, RunCommand},
-    stacks::{BeginDeployment, ReleasePart, ReleaseSource, Schedule, StackCommand, StepEvent},
+    stacks::{BeginDeployment, ReleaseSource, Schedule, StackCommand, StepEvent},
     volumes::VolumeCommand,
 };
-use crate::{action::Action, rejection::Rejection};
-
-/// Position of an entry in the log.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct LogPosition {
-    pub term: Term,
-    pub index: u64,
-}
+use crate::action::Action;
+use crate::formats::{
+    ACCESS, DEPARTURES, DOCKER_API, FILES, FIRST_RELEASE, JOBS, LAST_SEEN, NETWORKS, PLATFORMS,
+    PROVENANCE, ROUTES, RUNS, STACKS,
+};
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct CommandEntry {
@@ -427,21 +417,6 @@ impl Command {
     }
 }
 
-/// Result of a command.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub enum CommandOutcome {
-    /// Applied. The version is that of the object that the command was about, or else the log
-    /// index.
-    Done { version: Version },
-    /// Rejected without any change.
-    Rejected(Rejection),
-    /// Applied except for the stale items. The list has their positions and the reasons.
-    Partly {
-        version: Version,
-        stale: Vec<(u32, Rejection)>,
-    },
-}
-
 #[cfg(test)]
 mod tests {
     use muster_types::{
@@ -452,6 +427,7 @@ mod tests {
     };
 
     use super::*;
+    use crate::formats::{HEALTH_TIMING, KEPT_CONTAINERS, SWARMS_MEANINGS};
 
     /// A manager of the previous release would store the spec without the timing.
     #[test]

@@ -7,6 +7,7 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use muster_types::{
+    endpoint::PortConfig,
     id::{NodeId, ServiceId, TaskId},
     isolation::OnIsolation,
     network::NetworkAddress,
@@ -21,7 +22,12 @@ use muster_types::{
     waiting::WaitingOn,
 };
 
-use crate::plan::allocate::Allocation;
+/// Numbers of the cluster that a service holds as long as it has this spec.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Allocation {
+    pub(crate) ports: Vec<PortConfig>,
+    pub(crate) virtual_addresses: Vec<NetworkAddress>,
+}
 
 /// A new task, as an action or the draft describes it.
 #[derive(Clone, Debug)]

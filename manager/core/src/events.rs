@@ -26,7 +26,7 @@ pub(crate) use self::{
     small::{PriorRows, exec, of_file, of_network},
     task::of_task,
 };
-use crate::{recovery::RAFT_ID_BITS, state::State};
+use crate::state::{RAFT_ID_BITS, State};
 
 /// Returns the event of a new leader, whose term has begun with this command.
 pub(crate) fn of_leader(state: &State, term: Term) -> Option<Event> {

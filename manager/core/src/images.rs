@@ -14,23 +14,13 @@ use muster_types::{
     task_state::TaskState,
     time::Timestamp,
 };
-use serde::{Deserialize, Serialize};
 
-use crate::{plan::pins::has_started, state::State};
+use crate::{rows::has_started, state::State};
 
 /// The number of nodes that should hold an image.
 pub const HOLDERS: usize = 3;
 /// The tag of an image that only its digest identifies.
 pub(crate) const UNTAGGED: &str = "<none>";
-
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
-pub enum ImageError {
-    #[error("the cluster has no image {0}; `muster image ls --cluster` lists them")]
-    NoImage(String),
-
-    #[error("the cluster keeps at most {0} images; remove some with `muster image rm --cluster`")]
-    TooMany(usize),
-}
 
 /// Returns the last image that was pushed under this name, or the one with its digest.
 #[must_use]
@@ -295,7 +285,7 @@ mod tests {
 
     use super::*;
     use crate::{
-        command::PROVENANCE,
+        formats::PROVENANCE,
         plan::schedule::fixture::{self, NOW},
     };
 

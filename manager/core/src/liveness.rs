@@ -7,6 +7,8 @@ use std::{
 
 use muster_types::{id::NodeId, node::NodeState, time::Timestamp};
 
+use crate::state::State;
+
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Liveness {
     nodes: BTreeMap<NodeId, LeaseState>,
@@ -131,4 +133,12 @@ impl Liveness {
             LeaseState::Ready => None,
         })
     }
+}
+
+/// The cluster as the leader knows it.
+#[derive(Clone, Copy, Debug)]
+pub struct ClusterView<'a> {
+    pub state: &'a State,
+    pub liveness: &'a Liveness,
+    pub now: Timestamp,
 }

@@ -32,11 +32,8 @@ use muster_types::{
 use self::{changes::SlotChanges, timers::Timers};
 use crate::{
     apply::{TouchedObjects, apply},
-    command::{
-        Command, CommandEntry, CommandOutcome, LogPosition, OperationCommand, RunCommand,
-        VolumeCommand,
-    },
-    liveness::Liveness,
+    command::{Command, CommandEntry, OperationCommand, RunCommand, VolumeCommand},
+    liveness::{ClusterView, Liveness},
     operations::{
         driver::{self, JobReport, JobState},
         moves,
@@ -48,8 +45,7 @@ use crate::{
     },
     rejection::Rejection,
     runs::{self, single},
-    stack::ClusterView,
-    state::State,
+    state::{CommandOutcome, LogPosition, State},
 };
 
 /// Maximum work of a simulation, in planned slots. A slot takes about two microseconds.

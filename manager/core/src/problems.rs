@@ -5,6 +5,7 @@
 //! linear in the size of the state.
 
 mod nodes;
+mod routes;
 mod services;
 
 use std::{collections::BTreeMap, time::Duration};
@@ -74,7 +75,7 @@ pub fn list(state: &State, facts: &LeaderFacts<'_>) -> Vec<Problem> {
     problems.extend(crate::images::problems(state, &down));
     problems.extend(state.services().filter_map(crate::runs::problem));
     problems.extend(crate::notifications::problems(state));
-    problems.extend(crate::routing::problems(state, facts));
+    problems.extend(routes::problems(state, facts));
     problems.sort_by(|one, other| one.subject.cmp(&other.subject));
     problems
 }

@@ -4,7 +4,6 @@
 //! what it has to remember from one check of the state to the next, such as since when no node
 //! accepts a task. Times are passed in.
 
-mod drain;
 mod job;
 mod moves;
 mod service;
@@ -16,7 +15,6 @@ use std::{collections::BTreeSet, time::Duration};
 
 use muster_types::id::NodeId;
 
-pub use drain::DrainJudge;
 pub use job::{JobCounts, job_counts};
 pub use moves::MovesJudge;
 pub use service::{ServiceJudge, ServiceView};
@@ -36,7 +34,11 @@ pub const FAILURES_MAX: u32 = 3;
 pub(crate) const GIVEN_UP_AFTER: Duration = Duration::from_secs(3);
 
 /// Returns how long the condition has held, or `None` if it does not hold.
-fn held(since: &mut Option<Duration>, holds: bool, elapsed: Duration) -> Option<Duration> {
+pub(crate) fn held(
+    since: &mut Option<Duration>,
+    holds: bool,
+    elapsed: Duration,
+) -> Option<Duration> {
     *since = holds.then(|| since.unwrap_or(elapsed));
     since.map(|since| elapsed.saturating_sub(since))
 }

@@ -15,12 +15,12 @@ use muster_types::{
     version::{RaftId, Term, Version},
 };
 
+use crate::state::RAFT_ID_BITS;
 use crate::{
-    apply,
-    command::{LOG_FORMAT, LogPosition, PROVENANCE},
-    effect,
+    apply, effect,
+    formats::{LOG_FORMAT, PROVENANCE},
     rejection::Rejection,
-    state::State,
+    state::{LogPosition, State},
 };
 
 /// Number of log indexes to skip. No cluster executes that many commands between a copy and the
@@ -30,10 +30,6 @@ const NUMBERS_SKIPPED: u64 = 1 << 32;
 /// Number of revisions of each secret and config to skip. Nodes may still have files with the numbers
 /// that were issued after the copy.
 const REVISIONS_SKIPPED: u64 = 1_000;
-
-/// Lower bits of a Raft id, which distinguish the managers of one incarnation. No incarnation has
-/// more managers than these bits can number.
-pub const RAFT_ID_BITS: u32 = 20;
 
 /// Returns the Raft id of the only manager. No other manager ever had it, not even in a cluster
 /// that was recovered earlier from the same copy: the bits above [`RAFT_ID_BITS`] count seconds.
@@ -76,7 +72,7 @@ pub fn recovered(
     apply::interrupt_operations(&mut state);
     if crate::volumes::need_provenance(&state) {
         state.newest_entry = state.newest_entry.max(PROVENANCE);
-        crate::operations::settings::follow_labels(&mut state);
+        crate::volumes::backup_settings::follow_labels(&mut state);
     }
     if state.uses_volumes() {
         let are_needed = crate::volumes::are_needed(&state);

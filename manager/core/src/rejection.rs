@@ -1,5 +1,11 @@
 //! Reasons why a command, or an item of one, changed nothing. Users read these messages.
 
+mod access;
+mod image;
+mod operation;
+mod routing;
+mod run;
+
 use std::net::Ipv4Addr;
 
 use muster_types::{
@@ -11,6 +17,12 @@ use muster_types::{
     version::{Revision, Term, Version},
 };
 use serde::{Deserialize, Serialize};
+
+pub(crate) use self::routing::ROUTES_MAX;
+pub use self::{
+    access::AccessError, image::ImageError, operation::OperationError, routing::RoutingError,
+    run::RunError,
+};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum Rejection {
@@ -353,13 +365,13 @@ pub enum Rejection {
     #[error("a volume of the task is on another node by now")]
     VolumeMoved,
     #[error(transparent)]
-    Operation(#[from] crate::operations::OperationError),
+    Operation(#[from] OperationError),
     #[error(transparent)]
-    Routing(#[from] crate::routing::RoutingError),
+    Routing(#[from] RoutingError),
     #[error(transparent)]
-    Access(#[from] crate::access::AccessError),
+    Access(#[from] AccessError),
     #[error(transparent)]
-    Image(#[from] crate::images::ImageError),
+    Image(#[from] ImageError),
     #[error(transparent)]
-    Run(#[from] crate::runs::RunError),
+    Run(#[from] RunError),
 }

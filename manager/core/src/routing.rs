@@ -10,63 +10,20 @@ pub(crate) mod transition;
 use std::collections::{BTreeMap, BTreeSet};
 
 use muster_types::{
-    endpoint::{ClosedPort, PortConfig, Protocol},
+    endpoint::{PortConfig, Protocol},
     file::FileKind,
     id::ServiceId,
     problem::{Problem, ProblemCause, SubjectKind},
     route::{
         settings::RoutingSettings,
-        table::{RouteRule, RouteTable, RoutedService},
+        table::{RouteRule, RoutedService},
     },
     service::{STACK_LABEL, ServiceSpec},
 };
-use serde::{Deserialize, Serialize};
 
-use crate::{problems::LeaderFacts, state::State};
-
-/// Maximum number of routes in all specs. Their table has to fit into one message, with a certificate for each.
-const ROUTES_MAX: usize = 10_000;
-
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
-pub enum RoutingError {
-    #[error(
-        "the route {route} belongs to service {by}; choose another host or path, or run \
-         `muster service update --route-rm '{route}' {by}`"
-    )]
-    RouteTaken { route: String, by: String },
-    #[error(
-        "service {publisher} cannot publish port {port} while the routes of service {routed} use \
-         it; publish another port, or move the routes with \
-         `muster cluster update --http-port PORT --https-port PORT`"
-    )]
-    PortConflict {
-        port: u16,
-        publisher: String,
-        routed: String,
-    },
-    #[error("the cluster would have more than {ROUTES_MAX} routes; remove some, or use a wildcard")]
-    TooManyRoutes,
-    #[error("the added certificates take too much room; remove some with `muster cert rm`")]
-    TooManyCertificates,
-    #[error(
-        "no certificate named {0} was added; `muster cert ls` lists the added ones with the \
-         issuer own"
-    )]
-    NoOwnCertificate(String),
-    #[error(
-        "secret {secret} protects a route of service {service}; change that route first with \
-         `muster service update --route-add ROUTE {service}`"
-    )]
-    SecretInUse { secret: String, service: String },
-    #[error(
-        "there is no secret {0}; create it with `htpasswd -nB USER | muster secret create {0} -`"
-    )]
-    NoSecret(String),
-    #[error("{0} is the host of the dashboard; choose another for the route")]
-    AccessHost(String),
-    #[error("another change came first; repeat the command")]
-    Changed,
-}
+use crate::rejection::ROUTES_MAX;
+use crate::rejection::RoutingError;
+use crate::state::State;
 
 #[must_use]
 pub fn has_routes(settings: &RoutingSettings, spec: &ServiceSpec) -> bool {
@@ -230,40 +187,4 @@ fn of_service(state: &State, name: &str, cause: ProblemCause) -> Problem {
         stack,
         ..Problem::new(SubjectKind::Service, name, cause)
     }
-}
-
-pub(crate) fn problems(state: &State, facts: &LeaderFacts<'_>) -> Vec<Problem> {
-    let (table, mut problems): (&RouteTable, _) = (facts.routes, Vec::new());
-    for service in table.services.values() {
-        problems.extend(
-            service
-                .rules
-                .iter()
-                .filter_map(|rule| problem_of(state, &service.name, rule)),
-        );
-    }
-    problems.dedup();
-    problems.extend(
-        certificates::statuses(state, table, facts.now)
-            .into_iter()
-            .filter_map(|status| status.problem),
-    );
-    for number in table.ports() {
-        let is_it = |port: &&ClosedPort| (port.protocol, port.port) == (Protocol::Tcp, number);
-        let closed = facts.closed_ports.iter().filter_map(|(node, ports)| {
-            Some((
-                ports.iter().find(is_it)?.clone(),
-                facts.node_names.get(node)?.clone(),
-            ))
-        });
-        let (mut ports, nodes): (Vec<_>, _) = closed.unzip();
-        problems.extend(ports.pop().map(|port| {
-            Problem::new(
-                SubjectKind::Cluster,
-                "",
-                ProblemCause::RoutePortClosed { port, nodes },
-            )
-        }));
-    }
-    problems
 }

@@ -9,7 +9,6 @@ use std::{collections::BTreeSet, time::Duration};
 
 use muster_types::{
     id::ServiceId,
-    node::{Availability, Node},
     problem::{Problem, ProblemCause, SubjectKind},
     progress::SlotPhase,
     runs::{HookState, OverlapPolicy, RunKind, RunResult, ScheduleState, ServiceRole},
@@ -21,11 +20,9 @@ use muster_types::{
     task_state::TaskState,
     time::Timestamp,
 };
-use serde::{Deserialize, Serialize};
 
 use crate::{
     command::{Command, RunCommand},
-    operations::verification,
     plan::{is_given_up, rollout_condition, words},
     progress::{
         Down,
@@ -36,27 +33,8 @@ use crate::{
 
 /// A clock that goes back further was wrong, and schedules follow it. Below that, no due time repeats.
 const CLOCK_STEP_MAX: Duration = Duration::from_hours(3);
-/// Time for which a drain waits for a run, from the last change of the node.
-const DRAIN_WAIT: Duration = Duration::from_hours(1);
 /// Time in which the planner gives a global job its tasks.
 const SETTLE_TIME: Duration = Duration::from_secs(2);
-
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
-pub enum RunError {
-    #[error("service {0} has no schedule; `muster job ls` lists those that have one")]
-    NoSchedule(String),
-    #[error("job {0} is still running; wait for it, or give it `--schedule-overlap replace`")]
-    Running(String),
-    #[error("job {0} has no run in progress; `muster job runs {0}` lists its runs")]
-    NotRunning(String),
-    #[error(
-        "service {0} is held, because it still runs in Docker Swarm or did at its import; take it \
-         over with `muster import switch`, or run `muster service rm {0}` if Swarm no longer has it"
-    )]
-    Held(String),
-    #[error("the run has changed meanwhile; try again")]
-    Stale,
-}
 
 #[derive(Debug)]
 pub struct RunAgenda {
@@ -126,17 +104,6 @@ pub fn present_hook(state: &State, service: &Service) -> Option<ServiceId> {
     hooks(state, service.id).find(|known| *known == id)
 }
 
-/// Returns until when the drain of its node waits for a task, if it is a run that has started. Another task would begin
-/// its work again.
-pub(crate) fn awaited_until(service: &Service, task: &Task, node: &Node) -> Option<Timestamp> {
-    let is_run = service.schedule().is_some() || service.spec.role.run_kind().is_some();
-    let is_awaited = is_run
-        && task.is_active()
-        && (TaskState::Starting..=TaskState::Running).contains(&task.status.state)
-        && node.spec.availability == Availability::Drain;
-    is_awaited.then(|| node.updated_at + DRAIN_WAIT)
-}
-
 /// Returns whether nothing waits for a single run any more.
 fn is_obsolete(state: &State, run: &Service, of: ServiceId, kind: RunKind) -> bool {
     state.service(of).is_none_or(|of| match kind {
@@ -148,7 +115,7 @@ fn is_obsolete(state: &State, run: &Service, of: ServiceId, kind: RunKind) -> bo
         }
         RunKind::Verification => {
             let mut active = state.operations().active.iter();
-            active.all(|row| verification::run_id(row) != run.id)
+            active.all(|row| row.run_id() != run.id)
         }
     })
 }

@@ -16,14 +16,11 @@ mod conflict;
 mod driver;
 mod order;
 mod plan;
-pub(crate) mod release;
-pub(crate) mod rotation;
 mod schedule;
 mod verdict;
 
 pub use self::{
     conflict::{Conflict, PlanNote},
     driver::DeploymentDriver,
-    plan::{ClusterView, DeployRequest, RollbackRequest, StackPlan, plan_deploy, plan_rollback},
-    release::next_pin,
+    plan::{RollbackRequest, StackPlan, plan_deploy, plan_rollback},
 };

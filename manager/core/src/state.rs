@@ -8,6 +8,7 @@ mod access;
 pub(crate) mod addresses;
 pub(crate) mod counts;
 pub(crate) mod files;
+mod operation;
 mod operations;
 mod requests;
 mod routing;
@@ -19,16 +20,22 @@ mod volumes;
 
 pub use self::{
     access::{AccessCertificate, AccessState},
+    operation::{
+        BackupDemand, BackupPart, BackupReason, Maintenance, OperationFailure, OperationKind,
+        OperationSpec, OperationStep, RepositoryAccess, StepOutput, StoredBackup, VolumeOperation,
+    },
     operations::{
         BackupRecord, BackupStore, BackupSubject, LeftCopy, Operations, OriginalCluster,
         VerifiedBackup, VolumeDrain,
     },
+    requests::CommandOutcome,
     routing::{
         AcmeAccount, AcmeOrder, CertificateIssuer, ManagedCertificate, Routing, StoredCertificate,
     },
+    stacks::ReleasePart,
     volumes::Volumes,
 };
-use crate::command::{ROUTES, VOLUMES};
+use crate::formats::{ROUTES, VOLUMES};
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::Ipv4Addr,
@@ -47,8 +54,9 @@ use muster_types::{
     task::{Slot, Task},
     time::Timestamp,
     trust::{CertificateAuthority, Tokens},
-    version::{RaftId, Version},
+    version::{RaftId, Term, Version},
 };
+use serde::{Deserialize, Serialize};
 
 pub(crate) use self::requests::Requests;
 use self::{
@@ -57,7 +65,18 @@ use self::{
     files::Files,
     task_table::TaskTable,
 };
-use crate::command::{CommandOutcome, FILES, JOBS, LAST_SEEN, LOG_FORMAT, LogPosition, NETWORKS};
+use crate::formats::{FILES, JOBS, LAST_SEEN, LOG_FORMAT, NETWORKS};
+
+/// Lower bits of a Raft id, which distinguish the managers of one incarnation. No incarnation has
+/// more managers than these bits can number.
+pub const RAFT_ID_BITS: u32 = 20;
+
+/// Position of an entry in the log.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct LogPosition {
+    pub term: Term,
+    pub index: u64,
+}
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct State {
@@ -199,10 +218,10 @@ impl State {
         self.newest_entry >= JOBS
     }
 
-    /// Returns whether somebody has used a feature that came with [`crate::command::PLATFORMS`].
+    /// Returns whether somebody has used a feature that came with [`crate::formats::PLATFORMS`].
     #[must_use]
     pub fn uses_platforms(&self) -> bool {
-        self.newest_entry >= crate::command::SHARED_SHORT_NAMES
+        self.newest_entry >= crate::formats::SHARED_SHORT_NAMES
     }
 
     /// Returns whether the cluster pins volumes.
@@ -229,12 +248,12 @@ impl State {
 
     #[must_use]
     pub fn uses_runs(&self) -> bool {
-        self.newest_entry >= crate::command::RUNS
+        self.newest_entry >= crate::formats::RUNS
     }
 
     #[must_use]
     pub fn uses_provenance(&self) -> bool {
-        self.newest_entry >= crate::command::PROVENANCE
+        self.newest_entry >= crate::formats::PROVENANCE
     }
 
     #[must_use]

@@ -1,7 +1,9 @@
 //! The volumes that services and tasks mount. The state keeps no list of a volume's users: it is derived here.
 
+pub mod backup_settings;
 pub mod effects;
 pub mod host_storage;
+pub(crate) mod operation_tasks;
 pub(crate) mod original;
 pub mod owners;
 pub mod removal;
@@ -28,8 +30,8 @@ use muster_types::{
 };
 
 use crate::{
-    assign,
-    command::{PROVENANCE, VOLUMES},
+    formats::{PROVENANCE, VOLUMES},
+    rows,
     state::State,
 };
 
@@ -142,7 +144,7 @@ pub fn of_task<'a>(state: &'a State, task: &'a Task) -> impl Iterator<Item = Mou
     };
     let fill = move |text: &'a str| {
         if text.contains("{{") {
-            assign::with_values(state, task, |values| values.fill(text))
+            rows::with_values(state, task, |values| values.fill(text))
         } else {
             Cow::Borrowed(text)
         }
@@ -391,7 +393,7 @@ pub(crate) fn diverged(state: &State, volume: &Volume, task: &Task) -> Option<Vo
     (has_data
         && volume.provisional_for.is_none()
         && task.fence.0 > volume.since.0
-        && crate::plan::pins::has_started(task)
+        && crate::rows::has_started(task)
         && state.node(other).is_some()
         && of_task(state, task)
             .any(|one| one.name == volume.name && one.pinning == Pinning::Always))
@@ -551,4 +553,16 @@ pub fn node_name(state: &State, id: NodeId) -> String {
         !own.is_empty() && !hostnames().any(|(other, name)| other != id && name == *own)
     });
     own.map_or_else(|| id.to_string(), str::to_owned)
+}
+
+/// Returns whether the nodes have reported that the mount's data is not on their own disks.
+pub(crate) fn is_remote(state: &State, mounted: &MountedVolume<'_>) -> bool {
+    let copies = || state.volumes().copies(&mounted.name).map(|(_, copy)| copy);
+    match mounted.storage {
+        None => copies().any(|copy| copy == VolumeCopy::Remote),
+        Some(_) => {
+            copies().any(|copy| copy == VolumeCopy::Shared)
+                && !copies().any(|copy| matches!(copy, VolumeCopy::Marked(_)))
+        }
+    }
 }

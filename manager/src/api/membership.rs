@@ -14,7 +14,7 @@ mod depart;
 mod grant;
 mod renew;
 
-use muster_core::command::{Command, CommandOutcome};
+use muster_core::{command::Command, state::CommandOutcome};
 use muster_proto::v1::{
     self,
     membership_server::{self, MembershipServer},

@@ -7,7 +7,8 @@
 
 use std::sync::Arc;
 
-use muster_core::{assign, state::State};
+use muster_core::rows;
+use muster_core::state::State;
 use muster_types::assignment::Assignment;
 
 /// Uses the present values. A running task keeps the values that its container was created with.
@@ -18,7 +19,7 @@ pub(super) fn fill_in(state: &State, assignments: &mut [Assignment]) {
         };
         let container = &assignment.template.spec.container;
         if let Some(filled) =
-            assign::with_values(state, task, |values| values.fill_container(container))
+            rows::with_values(state, task, |values| values.fill_container(container))
         {
             Arc::make_mut(&mut assignment.template).spec.container = filled;
         }

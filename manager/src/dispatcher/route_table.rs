@@ -6,9 +6,8 @@ use std::{
 };
 
 use muster_core::{
-    command::LogPosition,
     routing::{self, certificates},
-    state::{CertificateIssuer, State},
+    state::{CertificateIssuer, LogPosition, State},
 };
 use muster_types::{
     file::{FileKind, SealedContent},
@@ -142,7 +141,9 @@ impl RouteTables {
         let file = state.file_named(FileKind::Secret, secret);
         let (pin, sealed) = file
             .and_then(|file| Some((file.newest_pin(), file.revisions.get(&file.newest())?)))
-            .ok_or_else(|| routing::RoutingError::NoSecret(secret.to_owned()).to_string())?;
+            .ok_or_else(|| {
+                muster_core::rejection::RoutingError::NoSecret(secret.to_owned()).to_string()
+            })?;
         let content =
             ca::files::open(&self.cluster_key, pin, sealed).map_err(|error| error.to_string())?;
         htpasswd::parse(&content).map_err(|why| format!("secret {secret}: {why}"))

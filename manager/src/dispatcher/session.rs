@@ -12,8 +12,11 @@ use futures_util::{
     stream::FuturesOrdered,
 };
 use muster_core::{
-    assign, command::CommandOutcome, lease_timing::LeaseTiming, plan::shutdown,
-    rejection::Rejection, state::State,
+    assign,
+    lease_timing::LeaseTiming,
+    plan::shutdown,
+    rejection::Rejection,
+    state::{CommandOutcome, State},
 };
 use muster_proto::{
     convert::ConvertError,

@@ -8,7 +8,8 @@ use std::{
 };
 
 use muster_core::{
-    command::{Command, PROVENANCE, VolumeCommand},
+    command::{Command, VolumeCommand},
+    formats::PROVENANCE,
     state::State,
     volumes::{host_storage, node_name, unreported},
 };

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use muster_core::{
-    command::{Command, CommandEntry, CommandOutcome, StackCommand},
-    state::State,
+    command::{Command, CommandEntry, StackCommand},
+    state::{CommandOutcome, State},
 };
 use muster_types::{
     audit::{AuditRecord, AuditResult},

@@ -2,7 +2,7 @@
 //! receives heartbeats. Without the stored time, a later leader could not distinguish a node that has been
 //! gone for a minute from one that has been gone for a month. Pure.
 
-use muster_core::{command::LAST_SEEN, state::State};
+use muster_core::{formats::LAST_SEEN, state::State};
 use muster_types::{id::NodeId, node::NodeState, time::Timestamp};
 
 use crate::leases::Leases;

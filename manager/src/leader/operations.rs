@@ -16,13 +16,13 @@ use std::{
 use muster_core::{
     command::OperationCommand,
     images,
+    liveness::ClusterView,
     operations::{
-        OperationFailure, VolumeOperation, backups,
+        backups,
         driver::{self, JobReport},
         moves, returns,
     },
-    stack::ClusterView,
-    state::{LeftCopy, State},
+    state::{LeftCopy, OperationFailure, State, VolumeOperation},
 };
 use muster_proto::v1::{self, volume_request::Request};
 use muster_types::id::{NodeId, OperationId};

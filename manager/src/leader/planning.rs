@@ -13,11 +13,11 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use muster_core::{
     action::Action,
-    command::{Command, CommandOutcome},
+    command::Command,
     liveness::Liveness,
     plan::{DirtySet, Plan, PlanInput, Step, plan},
     rejection::Rejection,
-    state::State,
+    state::{CommandOutcome, State},
 };
 use muster_types::{
     id::NodeId,

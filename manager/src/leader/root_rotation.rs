@@ -7,8 +7,8 @@
 use std::time::Duration;
 
 use muster_core::{
-    command::{Command, CommandOutcome},
-    state::State,
+    command::Command,
+    state::{CommandOutcome, State},
 };
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;

@@ -6,8 +6,7 @@ use std::{sync::Arc, time::Duration};
 
 use futures_util::{StreamExt as _, stream};
 use muster_core::{
-    command::{Command, CommandOutcome},
-    stack::{ClusterView, DeploymentDriver},
+    command::Command, liveness::ClusterView, stack::DeploymentDriver, state::CommandOutcome,
 };
 use tokio::{
     sync::Notify,

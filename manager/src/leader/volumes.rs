@@ -6,7 +6,8 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use muster_core::{
-    command::{Command, PROVENANCE, VOLUMES, VolumeCommand},
+    command::{Command, VolumeCommand},
+    formats::{PROVENANCE, VOLUMES},
     state::State,
     volumes,
 };

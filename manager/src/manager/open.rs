@@ -2,10 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use muster_core::{
-    command::{Command, CommandOutcome},
-    rejection::Rejection,
-};
+use muster_core::{command::Command, rejection::Rejection, state::CommandOutcome};
 use muster_types::{
     id::ClusterId,
     node::{NodeSpec, Role},

@@ -11,7 +11,11 @@ use std::{
 };
 
 use async_trait::async_trait;
-use muster_core::command::{Command, CommandEntry, CommandOutcome, LOG_FORMAT};
+use muster_core::{
+    command::{Command, CommandEntry},
+    formats::LOG_FORMAT,
+    state::CommandOutcome,
+};
 use muster_types::{
     assignment::TaskReport,
     cluster::ClusterSpec,

@@ -16,7 +16,7 @@ use std::{
 };
 
 use muster_core::{
-    command::LOG_FORMAT,
+    formats::LOG_FORMAT,
     recovery::{self, Survivor},
     rejection::Rejection,
     state::State,

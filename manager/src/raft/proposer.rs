@@ -8,7 +8,10 @@
 
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 
-use muster_core::command::{Command, CommandEntry, CommandOutcome};
+use muster_core::{
+    command::{Command, CommandEntry},
+    state::CommandOutcome,
+};
 use muster_types::id::RequestId;
 use openraft::error::{ClientWriteError, Fatal, RaftError};
 use tokio::{

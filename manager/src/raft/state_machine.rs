@@ -12,8 +12,8 @@ use std::{
 
 use muster_core::{
     apply::{TouchedObjects, apply_with_events},
-    command::{CommandOutcome, LOG_FORMAT, LogPosition},
-    state::State,
+    formats::LOG_FORMAT,
+    state::{CommandOutcome, LogPosition, State},
 };
 use muster_types::lock::RwLockExt;
 use openraft::{

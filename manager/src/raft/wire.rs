@@ -193,7 +193,10 @@ pub(crate) fn fitting(append: &Append) -> usize {
 
 #[cfg(test)]
 mod tests {
-    use muster_core::command::{Command, CommandEntry, LOG_FORMAT};
+    use muster_core::{
+        command::{Command, CommandEntry},
+        formats::LOG_FORMAT,
+    };
     use muster_types::{id::ServiceId, service::ServiceSpec, time::Timestamp};
     use openraft::{CommittedLeaderId, LogId};
     use rmpv::Value;

@@ -9,7 +9,7 @@
 
 use std::sync::{Arc, OnceLock};
 
-use muster_core::command::{CommandEntry, LOG_FORMAT};
+use muster_core::{command::CommandEntry, formats::LOG_FORMAT};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 #[derive(Clone)]

@@ -180,7 +180,8 @@ impl Write for ChunkWriter {
 mod tests {
     use muster_core::{
         apply::apply,
-        command::{Command, CommandEntry, LogPosition},
+        command::{Command, CommandEntry},
+        state::LogPosition,
     };
     use muster_types::{
         cluster::ClusterSpec,

@@ -18,7 +18,7 @@ use std::{
     },
 };
 
-use muster_core::command::LOG_FORMAT;
+use muster_core::formats::LOG_FORMAT;
 use muster_types::lock::MutexExt;
 use openraft::{
     AnyError, LogState, OptionalSend, RaftLogReader, StorageIOError,

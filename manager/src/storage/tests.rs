@@ -8,7 +8,8 @@ mod torn;
 use std::{collections::BTreeMap, fs, os::unix::fs::FileExt, path::PathBuf, sync::Arc};
 
 use muster_core::{
-    command::{self, Command, LOG_FORMAT},
+    command::{self, Command},
+    formats::LOG_FORMAT,
     state::State,
 };
 use muster_types::{id::ServiceId, time::Timestamp};

@@ -7,7 +7,7 @@ use std::{
 };
 
 use async_trait::async_trait;
-use muster_core::command::{CommandOutcome, LOG_FORMAT};
+use muster_core::{formats::LOG_FORMAT, state::CommandOutcome};
 use muster_manager::{
     Config, Handle, Manager, Platform, Start,
     ca::{ClusterKey, NodeKey, PeerIdentity, bootstrap},

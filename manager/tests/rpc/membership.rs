@@ -1,7 +1,8 @@
 //! Hosts that become nodes, stay nodes and leave.
 
 use muster_core::{
-    command::{Command, LOG_FORMAT, OtherTokens},
+    command::{Command, OtherTokens},
+    formats::LOG_FORMAT,
     state::State,
 };
 use muster_manager::{

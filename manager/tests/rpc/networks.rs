@@ -1,6 +1,6 @@
 //! Networks over RPC: the comparison with hosts' routes, and containers that nodes request addresses for.
 
-use muster_core::command::FIRST_RELEASE;
+use muster_core::formats::FIRST_RELEASE;
 use muster_proto::v1;
 use muster_types::{
     cluster::ClusterSpec,

@@ -1,7 +1,7 @@
 //! Users' commands for nodes.
 
 use expect_test::expect;
-use muster_core::command::{Command, CommandOutcome};
+use muster_core::{command::Command, state::CommandOutcome};
 use muster_proto::v1;
 use muster_types::{id::NodeId, node::NodeDescription};
 use tonic::Status;

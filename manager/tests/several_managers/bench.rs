@@ -10,8 +10,8 @@ use std::{
 
 use async_trait::async_trait;
 use muster_core::{
-    command::{Command, CommandOutcome},
-    state::{State, snapshot::Snapshot},
+    command::Command,
+    state::{CommandOutcome, State, snapshot::Snapshot},
 };
 use muster_manager::{
     Bootstrap, Config, Handle, Manager, Platform, RunError, Start,

@@ -1,7 +1,10 @@
 //! Managers of two versions in one group. Entries that all of them read are written, and entries
 //! that one of them cannot read stay out of the log.
 
-use muster_core::command::{Command, DOCKER_API, LOG_FORMAT};
+use muster_core::{
+    command::Command,
+    formats::{DOCKER_API, LOG_FORMAT},
+};
 use muster_manager::{Start, replica::ProposeError};
 use muster_types::id::TaskId;
 

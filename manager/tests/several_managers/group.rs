@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering;
 
-use muster_core::command::{Command, CommandOutcome};
+use muster_core::{command::Command, state::CommandOutcome};
 use muster_manager::{
     Manager, OpenError, Platform, RunError, Start, StorageError,
     raft::peer_authorization::Dismissal,

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use muster_core::command::{Command, CommandOutcome, LOG_FORMAT};
+use muster_core::{command::Command, formats::LOG_FORMAT, state::CommandOutcome};
 use muster_manager::{Start, membership::JOIN_PROTOCOL};
 use muster_proto::v1::{self, control_client::ControlClient};
 use muster_types::{

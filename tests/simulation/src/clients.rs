@@ -6,7 +6,7 @@ use std::{
     sync::{Arc, Mutex, MutexGuard},
 };
 
-use muster_core::command::{Command, CommandOutcome};
+use muster_core::{command::Command, state::CommandOutcome};
 use muster_manager::{Handle, replica::ProposeError};
 use muster_types::{
     as_written::AsWritten,

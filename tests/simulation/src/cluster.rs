@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use muster_core::command::{Command, CommandOutcome};
+use muster_core::{command::Command, state::CommandOutcome};
 use muster_manager::{Bootstrap, Handle, Start};
 use muster_types::{
     cluster::ClusterSpec,

@@ -4,7 +4,7 @@
 use crate::volumes::{PlantedBug, Volumes};
 use std::time::Duration;
 
-use muster_core::command::{Command, CommandOutcome};
+use muster_core::{command::Command, state::CommandOutcome};
 use muster_types::id::ServiceId;
 use tokio::time::{Instant, sleep, sleep_until};
 

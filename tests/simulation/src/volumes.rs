@@ -11,8 +11,8 @@ use std::{
 
 use clap::ValueEnum;
 use muster_core::{
-    command::{Command, CommandOutcome, OperationCommand, VolumeCommand},
-    state::State,
+    command::{Command, OperationCommand, VolumeCommand},
+    state::{CommandOutcome, State},
 };
 use muster_manager::Handle;
 use muster_types::{

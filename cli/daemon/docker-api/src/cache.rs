@@ -14,7 +14,7 @@ use std::{
 
 use bytes::Bytes;
 use http::StatusCode;
-use muster_core::{command::LogPosition, state::State};
+use muster_core::state::{LogPosition, State};
 use muster_types::{file::FileKind, id::ClusterId, lock::MutexExt, version::Version};
 use serde::Serialize;
 

@@ -7,7 +7,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use muster_core::command::LOG_FORMAT;
+use muster_core::formats::LOG_FORMAT;
 use muster_manager::{
     ca::{self, NodeKey},
     raft::peer_authorization::Dismissal,

@@ -5,7 +5,7 @@
 //! rejected join leaves nothing behind, unless an earlier attempt may have succeeded.
 
 use anyhow::bail;
-use muster_core::command::LOG_FORMAT;
+use muster_core::formats::LOG_FORMAT;
 use muster_manager::{
     ca::{NodeKey, dial_pinned},
     membership::JOIN_PROTOCOL,

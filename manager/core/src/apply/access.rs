@@ -11,8 +11,8 @@ use muster_types::{
 
 use super::{EntryStamp, TouchedObjects};
 use crate::{
-    access::AccessError,
     command::AccessCommand,
+    rejection::AccessError,
     state::{AccessState, State},
 };
 

@@ -8,9 +8,9 @@ use muster_types::{
 
 use super::{EntryStamp, TouchedObjects};
 use crate::{
-    plan::addresses::{self, OfContainer, attachment_of},
+    plan::addresses::{self, OfContainer},
     rejection::Rejection,
-    state::State,
+    state::{State, addresses::attachment_of},
 };
 
 /// Gives the container an address, and its node a gateway if it has none. A repetition keeps both and
@@ -106,8 +106,11 @@ fn check_names(
             continue;
         };
         let is_taken = |alias: &&String| {
-            let mut names =
-                addresses::reserved_names(&service.spec, attachment, state.uses_platforms());
+            let mut names = crate::state::addresses::reserved_names(
+                &service.spec,
+                attachment,
+                state.uses_platforms(),
+            );
             names.any(|known| known.eq_ignore_ascii_case(alias))
         };
         if let Some(alias) = container.aliases.iter().find(is_taken) {

@@ -18,11 +18,11 @@ use muster_types::{
 use super::{EntryStamp, TouchedObjects, network, outcome_of_list};
 use crate::{
     action::{Action, AddressGrant},
-    command::{CommandOutcome, Move},
+    command::Move,
     effect::{self, NewTask},
     plan::allocate,
     rejection::Rejection,
-    state::State,
+    state::{CommandOutcome, State},
 };
 
 pub(super) fn apply_all(

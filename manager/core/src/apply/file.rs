@@ -13,7 +13,11 @@ use muster_types::{
 };
 
 use super::{EntryStamp, TouchedObjects, service, stack, steer};
-use crate::{change, operations::OperationError, rejection::Rejection, state::State};
+use crate::{
+    change,
+    rejection::{OperationError, Rejection},
+    state::State,
+};
 
 /// Maximum size of all secrets and configs together. Every manager has them in memory, and every
 /// snapshot contains them.
@@ -151,7 +155,7 @@ pub(super) fn check_unused(state: &State, file: &StoredFile) -> Result<(), Rejec
         .into());
     }
     if let (FileKind::Secret, Some(webhook)) = (kind, state.access().webhook_with(&name)) {
-        return Err(crate::access::AccessError::SecretInUse {
+        return Err(crate::rejection::AccessError::SecretInUse {
             secret: name,
             webhook: webhook.clone(),
         }
@@ -170,7 +174,7 @@ pub(super) fn check_unused(state: &State, file: &StoredFile) -> Result<(), Rejec
         .flat_map(Service::specs_in_use)
         .find(|spec| protects(spec))
     {
-        return Err(crate::routing::RoutingError::SecretInUse {
+        return Err(crate::rejection::RoutingError::SecretInUse {
             secret: name,
             service: spec.name.clone(),
         }

@@ -7,7 +7,8 @@ use muster_types::{cluster_image::ClusterImage, pin, version::Version};
 use super::EntryStamp;
 use crate::{
     command::ImageCommand,
-    images::{self, ImageError, UNTAGGED},
+    images::{self, UNTAGGED},
+    rejection::ImageError,
     state::State,
 };
 

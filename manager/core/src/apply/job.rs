@@ -12,7 +12,8 @@ use muster_types::{
 };
 
 use super::{EntryStamp, TouchedObjects};
-use crate::{plan::schedule, state::State};
+use crate::constraints;
+use crate::state::State;
 
 /// Returns the first run if `spec` is a job.
 pub(super) fn first_run(spec: &ServiceSpec, stamp: EntryStamp) -> Option<Arc<JobRun>> {
@@ -77,8 +78,7 @@ pub(super) fn count_as_complete(state: &State, job: &mut Service) {
         Mode::ReplicatedJob { completions, .. } => (1..=completions).map(Slot::Number).collect(),
         Mode::GlobalJob => {
             let nodes = state.nodes();
-            let fitting = nodes
-                .filter(|node| schedule::meets_constraints(state, &job.template, node).is_ok());
+            let fitting = nodes.filter(|node| constraints::check(&job.template, node).is_ok());
             fitting.map(|node| Slot::Node(node.id)).collect()
         }
         Mode::Replicated { .. } | Mode::Global => Vec::new(),

@@ -13,8 +13,9 @@ use muster_types::{
 
 use super::{EntryStamp, TouchedObjects, job, network, trust};
 use crate::{
-    command::{Departure, InitialTrust, LAST_SEEN},
+    command::{Departure, InitialTrust},
     effect,
+    formats::LAST_SEEN,
     lease_timing::{self, LeaseTiming},
     rejection::Rejection,
     state::State,

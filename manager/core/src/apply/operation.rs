@@ -18,12 +18,12 @@ use super::{EntryStamp, TouchedObjects, node, service, volume};
 use crate::{
     command::OperationCommand,
     events,
-    operations::{
-        OperationError, OperationFailure, OperationKind, OperationSpec, OperationStep, StepOutput,
-        VolumeOperation, moves, returns, verification,
+    operations::{moves, returns, verification},
+    rejection::{OperationError, Rejection},
+    state::{
+        LeftCopy, OperationFailure, OperationKind, OperationSpec, OperationStep, State, StepOutput,
+        VolumeDrain, VolumeOperation,
     },
-    rejection::Rejection,
-    state::{LeftCopy, State, VolumeDrain},
 };
 
 /// Number of finished operations that clients and nodes can still look up.
@@ -237,8 +237,7 @@ fn advance(
         let run = verification::run_spec(state, &row)
             .ok_or(OperationFailure::Changed)
             .and_then(|spec| {
-                let created =
-                    service::create(state, stamp, verification::run_id(&row), &spec, touched);
+                let created = service::create(state, stamp, row.run_id(), &spec, touched);
                 created.map_err(|why| OperationFailure::Job(why.to_string()))
             });
         if let Err(failure) = run {
@@ -247,12 +246,7 @@ fn advance(
         }
     }
     if *next == OperationStep::Clean {
-        drop(service::remove(
-            state,
-            stamp,
-            verification::run_id(&row),
-            touched,
-        ));
+        drop(service::remove(state, stamp, row.run_id(), touched));
     }
     (row.step, row.step_at, row.deadline) = (*next, stamp.at, stamp.at + next.timeout());
     (row.done_bytes, row.total_bytes) = (0, 0);

@@ -11,7 +11,10 @@ use muster_types::{
 };
 
 use super::{EntryStamp, TouchedObjects, job, outcome_of_list};
-use crate::{command::CommandOutcome, rejection::Rejection, state::State};
+use crate::{
+    rejection::Rejection,
+    state::{CommandOutcome, State},
+};
 
 pub(super) fn apply_all(
     state: &mut State,

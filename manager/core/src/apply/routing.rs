@@ -15,8 +15,8 @@ use muster_types::{
 use super::{EntryStamp, TouchedObjects};
 use crate::{
     command::RoutingCommand,
-    rejection::Rejection,
-    routing::{self, RoutingError, canary},
+    rejection::{Rejection, RoutingError},
+    routing::{self, canary},
     state::{ManagedCertificate, State},
 };
 

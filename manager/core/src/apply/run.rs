@@ -16,8 +16,8 @@ use muster_types::{
 use super::{EntryStamp, TouchedObjects, service};
 use crate::{
     command::RunCommand,
-    rejection::Rejection,
-    runs::{RunError, single},
+    rejection::{Rejection, RunError},
+    runs::single,
     state::State,
 };
 

@@ -16,7 +16,12 @@ use muster_types::{
 };
 
 use super::{EntryStamp, TouchedObjects, file, job, stack};
-use crate::{effect, plan::allocate, rejection::Rejection, runs::RunError, state::State};
+use crate::{
+    effect,
+    plan::allocate,
+    rejection::{Rejection, RunError},
+    state::State,
+};
 
 pub(super) fn create(
     state: &mut State,

@@ -18,11 +18,11 @@ use muster_types::{
 pub(crate) use self::step::is_held_by_tasks;
 use super::{EntryStamp, TouchedObjects, network};
 use crate::{
-    command::{BeginDeployment, ReleasePart, ReleaseSource, Schedule, StackCommand},
+    command::{BeginDeployment, ReleaseSource, Schedule, StackCommand},
     events,
     rejection::Rejection,
-    stack::{release, rotation},
-    state::State,
+    release::{self, rotation},
+    state::{ReleasePart, State},
 };
 
 /// Number of revisions that a stack keeps, as in Kubernetes and Helm.

@@ -141,7 +141,7 @@ impl TouchedObjects {
                     .map(|(node, ..)| node),
             );
         }
-        if before.and_then(assign::serving) != after.and_then(assign::serving) {
+        if before.and_then(crate::rows::serving) != after.and_then(crate::rows::serving) {
             self.ingress |= state
                 .service(service_id)
                 .is_some_and(|service| assign::has_ingress(state, service));

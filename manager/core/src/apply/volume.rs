@@ -12,8 +12,8 @@ use muster_types::{
 
 use super::{EntryStamp, TouchedObjects};
 use crate::{
-    action::VolumeBinding, command::VolumeCommand, effect, events, plan::pins,
-    rejection::Rejection, state::State, volumes,
+    action::VolumeBinding, command::VolumeCommand, effect, events, rejection::Rejection,
+    state::State, volumes,
 };
 
 pub(super) fn apply(
@@ -459,7 +459,7 @@ pub(super) fn bind(
 /// them.
 pub(super) fn note_use(state: &mut State, task: &Task, touched: &mut TouchedObjects) {
     note_writer(state, task);
-    if !pins::has_started(task) {
+    if !crate::rows::has_started(task) {
         return;
     }
     let pinned = volumes::pinned_at(state, task).map(|(volume, _)| volume);

@@ -18,9 +18,9 @@ use muster_types::{
 };
 
 use super::serving;
-use crate::{
-    plan::addresses::{attachment_of, reserved_names},
-    state::{State, addresses::AddressHolder},
+use crate::state::{
+    State,
+    addresses::{AddressHolder, attachment_of, reserved_names},
 };
 
 /// Length of the ids of Docker Engine's containers, and of the part that is their default host name.

@@ -1,4 +1,4 @@
-//! The commands that need the log format [`super::JOBS`] because of their contents.
+//! The commands that need the log format [`crate::formats::JOBS`] because of their contents.
 //!
 //! Commands that are new in this format as a whole are in [`Command::format`]. Its match has no wildcard,
 //! so it has to name them, and a second list here could differ from it.

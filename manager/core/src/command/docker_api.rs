@@ -1,4 +1,4 @@
-//! The commands that need the log format [`super::DOCKER_API`] because of their contents.
+//! The commands that need the log format [`crate::formats::DOCKER_API`] because of their contents.
 
 use super::Command;
 
@@ -42,7 +42,7 @@ mod tests {
     use muster_types::{id::ServiceId, service::ServiceSpec};
 
     use super::*;
-    use crate::command::{DOCKER_API, FIRST_RELEASE};
+    use crate::formats::{DOCKER_API, FIRST_RELEASE};
 
     #[test]
     fn older_managers_read_a_service_that_a_docker_client_wrote() {

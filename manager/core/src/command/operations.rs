@@ -9,10 +9,11 @@ use muster_types::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::{Command, OPERATIONS, PROVENANCE, VolumeCommand};
-use crate::{
-    operations::{OperationFailure, OperationKind, OperationSpec, OperationStep, StepOutput},
-    state::{BackupStore, BackupSubject, LeftCopy},
+use super::{Command, VolumeCommand};
+use crate::formats::{OPERATIONS, PROVENANCE};
+use crate::state::{
+    BackupStore, BackupSubject, LeftCopy, OperationFailure, OperationKind, OperationSpec,
+    OperationStep, StepOutput,
 };
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

@@ -1,4 +1,4 @@
-//! The commands that need the log format [`super::PLATFORMS`] because of their contents.
+//! The commands that need the log format [`crate::formats::PLATFORMS`] because of their contents.
 
 use muster_types::task::SettingsLevel;
 

@@ -4,8 +4,10 @@ use muster_types::{
     endpoint::PortConfig, network::EndpointMode, placeholder, service::ServiceSpec,
 };
 
-use super::{Command, ReleasePart, ReleaseSource, StackCommand};
-use super::{FILES, FIRST_RELEASE, HEALTH_TIMING, NETWORKS, SWARMS_MEANINGS};
+use super::{Command, ReleaseSource, StackCommand};
+use super::{FILES, FIRST_RELEASE, NETWORKS};
+use crate::formats::{HEALTH_TIMING, SWARMS_MEANINGS};
+use crate::state::ReleasePart;
 
 pub(super) fn format(spec: &ServiceSpec) -> u16 {
     let container = &spec.task.container;

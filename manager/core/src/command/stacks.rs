@@ -1,16 +1,14 @@
 //! Commands about stacks. Each step of a deployment is a command of its own, because the number of a
 //! command is the version of the template that it creates.
 
-use std::sync::Arc;
-
 use muster_types::{
-    file::{FilePin, SealedContent},
     id::{NetworkId, RequestId, ServiceId},
-    network::NetworkSpec,
-    stack::{DeploymentStep, OnFailure, ReleaseFile, ReleaseService, StepFailure},
+    stack::{DeploymentStep, OnFailure, ReleaseFile, StepFailure},
     version::Version,
 };
 use serde::{Deserialize, Serialize};
+
+use crate::state::ReleasePart;
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum StackCommand {
@@ -68,15 +66,6 @@ pub enum ReleaseSource {
     Revision(u64),
     /// A rollback in which these secrets keep their present content.
     RevisionWithSecrets(u64, Vec<ReleaseFile>),
-}
-
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub enum ReleasePart {
-    Service(Arc<ReleaseService>),
-    Network(Box<NetworkSpec>),
-    File(ReleaseFile),
-    /// New content of a secret or config.
-    Content(FilePin, SealedContent),
 }
 
 /// The work that leads to a release.

@@ -8,7 +8,7 @@ use muster_types::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::{PROVENANCE, VOLUMES};
+use crate::formats::{PROVENANCE, VOLUMES};
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum VolumeCommand {

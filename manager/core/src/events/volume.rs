@@ -7,8 +7,7 @@ use muster_types::{
 
 use super::{changed, hostname};
 use crate::{
-    operations::VolumeOperation,
-    state::{BackupSubject, State},
+    state::{BackupSubject, State, VolumeOperation},
     volumes::node_name,
 };
 

@@ -14,15 +14,22 @@ use muster_types::{
 };
 
 use super::{
-    BackupPart, BackupReason, Maintenance, OperationFailure, OperationKind, OperationSpec,
-    VolumeOperation, groups, moves, settings,
+    groups, moves,
     verification::{self, VerificationRequest},
 };
 use crate::{
-    command::{OperationCommand, PROVENANCE},
+    command::OperationCommand,
+    formats::PROVENANCE,
+    liveness::ClusterView,
     plan::IdSource,
-    stack::ClusterView,
     state::{BackupRecord, BackupSubject, State},
+};
+use crate::{
+    state::{
+        BackupPart, BackupReason, Maintenance, OperationFailure, OperationKind, OperationSpec,
+        VolumeOperation,
+    },
+    volumes::backup_settings,
 };
 
 /// Minimum time between two checks of a repository. It is below a day, so each nightly backup has one.
@@ -48,7 +55,7 @@ pub type Policies = BTreeMap<BackupSubject, (BackupPolicy, SettingsSource)>;
 #[must_use]
 pub fn policies(state: &State) -> Policies {
     let mut policies = Policies::new();
-    for (name, settings) in settings::all(state) {
+    for (name, settings) in backup_settings::all(state) {
         let mut policy = settings.policy;
         if settings.is_paused {
             policy = BackupPolicy {
@@ -430,10 +437,10 @@ pub fn due(view: ClusterView<'_>, ids: &mut dyn IdSource) -> Vec<OperationComman
 
 /// Returns the node whose disk a backup, a move or a verification keeps busy.
 fn node_of(row: &VolumeOperation) -> Option<NodeId> {
-    row.reader().or(row
-        .spec
-        .writer()
-        .filter(|_| row.spec.is_verification() && row.step == super::OperationStep::Copy))
+    row.reader()
+        .or(row.spec.writer().filter(|_| {
+            row.spec.is_verification() && row.step == crate::state::OperationStep::Copy
+        }))
 }
 
 fn becomes_overdue(

@@ -4,13 +4,12 @@ use std::time::Duration;
 
 use muster_types::{node::NodeState, task::Task, volume::ExpectedContent};
 
-use super::{
-    OperationFailure, OperationKind, OperationStep, StepOutput, VolumeOperation, backups,
-    moves::VolumeGroup, verification,
-};
+use super::{backups, moves::VolumeGroup, verification};
+use crate::state::{OperationFailure, OperationKind, OperationStep, StepOutput, VolumeOperation};
 use crate::{
-    command::{OperationCommand, PROVENANCE},
-    stack::ClusterView,
+    command::OperationCommand,
+    formats::PROVENANCE,
+    liveness::ClusterView,
     state::{BackupSubject, LeftCopy, State},
     volumes::{self, node_name},
 };

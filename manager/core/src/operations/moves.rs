@@ -14,18 +14,20 @@ use muster_types::{
     waiting::{FilterFailure, VolumeObstacle},
 };
 
-use super::{
-    OperationError, OperationFailure, OperationKind, OperationSpec, OperationStep, VolumeOperation,
-    backups, tasks_with,
-};
+use super::backups;
+use crate::volumes::operation_tasks::tasks_with;
 use crate::{
+    liveness::ClusterView,
     plan::{
         IdSource,
         schedule::{self, Placer},
     },
-    stack::ClusterView,
     state::State,
     volumes::{self, node_name},
+};
+use crate::{
+    rejection::OperationError,
+    state::{OperationFailure, OperationKind, OperationSpec, OperationStep, VolumeOperation},
 };
 
 /// Delay before a drain tries a node again. It doubles with each failure, up to about an hour.
@@ -379,28 +381,6 @@ fn check_source(state: &State, spec: &OperationSpec, name: &str) -> Result<(), O
         return Err(OperationError::Drained(node));
     }
     Ok(())
-}
-
-/// Returns whether the slot's next task may start at its volume, whatever the node's availability and the constraints
-/// say. It may until a drain has moved the volume, and otherwise once after an operation has stopped it there.
-pub(crate) fn may_stay(state: &State, service: &Service, slot: Slot, node: NodeId) -> bool {
-    if state
-        .node(node)
-        .is_some_and(|node| node.spec.availability == Availability::Drain)
-    {
-        return state.operations().evacuates(node);
-    }
-    let placed = state
-        .tasks_of_slot(service.id, slot)
-        .filter(|task| task.node_id.is_some());
-    let last = placed.map(|task| task.fence.0).max();
-    let there = state
-        .operations()
-        .newest_first()
-        .filter(|one| one.source == Some(node));
-    there
-        .filter_map(|one| one.stopped.as_ref())
-        .any(|(version, services)| services.contains(&service.id) && last < Some(version.0))
 }
 
 /// Returns the volumes that a drain has yet to move.

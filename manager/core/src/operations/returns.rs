@@ -10,9 +10,9 @@ use muster_types::{
     task_state::{DesiredState, TaskState},
 };
 
-use super::{OperationFailure, OperationKind, OperationStep, VolumeOperation};
+use crate::state::{OperationFailure, OperationKind, OperationStep, VolumeOperation};
 use crate::{
-    stack::ClusterView,
+    liveness::ClusterView,
     state::State,
     volumes::{self, node_name},
 };

@@ -11,7 +11,7 @@ use std::{
 
 use muster_types::{
     backup::{SettingsSource, VERIFICATION_LABEL},
-    id::{NodeId, OperationId, ServiceId},
+    id::{NodeId, OperationId},
     mount::{Mount, MountSource, VolumeOptions},
     node::{Availability, NodeState},
     parse,
@@ -24,16 +24,18 @@ use muster_types::{
     volume::{SCOPE_LABEL, SCOPE_NODE, scope_label},
 };
 
-use super::{
-    OperationError, OperationFailure, OperationKind, OperationSpec, OperationStep, VolumeOperation,
-    backups::Policies, groups,
-};
+use super::{backups::Policies, groups};
+use crate::constraints;
 use crate::{
-    plan::{schedule, words},
+    liveness::ClusterView,
+    plan::words,
     runs::single,
-    stack::ClusterView,
     state::{BackupSubject, State},
     volumes::{self, node_name},
+};
+use crate::{
+    rejection::OperationError,
+    state::{OperationFailure, OperationKind, OperationSpec, OperationStep, VolumeOperation},
 };
 
 /// Where the run finds a dump.
@@ -168,7 +170,7 @@ fn node(
         view.liveness.of(node.id) == NodeState::Ready
             && node.spec.availability == Availability::Active
             && named.map_or_else(
-                || schedule::meets_constraints(state, &service.template, node).is_ok(),
+                || constraints::check(&service.template, node).is_ok(),
                 |named| named == node.id,
             )
     });
@@ -198,14 +200,9 @@ pub fn scratch_names(spec: &OperationSpec) -> Vec<String> {
 }
 
 #[must_use]
-pub fn run_id(row: &VolumeOperation) -> ServiceId {
-    ServiceId::from_bits(row.spec.id.bits())
-}
-
-#[must_use]
 pub fn task<'a>(state: &'a State, row: &VolumeOperation) -> Option<&'a Task> {
     state
-        .tasks_of_service(run_id(row))
+        .tasks_of_service(row.run_id())
         .min_by_key(|task| (task.created_at, task.id))
 }
 
@@ -219,7 +216,7 @@ pub(crate) fn run_spec(state: &State, row: &VolumeOperation) -> Option<ServiceSp
     let mounted = volumes::distinct_slots(of)
         .map(of_slot)
         .find(|all| all.iter().any(|one| one.name == *first))?;
-    let mut spec = single::spec(state, of, run_id(row), RunKind::Verification);
+    let mut spec = single::spec(state, of, row.run_id(), RunKind::Verification);
     let (task, original) = (&mut spec.task, &of.spec.task.container);
     task.networks.clear();
     task.placement.constraints = Vec::from_iter(parse::constraint(&format!("node.id=={node}")));
@@ -413,7 +410,7 @@ pub(super) fn failure(view: ClusterView<'_>, row: &VolumeOperation) -> Option<Op
     if !matches!(row.step, OperationStep::Start | OperationStep::Check) {
         return None;
     }
-    if view.state.service(run_id(row)).is_none() {
+    if view.state.service(row.run_id()).is_none() {
         return Some(OperationFailure::Changed);
     }
     let task = task(view.state, row)?;

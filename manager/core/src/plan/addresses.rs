@@ -15,10 +15,11 @@ use muster_types::{
         AttachedContainer, EndpointMode, Network, NetworkAddress, NetworkAttachment, NetworkSpec,
         Subnet,
     },
-    service::{Mode, Service, ServiceSpec},
+    service::{Mode, ServiceSpec},
 };
 
 pub(super) use self::allocator::Allocator;
+use crate::state::addresses::{attachment_of, reserved_names};
 use crate::{
     rejection::Rejection,
     state::{
@@ -155,18 +156,6 @@ fn check_size(network: &Network, spec: &ServiceSpec) -> Result<(), Rejection> {
     })
 }
 
-/// Returns the names that no other service or container of the network may have. With
-/// `shares_short_names`, an alias that repeats the service's name in its stack is not among them.
-pub(crate) fn reserved_names<'a>(
-    spec: &'a ServiceSpec,
-    attachment: &'a NetworkAttachment,
-    shares_short_names: bool,
-) -> impl Iterator<Item = &'a String> + Clone {
-    let aliases = attachment.aliases.iter();
-    let chosen = aliases.filter(move |alias| !(shares_short_names && spec.is_short_name(alias)));
-    chosen.chain([&spec.name])
-}
-
 /// Returns whether the service is rejected only because the cluster does not use the log format in which
 /// stacks share their short names.
 #[must_use]
@@ -243,15 +232,6 @@ pub(crate) fn check_containers<'a>(
             container: container.name.clone(),
         })
     })
-}
-
-/// Returns the service's attachment to the network with this name.
-pub(crate) fn attachment_of<'s>(
-    service: &'s Service,
-    network: &str,
-) -> Option<&'s NetworkAttachment> {
-    let mut all = service.spec.task.networks.iter();
-    all.find(|attachment| attachment.network == network)
 }
 
 /// Addresses for a container that was started without Muster.

@@ -15,21 +15,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use muster_types::{
     endpoint::{EndpointSpec, PortConfig, Protocol, PublishMode},
     id::ServiceId,
-    network::NetworkAddress,
     service::{Service, ServiceSpec},
 };
 
 use super::addresses;
+use crate::effect::Allocation;
 use crate::{rejection::Rejection, state::State};
 
 type Key = (Protocol, u16);
-
-/// Numbers of the cluster that a service holds as long as it has this spec.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Allocation {
-    pub(crate) ports: Vec<PortConfig>,
-    pub(crate) virtual_addresses: Vec<NetworkAddress>,
-}
 
 /// Allocates everything for a service with this spec. The service may exist already.
 pub(crate) fn service(

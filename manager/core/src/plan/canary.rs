@@ -10,9 +10,9 @@ use muster_types::{
 
 use super::{
     monitor::window_end,
-    rollout::waits_for_canaries,
     slot_state::{ClassifiedSlot, SlotState},
 };
+use crate::rows::waits_for_canaries;
 
 /// Returns how many slots an update may still begin before its canaries are promoted. None means no
 /// limit.

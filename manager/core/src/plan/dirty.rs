@@ -10,7 +10,6 @@ use muster_types::{
     task_state::{DesiredState, TaskState},
 };
 
-use super::rollout;
 use crate::state::State;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -164,7 +163,7 @@ pub(super) fn has_independent_slots(state: &State, service: &Service) -> bool {
         Mode::Global | Mode::GlobalJob => true,
     };
     is_complete
-        && service.rollout.as_deref().is_none_or(rollout::is_over)
+        && service.rollout.as_deref().is_none_or(crate::rows::is_over)
         && counts
             .versions
             .keys()

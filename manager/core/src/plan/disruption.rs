@@ -5,7 +5,7 @@
 use muster_types::{node::Availability, service::Service, task::Task, time::Timestamp};
 
 use super::pass::PlanPass;
-use crate::{runs, volumes};
+use crate::{rows, volumes};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Disruption {
@@ -53,5 +53,5 @@ pub(super) fn awaited_until(
     task: &Task,
 ) -> Option<Timestamp> {
     let node = pass.draft.node(task.node_id?)?;
-    runs::awaited_until(service, task, node).filter(|until| *until > pass.now)
+    rows::awaited_until(service, task, node).filter(|until| *until > pass.now)
 }

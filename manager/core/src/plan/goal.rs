@@ -36,12 +36,12 @@ pub(super) fn goal(
         .as_ref()
         .map(|previous| previous.template_version);
     if let Some(version) = known {
-        let is_over = rollout.is_none_or(rollout::is_over);
+        let is_over = rollout.is_none_or(crate::rows::is_over);
         let may_change = is_over && !unplaceable::has_place(pass, service, view);
         return if may_change { target } else { version };
     }
     let is_paused = rollout.is_some_and(|rollout| rollout.state == RolloutState::Paused);
-    let waits_for_canaries = !view.exists() && rollout::waits_for_canaries(service);
+    let waits_for_canaries = !view.exists() && crate::rows::waits_for_canaries(service);
     if is_paused || waits_for_canaries || service.hook().is_some() {
         before.unwrap_or(target)
     } else {

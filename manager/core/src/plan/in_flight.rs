@@ -137,7 +137,7 @@ fn next_slots(
     if is_paused || service.schedule().is_some() || !slots.iter().any(|slot| is_outdated(&slot)) {
         return BTreeSet::new();
     }
-    let is_over = service.rollout.as_deref().is_none_or(rollout::is_over);
+    let is_over = service.rollout.as_deref().is_none_or(crate::rows::is_over);
     let taken = slots.iter().filter(|slot| {
         slot.takes_turn(pass, service) || slot.leaves(service) || slot.view.has_unseen_node(pass)
     });
@@ -228,7 +228,7 @@ impl ClassifiedSlot<'_, '_> {
     /// rollout has left slots as they were, except those that return to the version that serves
     /// there. A finished one still replaces the slots that it missed.
     fn is_under_way(&self, pass: &PlanPass<'_, '_>, service: &Service) -> bool {
-        let is_on = match service.rollout.as_deref().map(rollout::is_over) {
+        let is_on = match service.rollout.as_deref().map(crate::rows::is_over) {
             Some(false) => true,
             Some(true) => {
                 self.state == SlotState::Starting
@@ -248,7 +248,7 @@ impl ClassifiedSlot<'_, '_> {
             // instructed to stop to make room.
             SlotState::Starting => {
                 !self.failed(service)
-                    && (!rollout.is_none_or(rollout::is_over)
+                    && (!rollout.is_none_or(crate::rows::is_over)
                         || self.has_serving(pass)
                         || was_given_up(pass, self.view))
             }

@@ -20,14 +20,14 @@ use muster_types::{
     version::TemplateVersion,
 };
 
-use super::{pass::PlanPass, rollout, slot_state};
-use crate::{assign, command::KEPT_CONTAINERS, state::State};
+use super::{pass::PlanPass, slot_state};
+use crate::{assign, formats::KEPT_CONTAINERS, state::State};
 
 /// Switches tasks to the new template. Returns whether anything was changed. If so, the rest of the
 /// service is planned once the change is applied.
 pub(super) fn keep_containers(pass: &mut PlanPass<'_, '_>, service: &Service) -> bool {
     let state = pass.draft.state();
-    let is_on = |rollout: &&Rollout| rollout.state.is_moving() || rollout::is_over(rollout);
+    let is_on = |rollout: &&Rollout| rollout.state.is_moving() || crate::rows::is_over(rollout);
     let Some(record) = service.rollout.as_deref().filter(is_on) else {
         return false;
     };
@@ -75,7 +75,7 @@ pub(super) fn keep_containers(pass: &mut PlanPass<'_, '_>, service: &Service) ->
                 .change_template(task.id, service.template_version);
             kept = true;
             // The task was a canary of an earlier update that was never promoted.
-            if rollout::waits_for_canaries(service) && !is_of_previous(task.template_version) {
+            if crate::rows::waits_for_canaries(service) && !is_of_previous(task.template_version) {
                 next.canaries.insert(task.slot);
             }
         } else {

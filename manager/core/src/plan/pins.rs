@@ -23,7 +23,7 @@ use muster_types::{
 use self::groups::{Group, Groups};
 use crate::{
     action::VolumeBinding,
-    command::VOLUMES,
+    formats::VOLUMES,
     state::State,
     volumes::{self, MountedVolume, node_name},
 };
@@ -495,25 +495,6 @@ pub(super) fn may_lack_bindings(state: &State, service: &Service, task: &Task) -
             || task.fence.0 < state.volumes().confirmed.0
             || volumes::of_task(state, task).any(|one| state.volumes().get(&one.name).is_none())
     })
-}
-
-/// Returns whether the nodes have reported that the mount's data is not on their own disks.
-pub(crate) fn is_remote(state: &State, mounted: &MountedVolume<'_>) -> bool {
-    let copies = || state.volumes().copies(&mounted.name).map(|(_, copy)| copy);
-    match mounted.storage {
-        None => copies().any(|copy| copy == VolumeCopy::Remote),
-        Some(_) => {
-            copies().any(|copy| copy == VolumeCopy::Shared)
-                && !copies().any(|copy| matches!(copy, VolumeCopy::Marked(_)))
-        }
-    }
-}
-
-/// Returns whether the task's process may have run.
-pub(crate) fn has_started(task: &Task) -> bool {
-    task.status.running_at.is_some()
-        || task.status.exit_code.is_some()
-        || task.status.state == TaskState::Starting
 }
 
 pub(super) fn waiting(name: &str, obstacle: VolumeObstacle) -> WaitingOn {

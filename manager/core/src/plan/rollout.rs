@@ -1,9 +1,11 @@
 //! Settings of a service's rollout, and simple queries on it that several stages use.
 
 use muster_types::{
-    rollout::{Rollout, RolloutConfidence, RolloutState, UpdateConfig, UpdateOrder},
+    rollout::{Rollout, RolloutState, UpdateConfig, UpdateOrder},
     service::Service,
 };
+
+use crate::rows::is_over;
 
 pub(super) fn config(service: &Service) -> &UpdateConfig {
     // A finished rollback does not affect how the next drain proceeds.
@@ -34,30 +36,9 @@ pub(super) fn order(service: &Service) -> UpdateOrder {
     }
 }
 
-pub(crate) fn is_over(rollout: &Rollout) -> bool {
-    match rollout.state {
-        RolloutState::Completed | RolloutState::RollbackCompleted => true,
-        RolloutState::Updating
-        | RolloutState::Paused
-        | RolloutState::RollbackStarted
-        | RolloutState::RollbackPaused => false,
-    }
-}
-
 /// Returns whether the rollout waits for a user.
 pub(super) fn is_paused(rollout: &Rollout) -> bool {
     rollout.hook.is_some() || !rollout.state.is_moving() && !is_over(rollout)
-}
-
-/// Returns whether an update waits for the promotion of its canaries. Until then, new slots get the
-/// previous version.
-pub(crate) fn waits_for_canaries(service: &Service) -> bool {
-    service.rollout.as_deref().is_some_and(|rollout| {
-        service.spec.update.canary > 0
-            && !rollout.state.is_rollback()
-            && rollout.trust < RolloutConfidence::Promoted
-            && !is_over(rollout)
-    })
 }
 
 pub(super) fn completed(rollout: &Rollout) -> RolloutState {

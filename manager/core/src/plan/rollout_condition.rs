@@ -16,12 +16,13 @@ use super::{
     canary,
     monitor::{window, window_end},
     pass::PlanPass,
-    rollout::{config, waits_for_canaries},
+    rollout::config,
     slot_state::{ClassifiedSlot, SlotState, has_finished},
     unplaceable,
     view::ClassifiedTask,
     words,
 };
+use crate::rows::waits_for_canaries;
 
 /// Time that a task usually needs to become ready, including the image pull.
 const SEEN_MIN: Duration = Duration::from_secs(60);

@@ -17,7 +17,6 @@
 //! so callers should finish with one service before the next.
 
 mod explain;
-mod field;
 mod filter;
 mod focus;
 mod footprint;
@@ -64,8 +63,8 @@ pub use self::{score::MoveGain, start::StartCondition};
 use super::draft::Draft;
 use crate::{
     liveness::Liveness,
-    operations::moves,
     state::{State, counts::NodeUse},
+    volumes::operation_tasks,
 };
 
 /// Returns whether the node may get a task of this service, regardless of its free resources. This
@@ -133,15 +132,6 @@ pub fn accepts(
         state: draft.state(),
     };
     filter::check(&want, &seat.offer(replicas))
-}
-
-/// Checks that the node meets the constraints of the template.
-pub fn meets_constraints(
-    state: &State,
-    template: &Template,
-    node: &Node,
-) -> Result<(), FilterFailure> {
-    filter::constraints(&PlacementRequest { template, state }, node)
 }
 
 /// Maximum number of services whose rankings are kept. One ranking takes about a megabyte per
@@ -217,7 +207,7 @@ impl<'a> Placer<'a> {
             return Err(pins::waiting(&held.name, VolumeObstacle::Held));
         }
         let mut placed = self.decide_among(service, template, slot, Some((node, false)), start);
-        if placed.is_err() && moves::may_stay(self.state, service, slot, node) {
+        if placed.is_err() && operation_tasks::may_stay(self.state, service, slot, node) {
             let mut unconstrained = Template::clone(template);
             unconstrained.spec.placement.constraints.clear();
             placed = self.decide_among(

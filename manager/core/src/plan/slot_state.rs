@@ -22,7 +22,7 @@ use super::{
     disruption::Disruption,
     pass::PlanPass,
     restart::{self, AfterExit, NoRestartReason},
-    rollout, schedule, unplaceable,
+    schedule, unplaceable,
     view::{ClassifiedTask, SlotView, Slots},
 };
 
@@ -148,7 +148,7 @@ fn state_of(pass: &PlanPass<'_, '_>, service: &Service, view: &SlotView<'_>) -> 
         Some(last) if has_finished(&last) => SlotState::Finished,
         Some(_) if unplaceable::reason(pass, service, view).is_some() => SlotState::Unplaceable,
         Some(_) => SlotState::Starting,
-        None if view.exists() || rollout::waits_for_canaries(service) => SlotState::Outdated,
+        None if view.exists() || crate::rows::waits_for_canaries(service) => SlotState::Outdated,
         None => SlotState::Starting,
     }
 }

@@ -18,8 +18,7 @@ use muster_types::{
 };
 
 use super::{
-    allocate::{self, Allocation},
-    canary,
+    allocate, canary,
     dirty::PlanScope,
     orchestrate::{DesiredSlots, orchestrate},
     pass::PlanPass,
@@ -31,6 +30,7 @@ use super::{
     words,
 };
 use crate::effect;
+use crate::effect::Allocation;
 
 /// Returns the advanced service and the slots that it then wants. A rollback changes the
 /// spec.
@@ -244,7 +244,7 @@ fn goes_on_without_the_stuck(
     let is_stuck = |slot: &&ClassifiedSlot<'_, '_>| match slot.state {
         SlotState::Starting => true,
         // The other slots wait until a node takes the canary.
-        SlotState::Unplaceable => rollout::waits_for_canaries(service),
+        SlotState::Unplaceable => crate::rows::waits_for_canaries(service),
         SlotState::Outdated
         | SlotState::Filled { .. }
         | SlotState::Finished

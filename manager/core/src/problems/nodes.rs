@@ -11,7 +11,8 @@ use muster_types::{
 
 use super::{LeaderFacts, ManagerHealth};
 use crate::{
-    progress::{BLOCKED_MAX, Down, DrainJudge},
+    drain::DrainJudge,
+    progress::{BLOCKED_MAX, Down},
     state::State,
 };
 

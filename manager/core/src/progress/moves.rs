@@ -8,9 +8,9 @@ use muster_types::{
     task::Task,
 };
 
+use super::task::replacement_is;
 use super::{
     Down,
-    drain::replacement_is,
     task::{failure, is_serving},
 };
 use crate::state::State;

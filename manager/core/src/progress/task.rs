@@ -12,7 +12,7 @@ pub(super) fn is_node_down(task: &Task, down: &Down) -> bool {
     task.node_id.is_some_and(|node| down.contains(&node))
 }
 
-pub(super) fn is_serving(task: &Task, down: &Down) -> bool {
+pub(crate) fn is_serving(task: &Task, down: &Down) -> bool {
     task.status.state == TaskState::Running && task.is_active() && !is_node_down(task, down)
 }
 
@@ -23,7 +23,7 @@ pub(super) fn is_lost(task: &Task, down: &Down) -> bool {
 
 /// Returns whether no node accepts the task. A node that is down counts as no node. A task that
 /// only waits for its turn is not blocked.
-pub(super) fn is_blocked(task: &Task, down: &Down) -> bool {
+pub(crate) fn is_blocked(task: &Task, down: &Down) -> bool {
     if !task.is_active() {
         return false;
     }
@@ -53,13 +53,20 @@ pub(crate) fn failures_in_a_row(task: &Task) -> u32 {
 
 /// Returns whether the next attempt after a failure waits for the end of its delay. This task is
 /// then either the failed one or the next one.
-pub(super) fn waits_to_restart(task: &Task) -> bool {
+pub(crate) fn waits_to_restart(task: &Task) -> bool {
     let is_held =
         task.start_after.is_some() && task.desired == DesiredState::Ready && task.is_active();
     is_followed(task) || (task.restarts.failures > 0 && is_held)
 }
 
 /// Returns the most detailed text about the task's failure.
-pub(super) fn failure(task: &Task) -> &str {
+pub(crate) fn failure(task: &Task) -> &str {
     task.status.error.as_deref().unwrap_or(&task.status.message)
+}
+
+pub(crate) fn replacement_is(next: &Task) -> String {
+    format!(
+        "its replacement is {}",
+        next.status.state.to_string().to_lowercase()
+    )
 }

@@ -15,7 +15,7 @@ use muster_types::{
 
 use crate::{
     command::RoutingCommand,
-    plan::rollout::{is_over, waits_for_canaries},
+    rows::{is_over, waits_for_canaries},
     state::State,
 };
 
@@ -79,7 +79,7 @@ pub fn verdicts(state: &State, counts: &[SplitCounts], now: Timestamp) -> Vec<Ro
             canary.add(&one.canary);
         }
         let is_up = state.tasks_of_service(service.id).any(|task| {
-            task.template_version == rollout.target && crate::assign::serving(task).is_some()
+            task.template_version == rollout.target && crate::rows::serving(task).is_some()
         });
         let is_due = matches!(
             rollout.analysis,

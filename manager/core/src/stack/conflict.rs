@@ -8,7 +8,8 @@ use muster_types::{
     stack::{Release, owner},
 };
 
-use super::{DeployRequest, order::Claim};
+use super::order::Claim;
+use crate::release::DeployRequest;
 use crate::state::State;
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

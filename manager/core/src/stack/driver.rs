@@ -19,7 +19,7 @@ use muster_types::{
 };
 
 use super::{
-    ClusterView, plan, release,
+    plan,
     schedule::Comparison,
     verdict::{StepMonitor, StepView},
 };
@@ -30,6 +30,7 @@ use crate::{
     progress::Down,
     state::State,
 };
+use crate::{liveness::ClusterView, release};
 
 /// Time after which an upload without a deployment is dropped. Its parts follow each other within seconds.
 const UPLOAD_TIMEOUT: Duration = Duration::from_secs(60);

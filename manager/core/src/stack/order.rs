@@ -17,7 +17,7 @@ use muster_types::{
 };
 
 use super::{Conflict, PlanNote};
-use crate::{plan::addresses, state::State};
+use crate::state::State;
 
 /// Something that passes from one service to another.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -92,7 +92,7 @@ fn claims(state: &State, spec: &ServiceSpec, ports: &[PortConfig]) -> BTreeMap<C
         claims.insert(Claim::Port(port.protocol, port.published), sharing);
     }
     for attachment in &spec.task.networks {
-        for name in addresses::reserved_names(spec, attachment, true) {
+        for name in crate::state::addresses::reserved_names(spec, attachment, true) {
             let (network, name) = (attachment.network.clone(), name.to_ascii_lowercase());
             claims.insert(Claim::Name { network, name }, Sharing::Exclusive);
         }

@@ -7,50 +7,32 @@ use std::{
 };
 
 use muster_types::{
-    file::{FileKind, FilePin, SealedContent},
     id::ServiceId,
-    network::NetworkSpec,
     preview::Preview,
     runs::ServiceRole,
     stack::{
-        DeploymentStage, DeploymentStep, OnFailure, Release, ReleaseFile, ReleaseService,
-        RevisionStatus, Stack, StackRevision,
+        DeploymentStage, DeploymentStep, Release, ReleaseFile, RevisionStatus, Stack, StackRevision,
     },
-    time::Timestamp,
     version::Version,
 };
 
 use super::{
-    Conflict, PlanNote, conflict, release, rotation,
+    Conflict, PlanNote, conflict,
     schedule::{Comparison, Difference},
 };
+use crate::liveness::Liveness;
+use crate::release::DeployRequest;
+use crate::release::{self, rotation};
 use crate::{
     change::{Change, PlannedChange},
-    command::{
-        BeginDeployment, Command, ReleasePart, ReleaseSource, StackCommand, StepEvent,
-        VolumeCommand,
-    },
-    liveness::Liveness,
+    command::{BeginDeployment, Command, ReleaseSource, StackCommand, StepEvent, VolumeCommand},
+    liveness::ClusterView,
     plan::IdSource,
     preview::Simulation,
     progress::Down,
-    state::State,
+    state::{ReleasePart, State},
     volumes::effects::{self, DataEffect},
 };
-
-/// A stack as its Compose files describe it, after admission.
-#[derive(Clone, Debug, Default)]
-pub struct DeployRequest {
-    pub stack: String,
-    pub services: Vec<ReleaseService>,
-    pub networks: Vec<NetworkSpec>,
-    /// Unchanged content keeps its pin. New content has one from [`super::next_pin`].
-    pub files: Vec<ReleaseFile>,
-    pub new_contents: Vec<(FilePin, SealedContent)>,
-    pub external_files: Vec<(FileKind, String)>,
-    pub on_failure: OnFailure,
-    pub prunes: bool,
-}
 
 #[derive(Clone, Debug, Default)]
 pub struct RollbackRequest {
@@ -60,14 +42,6 @@ pub struct RollbackRequest {
     pub revision: Option<u64>,
     /// Content that `secret update` has replaced returns too.
     pub restores_secrets: bool,
-}
-
-/// The cluster as the leader knows it.
-#[derive(Clone, Copy, Debug)]
-pub struct ClusterView<'a> {
-    pub state: &'a State,
-    pub liveness: &'a Liveness,
-    pub now: Timestamp,
 }
 
 #[derive(Clone, Debug)]

@@ -13,8 +13,8 @@ use muster_types::{
 use super::{
     Conflict, PlanNote, conflict,
     order::{self, ServiceOrder},
-    release,
 };
+use crate::release;
 use crate::{
     change::{ObjectKind, Operation, PlannedChange},
     command::Schedule,

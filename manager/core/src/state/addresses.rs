@@ -3,10 +3,12 @@
 
 use std::{collections::BTreeMap, net::Ipv4Addr};
 
+use muster_types::service::Service;
 use muster_types::{
     id::{NetworkId, NodeId, ServiceId, TaskId},
     network::{Network, NetworkAddress, Subnet},
 };
+use muster_types::{network::NetworkAttachment, service::ServiceSpec};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum AddressHolder {
@@ -108,6 +110,27 @@ fn gap(held: &HeldAddresses, first: u32, last: u32) -> Option<Ipv4Addr> {
         .ok()
         .filter(|next| *next <= last)
         .map(Ipv4Addr::from)
+}
+
+/// Returns the service's attachment to the network with this name.
+pub(crate) fn attachment_of<'s>(
+    service: &'s Service,
+    network: &str,
+) -> Option<&'s NetworkAttachment> {
+    let mut all = service.spec.task.networks.iter();
+    all.find(|attachment| attachment.network == network)
+}
+
+/// Returns the names that no other service or container of the network may have. With
+/// `shares_short_names`, an alias that repeats the service's name in its stack is not among them.
+pub(crate) fn reserved_names<'a>(
+    spec: &'a ServiceSpec,
+    attachment: &'a NetworkAttachment,
+    shares_short_names: bool,
+) -> impl Iterator<Item = &'a String> + Clone {
+    let aliases = attachment.aliases.iter();
+    let chosen = aliases.filter(move |alias| !(shares_short_names && spec.is_short_name(alias)));
+    chosen.chain([&spec.name])
 }
 
 #[cfg(test)]

@@ -16,7 +16,7 @@ use muster_types::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::operations::{OperationFailure, VolumeOperation};
+use crate::state::{OperationFailure, VolumeOperation};
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Operations {

@@ -9,7 +9,22 @@ use std::{
 use muster_types::{id::RequestId, version::Version};
 use serde::{Deserialize, Serialize, Serializer, ser::SerializeSeq};
 
-use crate::command::CommandOutcome;
+use crate::rejection::Rejection;
+
+/// Result of a command.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub enum CommandOutcome {
+    /// Applied. The version is that of the object that the command was about, or else the log
+    /// index.
+    Done { version: Version },
+    /// Rejected without any change.
+    Rejected(Rejection),
+    /// Applied except for the stale items. The list has their positions and the reasons.
+    Partly {
+        version: Version,
+        stale: Vec<(u32, Rejection)>,
+    },
+}
 
 /// Maximum number of remembered requests. A repetition arrives within 10 s, because a request is
 /// retried for that long (`manager/src/api/forward.rs`). The limit thus covers 6,500 requests a

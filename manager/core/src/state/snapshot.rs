@@ -36,7 +36,10 @@ use serde::{Deserialize, Serialize};
 pub use self::error::SnapshotError;
 use self::rows::TableRows;
 use super::{State, requests, stacks::Stacks};
-use crate::command::{DOCKER_API, FILES, JOBS, LogPosition, NETWORKS};
+use crate::{
+    formats::{DOCKER_API, FILES, JOBS, NETWORKS},
+    state::LogPosition,
+};
 
 /// Newest snapshot format. It is raised when managers of the previous release could not read a
 /// snapshot, and only together with the log format: a leader sends its snapshots to such managers
@@ -70,9 +73,9 @@ fn format(state: &State) -> u16 {
         SNAPSHOT_FORMAT
     } else if state.uses_runs() {
         BEFORE_PROVENANCE
-    } else if state.newest_entry >= crate::command::ACCESS {
+    } else if state.newest_entry >= crate::formats::ACCESS {
         BEFORE_RUNS
-    } else if state.newest_entry > crate::command::VOLUMES {
+    } else if state.newest_entry > crate::formats::VOLUMES {
         BEFORE_ACCESS
     } else if state.uses_platforms() {
         BEFORE_STACKS
@@ -475,7 +478,7 @@ impl TaskRow {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{command::LAST_SEEN, plan::schedule::fixture};
+    use crate::{formats::LAST_SEEN, plan::schedule::fixture};
 
     fn snapshot() -> Snapshot {
         let (node, service) = (fixture::node(1), fixture::service(1));
@@ -533,9 +536,9 @@ mod tests {
             state.newest_entry = entry;
             assert_eq!(Snapshot::of(&state).format, snapshot);
         }
-        state.newest_entry = crate::command::RUNS;
+        state.newest_entry = crate::formats::RUNS;
         assert_eq!(Snapshot::of(&state).format, 14);
-        state.newest_entry = crate::command::LOG_FORMAT;
+        state.newest_entry = crate::formats::LOG_FORMAT;
         assert_eq!(Snapshot::of(&state).format, SNAPSHOT_FORMAT);
     }
 

@@ -2,11 +2,25 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use muster_types::{id::RequestId, stack::Stack, time::Timestamp};
+use muster_types::{
+    file::{FilePin, SealedContent},
+    id::RequestId,
+    network::NetworkSpec,
+    stack::{ReleaseFile, ReleaseService, Stack},
+    time::Timestamp,
+};
 use serde::{Deserialize, Serialize};
 
 use super::State;
-use crate::command::ReleasePart;
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub enum ReleasePart {
+    Service(Arc<ReleaseService>),
+    Network(Box<NetworkSpec>),
+    File(ReleaseFile),
+    /// New content of a secret or config.
+    Content(FilePin, SealedContent),
+}
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Stacks {

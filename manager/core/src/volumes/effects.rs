@@ -11,7 +11,7 @@ use muster_types::{
 };
 
 use super::{MountedVolume, drafted, is_of_a_slot, node_name, of_service};
-use crate::{operations::settings, state::State};
+use crate::{state::State, volumes::backup_settings};
 
 /// Maximum number of effects of one change.
 const EFFECTS_MAX: usize = 20;
@@ -113,8 +113,8 @@ fn on_backups<'a>(
     others: impl Iterator<Item = &'a Service>,
     is_concerned: impl Fn(&str) -> bool,
 ) -> Vec<DataEffect> {
-    let next = settings::with_services(state, &Vec::from_iter(new.iter().chain(others)));
-    let present = settings::all(state)
+    let next = backup_settings::with_services(state, &Vec::from_iter(new.iter().chain(others)));
+    let present = backup_settings::all(state)
         .into_iter()
         .filter(|(name, _)| is_concerned(name) && has_data(state, name));
     let changes = present.filter_map(|(volume, BackupSettings { policy: own, .. })| {
@@ -134,7 +134,7 @@ fn on_backups<'a>(
     });
     let labelled = new
         .iter()
-        .flat_map(|service| settings::in_labels(state, service));
+        .flat_map(|service| backup_settings::in_labels(state, service));
     let unwritten = labelled
         .filter(|one| {
             one.policy.schedule.is_some() && state.operations().is_read_only(&one.policy.store)
@@ -157,7 +157,7 @@ fn without_backups(
     let settings = |name: &str| state.volumes().get(name)?.backup.as_ref();
     let is_labelled = |name: &str| {
         new.iter()
-            .flat_map(|service| settings::in_labels(state, service))
+            .flat_map(|service| backup_settings::in_labels(state, service))
             .any(|one| one.volume == name)
     };
     let effects = left.iter().filter_map(|(former, target)| {

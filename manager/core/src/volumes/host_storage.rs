@@ -17,9 +17,9 @@ use muster_types::{
 };
 
 use super::{of_service, upcoming};
+use crate::constraints;
 use crate::{
-    assign,
-    plan::{pins::has_started, schedule},
+    rows::{self, has_started},
     state::State,
 };
 
@@ -46,7 +46,7 @@ pub(super) fn name_for_service(state: &State, service: &Service, path: &str) -> 
             && task.template.spec.container.mounts.iter().any(|mount| {
                 (mount.is_exclusive() || has_replicas)
                     && mount.data_source().is_some_and(|source| {
-                        assign::with_values(state, task, |values| {
+                        rows::with_values(state, task, |values| {
                             plain_path(&values.fill(source)) == path
                         })
                     })
@@ -58,9 +58,7 @@ pub(super) fn name_for_service(state: &State, service: &Service, path: &str) -> 
         !used().any(|task| task.is_active() && task.node_id != Some(node))
             && match (latest(), state.node(node)) {
                 (Some(task), _) => task.node_id == Some(node),
-                (None, Some(node)) => {
-                    schedule::meets_constraints(state, &service.template, node).is_ok()
-                }
+                (None, Some(node)) => constraints::check(&service.template, node).is_ok(),
                 (None, None) => true,
             }
     };

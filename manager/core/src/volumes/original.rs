@@ -13,8 +13,8 @@ use muster_types::{
 
 use super::of_service;
 use crate::{
-    plan::pins::is_remote,
     state::{OriginalCluster, State},
+    volumes::is_remote,
 };
 
 /// Returns what a saved state may share with its original.

@@ -33,7 +33,7 @@ pub fn waiting(state: &State) -> BTreeSet<String> {
     let mounted = state
         .services()
         .flat_map(|service| of_service(state, service))
-        .filter(|one| one.pinning == Pinning::Always && !crate::plan::pins::is_remote(state, one))
+        .filter(|one| one.pinning == Pinning::Always && !crate::volumes::is_remote(state, one))
         .map(|one| one.name.into_owned());
     let pinned = known.pinned().map(|volume| volume.name.clone());
     pinned

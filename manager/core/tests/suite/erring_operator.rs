@@ -8,15 +8,17 @@ mod site;
 
 use muster_core::{
     command::{Command, OperationCommand, VolumeCommand},
+    liveness::ClusterView,
     operations::{
-        BackupDemand, BackupReason, OperationKind, OperationSpec, OperationStep, StoredBackup,
         backups,
         moves::VolumeGroup,
         origins::{self, ListedBackup},
     },
     plan::IdSource,
-    stack::ClusterView,
-    state::{BackupStore, BackupSubject, State},
+    state::{
+        BackupDemand, BackupReason, BackupStore, BackupSubject, OperationKind, OperationSpec,
+        OperationStep, State, StoredBackup,
+    },
     volumes::{self, effects, removal},
 };
 use muster_types::{

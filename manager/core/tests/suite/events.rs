@@ -6,9 +6,9 @@ use std::{collections::BTreeSet, time::Duration};
 use expect_test::expect;
 use muster_core::{
     apply::apply_with_events,
-    command::{Command, CommandEntry, LogPosition},
+    command::{Command, CommandEntry},
     events::between,
-    state::State,
+    state::{LogPosition, State},
 };
 use muster_types::{
     cluster::ClusterSpec,

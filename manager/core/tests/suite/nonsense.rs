@@ -13,13 +13,10 @@ use std::{net::Ipv4Addr, sync::Arc, time::Duration};
 use muster_core::{
     action::{Action, AddressGrant},
     apply::apply,
-    command::{
-        Command, CommandEntry, Departure, InitialTrust, LogPosition, Move, OtherTokens,
-        RolloutControl,
-    },
+    command::{Command, CommandEntry, Departure, InitialTrust, Move, OtherTokens, RolloutControl},
     liveness::Liveness,
     plan::{DirtySet, IdSource, PlanInput, plan},
-    state::{State, snapshot::Snapshot},
+    state::{LogPosition, State, snapshot::Snapshot},
 };
 use muster_types::{
     assignment::TaskReport,

@@ -3,17 +3,20 @@
 use std::time::Duration;
 
 use muster_core::{
-    command::{Command, CommandOutcome, OperationCommand, VolumeCommand},
+    command::{Command, OperationCommand, VolumeCommand},
+    drain::DrainJudge,
+    liveness::ClusterView,
     operations::{
-        OperationFailure, OperationKind, OperationSpec, OperationStep, backups,
+        backups,
         driver::{self, JobReport, JobState},
         moves, returns,
     },
     plan::IdSource,
     preview::Simulation,
-    progress::DrainJudge,
-    stack::ClusterView,
-    state::{BackupStore, BackupSubject},
+    state::{
+        BackupStore, BackupSubject, CommandOutcome, OperationFailure, OperationKind, OperationSpec,
+        OperationStep,
+    },
 };
 use muster_types::{
     backup::{self, Retention},

@@ -3,7 +3,8 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use muster_core::{
-    command::{Command, LOG_FORMAT, VolumeCommand},
+    command::{Command, VolumeCommand},
+    formats::LOG_FORMAT,
     problems::{self, LeaderFacts, ManagerHealth},
     volumes::node_name,
 };

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use muster_core::{
     command::Command,
-    progress::{BLOCKED_MAX, Down, DrainJudge, MovesJudge},
+    drain::DrainJudge,
+    progress::{BLOCKED_MAX, Down, MovesJudge},
 };
 use muster_types::{
     node::Availability,

@@ -4,8 +4,9 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use muster_core::{
-    command::{Command, CommandOutcome},
+    command::Command,
     plan::rebalance::{self, HoldReason, Rebalance},
+    state::CommandOutcome,
 };
 use muster_types::{
     cluster::ClusterSpec,

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use muster_core::{
-    command::{Command, PROVENANCE, RunCommand},
+    command::{Command, RunCommand},
+    formats::PROVENANCE,
     runs,
 };
 use muster_types::{

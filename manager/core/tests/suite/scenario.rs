@@ -27,7 +27,11 @@
 
 use std::{fs, path::Path};
 
-use muster_core::command::{Command, CommandOutcome, Departure, LOG_FORMAT, RolloutControl};
+use muster_core::{
+    command::{Command, Departure, RolloutControl},
+    formats::LOG_FORMAT,
+    state::CommandOutcome,
+};
 use muster_types::{
     cluster::ClusterSpec,
     file::{ContentChange, FileKind, FileSpec, SealedContent},

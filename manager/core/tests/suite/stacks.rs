@@ -10,9 +10,7 @@ mod routes;
 use std::time::Duration;
 
 use muster_core::{
-    change::Operation,
-    command::{Command, CommandOutcome},
-    rejection::Rejection,
+    change::Operation, command::Command, rejection::Rejection, state::CommandOutcome,
 };
 use muster_types::{
     preview::TaskEffect,

@@ -10,7 +10,8 @@ use std::{
 use muster_core::{
     action::Action,
     apply::{TouchedObjects, apply_with_events},
-    command::{Command, CommandEntry, CommandOutcome, Departure, LOG_FORMAT, LogPosition},
+    command::{Command, CommandEntry, Departure},
+    formats::LOG_FORMAT,
     lease_timing::{self, LeaseTiming},
     liveness::Liveness,
     plan::{
@@ -19,7 +20,7 @@ use muster_core::{
         plan,
         rebalance::{Rebalance, Relocation, automatic, rebalance},
     },
-    state::{State, snapshot::Snapshot},
+    state::{CommandOutcome, LogPosition, State, snapshot::Snapshot},
 };
 use muster_types::{
     assignment::TaskReport,

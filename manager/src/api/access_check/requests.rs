@@ -1,7 +1,10 @@
 //! The check of each RPC's request. An RPC without an arm here is denied to every role but admin.
 
 use bytes::Bytes;
-use muster_core::{command::CommandOutcome, operations::backups, state::BackupSubject};
+use muster_core::{
+    operations::backups,
+    state::{BackupSubject, CommandOutcome},
+};
 use muster_proto::{rights::Rpc, v1};
 use muster_types::{
     access::{AccessRole, EVERY_STACK, Grant, GrantKind},

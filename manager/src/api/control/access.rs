@@ -3,9 +3,8 @@
 use std::time::Duration;
 
 use muster_core::{
-    access::AccessError,
     command::{AccessCommand, Command},
-    rejection::Rejection,
+    rejection::{AccessError, Rejection},
     state::State,
 };
 use muster_proto::v1::{

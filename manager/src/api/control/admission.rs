@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use muster_core::{command::PLATFORMS, state::State};
+use muster_core::{formats::PLATFORMS, state::State};
 use muster_proto::v1;
 use muster_types::{
     endpoint::{PortConfig, PublishMode},

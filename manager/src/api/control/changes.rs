@@ -3,7 +3,8 @@
 use muster_core::{
     admission::{self, Denial},
     change::Change,
-    command::{Command, PROVENANCE},
+    command::Command,
+    formats::PROVENANCE,
     state::State,
 };
 use tonic::{Code, Status};

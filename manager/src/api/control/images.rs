@@ -7,7 +7,8 @@ use std::{collections::BTreeSet, future::ready, sync::Arc, time::Duration};
 use futures_util::{StreamExt, future::join_all, stream};
 use muster_core::{
     command::{Command, ImageCommand},
-    images::{self, ImageError},
+    images,
+    rejection::ImageError,
     state::State,
     volumes::node_name,
 };
@@ -218,7 +219,7 @@ impl ClusterImages for ImageService {
             self.control.handle.state().await?,
             self.control.handle.leases.down_now(),
         );
-        if state.log_format() < muster_core::command::RUNS {
+        if state.log_format() < muster_core::formats::RUNS {
             return Err(Status::unimplemented(
                 "a manager keeps no images; upgrade all managers",
             ));

@@ -2,7 +2,8 @@
 
 use muster_core::{
     command::{Command, RunCommand},
-    runs::{RunError, single},
+    rejection::RunError,
+    runs::single,
     state::State,
 };
 use muster_proto::v1::{

@@ -237,7 +237,8 @@ mod tests {
     use muster_core::{
         action::Action,
         apply::apply,
-        command::{Command, CommandEntry, LogPosition},
+        command::{Command, CommandEntry},
+        state::LogPosition,
     };
     use muster_types::{
         assignment::TaskReport,

@@ -3,10 +3,11 @@
 use std::time::Duration;
 
 use muster_core::{
-    command::{Command, Departure, OPERATIONS, OperationCommand},
+    command::{Command, Departure, OperationCommand},
+    formats::OPERATIONS,
+    liveness::ClusterView,
     operations::moves,
     plan::drain_check,
-    stack::ClusterView,
     state::State,
 };
 use muster_proto::v1;

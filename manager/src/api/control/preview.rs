@@ -2,7 +2,8 @@
 //! Its commands then go to a [`Simulation`] in place of the log.
 
 use muster_core::{
-    command::{Command, PLATFORMS, VOLUMES, VolumeCommand},
+    command::{Command, VolumeCommand},
+    formats::{PLATFORMS, VOLUMES},
     plan,
     preview::Simulation,
     rejection::Rejection,

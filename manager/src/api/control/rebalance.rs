@@ -2,9 +2,9 @@
 //! moves, and a dry run shows the same plan.
 
 use muster_core::{
-    command::{Command, CommandOutcome},
+    command::Command,
     plan::rebalance::{self, HoldReason, MOVES_MAX, Rebalance, Relocation},
-    state::State,
+    state::{CommandOutcome, State},
 };
 use muster_proto::v1::{self, rebalance_response as wire};
 use tonic::Status;

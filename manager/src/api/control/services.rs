@@ -7,7 +7,8 @@ mod settings;
 use muster_core::{
     apply,
     change::Change,
-    command::{Command, PLATFORMS, RolloutControl},
+    command::{Command, RolloutControl},
+    formats::PLATFORMS,
     plan,
     rejection::Rejection,
     state::State,
@@ -75,14 +76,14 @@ impl Control {
             Repetition::Done(version) => Ok(updated(version, Vec::new())),
             Repetition::New(change) => {
                 self.check_first(&change.command)?;
-                if change.command.format() >= muster_core::command::RUNS {
+                if change.command.format() >= muster_core::formats::RUNS {
                     self.prepare_format(&change.command).await?;
                 }
                 // The logs of `before_update` are kept from this format on.
                 let has_hook = matches!(&change.command,
                     Command::CreateService { spec, .. } | Command::UpdateService { spec, .. }
                         if spec.runs.before_update().is_some());
-                if has_hook || change.command.format() >= muster_core::command::PROVENANCE {
+                if has_hook || change.command.format() >= muster_core::formats::PROVENANCE {
                     self.try_provenance().await?;
                 }
                 let version = self.propose(context.first(), change.command).await?;

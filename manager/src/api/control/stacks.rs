@@ -9,9 +9,12 @@ use std::{sync::Arc, time::Duration};
 use muster_core::{
     admission::{admit, check_stack},
     change::Change,
-    command::{BeginDeployment, Command, ReleaseSource, STACKS, StackCommand},
+    command::{BeginDeployment, Command, ReleaseSource, StackCommand},
+    formats::STACKS,
+    liveness::ClusterView,
     rejection::Rejection,
-    stack::{self, ClusterView, Conflict, DeployRequest, RollbackRequest, StackPlan},
+    release::DeployRequest,
+    stack::{self, Conflict, RollbackRequest, StackPlan},
     state::State,
 };
 use muster_proto::v1::{self, deploy_stack_request::Target, stacks_server::Stacks};

@@ -12,18 +12,18 @@ mod settings;
 mod stores;
 mod verification;
 
-use muster_core::command::VOLUMES;
+use muster_core::formats::VOLUMES;
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use muster_core::{
     command::{Command, VolumeCommand},
-    operations::OperationError,
+    rejection::OperationError,
     state::State,
     volumes,
 };
 use muster_proto::v1::{self, volumes_server::Volumes};
-use muster_types::{host_storage::is_path, id::NodeId, validate, volume::VolumeCopy};
+use muster_types::{host_storage::is_path, id::NodeId, validate};
 use tokio::time::timeout;
 use tonic::{Request, Response, Status};
 

@@ -5,8 +5,9 @@ use std::{sync::Arc, time::Duration};
 use futures_util::stream;
 use muster_core::{
     apply::TouchedObjects,
+    drain::DrainJudge,
     plan::rebalance::MOVES_MAX,
-    progress::{DrainJudge, MovesJudge, ServiceJudge, ServiceView},
+    progress::{MovesJudge, ServiceJudge, ServiceView},
     state::State,
 };
 use muster_proto::v1;

@@ -5,10 +5,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use muster_core::{
-    command::{Command, DOCKER_API},
-    state::State,
-};
+use muster_core::{command::Command, formats::DOCKER_API, state::State};
 use muster_proto::v1::{self, events_client::EventsClient};
 use muster_types::{
     audit::AuditedCall,

@@ -2,8 +2,9 @@
 //! manager does so that the cluster always has a quorum.
 
 use muster_core::{
-    command::{Command, CommandOutcome, Departure},
+    command::{Command, Departure},
     rejection::Rejection,
+    state::CommandOutcome,
 };
 use muster_proto::v1;
 use muster_types::{

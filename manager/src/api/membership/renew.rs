@@ -1,9 +1,6 @@
 //! Renewal of a node's certificate, in the role that the node has at present.
 
-use muster_core::{
-    command::{Command, CommandOutcome},
-    rejection::Rejection,
-};
+use muster_core::{command::Command, rejection::Rejection, state::CommandOutcome};
 use muster_proto::v1;
 use muster_types::{id::NodeId, node::Role, trust::NodeCertificate, version::RaftId};
 use tonic::Status;

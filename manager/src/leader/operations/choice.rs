@@ -2,10 +2,10 @@
 
 use muster_core::{
     operations::{
-        OperationKind, OperationSpec, backups,
+        backups,
         origins::{self, Doubt, ListedBackup, Origin},
     },
-    state::{BackupSubject, State},
+    state::{BackupSubject, OperationKind, OperationSpec, State},
 };
 use muster_proto::v1::{self, stored_backup::Origin as WireOrigin};
 use muster_types::{backup::BackupMethod, show, time::Timestamp};

@@ -6,8 +6,9 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use muster_core::{
-    command::{CommandOutcome, ImageCommand},
+    command::ImageCommand,
     images::{self, EngineImage},
+    state::CommandOutcome,
 };
 use muster_proto::v1;
 use muster_types::{

@@ -3,13 +3,17 @@
 use muster_core::{
     assign,
     operations::{
-        BackupPart, BackupReason, Maintenance, OperationError, OperationFailure, OperationKind,
-        OperationStep, RepositoryAccess, StepOutput, StoredBackup, VolumeOperation, backups,
+        backups,
         driver::{JobReport, JobState},
         moves::VolumeGroup,
         origins, verification,
     },
-    state::{BackupSubject, LeftCopy, State},
+    rejection::OperationError,
+    state::{
+        BackupPart, BackupReason, BackupSubject, LeftCopy, Maintenance, OperationFailure,
+        OperationKind, OperationStep, RepositoryAccess, State, StepOutput, StoredBackup,
+        VolumeOperation,
+    },
     volumes,
 };
 use muster_proto::v1::{

@@ -7,9 +7,9 @@ use std::{
 
 use muster_core::{
     apply::apply,
-    command::{Command, CommandEntry, LogPosition},
+    command::{Command, CommandEntry},
     recovery::{self, Survivor},
-    state::State,
+    state::{LogPosition, State},
 };
 use muster_types::{
     cluster::ClusterSpec,

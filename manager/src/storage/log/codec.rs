@@ -1,7 +1,7 @@
 //! Converts log entries to records and back. The encoding is MessagePack with field names. A
 //! version that does not know a field skips it, if the entry's format allows that.
 
-use muster_core::command::LOG_FORMAT;
+use muster_core::formats::LOG_FORMAT;
 use openraft::EntryPayload;
 use serde::{Serialize, de::DeserializeOwned};
 

@@ -2,13 +2,12 @@
 
 use muster_core::{
     command::OperationCommand,
-    operations::{
-        OperationFailure, OperationKind, OperationSpec, OperationStep, StoredBackup,
-        VolumeOperation,
-        driver::{self, JobReport, JobState},
+    liveness::ClusterView,
+    operations::driver::{self, JobReport, JobState},
+    state::{
+        BackupStore, OperationFailure, OperationKind, OperationSpec, OperationStep, State,
+        StoredBackup, VolumeOperation,
     },
-    stack::ClusterView,
-    state::{BackupStore, State},
 };
 use muster_manager::Handle;
 use muster_types::{

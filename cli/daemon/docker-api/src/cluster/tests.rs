@@ -3,7 +3,8 @@
 use expect_test::{Expect, expect};
 use muster_core::{
     apply::apply,
-    command::{Command, CommandEntry, LogPosition},
+    command::{Command, CommandEntry},
+    state::LogPosition,
 };
 use muster_types::{
     id::{ClusterId, NodeId},

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use muster_core::{
     apply::apply,
-    command::{Command, CommandEntry, CommandOutcome, LogPosition},
+    command::{Command, CommandEntry},
+    state::{CommandOutcome, LogPosition},
 };
 use muster_types::{
     container::ContainerSpec,

@@ -7,8 +7,9 @@ use muster_agent::metrics::{ContainerCounts, NodeMetrics, PortTraffic};
 use muster_core::{
     action::Action,
     apply::apply,
-    command::{Command, CommandEntry, LogPosition},
+    command::{Command, CommandEntry},
     liveness::Liveness,
+    state::LogPosition,
 };
 use muster_types::{
     assignment::TaskReport,

@@ -455,7 +455,7 @@ fn only_a_switch_that_has_not_finished_is_resumed() {
 fn add_task(survey: &mut SwarmSurvey, slot: u32, host: u32) {
     let task = v1::Task {
         service_name: "db".to_owned(),
-        slot: Some(Slot::Number(slot).into()),
+        slot: Some((&Slot::Number(slot)).into()),
         node_id: Some(own_node(host).id),
         spec: Some((&survey.own_services["db"].spec.task).into()),
         desired: v1::DesiredState::Running.into(),

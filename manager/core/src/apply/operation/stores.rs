@@ -9,11 +9,13 @@ use muster_types::{
 use crate::{
     apply::TouchedObjects,
     events,
-    operations::{
-        BackupPart, Maintenance, OperationError, OperationFailure, OperationKind, OperationSpec,
-        OperationStep, VolumeOperation, backups, settings,
+    operations::backups,
+    rejection::OperationError,
+    state::{
+        BackupPart, BackupRecord, BackupStore, BackupSubject, Maintenance, OperationFailure,
+        OperationKind, OperationSpec, OperationStep, State, VerifiedBackup, VolumeOperation,
     },
-    state::{BackupRecord, BackupStore, BackupSubject, State, VerifiedBackup},
+    volumes::backup_settings,
 };
 
 /// Maximum number of stores. Each gets the cluster's state.
@@ -54,11 +56,11 @@ pub(super) fn remove(state: &mut State, name: &str) -> Result<(), OperationError
     if !state.operations().stores.contains_key(name) {
         return Err(OperationError::NoStore(store));
     }
-    if let Some(service) = settings::service_with_store(state, name) {
+    if let Some(service) = backup_settings::service_with_store(state, name) {
         let user = format!("the backup settings of service {}", service.spec.name);
         return Err(OperationError::StoreInUse { store, user });
     }
-    let mut users = settings::all(state);
+    let mut users = backup_settings::all(state);
     users.retain(|_, settings| settings.policy.store == name);
     if let Some((volume, _)) = users.iter().find(|(_, settings)| !settings.is_paused) {
         let user = format!(
@@ -80,7 +82,7 @@ pub(super) fn set_backups(
     let labelled = Vec::from_iter(
         state
             .services()
-            .flat_map(|service| settings::in_labels(state, service)),
+            .flat_map(|service| backup_settings::in_labels(state, service)),
     );
     for (name, backup) in changes {
         if state.volumes().get(name).is_none() {

@@ -12,7 +12,11 @@ use muster_types::{
 };
 
 use super::super::{EntryStamp, TouchedObjects, file};
-use crate::{command::ReleasePart, events, rejection::Rejection, state::State};
+use crate::{
+    events,
+    rejection::Rejection,
+    state::{ReleasePart, State},
+};
 
 /// Size of a stack's contents above which its oldest revisions are dropped. Every manager has them in memory.
 const BYTES_MAX: usize = 64 << 20;

@@ -15,8 +15,8 @@ use super::{
     contents,
 };
 use crate::{
-    command::StepEvent, effect, events, rejection::Rejection, routing::transition::counterpart,
-    stack::release, state::State,
+    command::StepEvent, effect, events, rejection::Rejection, release,
+    routing::transition::counterpart, state::State,
 };
 
 pub(super) fn apply(

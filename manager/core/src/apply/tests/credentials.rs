@@ -4,7 +4,7 @@ use muster_types::{file::SealedContent, registry::Registry};
 
 use super::*;
 use crate::{
-    command::{FILES, JOBS},
+    formats::{FILES, JOBS},
     state::snapshot::Snapshot,
 };
 

@@ -12,7 +12,10 @@ use muster_types::{
 };
 
 use super::*;
-use crate::command::{InitialTrust, LOG_FORMAT, OtherTokens};
+use crate::{
+    command::{InitialTrust, OtherTokens},
+    formats::LOG_FORMAT,
+};
 
 const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
 pub(super) const WORKERS: TokenId = TokenId::from_bits(1);

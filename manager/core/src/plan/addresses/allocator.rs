@@ -14,7 +14,7 @@ use muster_types::{
 use super::{idle_nodes, pair, pair_without};
 use crate::{
     action::AddressGrant,
-    command::JOBS,
+    formats::JOBS,
     state::{
         State,
         addresses::{self, AddressHolder, HeldAddresses},
@@ -141,7 +141,7 @@ mod tests {
 
     use super::*;
     use crate::{
-        command::FILES,
+        formats::FILES,
         plan::schedule::fixture::{self, NOW},
     };
 

@@ -10,11 +10,10 @@ use muster_types::{
     waiting::VolumeObstacle,
 };
 
-use super::{Pins, VolumeLocation, has_started};
-use crate::{
-    plan::schedule,
-    volumes::{self, MountedVolume, NAMED_MAX, node_name},
-};
+use super::{Pins, VolumeLocation};
+use crate::constraints;
+use crate::rows::has_started;
+use crate::volumes::{self, MountedVolume, NAMED_MAX, node_name};
 
 impl Pins<'_> {
     pub(super) fn first_site(
@@ -63,9 +62,9 @@ impl Pins<'_> {
     }
 
     pub(super) fn suits(&self, service: &Service, node: NodeId) -> bool {
-        self.state.node(node).is_some_and(|node| {
-            schedule::meets_constraints(self.state, &service.template, node).is_ok()
-        })
+        self.state
+            .node(node)
+            .is_some_and(|node| constraints::check(&service.template, node).is_ok())
     }
 
     pub(super) fn choice_between(&self, nodes: &[NodeId]) -> VolumeObstacle {

@@ -5,7 +5,7 @@ use std::{borrow::Cow, collections::BTreeMap, path::Path};
 
 use muster_types::{placement::Constraint, volume::Pinning};
 
-use super::is_remote;
+use crate::volumes::is_remote;
 use crate::{state::State, volumes};
 
 #[derive(Debug, Default)]

@@ -12,8 +12,9 @@ use muster_types::{
     waiting::VolumeObstacle,
 };
 
-use super::{Pins, VolumeLocation, has_started, is_remote};
+use super::{Pins, VolumeLocation};
 use crate::volumes::{self, MountedVolume};
+use crate::{rows::has_started, volumes::is_remote};
 
 /// The nodes that have the paths which a task will bind.
 #[derive(Debug)]

@@ -5,7 +5,6 @@
 //! and in [`muster_types::waiting::FilterFailure`].
 
 mod availability;
-mod constraint;
 mod devices;
 mod host_port;
 mod max_replicas;
@@ -15,7 +14,6 @@ mod ready;
 mod resources;
 mod version;
 
-pub(super) use self::constraint::check as constraints;
 use muster_types::{
     node::{Node, NodeState},
     waiting::FilterFailure,
@@ -23,13 +21,15 @@ use muster_types::{
 
 use super::offer::{NodeOffer, PlacementRequest};
 
+use crate::constraints;
+
 type NodeFilter = fn(&PlacementRequest<'_>, &Node) -> Result<(), FilterFailure>;
 type RoomFilter = fn(&PlacementRequest<'_>, &NodeOffer<'_>) -> Result<(), FilterFailure>;
 
 /// Filters that decide from the node's spec and description whether the task belongs there. The
 /// most permanent reasons come first.
 const FITNESS: [NodeFilter; 6] = [
-    constraint::check,
+    |want, node| constraints::check(want.template, node),
     platform::check,
     availability::check,
     networks::check,
@@ -61,7 +61,7 @@ pub(super) fn demands(
     want: &PlacementRequest<'_>,
     offer: &NodeOffer<'_>,
 ) -> Result<(), FilterFailure> {
-    constraint::check(want, offer.node)?;
+    constraints::check(want.template, offer.node)?;
     resources::check(want, offer)
 }
 

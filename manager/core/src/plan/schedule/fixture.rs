@@ -26,7 +26,7 @@ use muster_types::{
 
 use super::offer::{NodeOffer, PlacementRequest};
 use crate::{
-    command::LOG_FORMAT,
+    formats::LOG_FORMAT,
     liveness::Liveness,
     state::{State, counts::NodeUse},
 };

@@ -21,11 +21,12 @@ use muster_types::{
 };
 
 use super::{
-    field, filter,
+    filter,
     score::{MoveGain, NodeScore, Reliability, Score},
     seats::{NodeSeat, NodeSeats, SeatIndex},
     service_use::ServiceUse,
 };
+use crate::constraints::field;
 
 #[derive(Debug)]
 pub(super) struct Ranking {

@@ -10,20 +10,15 @@ use std::{
 use muster_core::{
     apply::apply,
     assign,
-    command::{
-        Command, CommandEntry, CommandOutcome, Departure, LogPosition, OperationCommand,
-        VolumeCommand,
-    },
-    liveness::Liveness,
+    command::{Command, CommandEntry, Departure, OperationCommand, VolumeCommand},
+    liveness::{ClusterView, Liveness},
     operations::{
-        OperationFailure, OperationStep,
         driver::{self, JobReport, JobState},
         moves,
     },
     plan::{DirtySet, IdSource, PlanInput, plan},
     recovery::{self, Survivor},
-    stack::ClusterView,
-    state::State,
+    state::{CommandOutcome, LogPosition, OperationFailure, OperationStep, State},
     volumes::unreported,
 };
 use muster_types::{

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use muster_core::{
-    command::{BeginDeployment, ReleasePart, ReleaseSource, Schedule, StackCommand, StepEvent},
-    state::State,
+    command::{BeginDeployment, ReleaseSource, Schedule, StackCommand, StepEvent},
+    state::{ReleasePart, State},
 };
 use muster_types::{
     file::{FileKind, FilePin, FileSpec, SealedContent},

@@ -3,7 +3,7 @@
 use muster_core::{
     action::VolumeBinding,
     command::{OperationCommand, VolumeCommand},
-    operations::{OperationFailure, OperationKind, OperationSpec, OperationStep},
+    state::{OperationFailure, OperationKind, OperationSpec, OperationStep},
 };
 use muster_types::{
     id::{NodeId, OperationId, UploadId, VolumeId},

@@ -5,7 +5,8 @@ use std::{collections::BTreeSet, time::Duration};
 use muster_core::{
     admission::{self, Denial, MissingRight},
     change::Change,
-    command::{AccessCommand, Command, PROVENANCE, RunCommand},
+    command::{AccessCommand, Command, RunCommand},
+    formats::PROVENANCE,
     stack::PlanNote,
 };
 use muster_types::{

@@ -63,7 +63,7 @@ fn with_backups(service: &str) -> StackWorld {
     let mut world = StackWorld::new();
     world
         .world
-        .commit(Command::AdoptFormat(muster_core::command::PROVENANCE));
+        .commit(Command::AdoptFormat(muster_core::formats::PROVENANCE));
     world.deploy(&StackFile::new(&[service]));
     world
 }

@@ -3,11 +3,12 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use muster_core::{
-    command::{Command, CommandOutcome, StackCommand},
+    command::{Command, StackCommand},
+    liveness::ClusterView,
     plan::IdSource,
-    stack::{
-        self, ClusterView, Conflict, DeployRequest, DeploymentDriver, RollbackRequest, StackPlan,
-    },
+    release::DeployRequest,
+    stack::{self, Conflict, DeploymentDriver, RollbackRequest, StackPlan},
+    state::CommandOutcome,
 };
 use muster_types::{
     cluster::ClusterSpec,
@@ -184,7 +185,7 @@ impl StackWorld {
                 .file_named(spec.kind, name)
                 .filter(|file| file.revisions[&file.newest()] == content);
             let pin = same.map(|file| file.newest_pin()).unwrap_or_else(|| {
-                let pin = stack::next_pin(
+                let pin = muster_core::release::next_pin(
                     state,
                     "shop",
                     &spec,

@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use muster_core::{
     assign,
-    command::{Command, CommandOutcome, RoutingCommand},
+    command::{Command, RoutingCommand},
     routing::{self, canary},
+    state::CommandOutcome,
 };
 use muster_types::{
     canary::CanaryAnalysis,

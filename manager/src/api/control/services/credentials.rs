@@ -1,9 +1,6 @@
 //! Registry credentials that come with a deployment. They belong to its services.
 
-use muster_core::{
-    command::{Command, PLATFORMS},
-    state::State,
-};
+use muster_core::{command::Command, formats::PLATFORMS, state::State};
 use muster_proto::v1;
 use muster_types::{
     registry::{Registry, RegistryCredentials, ServiceCredentials},

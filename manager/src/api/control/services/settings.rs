@@ -15,7 +15,7 @@ pub(super) fn complete(
     let (mut warnings, name) = (Vec::new(), spec.name.clone());
     // A service that swarm-cronjob starts already stays as it is.
     if current.is_none_or(|service| service.schedule().is_some())
-        && state.log_format() >= muster_core::command::RUNS
+        && state.log_format() >= muster_core::formats::RUNS
     {
         match runs::adopt_swarm_cronjob(spec) {
             Ok(true) if current.is_none() => warnings.push(format!(

@@ -2,9 +2,11 @@
 
 use std::collections::BTreeSet;
 
+use muster_core::constraints;
 use muster_core::{
-    command::{Command, PROVENANCE, VOLUMES},
-    plan::{pins::Pins, schedule},
+    command::Command,
+    formats::{PROVENANCE, VOLUMES},
+    plan::pins::Pins,
     state::State,
     volumes::{self, host_storage},
 };
@@ -199,9 +201,7 @@ fn obstacle(state: &State, service: &Service) -> Option<String> {
         match pins.locate(service, &service.template, slot) {
             Ok(found) => {
                 let (name, node) = found?;
-                let rejection =
-                    schedule::meets_constraints(state, &service.template, state.node(node)?)
-                        .err()?;
+                let rejection = constraints::check(&service.template, state.node(node)?).err()?;
                 Some(
                     VolumeObstacle::Node {
                         node: volumes::node_name(state, node),

@@ -1,8 +1,8 @@
 //! Backups on demand. A request takes from the volume's settings what it leaves out.
 
 use muster_core::{
-    operations::{BackupDemand, BackupReason, OperationSpec, backups, groups},
-    state::{BackupSubject, State},
+    operations::{backups, groups},
+    state::{BackupDemand, BackupReason, BackupSubject, OperationSpec, State},
     volumes,
 };
 use muster_proto::v1;

@@ -1,12 +1,12 @@
 //! Checks the labels with which a service sets the backups of its volumes.
 
 use muster_core::{
-    operations::{
-        OperationError,
-        settings::{LabelledPolicy, in_labels},
-    },
+    rejection::OperationError,
     state::State,
-    volumes,
+    volumes::{
+        self,
+        backup_settings::{LabelledPolicy, in_labels},
+    },
 };
 use muster_types::{
     backup::{self, BackupMethod, BackupPolicy},

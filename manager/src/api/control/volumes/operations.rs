@@ -4,12 +4,10 @@ use std::collections::BTreeSet;
 
 use muster_core::{
     command::{Command, OperationCommand},
-    operations::{
-        OperationError, OperationFailure, OperationKind, OperationSpec, VolumeOperation,
-        moves::{self, VolumeGroup},
-    },
-    stack::ClusterView,
-    state::State,
+    liveness::ClusterView,
+    operations::moves::{self, VolumeGroup},
+    rejection::OperationError,
+    state::{OperationFailure, OperationKind, OperationSpec, State, VolumeOperation},
     volumes::node_name,
 };
 use muster_proto::v1::{self, volume_operation::Kind};

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
+use muster_core::constraints;
 use muster_core::{
     command::{Command, VolumeCommand},
     operations::moves,
-    plan::schedule,
     state::State,
     volumes::{self, VolumeUsers, node_name},
 };
@@ -356,9 +356,9 @@ impl Replacement<'_> {
             let mut mounted = volumes::distinct_slots(service)
                 .flat_map(|slot| volumes::of_slot(state, service, &service.template, slot));
             if mounted.any(|one| one.name == name && one.pinning != Pinning::Never)
-                && state.node(node).is_some_and(|node| {
-                    schedule::meets_constraints(state, &service.template, node).is_err()
-                })
+                && state
+                    .node(node)
+                    .is_some_and(|node| constraints::check(&service.template, node).is_err())
             {
                 return Err(Status::failed_precondition(format!(
                     "service {} uses volume {name}, and its constraints exclude node {}; change \

@@ -1,11 +1,9 @@
 //! Requests that begin a restore.
 
 use muster_core::{
-    operations::{
-        OperationKind, OperationSpec, RepositoryAccess, StoredBackup, groups, moves::VolumeGroup,
-    },
-    stack::ClusterView,
-    state::{BackupStore, State},
+    liveness::ClusterView,
+    operations::{groups, moves::VolumeGroup},
+    state::{BackupStore, OperationKind, OperationSpec, RepositoryAccess, State, StoredBackup},
 };
 use muster_proto::v1::{self, stored_backup::Origin};
 use muster_types::{id::NodeId, mount::plain_path, node::NodeState, validate};

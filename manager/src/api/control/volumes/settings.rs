@@ -1,9 +1,8 @@
 //! Backup settings that an admin writes to volumes directly.
 
 use muster_core::{
-    command::OperationCommand,
-    operations::{OperationError, groups, settings},
-    state::State,
+    command::OperationCommand, operations::groups, rejection::OperationError, state::State,
+    volumes::backup_settings,
 };
 use muster_proto::v1;
 use muster_types::backup::{BackupMethod, BackupSettings, SettingsSource, VerificationPolicy};
@@ -35,7 +34,7 @@ impl Control {
         let names = replica
             .read(|state| Vec::from_iter(names.into_iter().map(|name| volume_name(state, name))));
         let changes = replica.read(|state| {
-            let present = settings::all(state);
+            let present = backup_settings::all(state);
             let change = |name: &String| {
                 check_exists(state, name)?;
                 check_local(state, name)?;
@@ -122,7 +121,7 @@ fn changed(
 }
 
 fn warnings(state: &State, names: &[String]) -> Vec<String> {
-    let all = settings::all(state);
+    let all = backup_settings::all(state);
     let warning = |name: &String| {
         let own = &all.get(name)?.policy;
         if state.operations().is_read_only(&own.store) {

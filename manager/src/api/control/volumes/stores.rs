@@ -3,11 +3,10 @@
 use std::time::Duration;
 
 use muster_core::{
-    command::{OPERATIONS, OperationCommand, PROVENANCE},
-    operations::{
-        OperationError,
-        backups::{self, Policies},
-    },
+    command::OperationCommand,
+    formats::{OPERATIONS, PROVENANCE},
+    operations::backups::{self, Policies},
+    rejection::OperationError,
     state::{BackupStore, BackupSubject, State},
 };
 use muster_proto::v1::{self, volume_job::Action, volume_job_status::State as JobState};

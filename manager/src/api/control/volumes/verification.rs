@@ -2,10 +2,11 @@
 
 use muster_core::{
     operations::{
-        OperationError, OperationSpec, VolumeOperation, backups,
+        backups,
         verification::{self, VerificationRequest},
     },
-    state::{BackupRecord, BackupSubject, State, VerifiedBackup},
+    rejection::OperationError,
+    state::{BackupRecord, BackupSubject, OperationSpec, State, VerifiedBackup, VolumeOperation},
 };
 use muster_proto::v1;
 use muster_types::backup::VerificationPolicy;

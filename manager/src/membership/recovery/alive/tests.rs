@@ -5,7 +5,8 @@ use std::{future::pending, io};
 use futures_util::{FutureExt, future::BoxFuture};
 use muster_core::{
     apply::apply,
-    command::{Command, CommandEntry, LogPosition},
+    command::{Command, CommandEntry},
+    state::LogPosition,
 };
 use muster_proto::v1::{
     RaftRequest, RaftResponse, SnapshotPiece,

@@ -12,7 +12,7 @@ use std::{
 use async_trait::async_trait;
 use futures_util::future::BoxFuture;
 use hyper::body::{Body as HttpBody, Bytes, Frame};
-use muster_core::command::{Command, LOG_FORMAT};
+use muster_core::{command::Command, formats::LOG_FORMAT};
 use muster_manager::{
     Config, Handle, Manager, Platform, Start,
     ca::{Authority, ClusterKey, NodeKey, bootstrap},

@@ -2,27 +2,20 @@
 //! keys, a missing label equals nothing, and a network can match an address
 //! (`node.ip==10.0.0.0/8`).
 
+pub(crate) mod field;
+
 use std::net::IpAddr;
 
 use muster_types::{
     node::Node,
     placement::{Comparison, Constraint, NodeField},
+    task::Template,
     waiting::FilterFailure,
 };
 
-use crate::plan::schedule::{field, offer::PlacementRequest};
-
-pub(in crate::plan::schedule) fn check(
-    want: &PlacementRequest<'_>,
-    node: &Node,
-) -> Result<(), FilterFailure> {
-    let unmet = want
-        .template
-        .spec
-        .placement
-        .constraints
-        .iter()
-        .find(|constraint| !is_met(constraint, node));
+pub fn check(template: &Template, node: &Node) -> Result<(), FilterFailure> {
+    let mut constraints = template.spec.placement.constraints.iter();
+    let unmet = constraints.find(|constraint| !is_met(constraint, node));
     unmet.map_or(Ok(()), |constraint| {
         Err(FilterFailure::Constraint(constraint.clone()))
     })
@@ -152,7 +145,7 @@ mod tests {
         let unmet = constraint(NodeField::Label("zone".into()), Comparison::Equal, "a");
         template.spec.placement.constraints = vec![met, unmet.clone()];
         assert_eq!(
-            check(&fixture::want(&template), &fixture::node(1)),
+            check(&template, &fixture::node(1)),
             Err(FilterFailure::Constraint(unmet))
         );
     }

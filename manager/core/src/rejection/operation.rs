@@ -1,4 +1,4 @@
-//! Why an operation cannot begin, and why one has failed. Nodes are given by the names that users know.
+//! Why an operation cannot begin. Nodes are given by the names that users know.
 
 use serde::{Deserialize, Serialize};
 
@@ -62,25 +62,4 @@ pub enum OperationError {
          in its Compose file"
     )]
     SetByLabels { name: String, service: String },
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
-pub enum OperationFailure {
-    /// Has the error as the host has reported it.
-    #[error("{0}")]
-    Job(String),
-    #[error("{0}")]
-    Damaged(String),
-    #[error("node {0} is down or has left; start that host, and try again")]
-    NodeLost(String),
-    #[error("it did not finish its step in time; check the hosts, and try again")]
-    DeadlineExceeded,
-    #[error("the volume or its services have changed meanwhile; try again")]
-    Changed,
-    #[error("{0}")]
-    Rejected(OperationError),
-    #[error("it was cancelled")]
-    Cancelled,
-    #[error("the cluster was recovered or restored meanwhile; try again")]
-    Interrupted,
 }

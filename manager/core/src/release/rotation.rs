@@ -17,7 +17,7 @@ pub(crate) fn is_replaced(state: &State, pin: FilePin) -> bool {
 }
 
 /// Returns the secrets of the release whose content was replaced, with their present content.
-pub(super) fn kept_secrets(state: &State, release: &Release) -> Vec<ReleaseFile> {
+pub(crate) fn kept_secrets(state: &State, release: &Release) -> Vec<ReleaseFile> {
     let files = release.files.iter();
     let kept = files
         .filter(|file| is_replaced(state, file.pin))

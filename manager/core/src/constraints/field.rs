@@ -6,7 +6,7 @@ use muster_types::{node::Node, placement::NodeField};
 
 /// Returns the property's value. None if the node has no such label or has not described itself
 /// yet.
-pub(super) fn value<'n>(field: &NodeField, node: &'n Node) -> Option<Cow<'n, str>> {
+pub(crate) fn value<'n>(field: &NodeField, node: &'n Node) -> Option<Cow<'n, str>> {
     let description = node.description.as_ref();
     match field {
         NodeField::Id => Some(Cow::Owned(node.id.to_string())),
@@ -27,7 +27,7 @@ pub(super) fn value<'n>(field: &NodeField, node: &'n Node) -> Option<Cow<'n, str
 }
 
 /// Returns the node's IP address, or None if its address is a host name.
-pub(super) fn ip(node: &Node) -> Option<std::net::IpAddr> {
+pub(crate) fn ip(node: &Node) -> Option<std::net::IpAddr> {
     node.address
         .parse::<SocketAddr>()
         .ok()
@@ -36,7 +36,7 @@ pub(super) fn ip(node: &Node) -> Option<std::net::IpAddr> {
 
 /// Returns one name for each architecture. Engines use the name of the kernel or of Go, and users
 /// write either.
-pub(super) fn arch(name: &str) -> &str {
+pub(crate) fn arch(name: &str) -> &str {
     match name {
         "amd64" => "x86_64",
         "arm64" => "aarch64",

@@ -1,8 +1,11 @@
 //! Releases: the one that the cluster runs, the one that a request describes, and the spec that a service
 //! gets from one.
 
+pub(crate) mod rotation;
+
 use std::{collections::BTreeSet, sync::Arc};
 
+use muster_types::{file::SealedContent, network::NetworkSpec, stack::OnFailure};
 use muster_types::{
     file::{FileKind, FilePin, FileSpec},
     id::FileId,
@@ -11,12 +14,25 @@ use muster_types::{
     version::Revision,
 };
 
-use super::DeployRequest;
 use crate::{
     effect,
     progress::{self, Down},
     state::State,
 };
+
+/// A stack as its Compose files describe it, after admission.
+#[derive(Clone, Debug, Default)]
+pub struct DeployRequest {
+    pub stack: String,
+    pub services: Vec<ReleaseService>,
+    pub networks: Vec<NetworkSpec>,
+    /// Unchanged content keeps its pin. New content has one from [`next_pin`].
+    pub files: Vec<ReleaseFile>,
+    pub new_contents: Vec<(FilePin, SealedContent)>,
+    pub external_files: Vec<(FileKind, String)>,
+    pub on_failure: OnFailure,
+    pub prunes: bool,
+}
 
 /// Returns the stack's objects as they are. Dependencies come from its last deployment.
 pub(crate) fn current(state: &State, stack: &str) -> Release {
@@ -116,7 +132,7 @@ pub(crate) fn undoing(state: &State, stack: &Stack) -> Option<Release> {
 
 /// Returns the release that the request describes. Without `prunes`, it includes the objects of the
 /// stack that the request lacks.
-pub(super) fn requested(state: &State, request: &DeployRequest, current: &Release) -> Release {
+pub(crate) fn requested(state: &State, request: &DeployRequest, current: &Release) -> Release {
     let mut release = Release {
         on_failure: request.on_failure,
         ..Release::default()
@@ -248,7 +264,7 @@ pub(crate) fn resolved(
 }
 
 /// Returns whether the cluster runs the release, apart from scale and credentials.
-pub(super) fn is_running(state: &State, release: &Release, current: &Release) -> bool {
+pub(crate) fn is_running(state: &State, release: &Release, current: &Release) -> bool {
     let is_same = |service: &Arc<ReleaseService>| {
         current.services.get(&service.spec.name).is_some_and(|now| {
             let spec = ServiceSpec {
@@ -266,7 +282,7 @@ pub(super) fn is_running(state: &State, release: &Release, current: &Release) ->
 }
 
 /// Returns whether the releases differ in the replicas that their files name.
-pub(super) fn has_other_scale(one: &Release, other: &Release) -> bool {
+pub(crate) fn has_other_scale(one: &Release, other: &Release) -> bool {
     let scale = |service: &ReleaseService| (!service.keeps_scale).then_some(service.spec.mode);
     one.services.iter().any(|(name, service)| {
         other

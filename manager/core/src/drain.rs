@@ -11,12 +11,17 @@ use muster_types::{
     waiting::{WaitingOn, WaitingReason},
 };
 
-use super::{
+use crate::progress::task::replacement_is;
+use crate::progress::{
     BLOCKED_MAX, Down, FAILURES_MAX, held,
     task::{failure, is_blocked, is_serving, waits_to_restart},
 };
 use crate::{
-    liveness::Liveness, operations::moves, runs, stack::ClusterView, state::State, volumes,
+    liveness::{ClusterView, Liveness},
+    operations::moves,
+    rows,
+    state::State,
+    volumes,
 };
 
 /// Reason for a task without a better one.
@@ -173,7 +178,7 @@ fn leaving(
         let awaited = state
             .service(task.service_id)
             .zip(state.node(node))
-            .and_then(|(service, node)| runs::awaited_until(service, task, node));
+            .and_then(|(service, node)| rows::awaited_until(service, task, node));
         if let Some(until) = awaited.filter(|_| task.waiting.is_none()) {
             let why = format!(
                 "this run may finish until {until}; `muster job stop` ends one of a schedule"
@@ -204,13 +209,6 @@ fn leaving(
         Some(waiting) => (ProgressState::Waiting, waiting.to_string()),
         None => (ProgressState::Underway, replacement_is(next)),
     }
-}
-
-pub(super) fn replacement_is(next: &Task) -> String {
-    format!(
-        "its replacement is {}",
-        next.status.state.to_string().to_lowercase()
-    )
 }
 
 /// The slots of a service that are between two tasks. A task waits for those of other slots, so two

@@ -1,0 +1,47 @@
+//! Why a command about routes or certificates changed nothing.
+
+use serde::{Deserialize, Serialize};
+
+/// Maximum number of routes in all specs. Their table has to fit into one message, with a certificate for each.
+pub(crate) const ROUTES_MAX: usize = 10_000;
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+pub enum RoutingError {
+    #[error(
+        "the route {route} belongs to service {by}; choose another host or path, or run \
+         `muster service update --route-rm '{route}' {by}`"
+    )]
+    RouteTaken { route: String, by: String },
+    #[error(
+        "service {publisher} cannot publish port {port} while the routes of service {routed} use \
+         it; publish another port, or move the routes with \
+         `muster cluster update --http-port PORT --https-port PORT`"
+    )]
+    PortConflict {
+        port: u16,
+        publisher: String,
+        routed: String,
+    },
+    #[error("the cluster would have more than {ROUTES_MAX} routes; remove some, or use a wildcard")]
+    TooManyRoutes,
+    #[error("the added certificates take too much room; remove some with `muster cert rm`")]
+    TooManyCertificates,
+    #[error(
+        "no certificate named {0} was added; `muster cert ls` lists the added ones with the \
+         issuer own"
+    )]
+    NoOwnCertificate(String),
+    #[error(
+        "secret {secret} protects a route of service {service}; change that route first with \
+         `muster service update --route-add ROUTE {service}`"
+    )]
+    SecretInUse { secret: String, service: String },
+    #[error(
+        "there is no secret {0}; create it with `htpasswd -nB USER | muster secret create {0} -`"
+    )]
+    NoSecret(String),
+    #[error("{0} is the host of the dashboard; choose another for the route")]
+    AccessHost(String),
+    #[error("another change came first; repeat the command")]
+    Changed,
+}

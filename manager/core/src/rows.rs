@@ -1,0 +1,89 @@
+//! What the rows of tasks and services say, for the modules that must agree on it.
+
+use std::{net::IpAddr, time::Duration};
+
+use muster_types::{
+    id::NodeId,
+    node::{Availability, Node, NodeDescription},
+    placeholder::PlaceholderValues,
+    rollout::{Rollout, RolloutConfidence, RolloutState},
+    service::Service,
+    task::Task,
+    task_state::{DesiredState, TaskState},
+    time::Timestamp,
+};
+
+use crate::state::State;
+
+/// Returns whether the task's process may have run.
+pub(crate) fn has_started(task: &Task) -> bool {
+    task.status.running_at.is_some()
+        || task.status.exit_code.is_some()
+        || task.status.state == TaskState::Starting
+}
+
+/// Returns where a task takes traffic if it is ready. A task leaves the rotation as soon as it is
+/// marked for shutdown.
+pub(crate) fn serving(task: &Task) -> Option<(NodeId, IpAddr)> {
+    let serves = task.status.state == TaskState::Running && task.desired == DesiredState::Running;
+    task.node_id.zip(task.status.address).filter(|_| serves)
+}
+
+/// Calls `fill` with the present values of the task's placeholders.
+pub fn with_values<T>(
+    state: &State,
+    task: &Task,
+    fill: impl FnOnce(PlaceholderValues<'_>) -> T,
+) -> T {
+    let node = task.node_id.and_then(|node| state.node(node));
+    let description = node.and_then(|node| node.description.as_ref());
+    let described = |field: fn(&NodeDescription) -> &String| description.map_or("", |it| field(it));
+    let service = state.service(task.service_id);
+    let labels = service.map(|service| service.spec.all_labels());
+    fill(PlaceholderValues {
+        service_id: task.service_id,
+        service_name: &task.service_name,
+        service_labels: &labels.unwrap_or_default(),
+        node_id: task.node_id.unwrap_or(NodeId::from_bits(0)),
+        node_hostname: described(|description| &description.hostname),
+        node_os: described(|description| &description.os),
+        node_architecture: described(|description| &description.arch),
+        task_id: task.id,
+        slot: task.slot,
+    })
+}
+
+/// Time for which a drain waits for a run, from the last change of the node.
+const DRAIN_WAIT: Duration = Duration::from_hours(1);
+
+/// Returns until when the drain of its node waits for a task, if it is a run that has started. Another task would begin
+/// its work again.
+pub(crate) fn awaited_until(service: &Service, task: &Task, node: &Node) -> Option<Timestamp> {
+    let is_run = service.schedule().is_some() || service.spec.role.run_kind().is_some();
+    let is_awaited = is_run
+        && task.is_active()
+        && (TaskState::Starting..=TaskState::Running).contains(&task.status.state)
+        && node.spec.availability == Availability::Drain;
+    is_awaited.then(|| node.updated_at + DRAIN_WAIT)
+}
+
+pub(crate) fn is_over(rollout: &Rollout) -> bool {
+    match rollout.state {
+        RolloutState::Completed | RolloutState::RollbackCompleted => true,
+        RolloutState::Updating
+        | RolloutState::Paused
+        | RolloutState::RollbackStarted
+        | RolloutState::RollbackPaused => false,
+    }
+}
+
+/// Returns whether an update waits for the promotion of its canaries. Until then, new slots get the
+/// previous version.
+pub(crate) fn waits_for_canaries(service: &Service) -> bool {
+    service.rollout.as_deref().is_some_and(|rollout| {
+        service.spec.update.canary > 0
+            && !rollout.state.is_rollback()
+            && rollout.trust < RolloutConfidence::Promoted
+            && !is_over(rollout)
+    })
+}
