@@ -53,14 +53,18 @@ pub fn with_values<T>(
     })
 }
 
+/// Returns whether the tasks are those of a schedule, of a single command or of `before_update`.
+pub(crate) fn is_run(service: &Service) -> bool {
+    service.schedule().is_some() || service.spec.role.run_kind().is_some()
+}
+
 /// Time for which a drain waits for a run, from the last change of the node.
 const DRAIN_WAIT: Duration = Duration::from_hours(1);
 
 /// Returns until when the drain of its node waits for a task, if it is a run that has started. Another task would begin
 /// its work again.
 pub(crate) fn awaited_until(service: &Service, task: &Task, node: &Node) -> Option<Timestamp> {
-    let is_run = service.schedule().is_some() || service.spec.role.run_kind().is_some();
-    let is_awaited = is_run
+    let is_awaited = is_run(service)
         && task.is_active()
         && (TaskState::Starting..=TaskState::Running).contains(&task.status.state)
         && node.spec.availability == Availability::Drain;

@@ -21,6 +21,25 @@ use crate::{
 };
 
 #[muster_lab::test(full(embedded))]
+fn a_drain_waits_for_a_run_that_reads_the_volume_which_it_moves() {
+    require!(busybox::present());
+    let lab = with_volume(2, 1);
+    let script = "until [ -e /v/go ]; do sleep 0.1; done";
+    let flags = "--detach --schedule @yearly --mount source=db,target=/v,readonly IMAGE";
+    lab.create_with("dump", flags, &["sh", "-c", script]);
+    lab.muster("job start --detach dump");
+    lab.until_shell("dump", "true");
+    let node = lab.cluster[1].node_id();
+    lab.muster(&format!("node update --availability drain {node}"));
+    lab.until_shown("volume inspect --pretty db", "has to finish first");
+    lab.shell("app", "touch /v/go");
+    lab.until_shown("job runs dump", "succeeded");
+    lab.until_shown("volume ls --format {{.State}}", "in-use");
+    let tasks = lab.muster("service ps --quiet dump");
+    assert_eq!(tasks.lines().count(), 1, "{tasks}");
+}
+
+#[muster_lab::test(full(embedded))]
 fn a_backup_with_stop_waits_for_a_run_and_names_a_task_that_it_had_to_kill() {
     require!(busybox::present());
     let lab = with_volume(1, 0);

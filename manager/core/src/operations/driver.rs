@@ -84,7 +84,7 @@ pub fn next(
             return is_late.then(|| OperationCommand::Fail {
                 id,
                 failure: OperationFailure::Job(format!(
-                    "task {} has kept writing to the volume for an hour; try again once it has \
+                    "task {} has kept using the volume for an hour; try again once it has \
                      finished",
                     task.name()
                 )),

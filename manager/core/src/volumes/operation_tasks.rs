@@ -10,6 +10,7 @@ use muster_types::{
 };
 
 use crate::{
+    rows,
     state::{OperationStep, State, VolumeOperation},
     volumes,
 };
@@ -31,12 +32,16 @@ impl VolumeOperation {
             .any(|pair| pair == [self.step, OperationStep::Stop]);
         let tasks = stops_next.then(|| self.tasks(state)).into_iter().flatten();
         tasks.filter(move |task| {
+            let service = state.service(task.service_id);
+            let job = service.filter(|service| service.spec.mode.is_job());
             task.desired == DesiredState::Running
-                && state
-                    .service(task.service_id)
-                    .is_some_and(|service| service.spec.mode.is_job())
-                && volumes::of_task(state, task)
-                    .any(|one| self.spec.has_volume(&one.name) && one.mount.is_exclusive())
+                && job.is_some_and(|job| {
+                    // Another task of a job can read the volume again, but a run would begin its work again.
+                    volumes::of_task(state, task).any(|one| {
+                        self.spec.has_volume(&one.name)
+                            && (one.mount.is_exclusive() || rows::is_run(job))
+                    })
+                })
         })
     }
 
