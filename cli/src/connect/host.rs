@@ -28,6 +28,8 @@ pub struct Host {
     pub(super) remotes: Vec<RemoteHost>,
     pub token: Option<PrintedToken>,
     pub context: Option<String>,
+    /// The value of `MUSTER_CONTEXT`, if `MUSTER_HOST` has chosen the host.
+    pub(crate) given_name: Option<String>,
     /// Keeps ssh from prompting.
     pub(crate) is_batch: bool,
     pub(super) connection: Arc<tokio::sync::OnceCell<Daemon>>,
@@ -162,9 +164,12 @@ impl Host {
         let variable = |name| environment.variable(name).filter(|value| !value.is_empty());
         let mut host = match (given, context, variable(VARIABLE)) {
             (Some(given), ..) => given,
-            (None, None, Some(named)) => named
-                .parse()
-                .map_err(|why| Error::Usage(format!("{VARIABLE} is {named:?}: {why}")))?,
+            (None, None, Some(named)) => Self {
+                given_name: variable("MUSTER_CONTEXT"),
+                ..named
+                    .parse()
+                    .map_err(|why| Error::Usage(format!("{VARIABLE} is {named:?}: {why}")))?
+            },
             (None, Some(DEFAULT), _) => Self::usual(),
             (None, context, _) => ContextFile::read(environment)?
                 .host(context.or(variable("MUSTER_CONTEXT").as_deref()))?,

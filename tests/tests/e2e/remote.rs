@@ -57,6 +57,12 @@ fn ssh_carries_each_command_in_one_connection_to_a_manager_that_works() {
         "muster -H ssh://$HOST0 stack deploy -c compose.yml shop",
         "the file is for the context \"prod\"",
     );
+    let job = "MUSTER_HOST=ssh://$HOST0 MUSTER_CONTEXT=prod muster stack deploy --dry-run \
+               -c compose.yml shop";
+    laptop.fails(job, "name that one with --context");
+    let job = format!("MUSTER_CONFIG=$PWD/none {job}");
+    laptop.ok(&job);
+    laptop.fails(&format!("{job} -H ssh://$HOST0"), "is for the context");
     laptop.ok("muster context use prod; muster stack deploy -c compose.yml shop");
     assert_eq!(laptop.ok("grep -c Accepted sshd.log"), "1");
     laptop.ok(

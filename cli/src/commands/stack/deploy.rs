@@ -19,6 +19,7 @@ use super::{
     files::{ComposeEnvironment, FileFlags, usable},
     volume_notes,
 };
+use crate::connect::context_file::ContextFile;
 use crate::{
     commands::registry::auth_flag::{AuthFlag, DeployCredentials},
     context::Context,
@@ -187,14 +188,24 @@ fn read(args: &Args, context: &mut Context<'_>) -> Result<(Stack, Builds), Error
 
 pub(super) fn check_context(stack: &Stack, context: &Context<'_>) -> Result<(), Error> {
     let used = crate::commands::contexts::name_of(&context.host);
-    if let Some(wanted) = stack.context.as_ref().filter(|wanted| **wanted != used) {
-        return Err(Error::Failed(format!(
-            "nothing was changed: the file is for the context {}, and this command goes to \
-             {used}; name that one with --context, or create it with `muster context add`",
-            QuotedInput(wanted)
-        )));
-    }
-    Ok(())
+    let Some(wanted) = stack.context.as_ref().filter(|wanted| **wanted != used) else {
+        return Ok(());
+    };
+    let next = if ContextFile::read(context.environment)?
+        .names()
+        .contains(wanted)
+    {
+        "name that one with --context"
+    } else if context.host.given_name.as_ref() == Some(wanted) {
+        // A CI job has no stored contexts, and gives its address a name in this way.
+        return Ok(());
+    } else {
+        "create it with `muster context add`, or set MUSTER_CONTEXT to its name beside MUSTER_HOST"
+    };
+    Err(Error::Failed(format!(
+        "nothing was changed: the file is for the context {}, and this command goes to {used}; {next}",
+        QuotedInput(wanted)
+    )))
 }
 
 /// Checks a name that becomes the beginning of other names.
