@@ -5,6 +5,7 @@ pub mod line;
 use std::time::Duration;
 
 use muster_proto::v1;
+use muster_types::audit;
 use muster_types::event::{Action, EventSubject};
 use serde_json::{Value, json};
 use tokio::time::Instant;
@@ -29,6 +30,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 const FILTERS: &[&str] = &[
     "type", "event", "service", "node", "task", "network", "secret", "config", "volume", "label",
+    "by",
 ];
 
 /// Show what happens in the cluster, and why
@@ -44,7 +46,7 @@ const FILTERS: &[&str] = &[
   muster events --filter label=com.docker.stack.namespace=shop
   muster events --format '{{.Time}} {{.Name}} {{.Action}}'
 
-Filters: type, event, service, node, task, network, secret, config, volume, label.")]
+Filters: type, event, service, node, task, network, secret, config, volume, label, by.")]
 pub struct Args {
     /// Begin with the events after a time like 2026-01-02T15:04:05, or an age like 10m
     ///
@@ -163,6 +165,12 @@ fn passes(filters: &Filters, event: &v1::Event) -> bool {
         && of("secret", own(&["secret"]))
         && of("config", own(&["config"]))
         && of("volume", own(&["volume"]))
+        && filters.any("by", |wanted| {
+            event
+                .attributes
+                .get("by")
+                .is_some_and(|by| audit::is_caller(by, wanted))
+        })
         && filters.all("label", |filter_value| {
             filter::label(&event.labels, filter_value)
         })

@@ -89,18 +89,29 @@ impl AuditedCall {
         self
     }
 
-    /// `by=root` matches `root@host1`, and `action=service` matches `service update`.
+    /// `action=service` matches `service update`.
     #[must_use]
     pub fn matches(&self, key: &str, value: &str) -> bool {
-        let is_or_begins =
-            |field: &str, separator| field == value || field.split(separator).next() == Some(value);
         match key {
-            "by" => is_or_begins(&self.by, '@'),
-            "action" => is_or_begins(&self.action, ' '),
+            "by" => is_caller(&self.by, value),
+            "action" => self.action == value || self.action.split(' ').next() == Some(value),
             "object" => self.object == value,
             "stack" => self.stack == value,
             "result" => value.parse() == Ok(self.result),
             _ => false,
         }
     }
+}
+
+/// The caller `root@host1 (olga)` is `root`, `root@host1` and `olga`.
+#[must_use]
+pub fn is_caller(by: &str, wanted: &str) -> bool {
+    let (account, login) = by.split_once(" (").unwrap_or((by, ""));
+    [
+        Some(by),
+        Some(account),
+        account.split('@').next(),
+        login.strip_suffix(')'),
+    ]
+    .contains(&Some(wanted))
 }

@@ -1,6 +1,6 @@
 //! Names the user behind a call on the local socket, for the audit log.
 
-use std::{collections::BTreeMap, sync::Mutex};
+use std::{collections::BTreeMap, fs, path::Path, sync::Mutex};
 
 use muster_manager::api::authorization::CallerName;
 use muster_proto::v1;
@@ -21,6 +21,22 @@ pub(crate) const USERS_MAX: usize = 64;
 
 /// Returns `user@host`.
 pub(crate) fn name(uid: u32) -> String {
+    format!("{}@{}", user(uid), crate::member::hostname())
+}
+
+/// Adds the user who has logged in, if that is somebody else: `root@host (olga)`. The kernel keeps that id through
+/// `sudo` and `su`.
+fn name_with_login(uid: u32, process: &Path) -> String {
+    let login = fs::read_to_string(process.join("loginuid")).ok();
+    match login.and_then(|login| login.trim().parse().ok()) {
+        Some(login) if login != uid && login != u32::MAX => {
+            format!("{} ({})", name(uid), user(login))
+        }
+        Some(_) | None => name(uid),
+    }
+}
+
+fn user(uid: u32) -> String {
     static NAMES: Mutex<BTreeMap<u32, String>> = Mutex::new(BTreeMap::new());
     let mut names = NAMES.locked();
     if names.len() > USERS_MAX {
@@ -32,7 +48,7 @@ pub(crate) fn name(uid: u32) -> String {
             .flatten()
             .map_or_else(|| uid.to_string(), |user| user.name)
     });
-    format!("{user}@{}", crate::member::hostname())
+    user.clone()
 }
 
 pub(crate) fn name_caller(mut request: http::Request<Body>) -> http::Request<Body> {
@@ -47,9 +63,11 @@ pub(crate) fn name_caller(mut request: http::Request<Body>) -> http::Request<Bod
             .host()
             .filter(|_| is_own)
             .and_then(|host| host.strip_prefix(ON_BEHALF_OF)?.parse().ok());
-        request
-            .extensions_mut()
-            .insert(CallerName(name(client.unwrap_or(peer.uid()))));
+        let name = match peer.pid().filter(|_| !is_own) {
+            Some(pid) => name_with_login(peer.uid(), format!("/proc/{pid}").as_ref()),
+            None => name(client.unwrap_or(peer.uid())),
+        };
+        request.extensions_mut().insert(CallerName(name));
     }
     request
 }
@@ -85,4 +103,19 @@ pub(crate) async fn audit(host: &Host, record: v1::AuditRecord) {
         }
     });
     drop(timeout(AUDIT_TIMEOUT, noted).await);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_call_through_sudo_names_who_has_logged_in() {
+        let process = tempfile::tempdir().unwrap();
+        assert_eq!(name_with_login(0, process.path()), name(0));
+        for (login, suffix) in [("0", ""), ("4294967295", ""), ("3999999", " (3999999)")] {
+            fs::write(process.path().join("loginuid"), login).unwrap();
+            assert_eq!(name_with_login(0, process.path()), name(0) + suffix);
+        }
+    }
 }

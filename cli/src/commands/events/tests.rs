@@ -24,7 +24,11 @@ fn attributes(pairs: &[(&str, &str)]) -> std::collections::BTreeMap<String, Stri
 
 fn events() -> Vec<v1::WatchEventsResponse> {
     let updated = v1::Event {
-        attributes: attributes(&[("image.old", "app:1"), ("image.new", "app:2")]),
+        attributes: attributes(&[
+            ("image.old", "app:1"),
+            ("image.new", "app:2"),
+            ("by", "root@host1 (olga)"),
+        ]),
         labels: attributes(&[("tier", "front")]),
         ..event(1, "service", "update", "web")
     };
@@ -71,7 +75,7 @@ fn ran(line: &str) -> CommandResult {
 #[test]
 fn each_event_is_a_line_with_its_reason() {
     expect![[r#"
-        2026-11-22T00:00:00.001Z service update web (1xxxxxxxxxxx), image=app:1->app:2
+        2026-11-22T00:00:00.001Z service update web (1xxxxxxxxxxx), by=root@host1 (olga), image=app:1->app:2
         2026-11-22T00:00:00.002Z task create web.1 (2xxxxxxxxxxx) on host1, image=app:2: replaces 123456789012, because the service has a new version
         2026-11-22T00:00:00.003Z task fail web.1 (3xxxxxxxxxxx) on host1, exitCode=1: the task ended with exit code 1
         2026-11-22T00:00:00.004Z cluster gap: this manager does not know all events before this one
@@ -98,6 +102,10 @@ fn filters_find_an_object_and_what_belongs_to_it() {
     assert_eq!(names("--filter network=backend"), "remove ");
     assert_eq!(names("--filter label=tier=front"), "update ");
     assert_eq!(names("--filter service=we"), "");
+    for by in ["root", "root@host1", "olga"] {
+        assert_eq!(names(&format!("--filter by={by}")), "update ");
+    }
+    assert_eq!(names("--filter by=host1"), "");
     for wrong in [
         "--filter type=thing",
         "--filter event=birth",
