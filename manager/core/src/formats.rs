@@ -33,11 +33,9 @@ pub const JOBS: u16 = 7;
 pub const DOCKER_API: u16 = 8;
 
 /// Settings of tasks of [`muster_types::task::SettingsLevel::SecurityOptions`], and nodes that know them. Registry
-/// credentials and platforms of services. Clusters that allow new privileges.
-pub const PLATFORMS: u16 = 10;
-/// From the first entry of this format on, the short names of stacks' services reserve nothing in a network. Only
-/// earlier versions have written it, for [`PLATFORMS`].
-pub(crate) const SHARED_SHORT_NAMES: u16 = 9;
+/// credentials and platforms of services. Clusters that allow new privileges. From the first such entry on,
+/// the short names of stacks' services reserve nothing in a network.
+pub const PLATFORMS: u16 = 9;
 
 /// Pinned volumes, and the volumes that nodes have. From the first such entry on, placements bind volumes.
 pub const VOLUMES: u16 = 10;

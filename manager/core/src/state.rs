@@ -221,7 +221,7 @@ impl State {
     /// Returns whether somebody has used a feature that came with [`crate::formats::PLATFORMS`].
     #[must_use]
     pub fn uses_platforms(&self) -> bool {
-        self.newest_entry >= crate::formats::SHARED_SHORT_NAMES
+        self.newest_entry >= crate::formats::PLATFORMS
     }
 
     /// Returns whether the cluster pins volumes.

@@ -59,6 +59,8 @@ const BEFORE_DOCKER_API: u16 = 6;
 /// Format of the versions in which every container has no-new-privileges.
 const BEFORE_PLATFORMS: u16 = 7;
 
+/// Format of the versions that pin no volumes.
+const BEFORE_VOLUMES: u16 = 8;
 /// Format of the versions in which a stack is only a label.
 const BEFORE_STACKS: u16 = 9;
 /// Format of the versions without access tokens.
@@ -77,8 +79,10 @@ fn format(state: &State) -> u16 {
         BEFORE_RUNS
     } else if state.newest_entry > crate::formats::VOLUMES {
         BEFORE_ACCESS
-    } else if state.uses_platforms() {
+    } else if state.uses_volumes() {
         BEFORE_STACKS
+    } else if state.uses_platforms() {
+        BEFORE_VOLUMES
     } else if state.newest_entry >= DOCKER_API {
         BEFORE_PLATFORMS
     } else if state.newest_entry >= JOBS {
@@ -531,8 +535,8 @@ mod tests {
         assert_eq!(Snapshot::of(&state).format, BEFORE_DOCKER_API);
         state.newest_entry = DOCKER_API;
         assert_eq!(Snapshot::of(&state).format, 7);
-        // Earlier versions have written entries of the formats 9, 11 and 12.
-        for (entry, snapshot) in [(9, 9), (10, 9), (11, 12), (12, 12), (13, 12)] {
+        // Earlier versions have written entries of the formats 11 and 12.
+        for (entry, snapshot) in [(9, 8), (10, 9), (11, 12), (12, 12), (13, 12)] {
             state.newest_entry = entry;
             assert_eq!(Snapshot::of(&state).format, snapshot);
         }
