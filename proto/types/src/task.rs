@@ -146,7 +146,7 @@ impl TaskSpec {
             hosts: _,
             dns: _,
         } = container;
-        // A new option is newer than `Applications`, and needs a level of its own.
+        // A new option is newer than `ContainerOptions`, and needs a level of its own.
         let EngineOptions {
             sysctls: _,
             log: _,

@@ -16,5 +16,6 @@ pub(super) fn are_in(command: &Command) -> bool {
     if let Command::UpdateCluster { spec, .. } = command {
         return !spec.no_new_privileges;
     }
-    matches!(command, Command::DescribeNode { description, .. } if description.settings >= SettingsLevel::SecurityOptions)
+    let level = SettingsLevel::SecurityOptions;
+    matches!(command, Command::DescribeNode { description, .. } if description.settings >= level)
 }

@@ -37,9 +37,9 @@ const LABELS: &str = "labels";
 pub(super) enum KnownFields {
     Everything,
     /// All but privileges.
-    Compatibility,
+    UpToSecurityOptions,
     /// All but [`OF_SECURITY_OPTIONS`].
-    Applications,
+    UpToContainerOptions,
     These(&'static [&'static str]),
 }
 
@@ -50,8 +50,8 @@ impl KnownFields {
     pub(super) fn of(settings: u32, names_files: bool) -> Self {
         match (SettingsLevel::known(settings), names_files) {
             (SettingsLevel::Privileges, _) => KnownFields::Everything,
-            (SettingsLevel::SecurityOptions, _) => KnownFields::Compatibility,
-            (SettingsLevel::ContainerOptions, _) => KnownFields::Applications,
+            (SettingsLevel::SecurityOptions, _) => KnownFields::UpToSecurityOptions,
+            (SettingsLevel::ContainerOptions, _) => KnownFields::UpToContainerOptions,
             (SettingsLevel::First, true) => KnownFields::These(OF_FIRST_SETTINGS),
             (SettingsLevel::First, false) => KnownFields::These(&[]),
         }
@@ -59,8 +59,8 @@ impl KnownFields {
 
     fn has(self, parent: &str, field: &str) -> bool {
         match self {
-            KnownFields::Everything | KnownFields::Compatibility => true,
-            KnownFields::Applications => !OF_SECURITY_OPTIONS.contains(&(parent, field)),
+            KnownFields::Everything | KnownFields::UpToSecurityOptions => true,
+            KnownFields::UpToContainerOptions => !OF_SECURITY_OPTIONS.contains(&(parent, field)),
             KnownFields::These(fields) => fields.contains(&field),
         }
     }
@@ -104,7 +104,7 @@ pub(super) fn complete(
         return Ok(spec);
     }
     let privileges = &current.task.container.options.privileges;
-    if knows == KnownFields::Compatibility {
+    if knows == KnownFields::UpToSecurityOptions {
         spec.task
             .container
             .options
@@ -120,7 +120,7 @@ pub(super) fn complete(
         .options
         .privileges
         .clone_from(privileges);
-    if knows != KnownFields::Applications {
+    if knows != KnownFields::UpToContainerOptions {
         spec.mode = meant(spec.mode, current.mode);
     }
     // The client may have replaced the check that the timing belonged to.
