@@ -57,14 +57,14 @@ fn ssh_carries_each_command_in_one_connection_to_a_manager_that_works() {
         "muster -H ssh://$HOST0 stack deploy -c compose.yml shop",
         "the file is for the context \"prod\"",
     );
+    laptop.ok("muster context use prod; muster stack deploy -c compose.yml shop");
+    assert_eq!(laptop.ok("grep -c Accepted sshd.log"), "1");
     let job = "MUSTER_HOST=ssh://$HOST0 MUSTER_CONTEXT=prod muster stack deploy --dry-run \
                -c compose.yml shop";
     laptop.fails(job, "name that one with --context");
     let job = format!("MUSTER_CONFIG=$PWD/none {job}");
     laptop.ok(&job);
     laptop.fails(&format!("{job} -H ssh://$HOST0"), "is for the context");
-    laptop.ok("muster context use prod; muster stack deploy -c compose.yml shop");
-    assert_eq!(laptop.ok("grep -c Accepted sshd.log"), "1");
     laptop.ok(
         "muster context add all ssh://$HOST2 ssh://$HOST0 ssh://$HOST1:22; muster context use all",
     );

@@ -25,8 +25,12 @@ fn a_drain_waits_for_a_run_that_reads_the_volume_which_it_moves() {
     require!(busybox::present());
     let lab = with_volume(2, 1);
     let script = "until [ -e /v/go ]; do sleep 0.1; done";
-    let flags = "--detach --schedule @yearly --mount source=db,target=/v,readonly IMAGE";
-    lab.create_with("dump", flags, &["sh", "-c", script]);
+    let create = format!(
+        "service create --detach --name dump --schedule @yearly --mount \
+         source=db,target=/v,readonly {} sh -c",
+        lab.image
+    );
+    lab.cluster[0].ok(&Vec::from_iter(create.split(' ').chain([script])));
     lab.muster("job start --detach dump");
     lab.until_shell("dump", "true");
     let node = lab.cluster[1].node_id();
