@@ -16,7 +16,7 @@ use muster_types::{
     service::Service,
     show,
     stack::owner,
-    task::Task,
+    task::{Slot, Task},
     task_state::TaskState,
     time::Timestamp,
 };
@@ -219,7 +219,19 @@ impl RunAgenda {
             task.holds_resources() && task.node_id.is_some_and(|node| !down.contains(&node))
         });
         if open.is_empty() && !is_stopping {
-            return if slots.is_empty() && job.spec.mode.is_global() {
+            return if let Some(slot) = abandoned_slot(job, &tasks) {
+                let detail = match slot {
+                    Slot::Number(_) => format!(
+                        "task {}.{slot} was removed before it succeeded",
+                        job.spec.name
+                    ),
+                    Slot::Node(node) => format!(
+                        "node {} became unavailable before its task succeeded",
+                        crate::volumes::node_name(state, node)
+                    ),
+                };
+                Some((RunResult::Failed, detail, None))
+            } else if slots.is_empty() && job.spec.mode.is_global() {
                 let since = tasks
                     .iter()
                     .map(|task| task.status.at.min(self.now))
@@ -265,6 +277,28 @@ impl RunAgenda {
             None,
         ))
     }
+}
+
+/// Returns a slot that has begun and not succeeded, of a run without open slots. A lost node, a drain or a lower
+/// scale has taken it away. Only the tasks show that until the cluster uses [`crate::formats::PROVENANCE`].
+fn abandoned_slot(job: &Service, tasks: &[&Task]) -> Option<Slot> {
+    let run = job.run.as_deref()?;
+    let has_succeeded = |slot| {
+        run.completed.contains(&slot)
+            // The run forgets the successes on a node that is removed.
+            || tasks.iter().any(|task| task.slot == slot && run.has(task) && task.status.state == TaskState::Complete)
+    };
+    let begun = tasks
+        .iter()
+        .filter(|task| run.has(task) && task.node_id.is_some());
+    let recorded = job
+        .schedule()
+        .and_then(|schedule| schedule.unfinished.first().copied());
+    recorded.or_else(|| {
+        begun
+            .map(|task| task.slot)
+            .find(|slot| !has_succeeded(*slot))
+    })
 }
 
 pub(crate) fn problem(service: &Service) -> Option<Problem> {

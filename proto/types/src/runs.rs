@@ -4,7 +4,10 @@ pub mod labels;
 mod origin;
 mod robfig;
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use serde::{Deserialize, Serialize};
 
@@ -16,6 +19,7 @@ use crate::{
     restart::RestartCondition,
     schedule::{Schedule, ScheduleCursor},
     service::{Mode, ServiceSpec},
+    task::Slot,
     time::Timestamp,
     version::TemplateVersion,
 };
@@ -134,6 +138,9 @@ pub struct ScheduleState {
     pub is_paused: bool,
     /// Oldest first.
     pub records: Vec<RunRecord>,
+    /// The slots of the last run whose tasks have reported, but no success. The rows of those tasks may be gone.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub unfinished: BTreeSet<Slot>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -90,21 +90,29 @@ pub(super) fn count_as_complete(state: &State, job: &mut Service) {
 
 /// Counts a task of the present run that has succeeded. This includes a task that was given up with
 /// its node and reports its exit late. Its replacement is then stopped.
+/// A schedule also records the slots that have not succeeded yet.
 pub(super) fn count(state: &mut State, task: &Task, touched: &mut TouchedObjects) {
-    if task.status.state != TaskState::Complete {
-        return;
-    }
     let Some(before) = state.service(task.service_id) else {
         return;
     };
     let Some(run) = before.run.as_deref() else {
         return;
     };
-    if !run.has(task) || run.completed.contains(&task.slot) {
+    let is_complete = task.status.state == TaskState::Complete;
+    let has_begun = state.uses_provenance()
+        && before
+            .schedule()
+            .is_some_and(|schedule| !schedule.unfinished.contains(&task.slot));
+    if !run.has(task) || run.completed.contains(&task.slot) || !(is_complete || has_begun) {
         return;
     }
     let mut run = run.clone();
-    run.completed.insert(task.slot);
+    run.completed.extend(is_complete.then_some(task.slot));
+    match &mut run.schedule {
+        Some(schedule) if is_complete => _ = schedule.unfinished.remove(&task.slot),
+        Some(schedule) => _ = schedule.unfinished.insert(task.slot),
+        None => {}
+    }
     // The version stays the same. A user's update is not rejected because a task terminated meanwhile.
     let after = Service {
         run: Some(Arc::new(run)),

@@ -238,6 +238,7 @@ fn start(
         OverlapPolicy::Skip | OverlapPolicy::Queue => return Err(RunError::Running(name)),
     }
     record(schedule, due, at, Ok(since));
+    schedule.unfinished.clear();
     service.template_version = since;
     if let Some(run) = service.run.as_mut().map(Arc::make_mut) {
         (run.since, run.started_at) = (since, stamp.at);

@@ -9,13 +9,13 @@ use muster_core::{
 };
 use muster_types::{
     id::{ServiceId, TaskId},
-    runs::{HookState, ServiceRole},
+    runs::{HookState, RunResult, ServiceRole},
     task_state::TaskState,
 };
 
 use crate::{
     preview::{cluster, create, drain, run, update},
-    world::World,
+    world::{World, node_id},
 };
 
 const MOMENT: Duration = Duration::from_secs(10);
@@ -95,4 +95,50 @@ fn the_last_three_migrations_keep_their_tasks_until_the_service_is_removed() {
     assert_eq!(others.count(), 3);
     run(&mut world, Command::RemoveService { id }, MOMENT * 3);
     assert_eq!(world.state.tasks().count(), 0);
+}
+
+#[test]
+fn a_run_that_loses_a_task_has_failed_although_the_others_succeed() {
+    type Event = fn(&mut World);
+    let lose_node: Event = |world| world.cut(node_id(3));
+    let scale_down: Event = |world| _ = world.commit(update(&world.state, "backup", "job=1"));
+    let rows: [(&str, bool, Event, RunResult); 6] = [
+        ("global-job", true, |_| {}, RunResult::Succeeded),
+        ("global-job", true, lose_node, RunResult::Failed),
+        ("global-job", false, lose_node, RunResult::Failed),
+        // Another node repeats the task.
+        ("job=3", true, lose_node, RunResult::Succeeded),
+        ("job=3", false, lose_node, RunResult::Succeeded),
+        ("job=3", true, scale_down, RunResult::Failed),
+    ];
+    for (row, (mode, is_upgraded, event, expected)) in rows.into_iter().enumerate() {
+        let mut world = cluster(&[("backup", &format!("{mode} schedule=@yearly image=slow"))]);
+        if is_upgraded {
+            world.commit(Command::AdoptFormat(PROVENANCE));
+        }
+        world
+            .agents
+            .images
+            .entry("slow".to_owned())
+            .or_default()
+            .exit = Some((MOMENT * 6, 0));
+        let (id, at) = (id_of(&world, "backup"), world.now);
+        run(
+            &mut world,
+            RunCommand::Start { due: None, at }.of(id),
+            MOMENT,
+        );
+        event(&mut world);
+        world.run_until(world.now + MOMENT * 30);
+        let down = world.liveness().all_down().map(|(node, _)| node).collect();
+        for command in runs::agenda(&world.state, &down, world.now).commands {
+            world.commit(command);
+        }
+        let schedule = world.state.service(id).and_then(|job| job.schedule());
+        assert_eq!(
+            schedule.expect("a schedule").records[0].result,
+            expected,
+            "row {row}"
+        );
+    }
 }

@@ -79,11 +79,11 @@ impl Control {
                 if change.command.format() >= muster_core::formats::RUNS {
                     self.prepare_format(&change.command).await?;
                 }
-                // The logs of `before_update` are kept from this format on.
-                let has_hook = matches!(&change.command,
+                // The logs of `before_update` and the unfinished slots of a run are kept from this format on.
+                let has_runs = matches!(&change.command,
                     Command::CreateService { spec, .. } | Command::UpdateService { spec, .. }
-                        if spec.runs.before_update().is_some());
-                if has_hook || change.command.format() >= muster_core::formats::PROVENANCE {
+                        if spec.runs.before_update().is_some() || spec.runs.schedule().is_some());
+                if has_runs || change.command.format() >= muster_core::formats::PROVENANCE {
                     self.try_provenance().await?;
                 }
                 let version = self.propose(context.first(), change.command).await?;
