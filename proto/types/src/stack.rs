@@ -46,6 +46,9 @@ pub struct Stack {
     pub deployment: Deployment,
     /// Content of the secrets and configs that the revisions use, including removed ones.
     pub contents: BTreeMap<FileId, BTreeMap<Revision, SealedContent>>,
+    /// [`crate::file::StoredFile::rotated`] of those secrets, which outlives them here.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub rotated: BTreeMap<FileId, Revision>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

@@ -1,7 +1,7 @@
 //! Commands about secrets and configs, and the revisions that services use. A new revision updates
 //! the services in the same command so that none is left behind.
 
-use std::{borrow::Cow, collections::BTreeMap};
+use std::{borrow::Cow, collections::BTreeMap, sync::Arc};
 
 use muster_types::{
     file::{ContentChange, FileKind, FileMount, FilePin, FileSpec, SealedContent, StoredFile},
@@ -136,7 +136,14 @@ pub(super) fn remove(
     stamp: EntryStamp,
     id: FileId,
 ) -> Result<Version, Rejection> {
-    check_unused(state, state.file(id).ok_or(Rejection::NoSuchFile(id))?)?;
+    let file = state.file(id).ok_or(Rejection::NoSuchFile(id))?;
+    check_unused(state, file)?;
+    if let Some(since) = file.rotated {
+        let rows = state.stacks.rows.values_mut();
+        for row in rows.filter(|row| row.contents.contains_key(&id)) {
+            Arc::make_mut(row).rotated.insert(id, since);
+        }
+    }
     state.files.remove(id);
     Ok(stamp.version())
 }

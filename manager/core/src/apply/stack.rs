@@ -189,6 +189,7 @@ fn begin(
         revisions: Vec::new(),
         deployment: Deployment::default(),
         contents: [].into(),
+        rotated: [].into(),
     });
     if row.is_active() {
         match source {

@@ -30,6 +30,21 @@ pub(crate) fn kept_secrets(state: &State, release: &Release) -> Vec<ReleaseFile>
     kept.collect()
 }
 
+/// Returns a secret of the release whose content was replaced, and that has been removed since.
+pub(crate) fn removed_secret<'a>(
+    state: &State,
+    stack: &str,
+    release: &'a Release,
+) -> Option<&'a ReleaseFile> {
+    let rotated = &state.stack(stack)?.rotated;
+    release.files.iter().find(|ReleaseFile { pin, .. }| {
+        state.file(pin.file_id).is_none()
+            && rotated
+                .get(&pin.file_id)
+                .is_some_and(|since| pin.revision < *since)
+    })
+}
+
 /// Returns the release with these secrets in place of its own. A job that does not run again stays as it is.
 pub(crate) fn with_secrets(release: &Arc<Release>, kept: &[ReleaseFile]) -> Arc<Release> {
     let mut release = Arc::clone(release);

@@ -92,6 +92,11 @@ pub enum Conflict {
          remove it with `muster stack rm {0}`"
     )]
     NoEarlierRevision(String),
+    #[error(
+        "that revision has content of the removed secret {0} that `muster secret update` had \
+         replaced; deploy its files with the new content, or add --restore-secrets"
+    )]
+    ReplacedSecret(String),
     #[error("stack {stack} has no revision {number}; `muster stack history {stack}` lists them")]
     NoSuchRevision { stack: String, number: u64 },
     #[error(

@@ -124,6 +124,11 @@ pub fn plan_rollback(
     let current = release::current(state, stack);
     let revision = chosen(state, request, &current).map_err(|conflict| vec![conflict])?;
     let (target, kept) = restored(state, request, revision);
+    if !request.restores_secrets
+        && let Some(secret) = rotation::removed_secret(state, stack, &target)
+    {
+        return Err(vec![Conflict::ReplacedSecret(secret.spec.name.clone())]);
+    }
     let comparison = Comparison {
         state,
         down: &down(input.liveness),

@@ -46,6 +46,11 @@ pub(super) fn update(state: &State, row: &mut Stack, parts: &[ReleasePart]) {
         }
         let all = contents.values().flat_map(BTreeMap::values);
         let bytes: usize = all.map(|content| content.bytes().len()).sum();
+        let rotated = contents.keys().filter_map(|id| {
+            let since = state.file(*id).and_then(|file| file.rotated);
+            Some((*id, since.or_else(|| row.rotated.get(id).copied())?))
+        });
+        row.rotated = rotated.collect();
         row.contents = contents;
         if bytes <= BYTES_MAX || !super::drop_oldest(row) {
             return;
@@ -101,7 +106,7 @@ pub(super) fn put_file(
         revisions: BTreeMap::new(),
         next: Revision::FIRST,
         restored: None,
-        rotated: None,
+        rotated: row.rotated.get(&pin.file_id).copied(),
     });
     if after
         .revisions

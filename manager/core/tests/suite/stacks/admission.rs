@@ -7,7 +7,7 @@ use muster_core::{
     change::Change,
     command::{AccessCommand, Command, RunCommand},
     formats::PROVENANCE,
-    stack::PlanNote,
+    stack::{Conflict, PlanNote},
 };
 use muster_types::{
     access::{AccessRole, AccessToken, Grant, GrantKind, GuardedSetting, TokenKind},
@@ -214,7 +214,7 @@ fn a_rollback_keeps_a_rotated_secret_unless_it_is_asked_for() {
     assert_eq!(world.carry_out(plan), RevisionStatus::Deployed);
     assert_eq!(world.running(), ["shop_web.1 v1 new"]);
 
-    let plan = world.plan_return(Some(2), true);
+    let plan = world.plan_return(Some(2), true).expect("a plan");
     let denials = admit(&world, &plan.change, AccessRole::Operator).unwrap_err();
     assert!(matches!(
         denials[0],
@@ -225,6 +225,26 @@ fn a_rollback_keeps_a_rotated_secret_unless_it_is_asked_for() {
     ));
     assert_eq!(world.carry_out(plan), RevisionStatus::Deployed);
     assert_eq!(world.running(), ["shop_web.1 v2 leaked"]);
+}
+
+#[test]
+fn replaced_content_of_a_removed_secret_returns_only_on_request() {
+    let file = StackFile::new(&["shop_web secret=shop_pw"]).secret("shop_pw", "leaked");
+    let mut world = deployed(&[file]);
+    let update = secret_update(&world, "shop_pw", "new");
+    world.world.commit(update);
+    world.run_for(Duration::from_secs(30));
+    world.deploy(&StackFile::new(&["shop_web"]).pruning());
+    let conflicts = world
+        .plan_return(Some(1), false)
+        .expect_err("it has leaked");
+    assert_eq!(conflicts, [Conflict::ReplacedSecret("shop_pw".to_owned())]);
+    assert!(world.plan_return(Some(1), true).is_ok());
+    // The way through the revision with the new content keeps that content.
+    for revision in [2, 1] {
+        assert_eq!(world.roll_back(Some(revision)), RevisionStatus::Deployed);
+        assert_eq!(world.newest_content("shop_pw"), "new");
+    }
 }
 
 #[test]

@@ -211,20 +211,20 @@ impl StackWorld {
     }
 
     pub(crate) fn plan_rollback(&mut self, revision: Option<u64>) -> StackPlan {
-        self.plan_return(revision, false)
+        self.plan_return(revision, false).expect("a plan")
     }
 
     pub(crate) fn plan_return(
         &mut self,
         revision: Option<u64>,
         restores_secrets: bool,
-    ) -> StackPlan {
+    ) -> Result<StackPlan, Vec<Conflict>> {
         let request = RollbackRequest {
             stack: "shop".to_owned(),
             revision,
             restores_secrets,
         };
-        stack::plan_rollback(view(&self.world), &request, &mut self.ids).expect("a plan")
+        stack::plan_rollback(view(&self.world), &request, &mut self.ids)
     }
 
     pub(crate) fn roll_back(&mut self, revision: Option<u64>) -> RevisionStatus {
