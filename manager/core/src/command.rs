@@ -340,6 +340,7 @@ impl Command {
             }
             Command::Stack(StackCommand::Begin(begin))
                 if !begin.author.is_empty()
+                    || begin.services_updated_at.is_some()
                     || matches!(begin.source, ReleaseSource::RevisionWithSecrets(..)) =>
             {
                 PROVENANCE

@@ -5,7 +5,7 @@ pub(crate) mod rotation;
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use muster_types::{file::SealedContent, network::NetworkSpec, stack::OnFailure};
+use muster_types::{file::SealedContent, network::NetworkSpec, stack::OnFailure, time::Timestamp};
 use muster_types::{
     file::{FileKind, FilePin, FileSpec},
     id::FileId,
@@ -315,4 +315,16 @@ pub fn next_pin(state: &State, stack: &str, spec: &FileSpec, fresh: FileId) -> F
         file_id: fresh,
         revision: Revision::FIRST,
     })
+}
+
+/// Returns the time at which one of the stack's services last got another spec.
+#[must_use]
+pub fn updated_at(state: &State, stack: &str) -> Timestamp {
+    let services = state.services().filter(|service| {
+        owner(&service.spec.labels) == Some(stack) && service.spec.role.run_kind().is_none()
+    });
+    services
+        .map(|service| service.updated_at)
+        .max()
+        .unwrap_or_default()
 }

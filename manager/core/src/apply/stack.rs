@@ -179,6 +179,7 @@ fn begin(
         stack,
         author,
         basis,
+        services_updated_at,
         source,
         takes_over,
         schedule,
@@ -201,7 +202,9 @@ fn begin(
     }
     let is_newer =
         |file: &StoredFile| file.version > *basis && owner(&file.spec.labels) == Some(stack);
-    if row.deployment.id.max(row.deployment.last_start) > *basis || state.files.rows().any(is_newer)
+    if row.deployment.id.max(row.deployment.last_start) > *basis
+        || state.files.rows().any(is_newer)
+        || services_updated_at.is_some_and(|at| at != release::updated_at(state, stack))
     {
         return Err(changed());
     }

@@ -4,6 +4,7 @@
 use muster_types::{
     id::{NetworkId, RequestId, ServiceId},
     stack::{DeploymentStep, OnFailure, ReleaseFile, StepFailure},
+    time::Timestamp,
     version::Version,
 };
 use serde::{Deserialize, Serialize};
@@ -48,6 +49,9 @@ pub struct BeginDeployment {
     /// Last command of the state that the plan was made from. Rejected if the stack or one of its secrets and
     /// configs has changed since.
     pub basis: Version,
+    /// The last update of the stack's services that the plan knows. Their versions also count the progress of rollouts.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub services_updated_at: Option<Timestamp>,
     pub source: ReleaseSource,
     /// The stack's objects become a revision of their own first.
     pub takes_over: bool,

@@ -183,10 +183,13 @@ impl Control {
         if !is_dry_run {
             self.check_managers().await?;
         }
-        let (mut warnings, basis) = (
-            Vec::new(),
-            self.handle.replica.read(|state| state.applied().index),
-        );
+        let mut warnings = Vec::new();
+        let (basis, updated_at) = self.handle.replica.read(|state| {
+            (
+                state.applied().index,
+                muster_core::release::updated_at(state, &stack),
+            )
+        });
         let goal = match target {
             None => {
                 return Err(Status::invalid_argument(
@@ -228,7 +231,8 @@ impl Control {
         let mut plan = planned?;
         changes::admit(&state, &plan.change)?;
         if let Some(begin) = &mut plan.begin {
-            // The admission has chosen the revisions of new content from this earlier state.
+            // The admission has chosen the pins of images and of new content from this earlier state.
+            begin.services_updated_at = Some(updated_at);
             begin.basis = Version(basis);
             if !begin.schedule.networks.is_empty() {
                 warnings.extend(self.handle.replica.read(super::networks::warnings));
@@ -270,6 +274,8 @@ impl Control {
         self.begin_volumes().await?;
         if self.try_provenance().await? {
             begin.author = current_call::author();
+        } else {
+            begin.services_updated_at = None;
         }
         let fits = raft_types::encoded_len(&begin) <= UPLOAD_BYTES_MAX;
         if let (ReleaseSource::New { upload, parts, .. }, false) = (&mut begin.source, fits) {

@@ -110,7 +110,9 @@ pub(super) fn command() -> impl Strategy<Value = StackCommand> {
         4 => (index(), source, any::<bool>(), schedule()).prop_map(|(basis, source, takes_over, schedule)| {
             let (stack, basis) = (STACK.to_owned(), Version(basis));
             let author = String::new();
-            StackCommand::Begin(Box::new(BeginDeployment { stack, author, basis, source, takes_over, schedule }))
+            StackCommand::Begin(Box::new(BeginDeployment {
+                stack, author, basis, source, takes_over, schedule, services_updated_at: None,
+            }))
         }),
         8 => (index(), 0..4u32, event).prop_map(|(deployment, step, event)| {
             StackCommand::Step { stack: STACK.to_owned(), deployment: Version(deployment), step, event }

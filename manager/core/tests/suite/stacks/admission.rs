@@ -150,16 +150,30 @@ proptest! {
 fn no_path_starts_a_service_that_swarm_runs() {
     let files = ["v1", "v2"].map(|image| StackFile::new(&[&format!("shop_db image={image}")]));
     let mut world = deployed(&files);
-    let stale = world.plan_rollback(Some(1));
+    let mut stale = world.plan_rollback(Some(1));
     world.update_by_hand("shop_db", "held");
     let held = Err(vec![Denial::Held("shop_db".to_owned())]);
     let rollback = service_rollback(&world, "shop_db");
     assert_eq!(of_command(&world, &rollback, AccessRole::Admin), held);
     let other = world.plan(&StackFile::new(&["shop_web"])).expect("a plan");
     assert_eq!(admit(&world, &other.change, AccessRole::Admin), held);
-    // This one was admitted before the undo of the import.
+    // This one was admitted before the undo of the import, and before the cluster used the newest log format.
+    stale.begin.as_mut().expect("a change").services_updated_at = None;
     assert_eq!(world.carry_out(stale), RevisionStatus::Failed);
     assert!(world.running().is_empty());
+}
+
+#[test]
+fn a_deployment_does_not_undo_an_update_that_its_admission_has_missed() {
+    let mut world = deployed(&[StackFile::new(&["shop_web reads=/srv"])]);
+    let scale = world
+        .plan(&StackFile::new(&["shop_web reads=/srv replicas=2"]))
+        .expect("a plan");
+    assert_eq!(admit(&world, &scale.change, AccessRole::Deployer), Ok(()));
+    world.update_by_hand("shop_web", "image=reviewed");
+    world.begin(scale);
+    world.run_for(Duration::from_secs(30));
+    assert_eq!(world.running(), ["shop_web.1 reviewed"]);
 }
 
 #[test]
