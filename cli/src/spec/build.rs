@@ -179,7 +179,7 @@ pub fn spec(
         role: Default::default(),
     }
     .read_labels();
-    if let Some(key) = spec.role.label() {
+    if let Some(key) = spec.reserved_label(None) {
         return Err(Error::Usage(muster_types::runs::labels::reserved(key)));
     }
     flags.engine.apply(&mut spec.task.container.options);

@@ -152,9 +152,9 @@ pub fn apply(
     if flags.force {
         spec.task.force_update += 1;
     }
-    let (role, added, removed) = (spec.role, &flags.label_add, &flags.label_rm);
+    let (before, added, removed) = (spec.clone(), &flags.label_add, &flags.label_rm);
     spec.edit_labels(|labels| keyed::labels("label", labels, added, removed, &mut warnings))?;
-    if let Some(key) = spec.role.label().filter(|_| spec.role != role) {
+    if let Some(key) = spec.reserved_label(Some(&before)) {
         return Err(Error::Usage(muster_types::runs::labels::reserved(key)));
     }
     container(flags, &mut spec.task.container, environment, &mut warnings)?;

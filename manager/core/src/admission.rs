@@ -115,7 +115,7 @@ pub fn check_stack(state: &State, stack: &str) -> Result<(), Vec<Denial>> {
         .map_or(Ok(()), |held| Err(vec![Denial::Held(held.name.clone())]))
 }
 
-/// The import creates held services, and its undo holds a service without any other change.
+/// The import creates services that are held or have an origin, and its undo holds a service without any other change.
 fn check_role(
     change: &Change,
     before: Option<&ServiceSpec>,
@@ -134,21 +134,23 @@ fn check_role(
             .clone_from(&held.task.container.pin);
         extent(Some(&held), &pinned) == ChangeExtent::Scale
     };
-    match (before.map(|before| before.role), after.role) {
-        (None | Some(ServiceRole::Ordinary), ServiceRole::Ordinary) => Ok(()),
-        // It follows new content of a secret or config.
-        _ if change.objects.len() > 1 && extent(before, after) == ChangeExtent::Content => Ok(()),
-        (Some(ServiceRole::Held), _) => Err(Denial::Held(service)),
-        (Some(ServiceRole::Run { .. }), _) => Err(Denial::SingleRun(service)),
-        (_, ServiceRole::Held) if is_direct && before.is_none_or(only_holds) => Ok(()),
-        (_, ServiceRole::Held) => Err(Denial::ReservedLabel {
-            service,
-            key: labels::HELD,
-        }),
-        (_, ServiceRole::Run { .. }) => Err(Denial::ReservedLabel {
-            service,
-            key: labels::RUN_OF,
-        }),
+    // It follows new content of a secret or config.
+    if change.objects.len() > 1 && extent(before, after) == ChangeExtent::Content {
+        return Ok(());
+    }
+    match before.map(|before| before.role) {
+        Some(ServiceRole::Held) => return Err(Denial::Held(service)),
+        Some(ServiceRole::Run { .. }) => return Err(Denial::SingleRun(service)),
+        None | Some(ServiceRole::Ordinary) => {}
+    }
+    let is_of_import = match after.role {
+        ServiceRole::Ordinary => change.is_rollback || is_direct && before.is_none(),
+        ServiceRole::Held => is_direct && before.is_none_or(only_holds),
+        ServiceRole::Run { .. } => false,
+    };
+    match after.reserved_label(before) {
+        Some(key) if !is_of_import => Err(Denial::ReservedLabel { service, key }),
+        Some(_) | None => Ok(()),
     }
 }
 
@@ -226,7 +228,12 @@ fn check_rights(state: &State, change: &Change, token: &AccessToken) -> Result<(
             let (name, stack) = (name.clone(), stack.to_owned());
             return Err(MissingRight::OtherName { name, stack });
         }
-        if after.role == ServiceRole::Held && before.is_none_or(|old| old.role != after.role) {
+        if !change.is_rollback
+            && matches!(
+                after.reserved_label(before),
+                Some(labels::HELD | labels::ORIGIN)
+            )
+        {
             role(AccessRole::Admin, format!("the import of service {name}"))?;
         }
         if let Some(secret) = replaced_secret(state, before, after) {

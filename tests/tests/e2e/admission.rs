@@ -51,7 +51,12 @@ fn a_rollback_is_denied_what_the_direct_command_is_and_records_say_what_changed(
         grep 'ci stack deploy shop_web: image app:1.* -> app:2' records
         grep 'cluster update required' records",
     );
-    for label in ["import.held=1", "import.held=true", "run.of=x"] {
+    for label in [
+        "import.held=1",
+        "import.held=true",
+        "run.of=x",
+        "import.origin={}",
+    ] {
         laptop.fails(
             &format!("admin service update --label-add muster.{label} shop_web"),
             "only Muster sets the label",

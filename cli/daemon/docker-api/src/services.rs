@@ -211,9 +211,7 @@ fn read_spec(
     state: &State,
 ) -> Result<ParsedService, ApiError> {
     let mut parsed = docker::read(written, base)?;
-    let role = parsed.spec.role;
-    let is_new = base.is_none_or(|base| base.spec.role != role);
-    if let Some(key) = role.label().filter(|_| is_new) {
+    if let Some(key) = parsed.spec.reserved_label(base.map(|base| base.spec)) {
         let why = muster_types::runs::labels::reserved(key);
         return Err(tonic::Status::invalid_argument(why).into());
     }

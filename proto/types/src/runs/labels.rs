@@ -84,25 +84,31 @@ impl RunSettings {
     }
 }
 
-impl ServiceRole {
-    /// Returns the label that shows this role.
+impl ServiceSpec {
+    /// Returns a label that only Muster sets, if the spec has gained it.
     #[must_use]
-    pub fn label(self) -> Option<&'static str> {
-        match self {
-            ServiceRole::Ordinary => None,
-            ServiceRole::Held => Some(HELD),
-            ServiceRole::Run { .. } => Some(RUN_OF),
+    pub fn reserved_label(&self, before: Option<&Self>) -> Option<&'static str> {
+        let has_new_role = before.is_none_or(|before| before.role != self.role);
+        match self.role {
+            ServiceRole::Held if has_new_role => Some(HELD),
+            ServiceRole::Run { .. } if has_new_role => Some(RUN_OF),
+            ServiceRole::Ordinary | ServiceRole::Held | ServiceRole::Run { .. } => {
+                let had_origin = before.is_some_and(|before| before.runs.origin.is_some());
+                (self.runs.origin.is_some() && !had_origin).then_some(ORIGIN)
+            }
         }
     }
 }
 
-/// Returns the error for a user who sets the label of a role.
+/// Returns the error for a user who sets a reserved label.
 #[must_use]
 pub fn reserved(key: &str) -> String {
-    format!(
-        "only Muster sets the label {key}; remove it, and use `muster service scale` to stop a \
-         service, or `muster service run` for a single run"
-    )
+    let instead = match key {
+        HELD => ", and use `muster service scale` to stop a service",
+        RUN_OF | RUN_KIND => ", and use `muster service run` for a single run",
+        _ => "",
+    };
+    format!("only Muster sets the label {key}; remove it{instead}")
 }
 
 /// Checks the labels that [`ServiceSpec::read_labels`] has left.

@@ -190,6 +190,28 @@ fn only_the_undo_of_an_import_holds_a_service() {
 }
 
 #[test]
+fn only_the_import_creates_a_job_that_is_complete() {
+    let (world, plain) = (world(), service("shop_seed job=1").spec);
+    let mut spec = plain.clone();
+    spec.edit_labels(|all| {
+        all.insert(
+            "muster.import.origin".to_owned(),
+            r#"{"is_complete":true}"#.to_owned(),
+        )
+    });
+    let create = Change::of_service(None, &spec);
+    assert_eq!(admit(&world, &create, AccessRole::Admin), Ok(()));
+    assert!(said(admit(&world, &create, AccessRole::Deployer)).contains("needs the role admin"));
+    let stack = Some("shop".to_owned());
+    for change in [
+        Change { stack, ..create },
+        Change::of_service(Some(&plain), &spec),
+    ] {
+        assert!(said(admit(&world, &change, AccessRole::Admin)).contains("only Muster sets"));
+    }
+}
+
+#[test]
 fn a_rollback_of_content_needs_the_grants_of_its_readers() {
     let file =
         |content| StackFile::new(&["shop_web reads=/srv secret=shop_c"]).secret("shop_c", content);
