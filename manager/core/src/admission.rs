@@ -107,6 +107,31 @@ pub fn admit(
     }
 }
 
+/// Judges a single run of `of`. `inherited` is its job without the caller's command, user and variables, and only
+/// those must meet the required practices. The caller's rights are those for a command in the service's tasks.
+pub fn admit_run(
+    state: &State,
+    of: &ServiceSpec,
+    inherited: &ServiceSpec,
+    run: &ServiceSpec,
+) -> Result<(), Denial> {
+    if of.role == ServiceRole::Held {
+        return Err(Denial::Held(of.name.clone()));
+    }
+    let required = state
+        .cluster()
+        .into_iter()
+        .flat_map(|cluster| &cluster.spec.required);
+    let required = required
+        .filter(|one| one.breach(inherited).is_none())
+        .copied()
+        .collect();
+    let broken = practice::rejections(&required, None, run);
+    broken
+        .first()
+        .map_or(Ok(()), |one| Err(Denial::Practice(one.to_string())))
+}
+
 /// A stack that Swarm still runs is not deployed, so no revision records a held service.
 pub fn check_stack(state: &State, stack: &str) -> Result<(), Vec<Denial>> {
     let mut specs = state.services().map(|service| &service.spec);

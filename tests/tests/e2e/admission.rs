@@ -51,6 +51,14 @@ fn a_rollback_is_denied_what_the_direct_command_is_and_records_say_what_changed(
         grep 'ci stack deploy shop_web: image app:1.* -> app:2' records
         grep 'cluster update required' records",
     );
+    laptop.ok(
+        "admin cluster update --require no-plain-passwords; admin service run -d shop_web -- rake report
+        admin audit --format '{{.Detail}}' | grep 'shop_web-run-.*image app:1.* to run rake$'",
+    );
+    laptop.fails(
+        "admin service run -d -e DB_PASSWORD=hunter2 shop_web -- rake",
+        "DB_PASSWORD",
+    );
     for label in [
         "import.held=1",
         "import.held=true",

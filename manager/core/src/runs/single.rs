@@ -95,10 +95,20 @@ pub(crate) fn spec(state: &State, of: &Service, id: ServiceId, kind: RunKind) ->
     spec
 }
 
+/// A job keeps the revisions of its last run's secrets and configs, and a new run gets the newest ones.
+fn requested(state: &State, of: &Service, id: ServiceId, kind: RunKind) -> ServiceSpec {
+    let mut spec = spec(state, of, id, kind);
+    if of.spec.mode.is_job() {
+        let files = &mut spec.task.container.files;
+        files.iter_mut().for_each(|file| file.pin = None);
+    }
+    spec
+}
+
 /// Returns the job of `service run`.
 #[must_use]
 pub fn idle(state: &State, of: &Service, id: ServiceId) -> ServiceSpec {
-    let mut spec = spec(state, of, id, RunKind::Attached);
+    let mut spec = requested(state, of, id, RunKind::Attached);
     let container = &mut spec.task.container;
     (container.entrypoint, container.args, container.stop_signal) = (
         vec![IDLE_PATH.to_owned()],
@@ -111,7 +121,7 @@ pub fn idle(state: &State, of: &Service, id: ServiceId) -> ServiceSpec {
 /// Returns the job of `service run --detach`, without its command.
 #[must_use]
 pub fn detached(state: &State, of: &Service, id: ServiceId) -> ServiceSpec {
-    spec(state, of, id, RunKind::Detached)
+    requested(state, of, id, RunKind::Detached)
 }
 
 /// Returns the job of `before_update`.

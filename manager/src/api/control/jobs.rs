@@ -1,6 +1,8 @@
 //! The Jobs service: schedules, and the jobs of `service run`.
 
 use muster_core::{
+    admission::admit_run,
+    change::Change,
     command::{Command, RunCommand},
     rejection::RunError,
     runs::single,
@@ -13,7 +15,7 @@ use muster_proto::v1::{
 use muster_types::{
     id::ServiceId,
     lock::MutexExt,
-    runs::{RunResult, ServiceRole},
+    runs::RunResult,
     service::{Service, ServiceSpec},
     time::Timestamp,
     validate,
@@ -22,8 +24,8 @@ use muster_types::{
 use tokio::time::Instant;
 use tonic::{Request, Response, Status};
 
-use super::{Control, RpcResult, lookup};
-use crate::{api::forward::PassedOn, handle::Handle, status};
+use super::{Control, RpcResult, changes, lookup};
+use crate::{api::forward::PassedOn, handle::Handle, replica::current_call, status};
 
 impl PassedOn for JobsServer<Control> {
     const REQUEST_BYTES_MAX: usize = 64 << 10;
@@ -188,17 +190,28 @@ impl Jobs for Control {
         let context = self.context(&request)?;
         let spec = self.read(|state| {
             let service = lookup::service(state, &request.get_ref().service)?;
-            if service.spec.role == ServiceRole::Held {
-                return Err(status::rejected(
-                    &RunError::Held(service.spec.name.clone()).into(),
-                ));
-            }
-            Ok(match &request.get_ref().detached {
+            let detached = request.get_ref().detached.as_ref();
+            let inherited = match detached {
                 None => single::idle(state, service, context.service()),
-                Some(run) => {
-                    with_command(single::detached(state, service, context.service()), run)?
-                }
-            })
+                Some(_) => single::detached(state, service, context.service()),
+            };
+            let spec = match detached {
+                None => inherited.clone(),
+                Some(run) => with_command(inherited.clone(), run)?,
+            };
+            admit_run(state, &service.spec, &inherited, &spec)
+                .map_err(|denial| changes::denied(false, &[denial]))?;
+            // The command of an attached run has a record of its own.
+            let program = detached.and_then(|run| run.command.first());
+            current_call::describe(format!(
+                "{}: {}{}",
+                spec.name,
+                Change::of_service(None, &spec).summary(),
+                program
+                    .map(|name| format!(" to run {name}"))
+                    .unwrap_or_default()
+            ));
+            Ok::<_, Status>(spec)
         });
         let spec = Box::new(spec.await?.into_inner()?);
         let mut response = v1::JobChanged {

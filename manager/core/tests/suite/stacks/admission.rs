@@ -284,6 +284,28 @@ fn replaced_content_of_a_removed_secret_returns_only_on_request() {
 }
 
 #[test]
+fn a_single_run_of_a_job_gets_the_newest_secret_and_no_reservations() {
+    let job = "shop_report job=1 schedule=@yearly image=v1 secret=shop_pw";
+    let mut world = deployed(&[StackFile::new(&[job]).secret("shop_pw", "leaked")]);
+    let update = secret_update(&world, "shop_pw", "new");
+    world.world.commit(update);
+    let (id, mut of) = (
+        world.world.next_service_id(),
+        world.service("shop_report").clone(),
+    );
+    of.spec.task.resources.reservations.memory_bytes = 1 << 50;
+    let spec = Box::new(muster_core::runs::single::detached(
+        &world.world.state,
+        &of,
+        id,
+    ));
+    let expected = format!("{}.1 v1 new", spec.name);
+    world.world.commit(Command::CreateService { id, spec });
+    world.run_for(Duration::from_secs(10));
+    assert_eq!(world.running(), [expected]);
+}
+
+#[test]
 fn only_what_a_deployment_changes_needs_grants() {
     let (agent, web) = ("shop_agent cap=NET_ADMIN", "shop_web port=8000 reads=/srv");
     let mut world = deployed(&[StackFile::new(&[agent, web])]);
