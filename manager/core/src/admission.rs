@@ -290,9 +290,24 @@ fn check_rights(state: &State, change: &Change, token: &AccessToken) -> Result<(
     for network in &change.new_networks {
         policy.network(stack, network);
     }
-    policy
-        .missing()
-        .map_or(Ok(()), |missing| Err(MissingRight::Grants(missing)))
+    policy.missing().map_or(Ok(()), |mut missing| {
+        missing.are_given_up = gives_up(state, change, token, &missing);
+        Err(MissingRight::Grants(missing))
+    })
+}
+
+/// Returns whether only specs that the change replaces need the grants.
+fn gives_up(state: &State, change: &Change, token: &AccessToken, missing: &MissingGrants) -> bool {
+    let mut policy = PolicyCheck::new(state, token);
+    let are_replaced = missing.grants.values().all(|service| {
+        let found = change
+            .services()
+            .find(|(_, after)| Some(&after.name) == service.as_ref());
+        found
+            .inspect(|(before, after)| policy.spec_alone(*before, after))
+            .is_some()
+    });
+    are_replaced && policy.missing().is_none()
 }
 
 /// Returns a secret of which the service gets back content that `secret update` has replaced.

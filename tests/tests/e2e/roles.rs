@@ -401,7 +401,7 @@ fn a_deployer_reaches_neither_the_host_nor_another_stack_without_a_grant() {
         // The old version, which a failure brings back, would read what the new one writes to the volume.
         (
             "service update --image app:2 --mount-rm /host shop_agent",
-            "--bind /",
+            "let an admin make this one change",
         ),
         ("config update shop_script compose.yml", "--bind /"),
         (

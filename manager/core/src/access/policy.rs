@@ -138,6 +138,7 @@ impl<'a> PolicyCheck<'a> {
         Some(MissingGrants {
             stack: stack.clone(),
             grants: grants.clone(),
+            are_given_up: false,
         })
     }
 
@@ -211,6 +212,12 @@ impl<'a> PolicyCheck<'a> {
     pub fn spec(&mut self, before: Option<&ServiceSpec>, spec: &ServiceSpec) {
         self.task(spec, &spec.task);
         self.about(spec, |this| this.exposure(before, spec));
+    }
+
+    /// Like [`Self::spec`], without the services that read its volumes.
+    pub(crate) fn spec_alone(&mut self, before: Option<&ServiceSpec>, spec: &ServiceSpec) {
+        self.own_task(spec, &spec.task);
+        self.exposure(before, spec);
     }
 
     /// Checks what `spec` needs and `present` does not. That is missing even if the rest of the spec is not final.

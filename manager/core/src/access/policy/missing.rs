@@ -18,6 +18,8 @@ pub struct MissingGrants {
     pub stack: String,
     /// Each with a service that needs it.
     pub grants: BTreeMap<Grant, Option<String>>,
+    /// The services no longer need them after the change.
+    pub are_given_up: bool,
 }
 
 impl fmt::Display for MissingGrants {
@@ -36,6 +38,12 @@ impl fmt::Display for MissingGrants {
                 Vec::from_iter(keys).join(" and "),
             );
             write!(out, "{lead} service {} for {keys}", service.escape_debug())?;
+        }
+        if self.are_given_up {
+            return out.write_str(
+                "; this change takes that away, but a failure would bring it back with the token's \
+                 data, so let an admin make this one change",
+            );
         }
         write!(
             out,

@@ -329,6 +329,14 @@ fn only_what_a_deployment_changes_needs_grants() {
 #[test]
 fn a_service_stays_closed_while_a_failure_would_bring_its_mount_back() {
     let mut world = deployed(&[StackFile::new(&["shop_web reads=/srv volume=shop_spool"])]);
+    let denial = said(deployment(
+        &mut world,
+        &StackFile::new(&["shop_web volume=shop_spool"]),
+    ));
+    assert!(
+        denial.ends_with("let an admin make this one change"),
+        "{denial}"
+    );
     let web = world.service("shop_web");
     let (id, version) = (web.id, web.version);
     let spec = Box::new(service("shop_web image=v2").spec);
