@@ -25,6 +25,7 @@ impl Change {
 fn describe(change: &PlannedChange) -> String {
     match (change.before.as_deref(), change.after.as_deref()) {
         (Some(before), Some(after)) => match fields(before, after).as_slice() {
+            [] if change.operation == Operation::Restart => "restarted".to_owned(),
             [] => "no field changed".to_owned(),
             fields => fields.join(", "),
         },
@@ -34,10 +35,8 @@ fn describe(change: &PlannedChange) -> String {
             Operation::NewContent => "content",
             Operation::Update => "labels",
             Operation::Vacate | Operation::Remove => "removed",
-            Operation::Restart
-            | Operation::Restore
-            | Operation::Keep
-            | Operation::KeepUnsettled => "kept",
+            Operation::Restart => "restarted",
+            Operation::Restore | Operation::Keep | Operation::KeepUnsettled => "kept",
         }
         .to_owned(),
     }
@@ -73,6 +72,8 @@ fn fields(before: &ServiceSpec, after: &ServiceSpec) -> Vec<String> {
     let (old, new) = (replicas(before.mode), replicas(after.mode));
     if old != new {
         found.push(format!("replicas {old} -> {new}"));
+    } else if before.mode != after.mode {
+        found.push("max_concurrent".to_owned());
     }
     // The image has a label in a stack.
     let labels = |spec: &ServiceSpec| {
