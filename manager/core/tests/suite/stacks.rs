@@ -480,26 +480,34 @@ fn any_file() -> impl Strategy<Value = StackFile> {
 proptest! {
     #![proptest_config(crate::properties::config(32))]
 
-    /// A deployment starts the tasks of its plan, or leaves the stack as it was.
+    /// A deployment or a rollback starts and stops the tasks of its plan, or leaves the stack as it was.
     #[test]
     fn a_deployment_happens_as_planned_or_not_at_all(
-        deployments in prop::collection::vec((any_file(), 0..12usize), 1..5),
+        deployments in prop::collection::vec((any_file(), 0..12usize, prop::bool::weighted(0.25)), 1..5),
     ) {
         let mut world = StackWorld::new();
         world.deploy(&StackFile::new(&["a"]));
-        for (file, change_after) in deployments {
-            let Ok(plan) = world.plan(&file) else { continue };
+        for (file, change_after, is_rollback) in deployments {
+            let plan = if is_rollback { world.plan_return(None, false) } else { world.plan(&file) };
+            let Some(plan) = plan.ok().filter(|plan| plan.begin.is_some()) else { continue };
+            let active = world.world.state.tasks().filter(|task| task.is_active());
+            let mut stopped = Vec::from_iter(active.map(|task| (task.name(), task.id)));
+            let stopping = plan.tasks.tasks.iter().filter(|task| task.effect != TaskEffect::Start);
+            let stopping = Vec::from_iter(stopping.map(|task| task.name.clone()));
             let before = world.running();
             let starting = plan.tasks.tasks.iter().filter(|task| task.effect != TaskEffect::Stop);
             let planned: Vec<String> = starting.map(|task| task.name.clone()).collect();
             world.leader_changes_at = Some(world.commands + change_after);
-            match world.deploy(&file) {
+            match world.carry_out(plan) {
                 RevisionStatus::Deployed => {
                     let names = world.started.iter().filter_map(|task| task.split(' ').next());
                     let mut started: Vec<&str> = names.collect();
                     started.sort_unstable();
                     prop_assert_eq!(started, planned);
-                    prop_assert!(world.plan(&file).expect("a plan").begin.is_none());
+                    stopped.retain(|(_, id)| world.world.state.task(*id).is_none_or(|task| !task.is_active()));
+                    stopped.sort();
+                    prop_assert_eq!(Vec::from_iter(stopped.into_iter().map(|(name, _)| name)), stopping);
+                    prop_assert!(is_rollback || world.plan(&file).expect("a plan").begin.is_none());
                 }
                 status => {
                     prop_assert_eq!(status, RevisionStatus::RolledBack);

@@ -143,6 +143,27 @@ proptest! {
         prop_assert_eq!(&of_command(&world, &rollback, AccessRole::Operator), &direct);
         let plan = world.plan_rollback(Some(1));
         prop_assert_eq!(&admit(&world, &plan.change, AccessRole::Operator), &direct);
+
+        // A new service has nothing to keep, so it needs at least as much.
+        world.deploy(&StackFile::new(&["shop_other"]).pruning());
+        let create = admit(&world, &Change::of_service(None, &service(&wanted).spec), AccessRole::Deployer);
+        prop_assert!(direct.is_ok() || create.is_err());
+        prop_assert_eq!(&deployment(&mut world, &file), &create);
+        let plan = world.plan_rollback(Some(1));
+        prop_assert_eq!(&admit(&world, &plan.change, AccessRole::Operator), &create);
+    }
+
+    #[test]
+    fn new_content_gets_one_verdict_on_every_path(words in words(), grants in grants()) {
+        let web = format!("shop_web secret=shop_key {words}");
+        let [wanted, present] = ["a", "b"].map(|content| StackFile::new(&[&web]).secret("shop_key", content));
+        let mut world = deployed(&[wanted.clone(), present]);
+        world.world.commit(AccessCommand::Grant { stack: "shop".to_owned(), grants }.into());
+        let direct = of_command(&world, &secret_update(&world, "shop_key", "a"), AccessRole::Deployer);
+        prop_assert_eq!(&deployment(&mut world, &wanted), &direct);
+        prop_assert_eq!(&of_command(&world, &service_rollback(&world, "shop_web"), AccessRole::Operator), &direct);
+        let plan = world.plan_rollback(Some(1));
+        prop_assert_eq!(&admit(&world, &plan.change, AccessRole::Operator), &direct);
     }
 }
 
@@ -157,7 +178,7 @@ fn no_path_starts_a_service_that_swarm_runs() {
     assert_eq!(of_command(&world, &rollback, AccessRole::Admin), held);
     let other = world.plan(&StackFile::new(&["shop_web"])).expect("a plan");
     assert_eq!(admit(&world, &other.change, AccessRole::Admin), held);
-    // This one was admitted before the undo of the import, and before the cluster used the newest log format.
+    // This one was admitted before the undo of the import, and by an earlier version.
     stale.begin.as_mut().expect("a change").services_updated_at = None;
     assert_eq!(world.carry_out(stale), RevisionStatus::Failed);
     assert!(world.running().is_empty());
@@ -191,7 +212,10 @@ fn only_the_undo_of_an_import_holds_a_service() {
 
 #[test]
 fn only_the_import_creates_a_job_that_is_complete() {
-    let (world, plain) = (world(), service("shop_seed job=1").spec);
+    let (world, plain) = (
+        deployed(&[StackFile::new(&["shop_web"])]),
+        service("shop_seed job=1").spec,
+    );
     let mut spec = plain.clone();
     spec.edit_labels(|all| {
         all.insert(
