@@ -51,13 +51,25 @@ pub fn resolve(state: &State, name: &str) -> Option<Resolution> {
     })
 }
 
+/// Returns the pushed images that the stack has rolled back, each with a service that runs an earlier one.
+pub fn rolled_back_in<'a>(
+    state: &'a State,
+    stack: &'a str,
+) -> impl Iterator<Item = (&'a ClusterImage, &'a ServiceSpec)> {
+    let specs = state.services().map(|service| &service.spec);
+    specs
+        .filter(move |spec| owner(&spec.labels) == Some(stack) && spec.role.run_kind().is_none())
+        .filter_map(|spec| Some((rolled_back(state, spec)?, spec)))
+}
+
 /// Returns the image of the service's name if a revision has run it since its push, and the service was taken off it.
 #[must_use]
 pub fn rolled_back<'a>(state: &'a State, service: &ServiceSpec) -> Option<&'a ClusterImage> {
     let image = named(state, &service.task.container.image)?;
     let has_it = |spec: &ServiceSpec| digest_in(&spec.task) == Some(&image.digest);
-    let mut revisions = state.stack(owner(&service.labels)?)?.revisions.iter();
-    let has_run = revisions.any(|revision| {
+    let stack = state.stack(owner(&service.labels)?)?;
+    let is_recorded = stack.rolled_back.get(&image.digest) == Some(&image.pushed_at);
+    let has_run = stack.revisions.iter().any(|revision| {
         // A deployment that has failed is repeated with its image, because the cause may lie elsewhere.
         let was_wanted = [RevisionStatus::Deployed, RevisionStatus::Cancelled];
         let earlier = revision.release.services.get(&service.name);
@@ -65,7 +77,7 @@ pub fn rolled_back<'a>(state: &'a State, service: &ServiceSpec) -> Option<&'a Cl
             && revision.created_at >= image.pushed_at
             && earlier.is_some_and(|earlier| has_it(&earlier.spec))
     });
-    (has_run && !has_it(service)).then_some(image)
+    ((is_recorded || has_run) && !has_it(service)).then_some(image)
 }
 
 /// Returns the time of the last push of the image that the task runs.

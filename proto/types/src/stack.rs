@@ -49,6 +49,10 @@ pub struct Stack {
     /// [`crate::file::StoredFile::rotated`] of those secrets, which outlives them here.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub rotated: BTreeMap<FileId, Revision>,
+    /// The digests of pushed images that were rolled back, each with the time of that push. The revisions that ran
+    /// them may be gone.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub rolled_back: BTreeMap<String, Timestamp>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

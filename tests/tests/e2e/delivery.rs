@@ -129,6 +129,17 @@ fn images_get_from_a_dockerfile_to_every_node_and_outlive_a_holder() {
         "muster stack deploy -c compose.yml shop 2>&1 | grep 'was rolled back; push a new one'",
     );
     assert_eq!(laptop.ok("muster exec shop_web cat /version"), "1");
+    // The revision that ran the image expires, and a new service names the image.
+    laptop.ok(
+        r#"for round in {1..11}; do
+            echo "services: {web: {deploy: {labels: [round=$round]}}, worker: {image: shop_web}}" >more.yml
+            muster stack deploy -c compose.yml -c more.yml shop
+        done"#,
+    );
+    assert_eq!(
+        laptop.ok("for name in web worker; do muster exec shop_$name cat /version; done"),
+        "1\n1"
+    );
     laptop.ok(
         "muster stack deploy --dry-run --resolve-image always -c compose.yml shop >plan; grep \
          'Digest: .* -> ' plan; grep 'was pushed at' plan",

@@ -191,6 +191,7 @@ fn begin(
         deployment: Deployment::default(),
         contents: [].into(),
         rotated: [].into(),
+        rolled_back: [].into(),
     });
     if row.is_active() {
         match source {
@@ -237,6 +238,12 @@ fn begin(
         }
     };
     let baseline = Arc::new(release::current(state, stack));
+    if state.uses_provenance() {
+        let images = crate::images::rolled_back_in(state, stack);
+        row.rolled_back = images
+            .map(|(image, _)| (image.digest.clone(), image.pushed_at))
+            .collect();
+    }
     if *takes_over {
         record(
             &mut row,

@@ -24,6 +24,7 @@ use muster_types::{
     registry::{CredentialsError, RegistryCredentials},
     service::{Mode, STACK_LABEL, ServiceSpec},
     stack::{self, OnFailure, ReleaseFile, ReleaseService, SERVICES_MAX},
+    task::TaskSpec,
     validate,
 };
 use tokio::sync::{Mutex, OnceCell};
@@ -198,11 +199,16 @@ impl Control {
             service.spec.mode = mode;
         }
         let before = current.as_ref().map(|current| &current.spec);
-        let (resolve, warnings) = self.handle.replica.read(|state| {
+        let (resolve, kept, warnings) = self.handle.replica.read(|state| {
             let dropped = privileges::drop_forbidden(state, before, &mut service.spec)
                 .map(|why| format!("some keys of service {name} have no effect, because {why}"));
             let (resolve, kept) = for_pushed_image(state, before, &service.spec, resolve);
-            (resolve, Vec::from_iter(dropped.into_iter().chain(kept)))
+            let (kept, warning) = kept.unzip();
+            (
+                resolve,
+                kept,
+                Vec::from_iter(dropped.into_iter().chain(warning)),
+            )
         });
         let candidate = Candidate {
             id: current
@@ -218,6 +224,10 @@ impl Control {
         let admitted = self.admit(candidate).await;
         let admitted = admitted.map_err(|error| about(&format!("service {name}"), &error))?;
         service.spec = admitted.spec;
+        if let Some(kept) = kept {
+            service.spec.task.container.pin = kept.container.pin;
+            service.spec.task.placement.platforms = kept.placement.platforms;
+        }
         Ok((service, [warnings, admitted.warnings].concat()))
     }
 
@@ -264,28 +274,34 @@ impl Control {
     }
 }
 
-/// A new build keeps its name, so the name is resolved again. A build that was rolled back stays out, with a warning.
+/// A new build keeps its name, so the name is resolved again. A build that was rolled back stays out: the result then has
+/// the task whose image the service takes, and a warning.
 fn for_pushed_image(
     state: &State,
     before: Option<&ServiceSpec>,
     spec: &ServiceSpec,
     resolve: ResolvePolicy,
-) -> (ResolvePolicy, Option<String>) {
+) -> (ResolvePolicy, Option<(TaskSpec, String)>) {
     let image = &spec.task.container.image;
     if resolve != ResolvePolicy::IfChanged || images::named(state, image).is_none() {
         return (resolve, None);
     }
     let before = before.filter(|before| before.task.container.image == *image);
-    let Some(pushed) = before.and_then(|before| images::rolled_back(state, before)) else {
+    let found = match before {
+        Some(before) => images::rolled_back(state, before).zip(Some(before)),
+        None => images::rolled_back_in(state, stack::owner(&spec.labels).unwrap_or_default())
+            .find(|(_, other)| other.task.container.image == *image),
+    };
+    let Some((pushed, kept)) = found else {
         return (ResolvePolicy::Always, None);
     };
     let warning = format!(
-        "service {} keeps its image, because the last push of {image} ({}) was rolled back; push a \
-         new one, or add --resolve-image always",
+        "service {} runs the earlier image, because the last push of {image} ({}) was rolled back; \
+         push a new one, or add --resolve-image always",
         spec.name,
         pin::short_digest(&pushed.digest)
     );
-    (resolve, Some(warning))
+    (resolve, Some((kept.task.clone(), warning)))
 }
 
 fn read_services(
