@@ -29,10 +29,20 @@ fn a_rollback_is_denied_what_the_direct_command_is_and_records_say_what_changed(
         "stack rollback shop",
         "stack rollback --dry-run shop",
         "service rollback shop_web",
+        "service rollback --dry-run shop_web",
+        "--context ci secret update --dry-run shop_key key",
     ] {
         laptop.fails(&format!("muster {command}"), "service shop_web for volumes");
     }
     laptop.ok("admin audit | grep 'olga.*stack rollback.*denied'");
+    laptop.fails(
+        "muster secret update --dry-run shop_key key",
+        "needs the role deployer",
+    );
+    laptop.ok(
+        "echo other | admin secret update --dry-run shop_key - | grep 'replace shop_web.1'
+        admin secret update --dry-run shop_key key | grep 'no task changes'",
+    );
 
     laptop.ok(
         "admin stack allow shop --bind /srv:ro; echo new >key; admin secret update shop_key key

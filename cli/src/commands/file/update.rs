@@ -7,7 +7,10 @@ use muster_types::{file::FileKind, parse};
 
 use super::content;
 use crate::{
-    commands::service::wait_flags::{AcceptedChange, Change, WaitFlags},
+    commands::service::{
+        dry_run,
+        wait_flags::{AcceptedChange, Change, WaitFlags},
+    },
     connect::{Daemon, retry},
     context::{BatchOutcome, Context},
     error::Error,
@@ -19,6 +22,9 @@ use crate::{
 pub struct Args {
     #[command(flatten)]
     pub wait: WaitFlags,
+    /// Show what would happen to tasks, and change nothing
+    #[arg(long)]
+    pub dry_run: bool,
     /// Set a label
     #[arg(long, value_name = "KEY=VALUE", value_parser = parse::key_value)]
     pub label_add: Vec<(String, String)>,
@@ -45,21 +51,32 @@ pub async fn run(kind: FileKind, args: Args, context: &mut Context<'_>) -> Resul
     let daemon = context.connect().await?;
     let before = services(&daemon).await?;
     let mut warnings = Vec::new();
-    let (id, response) = retry::when_overtaken(async || {
+    let mut prepare = async || {
         let (file, _) = daemon.file(kind, &args.name).await?;
         let mut labels = file.spec.labels;
         warnings.clear();
         let (add, remove) = (&args.label_add, &args.label_rm);
         keyed::labels("label", &mut labels, add, remove, &mut warnings)?;
-        let request = v1::UpdateFileRequest {
+        Ok::<_, Error>(v1::UpdateFileRequest {
             kind: v1::FileKind::from(kind).into(),
-            file: file.id.clone(),
+            file: file.id,
             version: file.version,
             labels,
             content: bytes.clone().map(|bytes| v1::FileContent { bytes }),
-        };
-        let response = daemon.control().update_file(request).await?;
-        Ok((file.id, response.into_inner()))
+        })
+    };
+    if args.dry_run {
+        let request = v1::service_request::Request::File(prepare().await?);
+        context.out.warn(&warnings);
+        return crate::preview::print(&dry_run::simulate(&daemon, [request]).await?, context.out);
+    }
+    let (id, response) = retry::when_overtaken(async || {
+        let request = prepare().await?;
+        let id = request.file.clone();
+        Ok((
+            id,
+            daemon.control().update_file(request).await?.into_inner(),
+        ))
     })
     .await?;
     context.out.warn(&warnings);

@@ -16,21 +16,24 @@ use crate::{connect::retry, context::Context, error::Error};
 pub struct Args {
     #[command(flatten)]
     pub wait: WaitFlags,
+    /// Show what would happen to tasks, and change nothing
+    #[arg(long)]
+    pub dry_run: bool,
     /// Name or id of the service
     #[arg(value_name = "SERVICE")]
     pub service: String,
 }
 
 pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
-    roll_back(&args.service, &args.wait, context).await
-}
-
-pub(super) async fn roll_back(
-    service: &str,
-    wait: &WaitFlags,
-    context: &mut Context<'_>,
-) -> Result<(), Error> {
+    let Args {
+        wait,
+        dry_run,
+        service,
+    } = &args;
     let daemon = context.connect().await?;
+    if *dry_run {
+        return super::dry_run::roll_back(&daemon, service, context.out).await;
+    }
     let (before, response) = retry::when_overtaken(async || {
         let before = daemon.service(service).await?;
         let request = v1::RollbackServiceRequest {

@@ -63,11 +63,14 @@ pub struct Args {
 pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     let changes_nothing = args.flags == ChangeFlags::default() && !args.auth.with_registry_auth;
     match (args.rollback, changes_nothing) {
-        (true, true) if args.dry_run => {
-            let daemon = context.connect().await?;
-            return dry_run::roll_back(&daemon, &args.service, context.out).await;
+        (true, true) => {
+            let args = rollback::Args {
+                wait: args.wait,
+                dry_run: args.dry_run,
+                service: args.service,
+            };
+            return rollback::run(args, context).await;
         }
-        (true, true) => return rollback::roll_back(&args.service, &args.wait, context).await,
         (true, false) => {
             return Err(Error::Usage(
                 "--rollback cannot be combined with other changes; roll back first, then update \

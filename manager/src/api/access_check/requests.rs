@@ -289,6 +289,13 @@ fn preview(check: &mut RequestCheck<'_>, request: &mut v1::PreviewServicesReques
             Request::Create(create) => check.create_service(create),
             Request::Update(update) => check.update_service(update),
             Request::Rollback(rollback) => check.roll_back_service(rollback),
+            Request::File(file) => {
+                // The result shows whether the content is the same.
+                check.role(AccessRole::Deployer, "a change of a secret or config")?;
+                check
+                    .file(file.kind(), &mut file.file, Some(&file.labels))
+                    .map(drop)
+            }
         })
 }
 

@@ -19,7 +19,7 @@ use crate::{
     status,
 };
 
-fn kind(wire: i32) -> Result<FileKind, Status> {
+pub(super) fn kind(wire: i32) -> Result<FileKind, Status> {
     let known = v1::FileKind::try_from(wire).unwrap_or_default();
     FileKind::try_from(known).map_err(|error| status::malformed(&error))
 }
@@ -88,45 +88,21 @@ impl Control {
         request: Request<v1::UpdateFileRequest>,
     ) -> RpcResult<v1::UpdateFileResponse> {
         let context = self.context(&request)?;
-        let v1::UpdateFileRequest {
-            kind: wanted_kind,
-            file: wanted,
-            version: read,
-            labels,
-            content,
-        } = request.into_inner();
-        let (kind, read) = (kind(wanted_kind)?, Version(read));
+        let request = request.into_inner();
+        let (kind, wanted) = (kind(request.kind)?, request.file.clone());
         self.up_to_date().await?;
         let inspect = |state: &State| lookup::file(state, kind, &wanted).cloned();
         let version = match self.inspect(context.first(), inspect)? {
             Repetition::Done(version) => version,
             Repetition::New(file) => {
-                let spec = FileSpec {
-                    labels,
-                    ..file.spec.clone()
-                };
-                checked(&spec, content.as_ref())?;
-                self.prepare_for_logic(&spec, content.as_ref()).await?;
-                if let (FileKind::Secret, Some(content)) = (kind, &content) {
-                    self.handle.replica.read(|state| {
-                        super::routes::check_secret(
-                            state.services().map(|service| &service.spec),
-                            &spec.name,
-                            &content.bytes,
-                        )
-                    })?;
-                }
-                let command = Command::UpdateFile {
-                    id: file.id,
-                    version: read,
-                    labels: spec.labels,
-                    content: self.compared(&file, content)?,
-                };
-                let has_history = self.handle.replica.read(|state| {
-                    changes::admit_command(state, &command)?;
-                    let stack = owner(&file.spec.labels).and_then(|stack| state.stack(stack));
-                    Ok::<_, Status>(stack.is_some())
-                })?;
+                let command = self.admit_file_update(&file, &request)?;
+                self.prepare_for_logic(&file.spec, request.content.as_ref())
+                    .await?;
+                let has_history = owner(&file.spec.labels).is_some_and(|stack| {
+                    self.handle
+                        .replica
+                        .read(|state| state.stack(stack).is_some())
+                });
                 if kind == FileKind::Secret && has_history {
                     self.try_provenance().await?;
                 }
@@ -144,6 +120,32 @@ impl Control {
                 services: users.map(|service| service.id.to_string()).collect(),
             }))
         })
+    }
+
+    pub(super) fn admit_file_update(
+        &self,
+        file: &StoredFile,
+        request: &v1::UpdateFileRequest,
+    ) -> Result<Command, Status> {
+        let spec = FileSpec {
+            labels: request.labels.clone(),
+            ..file.spec.clone()
+        };
+        checked(&spec, request.content.as_ref())?;
+        let command = Command::UpdateFile {
+            id: file.id,
+            version: Version(request.version),
+            labels: spec.labels,
+            content: self.compared(file, request.content.clone())?,
+        };
+        self.handle.replica.read(|state| {
+            if let (FileKind::Secret, Some(content)) = (spec.kind, &request.content) {
+                let services = state.services().map(|service| &service.spec);
+                super::routes::check_secret(services, &spec.name, &content.bytes)?;
+            }
+            changes::admit_command(state, &command)
+        })?;
+        Ok(command)
     }
 
     /// Content that equals the newest revision needs no new one. Services that were rolled back

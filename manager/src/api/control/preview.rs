@@ -15,7 +15,7 @@ use muster_types::{canary::AnalysisState, quorum, rollout::PauseReason, service:
 use tonic::{Request, Response, Status};
 
 use super::{
-    Control, RpcResult, lookup,
+    Control, RpcResult, files, lookup,
     nodes::{self, RoleDue},
     request::{Repetition, RequestContext},
     services::AdmittedChange,
@@ -46,7 +46,7 @@ impl Control {
                 readable.map_err(|error| status::unproposed(&error))?;
                 commands.push(command);
             }
-            services.push(change.id);
+            services.extend(change.id);
             warnings.append(&mut change.warnings);
         }
         self.simulate(move |mut simulation| {
@@ -110,12 +110,24 @@ impl Control {
     }
 
     async fn admit_dry_run(&self, request: v1::ServiceRequest) -> Result<AdmittedChange, Status> {
-        use service_request::Request::{Create, Rollback, Update};
+        use service_request::Request::{Create, File, Rollback, Update};
         let context = self.new_context()?;
         let change = match request.request {
             Some(Create(request)) => self.admit_create(context, request, true).await?,
             Some(Update(request)) => self.admit_update(context, request, true).await?,
             Some(Rollback(request)) => self.admit_rollback(context, request).await?,
+            Some(File(request)) => {
+                let kind = files::kind(request.kind)?;
+                let file = self
+                    .handle
+                    .replica
+                    .read(|state| lookup::file(state, kind, &request.file).cloned())?;
+                Repetition::New(AdmittedChange {
+                    id: None,
+                    command: self.admit_file_update(&file, &request)?,
+                    warnings: Vec::new(),
+                })
+            }
             None => {
                 return Err(Status::invalid_argument(
                     "the request names no change that this version knows; send a create, an \

@@ -31,7 +31,8 @@ use crate::{api::control::request::Repetition, status};
 /// A request that has passed admission, as the command that carries it out.
 #[derive(Debug)]
 pub(super) struct AdmittedChange {
-    pub(super) id: ServiceId,
+    /// `None` for a secret or config.
+    pub(super) id: Option<ServiceId>,
     pub(super) command: Command,
     pub(super) warnings: Vec<String>,
 }
@@ -228,7 +229,7 @@ impl Control {
         let admit = |state: &State| changes::admit_command(state, &command);
         let warnings = [self.handle.replica.read(admit)?, of_spec].concat();
         Ok(Repetition::New(AdmittedChange {
-            id,
+            id: Some(id),
             command,
             warnings,
         }))
@@ -303,7 +304,7 @@ impl Control {
                 current(state, &request.id, Version(request.version))?;
             let command = Command::RollbackService { id, version };
             Ok(AdmittedChange {
-                id,
+                id: Some(id),
                 warnings: changes::admit_command(state, &command)?,
                 command,
             })
