@@ -74,6 +74,12 @@ fn images_get_from_a_dockerfile_to_every_node_and_outlive_a_holder() {
         &format!("rm app/version; {deploy}"),
         "nothing was changed: the build of shop_web",
     );
+    let dry_run = deploy.replace("--build", "--build --dry-run");
+    let plan = laptop.ok(&format!("echo 2 >app/version; {dry_run}"));
+    assert!(
+        plan.contains("Digest: ") && plan.contains("replace shop_web."),
+        "{plan}"
+    );
     assert_eq!(laptop.ok("muster service ps -q shop_web"), tasks);
     assert!(
         laptop

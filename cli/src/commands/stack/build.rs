@@ -87,8 +87,20 @@ pub(super) async fn build_and_push(
     daemon: &Daemon,
     context: &mut Context<'_>,
 ) -> Result<(), Error> {
+    for (name, image) in &build(builds, daemon, context).await? {
+        push::send(name, image, daemon, context.out).await?;
+    }
+    Ok(())
+}
+
+/// Returns the images that differ from the cluster's, by name.
+pub(super) async fn build(
+    builds: &Builds,
+    daemon: &Daemon,
+    context: &mut Context<'_>,
+) -> Result<BTreeMap<String, LocalImage>, Error> {
     if builds.is_empty() {
-        return Ok(());
+        return Ok(BTreeMap::new());
     }
     let builder = ImageBuilder::installed(context.environment)
         .into_iter()
@@ -113,7 +125,7 @@ pub(super) async fn build_and_push(
     );
     let (own, mut images) = (
         format!("linux/{}", go_architecture(std::env::consts::ARCH)),
-        Vec::new(),
+        BTreeMap::new(),
     );
     for (name, known) in share::locate(daemon, builds.keys().cloned().collect()).await? {
         let (build, mut image) = (&builds[&name], LocalImage::default());
@@ -159,12 +171,9 @@ pub(super) async fn build_and_push(
             context.out.note(format_args!("image {name} is unchanged"));
             continue;
         }
-        images.push((name, image));
+        images.insert(name, image);
     }
-    for (name, image) in &images {
-        push::send(name, image, daemon, context.out).await?;
-    }
-    Ok(())
+    Ok(images)
 }
 
 /// Shares the images that were not built now. One that only a build names must be in the cluster,

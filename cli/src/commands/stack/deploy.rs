@@ -1,6 +1,9 @@
 //! `muster stack deploy`.
 
+use std::collections::BTreeMap;
+
 use clap::ValueEnum;
+use muster_archive::LocalImage;
 use muster_compose::{
     Findings, Stack,
     stack::{ContentSource, StackNetwork},
@@ -79,13 +82,10 @@ pub struct Args {
 pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     crate::flags::apart(
         ("--build", args.build),
-        &[
-            ("--dry-run", args.flags.dry_run),
-            (
-                "--resolve-image never",
-                matches!(args.resolve_image, ResolveImage::Never),
-            ),
-        ],
+        &[(
+            "--resolve-image never",
+            matches!(args.resolve_image, ResolveImage::Never),
+        )],
     )?;
     let (stack, builds) = read(&args, context)?;
     let daemon = context.connect().await?;
@@ -101,9 +101,14 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
         .auth
         .credentials_for(images, true, &daemon, context)
         .await?;
+    let built = if args.flags.dry_run {
+        super::build::build(&builds, &daemon, context).await?
+    } else {
+        BTreeMap::new()
+    };
     let request = v1::DeployStackRequest {
         stack: stack.name.clone(),
-        target: Some(Target::Spec(spec(&stack, &args, &credentials))),
+        target: Some(Target::Spec(spec(&stack, &args, &credentials, &built))),
         restore_secrets: false,
     };
     if request.encoded_len() > REQUEST_BYTES_MAX {
@@ -114,8 +119,8 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
              large ones separately, and mark them as external"
         )));
     }
-    super::build::build_and_push(&builds, &daemon, context).await?;
     if !args.flags.dry_run {
+        super::build::build_and_push(&builds, &daemon, context).await?;
         super::build::provide_others(&stack, &builds, &daemon, context).await?;
     }
     let deployment = Deployment {
@@ -126,11 +131,21 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     deployment.run(&daemon, context).await
 }
 
-fn spec(stack: &Stack, args: &Args, credentials: &DeployCredentials) -> v1::StackSpec {
+fn spec(
+    stack: &Stack,
+    args: &Args,
+    credentials: &DeployCredentials,
+    built: &BTreeMap<String, LocalImage>,
+) -> v1::StackSpec {
     let services = stack.services.values().map(|service| {
         let dependencies = service.depends_on.iter();
         let dependencies = dependencies.filter_map(|on| stack.services.get(&on.service));
+        let built = built.get(&service.spec.task.container.image).into_iter();
         v1::StackService {
+            built: built
+                .flat_map(|image| &image.variants)
+                .map(Into::into)
+                .collect(),
             spec: Some((&service.spec).into()),
             depends_on: dependencies.map(|on| on.spec.name.clone()).collect(),
             keep_scale: !service.has_replicas,

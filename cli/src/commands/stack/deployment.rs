@@ -56,6 +56,16 @@ impl Deployment {
         if self.flags.dry_run {
             let planned = daemon.stacks().plan_stack(self.request.clone()).await;
             let planned = planned.map_err(rejected)?.into_inner();
+            if let Some(v1::deploy_stack_request::Target::Spec(spec)) = &self.request.target
+                && !planned.knows_builds
+                && spec.services.iter().any(|one| !one.built.is_empty())
+            {
+                return Err(Error::Failed(
+                    "the leader runs an older muster, which cannot plan with a new build; upgrade \
+                     all managers, or run `muster stack build` and leave out --build"
+                        .to_owned(),
+                ));
+            }
             context.out.warn(&planned.warnings);
             let lines = plan::lines(stack, &planned, &self.notes)?;
             return lines.iter().try_for_each(|line| context.out.line(line));

@@ -15,6 +15,7 @@ use muster_core::{
 };
 use muster_proto::v1::{self, stack_spec::ResolveImages};
 use muster_types::{
+    cluster_image::ImageVariant,
     endpoint::Protocol,
     file::FileSpec,
     id::{FileId, ServiceId},
@@ -149,8 +150,8 @@ impl Control {
         };
         let admissions: Vec<_> = services
             .into_iter()
-            .map(|(service, login)| {
-                self.admit_service(service, login, resolve, &preflight, is_dry_run)
+            .map(|(service, options)| {
+                self.admit_service(service, options, resolve, &preflight, is_dry_run)
             })
             .collect();
         let admitted: Vec<_> = stream::iter(admissions)
@@ -172,12 +173,14 @@ impl Control {
     async fn admit_service(
         &self,
         mut service: ReleaseService,
-        login: Option<v1::Login>,
+        options: ServiceOptions,
         resolve: ResolvePolicy,
         preflight: &dyn Preflight,
         is_dry_run: bool,
     ) -> Result<(ReleaseService, Vec<String>), Status> {
         let name = service.spec.name.clone();
+        let built = options.built.filter(|_| is_dry_run);
+        let resolve = built.as_ref().map_or(resolve, |_| ResolvePolicy::Never);
         let current = self
             .handle
             .replica
@@ -186,7 +189,7 @@ impl Control {
             let image = &service.spec.task.container.image;
             let replica = &self.handle.replica;
             let is_pushed = replica.read(|state| images::named(state, image).is_some());
-            let keeps_digest = resolve != ResolvePolicy::Always && !is_pushed;
+            let keeps_digest = resolve != ResolvePolicy::Always && !is_pushed && built.is_none();
             if service.spec.follow_import(&current.spec, keeps_digest) {
                 service.keeps_scale = false;
             }
@@ -216,7 +219,7 @@ impl Control {
                 .map_or(ServiceId::from_bits(0), |current| current.id),
             spec: service.spec,
             current: current.as_ref(),
-            login,
+            login: options.login,
             resolve,
             preflight,
             is_dry_run,
@@ -224,7 +227,9 @@ impl Control {
         let admitted = self.admit(candidate).await;
         let admitted = admitted.map_err(|error| about(&format!("service {name}"), &error))?;
         service.spec = admitted.spec;
-        if let Some(kept) = kept {
+        if let Some(digest) = built {
+            service.spec.task.container.pin = Some(pin::ImagePin::Cluster(digest));
+        } else if let Some(kept) = kept {
             service.spec.task.container.pin = kept.container.pin;
             service.spec.task.placement.platforms = kept.placement.platforms;
         }
@@ -304,10 +309,24 @@ fn for_pushed_image(
     (resolve, Some((kept.task.clone(), warning)))
 }
 
+/// Returns the digest that a push of these variants would get.
+fn built_digest(variants: Vec<v1::ImageVariant>) -> Option<String> {
+    let mut variants = Vec::from_iter(variants.into_iter().map(ImageVariant::from));
+    variants.sort_by(|one, other| one.platform.cmp(&other.platform));
+    (!variants.is_empty()).then(|| crate::leader::images::digest(&variants))
+}
+
+/// What a request says about a service besides what its revision records.
+struct ServiceOptions {
+    login: Option<v1::Login>,
+    /// The digest of an image that is not pushed yet.
+    built: Option<String>,
+}
+
 fn read_services(
     stack: &str,
     services: Vec<v1::StackService>,
-) -> Result<Vec<(ReleaseService, Option<v1::Login>)>, Status> {
+) -> Result<Vec<(ReleaseService, ServiceOptions)>, Status> {
     if services.len() > SERVICES_MAX {
         let count = services.len();
         return Err(invalid(&format!(
@@ -328,7 +347,11 @@ fn read_services(
             keeps_scale: service.keep_scale,
             is_unfinished: false,
         };
-        read.push((released, service.login));
+        let options = ServiceOptions {
+            login: service.login,
+            built: built_digest(service.built),
+        };
+        read.push((released, options));
     }
     let names = check_unique(
         "service",

@@ -40,6 +40,7 @@ pub(super) fn plan(state: &State, plan: &StackPlan, warnings: Vec<String>) -> v1
             .collect(),
         skipped_jobs: plan.skipped_jobs.clone(),
         returns_to: plan.returns_to,
+        knows_builds: true,
     }
 }
 
