@@ -167,8 +167,12 @@ fn all_well(checked: &v1::ObjectCounts) -> String {
         0 => String::new(),
         drained => format!(" ({drained} drained)"),
     };
+    let held = match checked.held_services {
+        0 => String::new(),
+        held => format!(" ({held} waiting for `muster import switch`)"),
+    };
     format!(
-        "all is well: {}{drained}, {}, {}, {}",
+        "all is well: {}{drained}, {}, {}{held}, {}",
         counted(checked.nodes, "node"),
         counted(checked.stacks, "stack"),
         counted(checked.services, "service"),

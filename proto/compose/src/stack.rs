@@ -2,7 +2,9 @@
 
 use std::{collections::BTreeMap, path::PathBuf};
 
-use muster_types::{file::FileSpec, network::NetworkSpec, service::ServiceSpec};
+use muster_types::{
+    file::FileSpec, network::NetworkSpec, runs::UnsetRolloutKeys, service::ServiceSpec,
+};
 
 use crate::finding::Location;
 
@@ -38,6 +40,7 @@ pub struct StackService {
     pub depends_on: Vec<Dependency>,
     /// The file names the number of replicas. Otherwise, a deployment keeps the service's scale.
     pub has_replicas: bool,
+    pub unset: UnsetRolloutKeys,
     pub build: Option<crate::build::Build>,
 }
 

@@ -11,7 +11,7 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-pub use self::origin::SwarmOrigin;
+pub use self::origin::{SwarmOrigin, UnsetRolloutKeys};
 use crate::{
     access::named_enum,
     id::ServiceId,

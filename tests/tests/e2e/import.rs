@@ -385,7 +385,11 @@ services:
     image: box:1
     command: [sh, -c, "trap exit TERM; httpd -f & wait"]
     networks: [proxy, back]
-    deploy: {endpoint_mode: dnsrr, placement: {constraints: ["node.id!=${NODE}"]}}
+    deploy:
+      endpoint_mode: dnsrr
+      placement: {constraints: ["node.id!=${NODE}"]}
+      update_config: {delay: 1s}
+      rollback_config: {parallelism: 2}
   seed:
     image: box:1
     command: [sh, -c, "echo seed >>/data/rows"]
@@ -426,6 +430,8 @@ fn the_file_that_swarm_ran_changes_nothing() {
     }
     deploy("");
     laptop.ok(&import("switch --undo shop"));
+    laptop.fails("admin stack rollback shop", "still runs in Docker Swarm");
+    laptop.until("admin status | grep '3 services (3 waiting for `muster import switch`)'");
     let rows = laptop
         .until("docker -H $DOCKER1 exec $(docker -H $DOCKER1 ps -qf name=shop_db) cat /data/rows");
     assert_eq!(rows, "seed");

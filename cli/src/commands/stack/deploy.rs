@@ -149,6 +149,9 @@ fn spec(
             spec: Some((&service.spec).into()),
             depends_on: dependencies.map(|on| on.spec.name.clone()).collect(),
             keep_scale: !service.has_replicas,
+            lacks_failure_action: service.unset.failure_action,
+            lacks_order: service.unset.order,
+            lacks_rollback_order: service.unset.rollback_order,
             login: credentials.of_image(&service.spec.task.container.image),
         }
     });

@@ -25,6 +25,7 @@ fn with(problems: &[Problem]) -> DaemonState {
                 drained_nodes: 1,
                 stacks: 1,
                 services: 2,
+                held_services: 0,
                 volumes: 0,
             }),
         }),

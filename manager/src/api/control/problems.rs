@@ -7,7 +7,9 @@ use muster_core::{
     state::State,
 };
 use muster_proto::v1;
-use muster_types::{id::NodeId, node::Availability, problem::Problem, service::STACK_LABEL};
+use muster_types::{
+    id::NodeId, node::Availability, problem::Problem, runs::ServiceRole, service::STACK_LABEL,
+};
 use tonic::Response;
 
 use super::{Control, RpcResult};
@@ -80,7 +82,11 @@ fn counts(state: &State) -> v1::ObjectCounts {
     let stacks = state
         .services()
         .filter_map(|service| service.spec.labels.get(STACK_LABEL));
+    let held = state
+        .services()
+        .filter(|service| service.spec.role == ServiceRole::Held);
     v1::ObjectCounts {
+        held_services: count(held.count()),
         nodes: count(state.nodes().count()),
         drained_nodes: count(drained.count()),
         stacks: count(stacks.collect::<BTreeSet<_>>().len()),

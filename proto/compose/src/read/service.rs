@@ -16,6 +16,7 @@ use muster_types::{
     resources::ResourceRequirements,
     restart::{RestartCondition, RestartPolicy},
     rollout::{FailureAction, UpdateConfig},
+    runs::UnsetRolloutKeys,
     service::{Mode, ServiceSpec},
     task::TaskSpec,
     validate,
@@ -118,11 +119,22 @@ pub(super) fn read(
     }
     let spec = spec.read_labels();
     check(&fields, &spec, findings);
+    let lacks = |config, key| {
+        let value = node
+            .get("deploy")
+            .and_then(|deploy| deploy.get(config)?.get(key));
+        value.is_none_or(Node::is_null)
+    };
     Some(StackService {
         at: node.key,
         spec,
         build,
         depends_on: dependencies(&fields, findings),
+        unset: UnsetRolloutKeys {
+            failure_action: lacks("update_config", "failure_action"),
+            order: lacks("update_config", "order"),
+            rollback_order: lacks("rollback_config", "order"),
+        },
         has_replicas: node
             .get("scale")
             .or_else(|| node.get("deploy")?.get("replicas"))

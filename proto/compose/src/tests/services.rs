@@ -161,6 +161,11 @@ fn a_small_service_has_defaults() {
                     },
                     depends_on: [],
                     has_replicas: false,
+                    unset: UnsetRolloutKeys {
+                        failure_action: true,
+                        order: true,
+                        rollback_order: true,
+                    },
                     build: None,
                 },
             },
@@ -591,6 +596,11 @@ fn every_key_reaches_the_spec() {
                     },
                     depends_on: [],
                     has_replicas: true,
+                    unset: UnsetRolloutKeys {
+                        failure_action: false,
+                        order: false,
+                        rollback_order: false,
+                    },
                     build: None,
                 },
             },

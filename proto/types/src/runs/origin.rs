@@ -17,6 +17,7 @@ use crate::{
     network::NetworkAttachment,
     pin::full_tag,
     placement::NodeField,
+    rollout::{FailureAction, UpdateOrder},
     service::{Mode, Service, ServiceSpec},
     task::Slot,
 };
@@ -35,6 +36,14 @@ pub struct SwarmOrigin {
 impl SwarmOrigin {
     /// Maximum number of slots in `nodes`. They have to fit into one label.
     pub const SLOTS_MAX: usize = 200;
+}
+
+/// The keys that a Compose file lacks, of those for which Swarm has other defaults.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct UnsetRolloutKeys {
+    pub failure_action: bool,
+    pub order: bool,
+    pub rollback_order: bool,
 }
 
 impl Service {
@@ -58,6 +67,22 @@ impl ServiceSpec {
             Some(written) => all.insert(labels::ORIGIN.to_owned(), written),
             None => all.remove(labels::ORIGIN),
         });
+    }
+
+    /// Keeps what Swarm has filled in for the keys of rollouts that a Compose file lacks, if `present` was imported.
+    pub fn keep_swarm_defaults(&mut self, present: &Self, unset: UnsetRolloutKeys) {
+        if present.runs.origin().is_none() {
+            return;
+        }
+        if unset.failure_action && present.update.failure_action == FailureAction::Pause {
+            self.update.failure_action = FailureAction::Pause;
+        }
+        if unset.order && present.update.order == UpdateOrder::StopFirst {
+            self.update.order = UpdateOrder::StopFirst;
+        }
+        if unset.rollback_order && present.rollback.order == UpdateOrder::StopFirst {
+            self.rollback.order = UpdateOrder::StopFirst;
+        }
     }
 
     /// Gives a spec from a Compose file the wording and the origin of `present`, if that was imported. With

@@ -23,6 +23,7 @@ use muster_types::{
     parse::QuotedInput,
     pin::{self, Resolution, ResolveError},
     registry::{CredentialsError, RegistryCredentials},
+    runs::UnsetRolloutKeys,
     service::{Mode, STACK_LABEL, ServiceSpec},
     stack::{self, OnFailure, ReleaseFile, ReleaseService, SERVICES_MAX},
     task::TaskSpec,
@@ -190,6 +191,9 @@ impl Control {
             let replica = &self.handle.replica;
             let is_pushed = replica.read(|state| images::named(state, image).is_some());
             let keeps_digest = resolve != ResolvePolicy::Always && !is_pushed && built.is_none();
+            service
+                .spec
+                .keep_swarm_defaults(&current.spec, options.unset);
             if service.spec.follow_import(&current.spec, keeps_digest) {
                 service.keeps_scale = false;
             }
@@ -213,6 +217,10 @@ impl Control {
                 Vec::from_iter(dropped.into_iter().chain(warning)),
             )
         });
+        let platforms = &mut service.spec.task.placement.platforms;
+        if let Some(built) = built.as_ref().filter(|_| platforms.is_empty()) {
+            platforms.clone_from(&built.platforms);
+        }
         let candidate = Candidate {
             id: current
                 .as_ref()
@@ -227,8 +235,8 @@ impl Control {
         let admitted = self.admit(candidate).await;
         let admitted = admitted.map_err(|error| about(&format!("service {name}"), &error))?;
         service.spec = admitted.spec;
-        if let Some(digest) = built {
-            service.spec.task.container.pin = Some(pin::ImagePin::Cluster(digest));
+        if let Some(built) = built {
+            service.spec.task.container.pin = Some(built.pin);
         } else if let Some(kept) = kept {
             service.spec.task.container.pin = kept.container.pin;
             service.spec.task.placement.platforms = kept.placement.platforms;
@@ -279,8 +287,8 @@ impl Control {
     }
 }
 
-/// A new build keeps its name, so the name is resolved again. A build that was rolled back stays out: the result then has
-/// the task whose image the service takes, and a warning.
+/// A new build keeps its name, so the name is resolved again. A build that was rolled back stays out: the result then
+/// has the task whose image the service takes, and a warning.
 fn for_pushed_image(
     state: &State,
     before: Option<&ServiceSpec>,
@@ -309,18 +317,22 @@ fn for_pushed_image(
     (resolve, Some((kept.task.clone(), warning)))
 }
 
-/// Returns the digest that a push of these variants would get.
-fn built_digest(variants: Vec<v1::ImageVariant>) -> Option<String> {
+/// Returns what the image's name would stand for after a push of these variants.
+fn built_image(variants: Vec<v1::ImageVariant>) -> Option<Resolution> {
     let mut variants = Vec::from_iter(variants.into_iter().map(ImageVariant::from));
     variants.sort_by(|one, other| one.platform.cmp(&other.platform));
-    (!variants.is_empty()).then(|| crate::leader::images::digest(&variants))
+    (!variants.is_empty()).then(|| Resolution {
+        platforms: variants.iter().map(|one| one.platform.clone()).collect(),
+        ..pin::ImagePin::Cluster(crate::leader::images::digest(&variants)).into()
+    })
 }
 
 /// What a request says about a service besides what its revision records.
 struct ServiceOptions {
     login: Option<v1::Login>,
-    /// The digest of an image that is not pushed yet.
-    built: Option<String>,
+    /// An image that is not pushed yet.
+    built: Option<Resolution>,
+    unset: UnsetRolloutKeys,
 }
 
 fn read_services(
@@ -349,7 +361,12 @@ fn read_services(
         };
         let options = ServiceOptions {
             login: service.login,
-            built: built_digest(service.built),
+            built: built_image(service.built),
+            unset: UnsetRolloutKeys {
+                failure_action: service.lacks_failure_action,
+                order: service.lacks_order,
+                rollback_order: service.lacks_rollback_order,
+            },
         };
         read.push((released, options));
     }
