@@ -268,6 +268,25 @@ impl NodeContainers for Containers {
         Ok(Response::new(response))
     }
 
+    async fn list_mounts(
+        &self,
+        request: Request<v1::ListMountsRequest>,
+    ) -> Result<Response<v1::ListMountsResponse>, Status> {
+        self.manager(&request)?;
+        let mut containers = Vec::new();
+        for id in request.into_inner().container_ids {
+            match self.executor.foreign(&id).await {
+                Ok(found) => containers.push(v1::list_mounts_response::Container {
+                    id,
+                    volume_targets: found.volume_targets,
+                }),
+                Err(ExecutorError::Gone) => {}
+                Err(error) => return Err(rejected(&error)),
+            }
+        }
+        Ok(Response::new(v1::ListMountsResponse { containers }))
+    }
+
     async fn clean_up(
         &self,
         request: Request<v1::CleanUpRequest>,

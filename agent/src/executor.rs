@@ -167,6 +167,8 @@ pub struct UnmanagedContainer {
     pub addresses: BTreeMap<NetworkId, Ipv4Addr>,
     /// The container is in a network in which the engine resolves names.
     pub has_engine_names: bool,
+    /// The paths at which it has volumes, with or without a name.
+    pub volume_targets: Vec<String>,
     /// Reason why the container cannot join a network, with the next step.
     pub rejection: Option<String>,
 }

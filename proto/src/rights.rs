@@ -78,6 +78,7 @@ rights! {
     Events/Watch: Viewer, Read, "events";
     Containers/Exec: Deployer, Direct, "exec";
     Containers/Stats: Viewer, Read, "stats";
+    Containers/ListMounts: Admin, Read, "import swarm";
     Containers/CleanUp: Admin, Direct, "image prune";
     VolumeData/Export: Admin, Direct, "volume export";
     VolumeData/Upload: Admin, Direct, "volume import";

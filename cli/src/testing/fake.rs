@@ -392,6 +392,13 @@ impl Containers for FakeDaemon {
         Ok(Response::new(next.unwrap_or_default()))
     }
 
+    async fn list_mounts(
+        &self,
+        _: Request<v1::ListMountsRequest>,
+    ) -> RpcResult<v1::ListMountsResponse> {
+        Ok(Response::new(Default::default()))
+    }
+
     async fn clean_up(&self, _: Request<v1::CleanUpRequest>) -> RpcResult<Self::CleanUpStream> {
         let nodes = std::mem::take(&mut self.world().cleanups).into_iter();
         Ok(Response::new(Box::pin(tokio_stream::iter(nodes.map(Ok)))))

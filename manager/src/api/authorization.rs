@@ -78,6 +78,7 @@ const TABLE: &[(&str, &str, Audience)] = &[
     (NODE_CONTAINERS, "Exec", Audience::Managers),
     (NODE_CONTAINERS, "Stats", Audience::Managers),
     (NODE_CONTAINERS, "CleanUp", Audience::Managers),
+    (NODE_CONTAINERS, "ListMounts", Audience::Managers),
     (EVENTS, "NoteExec", Audience::Nodes),
     ("muster.v1.Audit", "NoteCall", Audience::Nodes),
     ("muster.v1.NodeUsage", "GetUsage", Audience::Managers),

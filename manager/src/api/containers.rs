@@ -17,7 +17,7 @@ use muster_proto::v1::{
     exec_input::Message,
     node_containers_client::NodeContainersClient,
 };
-use muster_types::{id::TaskId, task::Task, task_state::TaskState};
+use muster_types::{id::TaskId, node::Node, task::Task, task_state::TaskState};
 use tokio::time::timeout;
 use tonic::{Code, Request, Response, Status, Streaming};
 
@@ -116,6 +116,25 @@ impl Containers for Relay {
         Ok(Response::new(response))
     }
 
+    async fn list_mounts(
+        &self,
+        request: Request<v1::ListMountsRequest>,
+    ) -> Result<Response<v1::ListMountsResponse>, Status> {
+        let request = request.into_inner();
+        let node = self.handle.replica.read(|state| {
+            let node = state.node(request.node_id.parse().ok()?)?;
+            Some(named_peer(state, node))
+        });
+        let (node, name) =
+            node.ok_or_else(|| Status::not_found("no such node; `muster node ls` lists them"))?;
+        let channel = connect::channel(&self.connect, &node, SHORT_PING_MAX);
+        let response = NodeContainersClient::new(channel)
+            .list_mounts(request)
+            .await;
+        let response = response.map_err(|error| explained(&name, &error))?;
+        Ok(Response::new(response.into_inner()))
+    }
+
     async fn clean_up(
         &self,
         request: Request<v1::CleanUpRequest>,
@@ -182,19 +201,21 @@ fn node_of(state: &State, task: TaskId) -> Result<(Peer, String), Status> {
     })?;
     let node = task.node_id.and_then(|node| state.node(node));
     match node.filter(|_| runs(task)) {
-        Some(node) => {
-            let peer = Peer {
-                node_id: node.id,
-                address: node.address.clone(),
-            };
-            Ok((peer, NodeNames::new(state).of(node)))
-        }
+        Some(node) => Ok(named_peer(state, node)),
         None => Err(Status::failed_precondition(format!(
             "task {} does not run; `muster service ps {}` shows why",
             task.name(),
             task.service_name
         ))),
     }
+}
+
+fn named_peer(state: &State, node: &Node) -> (Peer, String) {
+    let peer = Peer {
+        node_id: node.id,
+        address: node.address.clone(),
+    };
+    (peer, NodeNames::new(state).of(node))
 }
 
 fn runs(task: &Task) -> bool {

@@ -195,8 +195,9 @@ fn a_volume_of_the_image_is_an_obstacle_on_any_host() {
     fs::write(laptop.home().join("db.tar"), archive).expect("a file");
     laptop.ok(&script(
         r#"for socket in $SOCKET0 $SOCKET1 $SOCKET2; do muster -H $socket image load db.tar; done
+docker tag box:1 far:1; for host in $DOCKER1 $DOCKER2; do docker -H $host tag db:1 far:1; done
 create near --constraint node.role==manager --mount source=near,target=/db db:1 sh -c "$IDLE"
-create far --constraint node.role==worker --mount source=far,target=/db db:1 sh -c "$IDLE"
+create far --constraint node.role==worker --mount source=far,target=/db far:1 sh -c "$IDLE"
 create right --mount source=right,target=/db/data db:1 sh -c "$IDLE""#,
     ));
     until_running(&laptop, 3);
@@ -276,7 +277,7 @@ create crash --network back --restart-max-attempts 1 --restart-delay 1s box:1 fa
     ));
     until_running(&laptop, 1);
     let before = laptop.ok(&script("on 1 web"));
-    let plan = laptop.ok(&import("swarm --discard-anonymous-volumes"));
+    let plan = laptop.ok(&import("swarm"));
     for finding in [
         "Swarm runs none of its tasks",
         "Swarm runs 0 of its 1 tasks",
@@ -284,8 +285,7 @@ create crash --network back --restart-max-attempts 1 --restart-delay 1s box:1 fa
         assert!(plan.contains(finding), "{plan}");
     }
 
-    // The manager lacks the image, so it cannot read which volumes that declares.
-    let switch = import("switch --discard-anonymous-volumes web");
+    let switch = import("switch web");
     let node = laptop.cluster[1].node_id();
     laptop.ok(&format!("admin node update --availability pause {node}"));
     laptop.fails(&switch, "nothing was switched: Muster can place 0");

@@ -151,8 +151,15 @@ fn foreign(found: ContainerInspectResponse, is_task: bool) -> UnmanagedContainer
             .filter_map(|server| server.parse().ok())
             .collect(),
     };
+    // Only volumes have a name, which the engine makes up if need be.
+    let mounts = found.mounts.iter().flatten();
+    let volumes = mounts.filter(|mount| mount.name.as_ref().is_some_and(|name| !name.is_empty()));
+    let volume_targets = volumes
+        .filter_map(|mount| mount.destination.clone())
+        .collect();
     let connections = connections(found);
     UnmanagedContainer {
+        volume_targets,
         container,
         process,
         addresses: connections

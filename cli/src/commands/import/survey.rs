@@ -16,9 +16,7 @@ use super::{
     Clusters,
     engine::SwarmEngine,
     journal::{OWN_PREFIX, SwitchJournal},
-    swarm::{
-        ContainerDetails, ImageDetails, SwarmFile, SwarmNetwork, SwarmNode, SwarmService, SwarmTask,
-    },
+    swarm::{SwarmFile, SwarmNetwork, SwarmNode, SwarmService, SwarmTask},
 };
 use crate::{
     connect::Daemon,
@@ -37,8 +35,11 @@ pub(super) struct SwarmSurvey {
     /// In order of their names.
     pub(super) services: Vec<SwarmService>,
     pub(super) tasks: Vec<SwarmTask>,
-    /// By the id of a task that has a container. It is missing if neither that nor its image is on this host.
-    pub(super) container_volumes: BTreeMap<String, ContainerVolumes>,
+    /// The paths at which each container has volumes, by its id. It is missing if Muster's node on its host has not
+    /// inspected it.
+    pub(super) container_volumes: BTreeMap<String, Vec<String>>,
+    /// The ids of the nodes for which that list is complete.
+    pub(super) inspected_hosts: Vec<String>,
     /// By id.
     pub(super) networks: BTreeMap<String, SwarmNetwork>,
     pub(super) files: Vec<(FileKind, SwarmFile)>,
@@ -53,14 +54,6 @@ pub(super) struct SwarmSurvey {
     pub(super) own_networks: Vec<String>,
     pub(super) own_volumes: Vec<v1::Volume>,
     pub(super) own_memory_limit_bytes: u64,
-}
-
-#[derive(Clone, Debug)]
-pub(super) struct ContainerVolumes {
-    /// The paths at which the container has volumes. Those of its spec may be missing.
-    pub(super) targets: Vec<String>,
-    /// They are those of this host's image under the same tag.
-    pub(super) is_guess: bool,
 }
 
 pub(super) fn is_held(service: &Service) -> bool {
@@ -124,7 +117,7 @@ impl SwarmSurvey {
         survey.own_nodes = own_nodes;
         survey.read_files(engine, daemon).await?;
         survey.read_networks(engine).await?;
-        survey.read_containers(engine).await;
+        survey.read_containers(daemon).await;
         Ok(survey)
     }
 
@@ -170,35 +163,29 @@ impl SwarmSurvey {
         Ok(())
     }
 
-    /// Docker Engine shows only the containers of its own host. For the others, their image stands in.
-    async fn read_containers(&mut self, engine: &SwarmEngine) {
-        let mut images: BTreeMap<&str, Option<ContainerVolumes>> = BTreeMap::new();
-        for task in &self.tasks {
-            if !task.has_container() || task.service_id.is_empty() {
-                continue;
+    /// Docker Engine shows only the containers of its own host, so Muster's nodes inspect them.
+    async fn read_containers(&mut self, daemon: &Daemon) {
+        let mut by_node: BTreeMap<_, Vec<String>> = BTreeMap::new();
+        for task in self.tasks.iter().filter(|task| task.has_container()) {
+            if let Some(own) = self.engine_sharer(&task.node_id) {
+                by_node
+                    .entry((task.node_id.clone(), own.id.clone()))
+                    .or_default()
+                    .push(task.container_id().to_owned());
             }
-            let container = &task.status.container_status.container_id;
-            let path = format!("/containers/{container}/json");
-            if task.node_id == engine.node_id
-                && let Ok(details) = engine.get::<ContainerDetails>(&path).await
-            {
-                let mounts = details.mounts.into_iter();
-                let volumes = mounts.filter(|mount| mount.kind == "volume");
-                let found = ContainerVolumes {
-                    targets: volumes.map(|mount| mount.destination).collect(),
-                    is_guess: false,
-                };
-                self.container_volumes.insert(task.id.clone(), found);
-                continue;
-            }
-            let image = task.spec.container_spec.image.as_str();
-            let found = match images.get(image) {
-                Some(known) => known.clone(),
-                None => image_volumes(engine, image).await,
+        }
+        for ((host, node_id), container_ids) in by_node {
+            let request = v1::ListMountsRequest {
+                node_id,
+                container_ids,
             };
-            images.insert(image, found.clone());
-            let found = found.map(|found| (task.id.clone(), found));
-            self.container_volumes.extend(found);
+            // An error is an obstacle only for the services on that host.
+            if let Ok(found) = daemon.containers().list_mounts(request).await {
+                self.inspected_hosts.push(host);
+                let found = found.into_inner().containers.into_iter();
+                self.container_volumes
+                    .extend(found.map(|one| (one.id, one.volume_targets)));
+            }
         }
     }
 
@@ -245,12 +232,4 @@ impl SwarmSurvey {
             own.state != NodeState::Down && description.is_some_and(|one| one.engine == "docker")
         })
     }
-}
-
-async fn image_volumes(engine: &SwarmEngine, image: &str) -> Option<ContainerVolumes> {
-    let details: ImageDetails = engine.get(&format!("/images/{image}/json")).await.ok()?;
-    Some(ContainerVolumes {
-        targets: details.config.volumes.into_keys().collect(),
-        is_guess: !image.contains('@'),
-    })
 }

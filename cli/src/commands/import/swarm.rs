@@ -1,9 +1,6 @@
 //! The objects of Docker Engine's API, with the fields that the import reads. Null counts as a missing field.
 
-use std::{
-    collections::BTreeMap,
-    time::{Duration, UNIX_EPOCH},
-};
+use std::time::{Duration, UNIX_EPOCH};
 
 use muster_docker::{
     Driver, StringMap,
@@ -11,7 +8,7 @@ use muster_docker::{
     service::{EndpointSpec, Port, ServiceSpec},
 };
 use muster_types::service::STACK_LABEL;
-use serde::{Deserialize, Deserializer, Serialize, de::IgnoredAny};
+use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::{Value, json};
 
 /// The label with the constraints that an undo has added in Swarm, between commas.
@@ -95,7 +92,6 @@ objects! {
     }
 
     TaskContainer {
-        image: String,
         mounts: Vec<Mount>,
     }
 
@@ -170,24 +166,6 @@ objects! {
         templating: Option<Driver>,
     }
 
-    ContainerDetails {
-        mounts: Vec<MountPoint>,
-    }
-
-    MountPoint {
-        #[serde(rename = "Type")]
-        kind: String,
-        destination: String,
-    }
-
-    ImageDetails {
-        config: ImageConfig,
-    }
-
-    ImageConfig {
-        volumes: BTreeMap<String, IgnoredAny>,
-    }
-
     ExecDetails {
         exit_code: Option<i64>,
     }
@@ -228,7 +206,11 @@ impl SwarmTask {
     }
 
     pub(super) fn has_container(&self) -> bool {
-        !self.status.container_status.container_id.is_empty()
+        !self.container_id().is_empty()
+    }
+
+    pub(super) fn container_id(&self) -> &str {
+        &self.status.container_status.container_id
     }
 
     pub(super) fn created(&self) -> Duration {

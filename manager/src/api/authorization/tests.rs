@@ -122,6 +122,7 @@ fn each_method_lists_its_allowed_callers() {
         ClusterImages/RemoveClusterImages: manager, local
         Containers/CleanUp: manager, local
         Containers/Exec: manager, local
+        Containers/ListMounts: manager, local
         Containers/Stats: manager, local
         Control/Backup: manager, local
         Control/CreateFile: manager, local
@@ -217,6 +218,7 @@ fn each_method_lists_its_allowed_callers() {
         Membership/Renew: expired, new worker, new manager, worker, demoted, manager
         NodeContainers/CleanUp: new manager, demoted, manager
         NodeContainers/Exec: new manager, demoted, manager
+        NodeContainers/ListMounts: new manager, demoted, manager
         NodeContainers/Stats: new manager, demoted, manager
         NodeDoctor/Probe: new worker, new manager, worker, demoted, manager
         NodeImages/CopyBlobs: new manager, demoted, manager

@@ -176,7 +176,7 @@ impl ImportedService {
         anonymous: AnonymousVolumes,
     ) {
         let mut paths: BTreeMap<String, Vec<&String>> = BTreeMap::new();
-        let (mut unknown, mut guessed) = (BTreeSet::new(), Vec::new());
+        let mut unknown = BTreeSet::new();
         // The container of a task that has stopped for good can have the only copy. Each run of a job starts empty.
         let counts = |task: &&&SwarmTask| {
             task.has_container() && (task.may_run() || !self.spec.mode.is_job())
@@ -187,13 +187,14 @@ impl ImportedService {
             .filter_map(|tasks| tasks.iter().rfind(counts))
         {
             let container = &task.spec.container_spec;
-            let found = survey.container_volumes.get(&task.id);
-            match found {
-                None => _ = unknown.insert(container.image.as_str()),
-                Some(found) if found.is_guess => guessed.push(&task.node_id),
-                Some(_) => {}
+            let found = survey.container_volumes.get(task.container_id());
+            // `docker container prune` removes stopped containers, and a host that has left takes its own along.
+            let is_gone = !survey.nodes.contains_key(&task.node_id)
+                || !task.may_run() && survey.inspected_hosts.contains(&task.node_id);
+            if found.is_none() && !is_gone {
+                unknown.insert(survey.hostname(&task.node_id));
             }
-            let targets = found.into_iter().flat_map(|found| &found.targets);
+            let targets = found.into_iter().flatten();
             let mut own: BTreeSet<String> = targets.map(|path| plain_path(path)).collect();
             for mount in &container.mounts {
                 if mount.r#type == "volume" && mount.source.is_empty() {
@@ -206,13 +207,6 @@ impl ImportedService {
                 paths.entry(path).or_default().push(&task.node_id);
             }
         }
-        if !guessed.is_empty() {
-            self.differences.push(format!(
-                "its image has no digest, and the copy on host {} may declare other volumes than \
-                 the one here; the switch would delete them",
-                host_names(survey, guessed.into_iter())
-            ));
-        }
         let known = paths.into_iter().map(|(path, nodes)| {
             let hosts = host_names(survey, nodes.into_iter());
             let what =
@@ -222,12 +216,15 @@ impl ImportedService {
                 "copy its data to a named volume, and mount that there".to_owned(),
             )
         });
-        let unknown = unknown.into_iter().map(|image| {
+        let unknown = unknown.into_iter().map(|host| {
             let what = format!(
-                "image {image} is not on this host, so it is unknown whether the switch deletes \
-                 volumes that it declares"
+                "Muster cannot inspect its container on host {host}, so it is unknown whether the \
+                 switch deletes volumes without a name"
             );
-            (what, format!("run `docker pull {image}` here"))
+            (
+                what,
+                "join that host with this version and Docker Engine".to_owned(),
+            )
         });
         for (what, next) in known.chain(unknown) {
             match anonymous {

@@ -25,11 +25,7 @@ use super::{
     undo::UndoPlan,
 };
 use crate::{
-    commands::import::{
-        journal::SwitchJournal,
-        survey::{ContainerVolumes, SwarmSurvey},
-        swarm::SwarmService,
-    },
+    commands::import::{journal::SwitchJournal, survey::SwarmSurvey, swarm::SwarmService},
     object::{Node, Service},
 };
 
@@ -144,11 +140,10 @@ fn swarm(mut spec: Value, tasks: &[TaskRow]) -> SwarmSurvey {
                 "ContainerStatus": {"ContainerID": "c"},
             },
         })));
-        let volumes = ContainerVolumes {
-            targets: Vec::new(),
-            is_guess: false,
-        };
-        survey.container_volumes.insert(id, volumes);
+        let container = survey.tasks.last().expect("a task").container_id();
+        survey
+            .container_volumes
+            .insert(container.to_owned(), Vec::new());
     }
     add_own(&mut survey, ServiceSpec::new("db", "db:1").held());
     survey
@@ -194,14 +189,13 @@ fn volumes_without_a_name_need_the_flag() {
     ];
     for (mounts, declared, obstacle) in rows {
         let mut survey = swarm(replicated(1, mounts), &[(1, 2, "running")]);
-        let found = declared.map(|path| ContainerVolumes {
-            targets: vec![path.to_owned()],
-            is_guess: false,
+        let found = declared.map(|path| {
+            (
+                survey.tasks[0].container_id().to_owned(),
+                vec![path.to_owned()],
+            )
         });
-        survey.container_volumes = found
-            .map(|one| ("t0".to_owned(), one))
-            .into_iter()
-            .collect();
+        survey.container_volumes = found.into_iter().collect();
         let said = plan(&survey).err();
         assert_eq!(said.is_some(), obstacle.is_some(), "{said:?}");
         assert!(said.unwrap_or_default().contains(obstacle.unwrap_or("")));

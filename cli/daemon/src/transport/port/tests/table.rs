@@ -167,6 +167,7 @@ async fn every_rpc_by_every_caller() {
         NodeContainers/Exec: new manager, demoted, manager
         NodeContainers/Stats: new manager, demoted, manager
         NodeContainers/CleanUp: new manager, demoted, manager
+        NodeContainers/ListMounts: new manager, demoted, manager
         Events/NoteExec: new worker, new manager, worker, another worker, promoted, demoted, manager
         Audit/NoteCall: new worker, new manager, worker, another worker, promoted, demoted, manager
         NodeUsage/GetUsage: new manager, demoted, manager
@@ -246,6 +247,7 @@ async fn every_rpc_by_every_caller() {
         Events/Watch: manager, local
         Containers/Exec: manager, local
         Containers/Stats: manager, local
+        Containers/ListMounts: manager, local
         Containers/CleanUp: manager, local
         VolumeData/Export: manager, local
         VolumeData/Upload: manager, local
