@@ -168,8 +168,19 @@ pub async fn run_command(
     container: impl Fn(&str) -> Result<ContainerId, Status> + Send,
     dismissed: impl Future<Output = ()> + Send + 'static,
 ) -> Result<ExecStream, Status> {
-    let begin = exec::begin(messages.message().await?)?;
+    let mut begin = exec::begin(messages.message().await?)?;
     let container = container(&begin.task_id)?;
+    if begin.command.is_empty() && !begin.entrypoint_args.is_empty() {
+        let entrypoint = executor
+            .image_entrypoint(&container)
+            .await
+            .map_err(|error| rejected(&error))?;
+        // One empty string stands for none.
+        if entrypoint != [""] {
+            begin.command = entrypoint;
+        }
+        begin.command.append(&mut begin.entrypoint_args);
+    }
     let command = exec::command(begin)?;
     let (is_detached, has_terminal) = (command.is_detached, command.terminal.is_some());
     // This call's future is dropped if the caller leaves. The task goes on until the command has begun so

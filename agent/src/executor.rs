@@ -448,6 +448,11 @@ pub trait Executor: fmt::Debug + Send + Sync + 'static {
         timeout: Duration,
     ) -> Result<ExecOutput>;
 
+    /// Returns the entrypoint of the container's image.
+    async fn image_entrypoint(&self, _container: &ContainerId) -> Result<Vec<String>> {
+        Ok(Vec::new())
+    }
+
     /// Starts a command in the container for a user or another client.
     async fn attach(
         &self,

@@ -513,6 +513,19 @@ impl Executor for Docker {
         output::exec(&self.client().await?, container, argv, timeout).await
     }
 
+    async fn image_entrypoint(&self, container: &ContainerId) -> Result<Vec<String>> {
+        let id = self
+            .inspected(&container.0)
+            .await?
+            .image
+            .unwrap_or_default();
+        let image = self.client().await?.inspect_image(&id).await;
+        let config = image.map_err(failure::of_engine)?.config;
+        Ok(config
+            .and_then(|config| config.entrypoint)
+            .unwrap_or_default())
+    }
+
     async fn attach(
         &self,
         container: &ContainerId,

@@ -390,6 +390,17 @@ impl Executor for EmbeddedExecutor {
         self.output_of(container, argv, timeout).await
     }
 
+    async fn image_entrypoint(&self, container: &ContainerId) -> Result<Vec<String>> {
+        let id = container.0.clone();
+        let read = self.blocking(move |inner| {
+            let definition = inner.containers.definition(&id).map_err(of_disk)?;
+            let image =
+                definition.and_then(|found| inner.images.find(found.labels.get(define::IMAGE)?));
+            Ok(image.ok_or(ExecutorError::Gone)?.config.entrypoint)
+        });
+        read.await?
+    }
+
     async fn attach(
         &self,
         container: &ContainerId,

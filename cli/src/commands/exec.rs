@@ -76,6 +76,9 @@ pub struct Args {
         value_name = "COMMAND"
     )]
     pub command: Vec<String>,
+    /// In place of the command: arguments for the entrypoint of the image.
+    #[arg(skip)]
+    pub entrypoint_args: Vec<String>,
 }
 
 pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
@@ -137,6 +140,7 @@ fn begin(args: &Args, env: Vec<String>, task: &Task) -> exec_input::Begin {
     exec_input::Begin {
         task_id: task.id.clone(),
         command: args.command.clone(),
+        entrypoint_args: args.entrypoint_args.clone(),
         env,
         user: args.user.clone(),
         workdir: args.workdir.clone(),

@@ -70,7 +70,7 @@ impl Containers for Relay {
                 "the first message must say which command to run",
             ));
         };
-        let command = begin.command.clone();
+        let command = [&begin.command[..], &begin.entrypoint_args].concat();
         let task: TaskId = begin.task_id.parse().map_err(|_invalid| {
             Status::invalid_argument(format!("{:?} is not a task's id", begin.task_id))
         })?;

@@ -387,3 +387,23 @@ fn a_stack_keeps_its_unpinned_volumes_after_its_removal() {
     laptop.until("muster volume rm shop_cache");
     laptop.ok("! admin audit | grep 'network rm.*failed'");
 }
+
+#[muster_lab::test(full(embedded, docker))]
+fn a_single_run_goes_through_the_entrypoint_on_request() {
+    require!(busybox::present());
+    let laptop = laptop(1);
+    let config = serde_json::json!({"Entrypoint": ["env", "DB=image"]});
+    let archive = ImageFiles::default()
+        .into_image("app:1", &config)
+        .archive("app:1");
+    fs::write(laptop.home().join("app.tar"), archive.expect("an archive")).expect("a file");
+    laptop.ok("admin image push --archive app.tar app:1; admin service create --name web --replicas 0 app:1");
+    let run = |flags| {
+        laptop.ok(&format!(
+            "admin service run {flags} web -- sh -c 'echo ${{DB:-none}}'"
+        ))
+    };
+    assert_eq!([run(""), run("--with-entrypoint")], ["none", "image"]);
+    laptop.ok("admin service update --entrypoint 'env DB=service' web");
+    assert_eq!(run("--with-entrypoint"), "service");
+}

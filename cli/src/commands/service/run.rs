@@ -21,8 +21,8 @@ const UNPLACED_MAX: Duration = Duration::from_secs(30);
 
 /// Run a command once in a new task, with a service's image, secrets, networks and volumes
 ///
-/// The task gets no traffic, and the command replaces the image's entrypoint. The exit code is that
-/// of the command.
+/// The task gets no traffic, and the command replaces the image's entrypoint by default. The exit
+/// code is that of the command.
 #[derive(clap::Args, Clone, Debug)]
 #[command(after_help = "Examples:
   muster service run -it shop_web -- rails console
@@ -33,6 +33,10 @@ pub struct Args {
     /// The job does not depend on this client. It stays, with its logs, until `muster service rm`.
     #[arg(short, long)]
     detach: bool,
+
+    /// Pass the command to the entrypoint of the service or its image
+    #[arg(long)]
+    with_entrypoint: bool,
 
     /// Pass the standard input to the command
     #[arg(short, long)]
@@ -76,15 +80,25 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     }
     let Args {
         detach: _,
+        with_entrypoint,
         interactive,
         tty,
         env,
         user,
         workdir,
         service,
-        command,
+        mut command,
     } = args;
     let daemon = context.connect().await?;
+    let mut entrypoint_args = Vec::new();
+    if with_entrypoint {
+        let container = daemon.service(&service).await?.spec.task.container;
+        if container.entrypoint.is_empty() {
+            entrypoint_args = std::mem::take(&mut command);
+        } else if !container.clears_entrypoint() {
+            command = [container.entrypoint, command].concat();
+        }
+    }
     let id = daemon
         .jobs()
         .create_run(v1::JobRequest {
@@ -107,6 +121,7 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
                 user,
                 workdir,
                 command,
+                entrypoint_args,
                 of: id.clone(),
                 detach: false,
                 env_file: Vec::new(),

@@ -316,7 +316,11 @@ fn command(check: &mut RequestCheck<'_>, input: &v1::ExecInput) -> Verdict {
         check.call,
         state,
         id,
-        begin.command.first().map_or("", String::as_str),
+        begin
+            .command
+            .first()
+            .or(begin.entrypoint_args.first())
+            .map_or("", String::as_str),
     );
     let task = state.task(id).ok_or_else(unknown)?;
     let service = &state.service(task.service_id).ok_or_else(unknown)?.spec;

@@ -206,6 +206,7 @@ fn begin(described: &ExecDescription, wanted: ExecStart, input: bool) -> exec_in
         // Its exit code would not be known.
         detach: false,
         privileged: described.privileged,
+        entrypoint_args: Vec::new(),
     }
 }
 
