@@ -2,6 +2,7 @@
 //! directories, so no link of the archive leads it outside.
 
 use std::{
+    collections::BTreeMap,
     fs::{self, Permissions},
     io::{self, BufRead, ErrorKind, Read},
     os::unix::{
@@ -27,6 +28,9 @@ use crate::space::DiskSpaceGuard;
 /// Space that an entry takes besides its content.
 const ENTRY_BYTES: u64 = 4 << 10;
 
+/// The kernel's limit for a path. Those of all directories are kept in memory.
+const PATH_BYTES_MAX: usize = 4 << 10;
+
 /// Size of one read.
 const PART_BYTES: usize = 64 << 10;
 
@@ -41,7 +45,7 @@ pub fn import(input: impl BufRead, directory: &Path) -> io::Result<()> {
     let mut tree = Tree {
         destination: Destination::new(directory)?,
         checked: PathBuf::new(),
-        directories: Vec::new(),
+        directories: BTreeMap::new(),
         space: DiskSpaceGuard::new(directory.to_owned()),
     };
     let mut entries = TarEntries::new(plain(input).map_err(of_archive)?);
@@ -66,7 +70,7 @@ struct Tree {
     /// The last parent that was found to consist of real directories. No entry replaces a directory.
     checked: PathBuf,
     /// They get their metadata last, because their entries would change times and inherit ACLs.
-    directories: Vec<(PathBuf, FileMetadata)>,
+    directories: BTreeMap<PathBuf, FileMetadata>,
     space: DiskSpaceGuard,
 }
 
@@ -94,7 +98,7 @@ impl Tree {
                 .change(&path, EntryChange::Create(&metadata))?;
         }
         if entry.kind == EntryType::Directory {
-            self.directories.push((path, metadata));
+            self.directories.insert(path, metadata);
             return Ok(());
         }
         if metadata.kind() == FileType::RegularFile {
@@ -114,6 +118,11 @@ impl Tree {
         {
             return Err(damaged("its path leads outside the volume"));
         }
+        if path.as_os_str().len() > PATH_BYTES_MAX {
+            return Err(damaged(&format!(
+                "its path has more than {PATH_BYTES_MAX} bytes"
+            )));
+        }
         if path.components().count() > DEPTH_MAX {
             return Err(damaged(&format!(
                 "it has more than {DEPTH_MAX} levels of directories"
@@ -129,6 +138,7 @@ impl Tree {
                 Some(FileType::Directory) => {}
                 Some(_) => return Err(damaged("its path leads through a link or a file")),
                 None => {
+                    self.space.take(ENTRY_BYTES)?;
                     let metadata = FileMetadata {
                         mode: FileType::Directory.as_raw_mode() | UNLISTED_MODE,
                         uid: nix::unistd::geteuid().as_raw(),
@@ -145,7 +155,8 @@ impl Tree {
                     };
                     self.destination
                         .change(&above, EntryChange::Create(&metadata))?;
-                    self.directories.push((above.clone(), metadata));
+                    self.destination
+                        .change(&above, EntryChange::SetMetadata(&metadata))?;
                 }
             }
         }

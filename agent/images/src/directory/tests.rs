@@ -90,6 +90,27 @@ fn archive(entries: &[(EntryType, &str, &str)]) -> Vec<u8> {
 }
 
 #[test]
+fn a_path_beyond_the_limit_is_rejected_before_its_directories_exist() {
+    let (mut builder, mut header) = (Builder::new(Vec::new()), Header::new_gnu());
+    header.set_size(0);
+    header.set_mode(0o644);
+    header.set_uid(0);
+    header.set_gid(0);
+    let path = vec!["a".repeat(255); 17].join("/");
+    builder
+        .append_data(&mut header, path, &[][..])
+        .expect("appended");
+    let scratch = tempfile::tempdir().expect("a directory");
+    let (archive, volume) = (
+        builder.into_inner().expect("finished"),
+        scratch.path().join("volume"),
+    );
+    let error = import(archive.as_slice(), &volume).expect_err("rejected");
+    assert!(error.to_string().contains("4096 bytes"), "{error}");
+    assert_eq!(fs::read_dir(volume).expect("created").count(), 0);
+}
+
+#[test]
 fn paths_that_lead_outside_are_rejected() {
     use EntryType::{Directory, Link, Regular, Symlink};
     for entries in [
