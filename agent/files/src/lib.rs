@@ -1,5 +1,5 @@
-//! Files on a node. Moves, backups, exports and the first content of a volume read and write trees in the same way,
-//! so they agree on links, owners and attributes.
+//! Files on a node. Moves, backups, exports and the first content of a volume share one writer and one model
+//! of metadata, so they agree on links, owners and attributes.
 //!
 //! A task can replace any file of such a tree by a link at any time, so no link is followed.
 

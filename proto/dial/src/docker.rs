@@ -87,7 +87,8 @@ pub async fn upgrade(socket: &Path, path: &str, body: Vec<u8>) -> io::Result<Upg
     if response.status().is_success() {
         // The body would last as long as the command, which gets no input.
         return Err(io::Error::other(
-            "the socket does not upgrade connections; use that of Docker Engine itself",
+            "the command may have started, but the socket does not upgrade connections; use that \
+             of Docker Engine itself",
         ));
     }
     if response.status() != StatusCode::SWITCHING_PROTOCOLS {

@@ -36,7 +36,7 @@ impl VolumeOperation {
             let job = service.filter(|service| service.spec.mode.is_job());
             task.desired == DesiredState::Running
                 && job.is_some_and(|job| {
-                    // Another task of a job can read the volume again, but a run would begin its work again.
+                    // A drain waits for each run, also for one that only reads.
                     volumes::of_task(state, task).any(|one| {
                         self.spec.has_volume(&one.name)
                             && (one.mount.is_exclusive() || rows::is_run(job))
