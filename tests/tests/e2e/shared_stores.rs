@@ -367,3 +367,16 @@ fn the_backup_of_another_cluster_is_not_the_last_one_of_a_restored_volume() {
     until(&format!("volume restore db --from {foreign}"));
     assert_eq!(last(), before);
 }
+
+#[muster_lab::test(full(embedded))]
+fn a_store_that_gets_an_empty_place_names_the_backups_left_behind() {
+    require!(busybox::present());
+    let (lab, store) = beside_production();
+    std::fs::create_dir(format!("{store}2")).expect("a directory");
+    let update = format!("backup-store update --url {store}2 nas");
+    says(
+        run(&lab.cluster[0], &update),
+        true,
+        &format!("leaves its backups behind at {store};"),
+    );
+}

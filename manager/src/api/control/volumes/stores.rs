@@ -59,6 +59,13 @@ impl Control {
                 let before = state.operations().stores.get(&store.name);
                 let is_new = before.is_none_or(|before| before.url != store.url);
                 store.is_inherited |= is_new && !replaces_original && has_original(state, &states);
+                if let Some(before) = before.filter(|_| is_new && states.is_empty()) {
+                    warnings.push(format!(
+                        "store {} starts empty, and leaves its backups behind at {}; back up each \
+                         volume now, and add that place with --read-only to restore from it",
+                        store.name, before.url
+                    ));
+                }
                 if !store.is_read_only {
                     warnings.extend(of_other_cluster(state, &store, &states));
                     if is_new {
