@@ -3,7 +3,7 @@
 # shellcheck disable=SC2016 # The hosts expand the variables in their commands.
 set -euo pipefail
 
-all_steps=(install upgrade limits reload ufw doctor reboot power routes volumes package)
+all_steps=(install upgrade limits reload ufw doctor reboot power routes volumes package swarm)
 
 usage() {
     cat <<TEXT
@@ -15,7 +15,7 @@ usage: run.sh [options] [STEP...]
   --keep            leave the hosts running at the end
   --continue        use the hosts that --keep has left; not for the steps install and upgrade
 
-Steps, in their order (default: all): ${all_steps[*]}
+Steps, in their order (default: all, but swarm only with Docker Engine on both hosts): ${all_steps[*]}
 VM_DIR and the other variables of vm.sh apply. VM_WAIT limits each wait (seconds, 600).
 TEXT
 }
@@ -47,7 +47,10 @@ while [ $# -gt 0 ]; do
     esac
     shift
 done
-[ ${#steps[@]} -gt 0 ] || steps=("${all_steps[@]}")
+if [ ${#steps[@]} -eq 0 ]; then
+    steps=("${all_steps[@]}")
+    [ ${#docker_hosts[@]} -ge 2 ] || unset 'steps[-1]'
+fi
 if [ -z "$package" ]; then
     for file in "$repository"/target/dist/muster_*_amd64.deb; do [ ! "$file" -nt "$package" ] || package=$file; done
     [ -n "$package" ] || misused "there is no package in target/dist; run deploy/package.sh"
@@ -55,6 +58,7 @@ fi
 if is_chosen upgrade || is_chosen package; then
     [ -n "$released" ] || misused "the steps upgrade and package need --released"
 fi
+if is_chosen swarm && [ ${#docker_hosts[@]} -lt 2 ]; then misused "the step swarm needs --docker 1 --docker 2"; fi
 if is_chosen install || is_chosen upgrade; then
     [ "$fresh" = yes ] || misused "the steps install and upgrade need new hosts; leave --continue out, or name other steps"
 fi
@@ -474,6 +478,27 @@ step_package() {
     await_services
     stop_lossless_load "upgrades, removal and rejected packages"
     expect "the containers kept running" "$before1 $before2" "$(containers 1) $(containers 2)"
+}
+
+# Swarm's ingress ports and virtual addresses need IPVS, and its rules must not outlast its services.
+step_swarm() {
+    local url=http://web.test:8100/ flags host
+    run 1 docker swarm init --advertise-addr 10.0.0.1 --dispatcher-heartbeat 60s
+    run 2 docker swarm join --token "$(on 1 docker swarm join-token -q worker)" 10.0.0.1
+    printf '%s\n' 'version: "3.8"' 'services: {site: {image: "box:1", ports: ["8100:80"]}}' >"$scratch/old.yml"
+    send 1 "$scratch/old.yml" old.yml
+    run 1 docker stack deploy --resolve-image never -c old.yml old
+    for host in 1 2; do await "Swarm serves at host$host" responds $host; done
+    run 1 muster import swarm
+    for flags in '' --undo ''; do
+        run 1 muster import switch --timeout 5m $flags old
+        for host in 1 2; do await "the port is open at host$host" responds $host; done
+    done
+    run 1 muster stack deploy -c old.yml old
+    grep -q 'old_site, which is unchanged' <<<"$output" || fail "the file that Swarm ran is a change"
+    for host in 2 1; do run $host docker swarm leave --force; done
+    for host in 1 2; do await "the port stays open at host$host" responds $host; done
+    run 1 muster stack rm old
 }
 
 finish() {

@@ -114,10 +114,19 @@ END
         done | xargs
     }
     order
-    muster import swarm --docker-socket "$DOCKER0"
+    # The API's image declares a volume for uploads.
+    muster import swarm --discard-anonymous-volumes --docker-socket "$DOCKER0"
     for flags in '' --undo ''; do
         before=$(checksums)
-        muster import switch $flags --docker-socket "$DOCKER0" shop
+        began=$(date +%s)
+        muster import switch $flags --discard-anonymous-volumes --docker-socket "$DOCKER0" shop 2>&1 |
+            while read -r line; do echo "$(now) $line"; done >timeline
+        for ((host = 0; host < NODES; host++)); do
+            on $host events --since "$began" --until "$(date +%s)" -f event=kill -f event=die -f event=start \
+                --format '{{.TimeNano}} {{.Action}} {{.Actor.Attributes.name}}' | sed -E 's/.{6} /   /; s/\..*//'
+        done >>timeline
+        sort timeline | awk '/ stopping / { zero = $1 } zero { printf "%5.1f s%s\n", ($1 - zero) / 1000, substr($0, 14) }'
+        [ -n "$flags" ] || muster stack deploy -c compose.yml shop 2>&1 | grep ' service shop_\|^ '
         [ -n "$before" ] && [ "$(checksums)" = "$before" ] || exit 1
         echo "the secret and the orders are the same: $before"
         order
