@@ -119,7 +119,8 @@ fn swarm(mut spec: Value, tasks: &[TaskRow]) -> SwarmSurvey {
     for number in [1, 2, 3] {
         let (id, hostname) = (format!("n{number}"), format!("host{number}"));
         let description = json!({"Hostname": hostname});
-        let node = json!({"ID": id, "Description": description, "Status": {"State": "ready"}});
+        let (spec, status) = (json!({"Availability": "active"}), json!({"State": "ready"}));
+        let node = json!({"ID": id, "Spec": spec, "Description": description, "Status": status});
         survey
             .nodes
             .insert(id, (read(node), Some(own_node(number))));
@@ -595,4 +596,18 @@ fn a_job_with_a_task_that_waits_has_not_finished() {
     let job = spec(json!({"ReplicatedJob": {}}), Value::Null);
     let said = plan(&swarm(job, &[(1, 1, "failed"), (1, 1, "pending")])).expect_err("an obstacle");
     assert!(said.contains("still running"), "{said}");
+}
+
+#[test]
+fn the_undo_stops_nothing_unless_swarm_can_use_the_host_with_the_data() {
+    for (state, availability) in [("down", "active"), ("ready", "drain"), ("ready", "pause")] {
+        let mut survey = switched(swarm(replicated(2, volume()), &[(1, 2, "running")]));
+        let (node, _) = survey.nodes.get_mut("n2").expect("a node");
+        (node.status.state, node.spec.availability) = (state.to_owned(), availability.to_owned());
+        assert!(
+            undo(&survey)
+                .expect_err(availability)
+                .contains("host2, which is not ready and active")
+        );
+    }
 }

@@ -141,7 +141,8 @@ fn data_hosts<'a>(
     let has_served = journal.is_finished != Some(false);
     let before = saved.activity.iter().flat_map(|activity| &activity.hosts);
     let before = before.filter(|(slot, host)| {
-        survey.is_ready(host) && !(has_served && last.contains_key(&Slot::Number(**slot)))
+        survey.nodes.contains_key(*host)
+            && !(has_served && last.contains_key(&Slot::Number(**slot)))
     });
     let mut hosts: BTreeSet<_> = before.map(|(_, host)| host.as_str()).collect();
     for own in BTreeSet::from_iter(last.values()) {
@@ -171,6 +172,14 @@ fn check_constraints(
     let Some((node, own)) = survey.nodes.get(host) else {
         return Ok(());
     };
+    if !survey.is_ready(host) || node.spec.availability != "active" {
+        return Err(format!(
+            "service {} has data on host {}, which is not ready and active in Swarm; check \
+             `docker node ls`",
+            service.spec.name,
+            survey.hostname(host)
+        ));
+    }
     for constraint in &service.spec.task.placement.constraints {
         let value = match &constraint.field {
             NodeField::Id => own.as_ref().map(|own| &own.id),
