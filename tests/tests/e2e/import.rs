@@ -370,6 +370,32 @@ create old --network back box:1 sh -c "$IDLE""#,
     assert_eq!(hosts(), before);
 }
 
+#[muster_lab::test(full(docker), minutes = 5)]
+fn a_new_secret_counts_for_a_schedule_and_stays_with_the_services_in_muster() {
+    require!(busybox::present());
+    let laptop = empty_swarm();
+    laptop.ok(&script(
+        r#"printf leaked | docker secret create key -
+create web --secret key box:1 sh -c "$IDLE"
+create report --secret key --replicas 0 -l swarm.cronjob.enable=true -l swarm.cronjob.schedule=@yearly box:1"#,
+    ));
+    until_running(&laptop, 1);
+    for step in ["swarm", "switch web", "switch report"] {
+        laptop.ok(&import(step));
+    }
+    laptop.ok("printf new | admin secret update key -");
+    laptop.fails(
+        &import("switch --undo report"),
+        "secret key has new content",
+    );
+    laptop.ok(&import("switch --undo --discard-changes report"));
+    let said = laptop.ok(&import("swarm"));
+    assert!(
+        said.contains("has for Muster's service web") && !said.contains("imported secret"),
+        "{said}"
+    );
+}
+
 /// Docker sorts the lists of this file. The ids are those of Swarm's nodes.
 const UNSORTED: &str = r#"
 version: "3.8"

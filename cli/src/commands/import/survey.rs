@@ -6,11 +6,7 @@ use std::{
 };
 
 use muster_proto::v1;
-use muster_types::{
-    file::{FileKind, FileSpec},
-    node::NodeState,
-    runs::ServiceRole,
-};
+use muster_types::{file::FileKind, network::NetworkSpec, node::NodeState, runs::ServiceRole};
 
 use super::{
     Clusters,
@@ -21,7 +17,7 @@ use super::{
 use crate::{
     connect::Daemon,
     error::Error,
-    object::{Node, Service, Task},
+    object::{Node, Service, Task, file::File},
 };
 
 /// Begins the names of the jobs that pull images before a switch.
@@ -50,8 +46,8 @@ pub(super) struct SwarmSurvey {
     /// By name.
     pub(super) own_services: BTreeMap<String, Service>,
     pub(super) own_tasks: Vec<Task>,
-    pub(super) own_files: BTreeMap<(FileKind, String), FileSpec>,
-    pub(super) own_networks: Vec<String>,
+    pub(super) own_files: BTreeMap<(FileKind, String), File>,
+    pub(super) own_networks: BTreeMap<String, NetworkSpec>,
     pub(super) own_volumes: Vec<v1::Volume>,
     pub(super) own_memory_limit_bytes: u64,
 }
@@ -109,7 +105,10 @@ impl SwarmSurvey {
             }
         }
         let (own_nodes, own_networks) = (daemon.nodes().await?, daemon.networks().await?);
-        survey.own_networks = own_networks.into_iter().map(|one| one.spec.name).collect();
+        survey.own_networks = own_networks
+            .into_iter()
+            .map(|one| (one.spec.name.clone(), one.spec))
+            .collect();
         for node in engine.list::<SwarmNode>("/nodes").await? {
             let own = counterpart(&node, &own_nodes);
             survey.nodes.insert(node.id.clone(), (node, own));
@@ -138,7 +137,7 @@ impl SwarmSurvey {
             }
             for own in daemon.files(kind).await? {
                 let key = (kind, own.spec.name.clone());
-                self.own_files.insert(key, own.spec);
+                self.own_files.insert(key, own);
             }
         }
         Ok(())
@@ -201,6 +200,14 @@ impl SwarmSurvey {
     /// Returns Muster's service, unless it is held.
     pub(super) fn active(&self, name: &str) -> Option<&Service> {
         self.own_services.get(name).filter(|own| !is_held(own))
+    }
+
+    /// Returns a service that runs in Muster with this secret or config.
+    pub(super) fn active_reader(&self, kind: FileKind, name: &str) -> Option<&Service> {
+        self.own_services.values().find(|own| {
+            let mut files = own.spec.task.container.files.iter();
+            !is_held(own) && files.any(|file| file.kind == kind && file.name == name)
+        })
     }
 
     pub(super) fn hostname<'a>(&'a self, node: &'a str) -> &'a str {

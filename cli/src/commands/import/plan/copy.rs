@@ -60,7 +60,7 @@ impl<'a> CopyPlan<'a> {
         let ready = services.iter().filter(|one| one.obstacles.is_empty());
         let ready: Vec<_> = ready.map(|one| one.spec.clone().held()).collect();
         let networks = overlay_networks(survey);
-        let networks = networks.filter(|network| !survey.own_networks.contains(&network.name));
+        let networks = networks.filter(|network| !survey.own_networks.contains_key(&network.name));
         Self {
             report: of_groups.chain(notes).collect(),
             orphans,
@@ -87,14 +87,16 @@ fn network_spec(network: &SwarmNetwork) -> NetworkSpec {
     }
 }
 
-/// Returns the secrets and configs that Muster lacks, or that Swarm has replaced since their import.
+/// Returns the secrets and configs that Muster lacks, or that Swarm has replaced since their import. One that
+/// runs in Muster keeps its content.
 pub(super) fn missing_files(survey: &SwarmSurvey) -> impl Iterator<Item = &(FileKind, SwarmFile)> {
     survey.files.iter().filter(move |(kind, file)| {
         let own = survey.own_files.get(&(*kind, file.spec.name.clone()));
-        let origin = own.map(|own| own.labels.get(ORIGIN_LABEL));
+        let origin = own.map(|own| own.spec.labels.get(ORIGIN_LABEL));
         !file.spec.name.starts_with(OWN_PREFIX)
             && file.spec.driver.is_none()
             && origin.is_none_or(|id| id.is_some_and(|id| *id != file.id))
+            && survey.active_reader(*kind, &file.spec.name).is_none()
     })
 }
 

@@ -199,6 +199,15 @@ impl ImportedService {
             let name = network.map_or("", |network| network.name.as_str());
             if name != HOST {
                 self.links.insert(ServiceLink::Network(name.to_owned()));
+                let own = survey.own_networks.get(name);
+                if network
+                    .zip(own)
+                    .is_some_and(|(network, own)| network.internal != own.internal)
+                {
+                    self.obstacles.push(format!(
+                        "only one of the two networks named {name} is internal; remove Muster's"
+                    ));
+                }
                 if network.is_none_or(|network| network.driver != DRIVER) {
                     self.obstacles.push(format!(
                         "its network {name} is no overlay network; move it to one, or to the \
@@ -386,7 +395,18 @@ impl ImportedService {
                 continue;
             }
             let name = &file.spec.name;
-            let own = survey.own_files.get(&(*kind, name.clone()));
+            let own = survey
+                .own_files
+                .get(&(*kind, name.clone()))
+                .map(|own| &own.spec);
+            if let Some(other) = survey.active_reader(*kind, name)
+                && own.is_some_and(|own| own.labels.get(ORIGIN_LABEL) != Some(&file.id))
+            {
+                self.differences.push(format!(
+                    "it gets the content that {kind} {name} has for Muster's service {}",
+                    other.spec.name
+                ));
+            }
             if own.is_some_and(|own| {
                 let stack = owner(&own.labels);
                 !own.labels.contains_key(ORIGIN_LABEL)

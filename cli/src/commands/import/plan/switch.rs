@@ -275,7 +275,7 @@ impl<'a> SwitchGroup<'a> {
         let (survey, name) = (self.survey, &service.spec.name);
         let mut networks = service.spec.task.networks.iter();
         if survey.own_services.contains_key(name)
-            && networks.all(|one| survey.own_networks.contains(&one.network))
+            && networks.all(|one| survey.own_networks.contains_key(&one.network))
             && !missing_files(survey).any(|(kind, file)| service.mounts_file(*kind, file))
         {
             return Ok(());

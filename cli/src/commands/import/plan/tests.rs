@@ -8,7 +8,7 @@ use muster_proto::v1;
 use muster_types::{
     file::{FileKind, FileMount, FilePin},
     id::{FileId, NodeId},
-    network::NetworkAttachment,
+    network::{NetworkAttachment, NetworkSpec},
     node::{Availability, NodeState, Role},
     service::{Mode, ServiceSpec},
     task::Slot,
@@ -111,7 +111,7 @@ fn swarm(mut spec: Value, tasks: &[TaskRow]) -> SwarmSurvey {
     let mut survey = SwarmSurvey {
         now: Duration::from_secs(61),
         services: vec![read(json!({"ID": "s1", "Spec": spec}))],
-        own_networks: vec!["back".to_owned()],
+        own_networks: [("back".to_owned(), NetworkSpec::new("back"))].into(),
         ..SwarmSurvey::default()
     };
     let network = json!({"Id": "net1", "Name": "back", "Driver": "overlay", "Labels": null});
@@ -610,4 +610,15 @@ fn the_undo_stops_nothing_unless_swarm_can_use_the_host_with_the_data() {
                 .contains("host2, which is not ready and active")
         );
     }
+}
+
+#[test]
+fn an_internal_network_does_not_become_an_open_one_of_the_same_name() {
+    let mut survey = swarm(replicated(1, Value::Null), &[(1, 1, "running")]);
+    survey.networks.get_mut("net1").expect("a network").internal = true;
+    assert!(
+        plan(&survey)
+            .expect_err("an obstacle")
+            .contains("is internal")
+    );
 }

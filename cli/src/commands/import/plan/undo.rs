@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use muster_types::{
-    file::{FileKind, FileMount},
+    file::{FileKind, FileMount, FilePin},
     pin::digest_of,
     placement::{Comparison, NodeField},
     service::ServiceSpec,
@@ -59,8 +59,8 @@ impl UndoPlan {
             let mut lines = Vec::new();
             if let Some(own) = survey.active(name) {
                 plan.holds.push(own.id.clone());
-                lines = changes(service, own);
-                let files = changed_files(saved, own);
+                lines = changes(survey, service, own);
+                let files = changed_files(survey, saved, own);
                 plan.changed_files
                     .extend(files.map(|file| (file.kind, file.name.clone())));
             } else if has_finished {
@@ -293,7 +293,7 @@ fn comparable(spec: &ServiceSpec) -> ServiceSpec {
 }
 
 /// Compares Muster's service with the one that the switch has started.
-fn changes(switched: &ImportedService, own: &Service) -> Vec<String> {
+fn changes(survey: &SwarmSurvey, switched: &ImportedService, own: &Service) -> Vec<String> {
     let mut lines = difference::services(&comparable(&switched.spec), &comparable(&own.spec));
     let (saved, now) = (&switched.saved, &own.spec.task.container);
     let previous = own.previous.as_ref().map(|spec| &spec.task.container);
@@ -308,20 +308,30 @@ fn changes(switched: &ImportedService, own: &Service) -> Vec<String> {
     {
         lines.push(format!("image {} has another digest", now.image));
     }
-    let files = changed_files(saved, own);
+    let files = changed_files(survey, saved, own);
     lines.extend(files.map(|file| format!("{} {} has new content", file.kind, file.name)));
     lines
 }
 
 fn changed_files<'a>(
+    survey: &SwarmSurvey,
     saved: &SavedService,
     own: &'a Service,
 ) -> impl Iterator<Item = &'a FileMount> {
     own.spec.task.container.files.iter().filter(|file| {
-        file.pin.is_some_and(|pin| match &saved.file_pins {
-            Some(pins) => !pins.contains(&pin),
-            None => pin.revision != Revision::FIRST,
-        })
+        // A job gets the newest revision with its next run.
+        let stored = survey.own_files.get(&(file.kind, file.name.clone()));
+        let newest = file.pin.zip(stored).map(|(pin, stored)| FilePin {
+            revision: Revision(stored.revision),
+            ..pin
+        });
+        file.pin
+            .into_iter()
+            .chain(newest)
+            .any(|pin| match &saved.file_pins {
+                Some(pins) => !pins.contains(&pin),
+                None => pin.revision != Revision::FIRST,
+            })
     })
 }
 
