@@ -1,17 +1,24 @@
 //! Carries out `muster import switch`: pulls the images, pins the volumes, writes the journal, removes Swarm's
 //! services, and starts Muster's.
 
-use std::{collections::BTreeMap, fmt::Display, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt::Display,
+    time::Duration,
+};
 
 use futures_util::{StreamExt, stream};
 use muster_proto::v1::{self, replace_volume_request::Source};
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use super::{
-    CONCURRENT_MAX, Clusters, ImportFlags, copy,
+    CONCURRENT_MAX, Clusters, ImportFlags, POLL_INTERVAL, copy,
     engine::SwarmEngine,
     journal::{DataHosts, SavedService, SwitchJournal, stacks},
-    plan::switch::{MONITOR, ServiceStart, SwitchGroup, SwitchPlan, is_running},
+    plan::{
+        service::unsettled,
+        switch::{MONITOR, ServiceStart, SwitchGroup, SwitchPlan, is_running},
+    },
     probes,
     survey::SwarmSurvey,
     swarm::{ObjectId, SwarmTask},
@@ -21,6 +28,9 @@ use super::{
 use crate::{
     commands::image::share, connect::Daemon, context::Context, error::Error, object::Task, out::Out,
 };
+
+/// Maximum wait for the tasks that Swarm is starting. That of a service with a restart delay can take hours.
+const SETTLE_MAX: Duration = Duration::from_secs(45);
 
 fn unchanged(why: impl Display) -> Error {
     Error::Failed(format!("nothing was switched: {why}"))
@@ -33,6 +43,7 @@ pub(super) async fn run(
     flags: &ImportFlags,
     context: &mut Context<'_>,
 ) -> Result<(), Error> {
+    settle(clusters, stack, flags, context.out).await?;
     let (survey, daemon) = (SwarmSurvey::take(clusters).await?, &clusters.daemon);
     let group = SwitchGroup::find(&survey, stack, flags.anonymous_volumes()).map_err(unchanged)?;
     if group.is_switched() {
@@ -122,6 +133,38 @@ pub(super) async fn run(
             ))
         }
     }
+}
+
+/// Waits until the tasks that Swarm is just starting keep running or have failed. The switch needs only as many tasks
+/// as Swarm runs, and would succeed without these.
+async fn settle(
+    clusters: &Clusters,
+    stack: &str,
+    flags: &ImportFlags,
+    out: &mut Out,
+) -> Result<(), Error> {
+    let survey = SwarmSurvey::take(clusters).await?;
+    let group = SwitchGroup::find(&survey, stack, flags.anonymous_volumes()).map_err(unchanged)?;
+    let open = |tasks: &[SwarmTask], now| -> BTreeSet<String> {
+        let services = group.services.iter();
+        services
+            .flat_map(|one| unsettled(tasks, &one.saved.id, now))
+            .map(str::to_owned)
+            .collect()
+    };
+    let (awaited, began) = (open(&survey.tasks, survey.now), Instant::now());
+    if awaited.is_empty() || group.journal.is_some() {
+        return Ok(());
+    }
+    out.note("waiting for Swarm's new tasks");
+    while began.elapsed() < SETTLE_MAX {
+        let tasks: Vec<SwarmTask> = clusters.engine.list("/tasks").await?;
+        if awaited.is_disjoint(&open(&tasks, survey.now + began.elapsed())) {
+            break;
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+    Ok(())
 }
 
 async fn pin_volumes(daemon: &Daemon, plan: &SwitchPlan) -> Result<(), Error> {

@@ -442,6 +442,31 @@ pub(super) fn by_slot<'a>(tasks: &[&'a SwarmTask]) -> BTreeMap<(u32, &'a str), V
     slots
 }
 
+fn is_steady(task: &SwarmTask, of_slot: &[&SwarmTask], now: Duration) -> bool {
+    task.status.state == SwarmTaskState::Running
+        && (now.saturating_sub(task.changed()) >= STEADY_AFTER
+            || of_slot
+                .iter()
+                .all(|one| one.status.state != SwarmTaskState::Failed))
+}
+
+/// Returns the ids of the service's tasks of which it is too early to say whether they keep running.
+pub(in crate::commands::import) fn unsettled<'a>(
+    tasks: &'a [SwarmTask],
+    service: &str,
+    now: Duration,
+) -> Vec<&'a str> {
+    let own = Vec::from_iter(tasks.iter().filter(|task| task.service_id == service));
+    let mut ids = Vec::new();
+    for tasks in by_slot(&own).values() {
+        let open = tasks
+            .iter()
+            .filter(|task| task.may_run() && !is_steady(task, tasks, now));
+        ids.extend(open.map(|&task| task.id.as_str()));
+    }
+    ids
+}
+
 /// `tasks` are in order of age, with those that may run at the end.
 fn observe(tasks: &[&SwarmTask], mode: Mode, now: Duration) -> SwarmActivity {
     let (mut activity, mut beyond) = (SwarmActivity::default(), Vec::new());
@@ -454,12 +479,10 @@ fn observe(tasks: &[&SwarmTask], mode: Mode, now: Duration) -> SwarmActivity {
         Mode::Global | Mode::GlobalJob => 0,
     };
     for ((slot, _), tasks) in by_slot(tasks) {
-        let in_state = |state| tasks.iter().rfind(|task| task.status.state == state);
-        let running = in_state(SwarmTaskState::Running);
-        if let Some(task) = running
-            && (in_state(SwarmTaskState::Failed).is_none()
-                || now.saturating_sub(task.changed()) >= STEADY_AFTER)
-        {
+        let running = tasks
+            .iter()
+            .rfind(|task| task.status.state == SwarmTaskState::Running);
+        if let Some(task) = running.filter(|task| is_steady(task, &tasks, now)) {
             activity.running.push(task.node_id.clone());
         }
         let Some(last) = running.or_else(|| tasks.iter().rfind(|task| task.has_container())) else {

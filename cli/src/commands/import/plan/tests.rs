@@ -622,3 +622,21 @@ fn an_internal_network_does_not_become_an_open_one_of_the_same_name() {
             .contains("is internal")
     );
 }
+
+#[test]
+fn a_task_that_starts_or_has_just_followed_a_failure_is_waited_for() {
+    let rows: [(&[TaskRow], u64, &[&str]); 5] = [
+        (&[(1, 1, "running")], 61, &[]),
+        (&[(1, 1, "failed")], 61, &[]),
+        (&[(1, 1, "starting")], 70, &["t0"]),
+        (&[(1, 1, "failed"), (1, 1, "running")], 61, &["t1"]),
+        (&[(1, 1, "failed"), (1, 1, "running")], 70, &[]),
+    ];
+    for (tasks, now, expected) in rows {
+        let survey = swarm(replicated(1, Value::Null), tasks);
+        assert_eq!(
+            super::service::unsettled(&survey.tasks, "s1", Duration::from_secs(now)),
+            expected
+        );
+    }
+}
