@@ -348,6 +348,7 @@ impl Volumes {
             name,
             only_former,
             task_ids,
+            keeps_marker,
         }: Remove,
     ) -> Result<()> {
         let Some(store) = self.executor.volumes() else {
@@ -364,9 +365,15 @@ impl Volumes {
         if let Some(storage) = self.on_host.storage(&name)
             && let Some(directory) = self.find_on_host(&name, &storage).await?
         {
-            blocking(move || directory.forget())
-                .await?
-                .map_err(|error| of_disk(&error))?;
+            blocking(move || {
+                if keeps_marker {
+                    directory.remove_former()
+                } else {
+                    directory.forget()
+                }
+            })
+            .await?
+            .map_err(|error| of_disk(&error))?;
         }
         if is_path(&name) {
             return Ok(());

@@ -132,6 +132,33 @@ fn the_data_of_a_project_stays_with_its_tasks_through_a_release_a_drain_and_a_re
     assert_eq!(left, ["first\n", "second\n"]);
 }
 
+#[muster_lab::test(full(embedded), lease = 10)]
+fn the_source_of_a_move_stays_superseded_after_a_prune() {
+    require!(busybox::present());
+    let mut lab = BusyboxCluster::make(binary(), 2);
+    let own = [0, 1].map(|host| separate(&mut lab, host, binary()));
+    lab.cluster.wait_ready(0);
+    shell(&own[0], "mkdir data && echo one >data/rows");
+    let data = format!("{}/project/data", lab.hosts.dir().display());
+    let create = format!(
+        "service create --detach --name db --mount type=bind,source={data},target=/data {}",
+        lab.image
+    );
+    lab.muster(&create);
+    lab.until_shell("db", "true");
+    lab.muster(&format!("volume move {data}"));
+    lab.until_shell("db", "echo two >/data/rows");
+    lab.muster("service rm db");
+    lab.until_shown("volume prune --force", "the pin");
+
+    lab.cluster[1].stop();
+    lab.until_shown("node ls", "Down");
+    lab.muster(&create);
+    lab.until_shown("volume ls", "superseded");
+    lab.cluster[1].restart();
+    assert_eq!(lab.until_shell("db", "cat /data/rows"), "two");
+}
+
 #[muster_lab::test(full(embedded))]
 fn different_files_wait_for_a_choice_and_a_directory_that_is_gone_is_not_created() {
     require!(busybox::present());

@@ -313,6 +313,7 @@ pub(super) fn expiry(state: &State, copy: &LeftCopy) -> Request {
     let remove = Remove {
         name: copy.name.clone(),
         only_former: false,
+        keeps_marker: false,
         task_ids: finished.map(|task| task.id.to_string()).collect(),
     };
     Request::Expire(Expire {

@@ -125,17 +125,38 @@ impl Control {
             })?;
         }
         if request.node.is_empty() {
-            for session in sessions.values().flatten() {
-                session.latest().admitted.remove(name);
-            }
-            self.propose(
-                context.first(),
-                Command::Volumes(VolumeCommand::Remove { name: name.clone() }),
-            )
-            .await?;
+            self.unpin(context, name, storage.is_some()).await?;
         }
         Ok(warnings)
     }
+
+    async fn unpin(
+        &self,
+        context: RequestContext,
+        name: &str,
+        is_on_host: bool,
+    ) -> Result<(), Status> {
+        let sessions = self.handle.sessions.volumes();
+        for session in sessions.values().flatten() {
+            session.latest().admitted.remove(name);
+        }
+        let command = VolumeCommand::Remove {
+            name: name.to_owned(),
+        };
+        self.propose(context.first(), Command::Volumes(command))
+            .await?;
+        // The nodes report the markers that they keep only while somebody looks for the path.
+        if is_on_host {
+            self.refresh(name).await?;
+        }
+        Ok(())
+    }
+}
+
+/// A move leaves older files at its source. A deployment after the removal must not take those.
+fn has_superseded_copy(state: &State, name: &str) -> bool {
+    let mut copies = state.volumes().copies(name);
+    copies.any(|(_, copy)| matches!(copy, VolumeCopy::Superseded(_)))
 }
 
 fn targets(
@@ -232,6 +253,7 @@ fn targets(
             name: name.clone(),
             only_former: request.only_former,
             task_ids: finished.collect(),
+            keeps_marker: request.node.is_empty() && has_superseded_copy(state, name),
         };
         Ok(RemovalTarget {
             node,
