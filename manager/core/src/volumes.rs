@@ -481,21 +481,27 @@ pub fn with_data_on(state: &State, node: NodeId) -> Vec<Cow<'_, str>> {
             || copy
                 .and_then(|copy| copy.generation_of(volume))
                 .is_some_and(|found| volume.is_unknown(found))
+            || copy.is_some_and(|copy| copy.is_data() && copy.generation_of(volume).is_none())
+                && known.is_contested(volume)
     };
     let pinned = known
         .pinned()
         .filter(is_there)
         .map(|volume| Cow::from(&volume.name));
-    // No task has run with these since the upgrade.
+    // No task has run with these since the upgrade, or they wait for a choice between their copies.
     let mounted = state
         .services()
         .flat_map(|service| of_service(state, service));
-    let unbound = mounted.filter(|MountedVolume { name, pinning, .. }| {
-        *pinning == Pinning::Always
-            && known.get(name).is_none()
-            && known
-                .copy(name, node)
-                .is_some_and(|copy| copy.is_data() && !copy.is_finding())
+    let unbound = mounted.filter(|one| {
+        let is_unique = |copy: VolumeCopy| {
+            let mut others = known.copies(&one.name).filter(|(at, _)| *at != node);
+            let has_twin = matches!(copy, VolumeCopy::Found(Some(_)))
+                && others.any(|(_, other)| other == copy);
+            copy.is_data() && !has_twin && !(copy.is_finding() && is_remote(state, one))
+        };
+        one.pinning == Pinning::Always
+            && known.get(&one.name).is_none()
+            && known.copy(&one.name, node).is_some_and(is_unique)
     });
     pinned
         .chain(unbound.map(|mounted| mounted.name))

@@ -327,3 +327,13 @@ fn a_path_that_no_task_has_used_follows_files_that_appear_later() {
     deploy(&mut world, &["db bind=/data"]);
     assert_eq!(pins(&world), ["/data n3"]);
 }
+
+#[test]
+fn the_removal_of_a_node_does_not_decide_between_different_files() {
+    let mut world = with_copies([1, 1, 2].map(|digest| Some(Found(Some(digest)))));
+    world.create_by_hand("db bind=/data", false);
+    let at_risk = [1, 2, 3].map(|number| {
+        muster_core::volumes::with_data_on(&world.world.state, node_id(number)).concat()
+    });
+    assert_eq!(at_risk, ["", "", "/data"]);
+}
