@@ -64,6 +64,9 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
         context.out.note("there is no unused volume to remove");
         return Ok(());
     }
+    if removals.iter().any(|(request, _)| !request.node.is_empty()) {
+        context.out.note("outdated and former data has the writes that a restore, import, adopt or reset gave up");
+    }
     if !args.force {
         let listed = removals
             .iter()

@@ -34,6 +34,15 @@ pub enum DataEffect {
     )]
     LeavesData(String),
     #[error(
+        "service {service} no longer finds the data of volume {volume} at {target}; if it still \
+         uses that path, it starts empty, so check its mounts"
+    )]
+    LeavesTarget {
+        service: String,
+        volume: String,
+        target: String,
+    },
+    #[error(
         "{path} starts empty, and the data in {former} on node {node} is not used; to keep using \
          it, mount that path, or deploy from the former directory"
     )]
@@ -175,6 +184,39 @@ fn without_backups(
     effects.collect()
 }
 
+/// Finds the paths at which a service loses data that stays in use elsewhere.
+fn left_targets(
+    state: &State,
+    old: &[Service],
+    after: &[&ServiceSpec],
+    is_used: impl Fn(&str) -> bool,
+) -> Vec<DataEffect> {
+    let mut effects = Vec::new();
+    for service in old {
+        let Some(next) = after.iter().find(|next| next.name == service.spec.name) else {
+            continue;
+        };
+        let left = of_service(state, service).filter(|one| {
+            let mut mounts = next.task.container.mounts.iter();
+            one.mount.is_exclusive()
+                && state
+                    .volumes()
+                    .get(&one.name)
+                    .is_some_and(|volume| volume.content.has_data())
+                && is_used(&one.name)
+                && !mounts.any(|new| {
+                    new.is_at(&one.mount.target) && new.data_source() == one.mount.data_source()
+                })
+        });
+        effects.extend(left.map(|one| DataEffect::LeavesTarget {
+            service: next.name.clone(),
+            volume: one.name.into_owned(),
+            target: one.mount.target.clone(),
+        }));
+    }
+    effects
+}
+
 /// Returns the effects of a change in which `after` takes the place of `before`.
 #[must_use]
 pub fn of_change(
@@ -264,6 +306,9 @@ pub fn of_change(
         }
     }
     effects.extend(left.into_iter().map(|(name, _)| of_leaving(state, name)));
+    effects.extend(left_targets(state, &old, after, |name| {
+        mounted.contains(name)
+    }));
     let released = new.iter().flat_map(|service| of_service(state, service));
     let released =
         released.filter(|one| one.pinning == Pinning::Never && old_mounts.contains_key(&*one.name));

@@ -1,7 +1,7 @@
 //! Where a deployment puts new volumes, and what its plan says about data.
 
 use muster_core::{
-    command::Command, operations::backups, stack::StackPlan, state::BackupSubject,
+    change::Change, command::Command, operations::backups, stack::StackPlan, state::BackupSubject,
     volumes::effects::DataEffect,
 };
 use muster_types::stack::RevisionStatus;
@@ -113,6 +113,22 @@ fn a_plan_warns_of_a_retention_that_removes_backups() {
             matches!(effects[..], [DataEffect::KeepsFewerBackups { .. }]),
             warns,
             "{before} to {after}"
+        );
+    }
+}
+
+#[test]
+fn a_plan_names_the_path_that_loses_its_volume() {
+    let world = with_backups("db pinned=data");
+    let before = &world.service("db").spec;
+    for (target, warns) in [("/data/", false), ("/other", true)] {
+        let mut after = before.clone();
+        after.task.container.mounts[0].target = target.to_owned();
+        let effects = Change::of_service(Some(before), &after).data_effects(&world.world.state);
+        assert_eq!(
+            matches!(effects[..], [DataEffect::LeavesTarget { .. }]),
+            warns,
+            "{target}"
         );
     }
 }
