@@ -11,6 +11,7 @@ use std::{
 use muster_types::{
     endpoint::{PortConfig, Protocol, PublishMode},
     mount::MountSource,
+    pin::full_tag,
     service::{Service, ServiceSpec},
     stack::{Release, owner},
     volume::Pinning,
@@ -237,6 +238,13 @@ fn handovers<'a>(
                 }
                 let is_own = owner(&holder.spec.labels) == Some(stack);
                 let is_leftover = leftovers.contains(from);
+                let is_twin = is_leftover
+                    && matches!(claim, Claim::Volume(_))
+                    && state.service_named(to).is_none()
+                    && release
+                        .services
+                        .get(*to)
+                        .is_some_and(|new| is_same_program(&holder.spec, &new.spec));
                 let (service, holder) = ((*to).to_owned(), from.to_owned());
                 let kept = wanted
                     .get(from)
@@ -255,7 +263,7 @@ fn handovers<'a>(
                     // The step that takes the route frees it, so its service can stay until the end.
                     (None, _) if is_own && !is_leftover && matches!(claim, Claim::Route(_)) => {}
                     (None, _) if is_own && !is_leftover => _ = order.vacated.insert(from),
-                    (None, Sharing::Exclusive) if is_leftover => {
+                    (None, _) if is_twin || is_leftover && sharing == Sharing::Exclusive => {
                         order.conflicts.push(Conflict::TakenByLeftover {
                             claim,
                             service,
@@ -282,6 +290,17 @@ fn handovers<'a>(
         }
     }
     handovers
+}
+
+/// Returns whether a new service looks like the old one under another name. Two servers would corrupt their one volume.
+fn is_same_program(old: &ServiceSpec, new: &ServiceSpec) -> bool {
+    let [old_program, new_program] = [old, new].map(|spec| {
+        let container = &spec.task.container;
+        let tagged = full_tag(&container.image);
+        let repository = tagged.rsplit_once(':').map(|(name, _)| name.to_owned());
+        (repository, &container.entrypoint, &container.args)
+    });
+    old_program == new_program && !old.mode.is_job() && !new.mode.is_job()
 }
 
 /// Sorts the services in waves, each in order of name. Fails with the services in or behind a cycle.

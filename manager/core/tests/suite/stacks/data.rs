@@ -132,3 +132,21 @@ fn a_plan_names_the_path_that_loses_its_volume() {
         );
     }
 }
+
+#[test]
+fn a_renamed_service_does_not_become_a_second_writer() {
+    let mut world = with_backups("db pinned=data image=postgres:17.1");
+    let renamed = StackFile::new(&["pg pinned=data image=postgres:17.2"]);
+    let conflicts = world.plan(&renamed).expect_err("two servers");
+    assert!(
+        conflicts[0].to_string().contains("add --prune"),
+        "{conflicts:?}"
+    );
+    assert!(
+        world
+            .plan(&StackFile::new(&["exporter pinned=data image=tools:1"]))
+            .is_ok()
+    );
+    assert_eq!(world.deploy(&renamed.pruning()), RevisionStatus::Deployed);
+    assert_eq!(world.writers_max, 1);
+}
