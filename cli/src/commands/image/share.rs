@@ -84,10 +84,11 @@ pub(crate) async fn local_images<'a>(
             };
             match share(builder, (&name, &id), &known, daemon, context).await {
                 // The nodes need no push, so its failure must not keep a release from them.
-                Err(error) if is_node || common_id.as_ref() == Some(&id) => {
-                    context
-                        .out
-                        .warn(&[format!("no backup store gets image {name}: {error}")]);
+                Err(_) if is_node || common_id.as_ref() == Some(&id) => {
+                    context.out.note(format_args!(
+                        "image {name} is not pushed; the nodes have it, and backups copy it from a \
+                         manager"
+                    ));
                 }
                 shared => shared?,
             }
