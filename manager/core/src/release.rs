@@ -272,8 +272,9 @@ pub(crate) fn is_running(state: &State, release: &Release, current: &Release) ->
                 credentials: now.spec.credentials.clone(),
                 ..resolved(state, service, release, false)
             };
-            // A job that ran again has the newest content.
-            spec == now.spec || spec.mode.is_job() && repinned(&spec, release) == now.spec
+            // A job gets the newest content whenever it runs again.
+            spec == now.spec
+                || spec.mode.is_job() && repinned(&spec, release) == repinned(&now.spec, release)
         })
     };
     release.files == current.files

@@ -183,6 +183,7 @@ impl Comparison<'_> {
             change.before = existing.map(|existing| Box::new(existing.spec.clone()));
             change.after = Some(Box::new(spec));
         } else if spec.mode.is_job()
+            && spec.runs.schedule().is_none()
             && release::repinned(&spec, self.target) != release::repinned(&spec, self.current)
         {
             difference.notes.push(PlanNote::JobKeepsContent(spec.name));

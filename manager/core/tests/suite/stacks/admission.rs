@@ -258,7 +258,8 @@ fn a_rollback_of_content_needs_the_grants_of_its_readers() {
 fn a_rollback_keeps_a_rotated_secret_unless_it_is_asked_for() {
     let file = |image| {
         let web = format!("shop_web image={image} secret=shop_pw");
-        StackFile::new(&[&web]).secret("shop_pw", "leaked")
+        let report = "shop_report job=1 schedule=@yearly secret=shop_pw";
+        StackFile::new(&[&web, report]).secret("shop_pw", "leaked")
     };
     let mut world = deployed(&[file("v1"), file("v2")]);
     let update = secret_update(&world, "shop_pw", "new");
