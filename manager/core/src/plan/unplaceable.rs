@@ -63,14 +63,19 @@ pub(super) fn may_get_room(pass: &PlanPass<'_, '_>, service: &Service) -> bool {
 }
 
 /// Returns whether no node takes the task because of what its version requires, and the previous one did not.
+/// The task may be that of the service's `before_update`.
 pub(crate) fn is_fault_of_version(service: &Service, task: &Task) -> bool {
-    let is_waiting = task.is_active() && task.template_version == service.template_version;
+    let is_hook = task.service_id != service.id;
+    let is_waiting =
+        task.is_active() && (is_hook || task.template_version == service.template_version);
     let Some(waiting @ WaitingOn::NoSuitableNode { rejections, .. }) = &task.waiting else {
         return false;
     };
     // A node that a new leader has not seen yet may take it.
     let is_unknown = |(_, why): &(u32, FilterFailure)| *why == FilterFailure::NodeUnknown;
-    is_waiting && !rejections.iter().any(is_unknown) && !is_no_fault(service, waiting)
+    is_waiting
+        && !rejections.iter().any(is_unknown)
+        && (is_hook && service.previous.is_none() || !is_no_fault(service, waiting))
 }
 
 fn is_no_fault(service: &Service, waiting: &WaitingOn) -> bool {

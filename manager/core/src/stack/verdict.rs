@@ -152,8 +152,10 @@ impl StepMonitor {
             let is_up = task.node_id.is_some_and(|node| !view.down.contains(&node));
             is_up && task.holds_resources() && !task.is_active()
         };
-        let is_refused = |task: &&Task| unplaceable::is_fault_of_version(service, task);
-        if !is_updating || tasks.iter().any(is_stopping) || !tasks.iter().any(is_refused) {
+        if !is_updating
+            || tasks.iter().any(is_stopping)
+            || refused_task(view.state, service).is_none()
+        {
             self.blocked_since = None;
             return false;
         }
@@ -187,6 +189,15 @@ impl StepMonitor {
         let deadline = service.spec.update.progress_deadline;
         !deadline.is_zero() && self.age(elapsed) >= deadline
     }
+}
+
+/// Returns a task of the new version, or of its `before_update`, that no node takes.
+fn refused_task<'a>(state: &'a State, service: &Service) -> Option<&'a Task> {
+    let ids = crate::runs::present_hook(state, service)
+        .into_iter()
+        .chain([service.id]);
+    ids.flat_map(|id| state.tasks_of_service(id))
+        .find(|task| unplaceable::is_fault_of_version(service, task))
 }
 
 fn failed(failure: StepFailure) -> StepEvent {
@@ -224,10 +235,7 @@ fn failure(
         let slots = progress.slots.iter();
         slots.filter(|slot| !matches!(slot.phase, SlotPhase::Running | SlotPhase::Complete))
     };
-    let refused = state
-        .tasks_of_service(service.id)
-        .find(|task| unplaceable::is_fault_of_version(service, task));
-    let pending = refused
+    let pending = refused_task(state, service)
         .or_else(|| open().find_map(|slot| state.task(slot.task?).filter(|task| task.is_active())));
     let detail = match (reason, pending) {
         (FailureReason::NoNode, None) => "no node is active and meets its constraints".to_owned(),

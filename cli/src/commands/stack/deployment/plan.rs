@@ -42,7 +42,8 @@ pub(super) fn lines(
             change,
             after.as_ref(),
             &of_service,
-            preview.is_partial,
+            // The simulation ends at a `before_update` that cannot start.
+            preview.is_partial || preview.before_update.contains(&change.name),
         ));
         let fields = before
             .zip(after)

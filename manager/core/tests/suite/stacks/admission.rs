@@ -442,3 +442,20 @@ fn an_update_that_fits_on_no_node_fails_as_a_new_service_does() {
     assert!(world.world.now.since(began) < Duration::from_secs(60));
     assert_eq!(world.running(), running);
 }
+
+#[test]
+fn a_migration_that_fits_on_no_node_fails_its_deployment() {
+    for earlier in ["web", "other"] {
+        let mut world = deployed(&[StackFile::new(&[earlier])]);
+        let typo = StackFile::new(&["web image=v2 before-update constraint=zone:typo"]);
+        let plan = world.plan(&typo).expect("a plan");
+        world.begin(plan);
+        world.run_for(Duration::from_secs(1));
+        let id = world.service("web").id;
+        world.world.commit(RunCommand::StartHook.of(id));
+        world.run_for(Duration::from_secs(12));
+        let failure = world.latest().failure.as_deref().expect(earlier);
+        assert_eq!(failure.reason, FailureReason::NoNode);
+        assert!(failure.detail.contains("constraint"), "{}", failure.detail);
+    }
+}
