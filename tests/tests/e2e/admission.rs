@@ -74,7 +74,16 @@ fn a_rollback_is_denied_what_the_direct_command_is_and_records_say_what_changed(
         "import.held=true",
         "run.of=x",
         "import.origin={}",
+        "import.origin=1",
     ] {
+        laptop.write(
+            "label.yml",
+            &format!("services: {{a: {{image: 'app:1', deploy: {{labels: ['muster.{label}']}}}}}}"),
+        );
+        laptop.fails(
+            "muster stack check -c label.yml",
+            "only Muster sets the label",
+        );
         laptop.fails(
             &format!("admin service update --label-add muster.{label} shop_web"),
             "only Muster sets the label",

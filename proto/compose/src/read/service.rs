@@ -430,6 +430,13 @@ const ORIGINS: &[(&str, &str)] = &[
 
 /// Checks the spec by the rules for all services.
 fn check(fields: &FieldReader<'_>, spec: &ServiceSpec, findings: &mut Findings) {
+    if let Some(key) = spec.reserved_label(None) {
+        findings.error(
+            fields.at,
+            &fields.path("deploy.labels"),
+            muster_types::runs::labels::reserved(key),
+        );
+    }
     // The command line checks the size of the message. This crate does not know messages.
     let checked = validate::service_spec(spec, 0)
         .and_then(|()| validate::new_variables(&spec.task.container.env));

@@ -113,7 +113,7 @@ pub fn reserved(key: &str) -> String {
 
 /// Checks the labels that [`ServiceSpec::read_labels`] has left.
 pub(super) fn check_rest(labels: &Labels) -> Result<(), String> {
-    let mut own = [RUN_OF, RUN_KIND].into_iter();
+    let mut own = [RUN_OF, RUN_KIND, ORIGIN].into_iter();
     if let Some(key) = own.find(|key| labels.contains_key(*key)) {
         return Err(reserved(key));
     }
