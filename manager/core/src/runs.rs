@@ -226,7 +226,7 @@ impl RunAgenda {
                         job.spec.name
                     ),
                     Slot::Node(node) => format!(
-                        "node {} became unavailable before its task succeeded",
+                        "its task on node {} was lost or stopped before it succeeded",
                         crate::volumes::node_name(state, node)
                     ),
                 };

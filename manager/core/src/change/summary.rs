@@ -84,6 +84,12 @@ fn fields(before: &ServiceSpec, after: &ServiceSpec) -> Vec<String> {
     if labels(before) != labels(after) {
         found.push("deploy.labels".to_owned());
     }
+    if before.runs.schedule() != after.runs.schedule() {
+        found.push("schedule".to_owned());
+    }
+    if before.runs.before_update() != after.runs.before_update() {
+        found.push("before_update".to_owned());
+    }
     macro_rules! compare {
         ($($name:literal: $($($field:ident).+)|+,)*) => {$(
             if $(before.$($field).+ != after.$($field).+)||+ {
@@ -129,7 +135,6 @@ fn fields(before: &ServiceSpec, after: &ServiceSpec) -> Vec<String> {
         "ports": endpoint.ports,
         "routes": endpoint.routes,
         "endpoint_mode": endpoint.mode,
-        "schedule or before_update": runs,
         "held for Swarm": role,
         "registry credentials": credentials,
     }
