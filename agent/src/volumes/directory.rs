@@ -118,6 +118,8 @@ pub(super) struct VolumeDirectory {
     work: PathBuf,
     prefix: String,
     data: PathBuf,
+    /// A file with the name of the `records` that were claimed last for this path. Several volumes can name one path.
+    last_claim: Option<PathBuf>,
 }
 
 impl VolumeDirectory {
@@ -143,6 +145,7 @@ impl VolumeDirectory {
             work,
             prefix,
             data,
+            last_claim: None,
         }
     }
 
@@ -165,7 +168,35 @@ impl VolumeDirectory {
             work: data.clone(),
             prefix: INSIDE.to_owned(),
             data,
+            last_claim: None,
         }
+    }
+
+    pub(super) fn with_last_claim(self, file: PathBuf) -> Self {
+        Self {
+            last_claim: Some(file),
+            ..self
+        }
+    }
+
+    /// Returns the same files as the volume that has claimed them last.
+    pub(super) fn as_last_claimed(&self) -> Option<Self> {
+        let name = fs::read_to_string(self.last_claim.as_ref()?).ok()?;
+        Some(Self {
+            records: self.records.with_file_name(name),
+            last_claim: None,
+            ..self.clone()
+        })
+    }
+
+    fn record_claim(&self) -> io::Result<()> {
+        let Some((path, name)) = self.last_claim.as_ref().zip(self.records.file_name()) else {
+            return Ok(());
+        };
+        fs::create_dir_all(path.with_file_name(""))?;
+        write_atomically(path, "new", 0o666, Durability::Full, |file| {
+            file.write_all(name.as_encoded_bytes())
+        })
     }
 
     pub(super) fn data(&self) -> &Path {
@@ -225,9 +256,10 @@ impl VolumeDirectory {
         }
     }
 
-    /// Returns what [`Self::supersede`] has recorded.
+    /// Returns what [`Self::supersede`] has recorded, also under a later name of these files.
     pub(super) fn successor(&self) -> Option<String> {
-        self.marker_file().ok()??.successor
+        let own = self.marker_file().ok()??.successor;
+        own.or_else(|| self.as_last_claimed()?.successor())
     }
 
     /// Records that a later generation exists, if the data has this marker. No claim of it succeeds afterwards.
@@ -301,6 +333,7 @@ impl VolumeDirectory {
                 }
                 ExpectedContent::Imported(_) => return Err(VolumeRejection::Missing),
             }
+            self.record_claim()?;
             self.write_marker(&MarkerFile::new(claim.marker))?;
         }
         self.swap(&next, found.filter(|found| *found != claim.marker))?;

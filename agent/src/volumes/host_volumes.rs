@@ -12,7 +12,7 @@ use std::{
 };
 
 use muster_proto::v1::{self, node_volume::Finding};
-use muster_types::{host_storage::HostStorage, lock::MutexExt};
+use muster_types::{host_storage::HostStorage, lock::MutexExt, mount::plain_path};
 use ring::digest::{SHA256, digest};
 use rustix::mount::{MountFlags, UnmountFlags, mount, unmount};
 
@@ -76,6 +76,10 @@ impl HostVolumes {
         self.dir.join(format!("{key:032x}"))
     }
 
+    fn last_claim(&self, storage: &HostStorage) -> PathBuf {
+        self.records("", &HostStorage::Bind(plain_path(storage.path())))
+    }
+
     /// Returns a directory that has no access to the files of a device. It blocks.
     pub(super) fn find(
         &self,
@@ -89,9 +93,11 @@ impl HostVolumes {
                 path.to_owned(),
                 None,
                 host_files::file_system_on(path, BY_UUID),
-            ));
+            )
+            .with_last_claim(self.last_claim(storage)));
         }
-        Ok(VolumeDirectory::of_path(records, usable(path)?))
+        Ok(VolumeDirectory::of_path(records, usable(path)?)
+            .with_last_claim(self.last_claim(storage)))
     }
 
     /// Also mounts a device, unless the engine has it at `mount_point`. It blocks.
@@ -122,7 +128,8 @@ impl HostVolumes {
             path.into(),
             Some(root),
             host_files::file_system_on(path, BY_UUID),
-        ))
+        )
+        .with_last_claim(self.last_claim(storage)))
     }
 
     /// Describes storage without a marker. It blocks.

@@ -197,6 +197,9 @@ fn find_all(
         let volume = match host.find(&name, &storage) {
             Err(unusable) => Some((unusable.describe(name.clone()), None)),
             Ok(directory) => describe(name.clone(), directory.clone()).or_else(|| {
+                if is_searched && let Some(volume) = of_former_name(&name, &directory) {
+                    return Some((volume, Some(directory)));
+                }
                 let finding = Some(is_searched.then(|| HostVolumes::search(&storage))??);
                 let volume = v1::NodeVolume {
                     name: name.clone(),
@@ -209,6 +212,13 @@ fn find_all(
         found.extend(volume.map(|volume| (name, volume)));
     }
     found.into_values().collect()
+}
+
+/// Describes files that have been superseded under another name, or have superseded others. A renamed volume follows
+/// that record.
+fn of_former_name(name: &str, directory: &VolumeDirectory) -> Option<v1::NodeVolume> {
+    let (volume, _) = describe(name.to_owned(), directory.as_last_claimed()?)?;
+    (volume.successor.is_some() || volume.marker.as_ref()?.generation > 1).then_some(volume)
 }
 
 /// Returns `None` for a volume without data.

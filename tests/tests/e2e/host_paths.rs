@@ -160,6 +160,41 @@ fn the_source_of_a_move_stays_superseded_after_a_prune() {
 }
 
 #[muster_lab::test(full(embedded))]
+fn the_source_of_a_move_is_superseded_under_every_name_of_its_path() {
+    require!(busybox::present());
+    let mut lab = BusyboxCluster::make(binary(), 2);
+    let own = [0, 1].map(|host| separate(&mut lab, host, binary()));
+    lab.cluster.wait_ready(0);
+    shell(&own[0], "mkdir data && echo one >data/rows");
+    let data = format!("{}/project/data", lab.hosts.dir().display());
+    let bind = format!("type=bind,source={data}");
+    let named = |name| {
+        format!("source={name},volume-opt=type=none,volume-opt=o=bind,volume-opt=device={data}")
+    };
+    let create = |name: &str, flags: &str, mount: &str| {
+        lab.muster(&format!(
+            "service create --detach --name {name} {flags}--mount {mount},target=/data {}",
+            lab.image
+        ))
+    };
+    create("db", "", &bind);
+    lab.until_shell("db", "true");
+    lab.muster(&format!("volume move {data}"));
+    lab.until_shell("db", "echo two >/data/rows");
+    lab.muster("service rm db");
+
+    create("free", "", &named("renamed"));
+    assert_eq!(lab.until_shell("free", "cat /data/rows"), "two");
+    let source = lab.cluster[0].node_id();
+    for (name, mount) in [("pg", bind), ("device", named("device"))] {
+        create(name, &format!("--constraint node.id=={source} "), &mount);
+        lab.until_shown(&format!("service ps --no-trunc {name}"), "was superseded");
+    }
+    lab.muster(&format!("volume adopt --node {source} device"));
+    assert_eq!(lab.until_shell("device", "cat /data/rows"), "one");
+}
+
+#[muster_lab::test(full(embedded))]
 fn different_files_wait_for_a_choice_and_a_directory_that_is_gone_is_not_created() {
     require!(busybox::present());
     let mut lab = BusyboxCluster::make(binary(), 2);

@@ -101,8 +101,7 @@ impl VolumeObstacle {
                  {reset}"
             ),
             Self::Superseded { node } => format!(
-                "volume {name} was superseded on node {node} after the cluster's state was saved; \
-                 {}",
+                "volume {name} was superseded on node {node} by newer data; {}",
                 Self::after_supersession(name, node)
             ),
             Self::Unreported { nodes } => format!(

@@ -12,7 +12,6 @@ use muster_core::{
 };
 use muster_types::{
     backup::group,
-    host_storage::is_path,
     id::{NodeId, ServiceId},
     mount::MountSource,
     parse::QuotedInput,
@@ -83,7 +82,7 @@ impl Control {
             if !unbound.is_empty() {
                 self.survey(&unbound, false, SURVEY_WAIT).await;
                 let down = self.handle.leases.down_now();
-                warnings.extend(replica.read(|state| unreported(state, &down, &unbound)));
+                warnings.extend(replica.read(|state| unreported(state, &down, &service, &unbound)));
             }
         }
         replica.read(|state| {
@@ -164,12 +163,20 @@ fn unused_scope(spec: &ServiceSpec) -> Option<String> {
 
 /// Warns of a node that may have data of a new volume. A node that is down has reported its named
 /// volumes, but no new path.
-fn unreported(state: &State, down: &BTreeSet<NodeId>, unbound: &[String]) -> Option<String> {
+fn unreported(
+    state: &State,
+    down: &BTreeSet<NodeId>,
+    service: &Service,
+    unbound: &[String],
+) -> Option<String> {
     let (node, name) = match volumes::silent_nodes(state).next() {
         Some(node) => (node, unbound.first()?),
         None => (
             *down.iter().find(|node| state.node(**node).is_some())?,
-            unbound.iter().find(|name| is_path(name))?,
+            unbound.iter().find(|name| {
+                volumes::of_service(state, service)
+                    .any(|one| one.name == **name && one.storage.is_some())
+            })?,
         ),
     };
     Some(format!(
