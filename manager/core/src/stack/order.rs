@@ -10,7 +10,8 @@ use std::{
 
 use muster_types::{
     endpoint::{PortConfig, Protocol, PublishMode},
-    mount::MountSource,
+    host_storage::HostStorage,
+    mount::{MountSource, plain_path},
     pin::full_tag,
     service::{Service, ServiceSpec},
     stack::{Release, owner},
@@ -105,6 +106,12 @@ fn claims(state: &State, spec: &ServiceSpec, ports: &[PortConfig]) -> BTreeMap<C
             && !name.is_empty()
         {
             claims.insert(Claim::Volume(name.clone()), Sharing::Shared);
+        }
+        if let Some(storage) = HostStorage::of(&mount.source)
+            && mount.is_exclusive()
+            && spec.pinning(mount) == Some(Pinning::Always)
+        {
+            claims.insert(Claim::Volume(plain_path(storage.path())), Sharing::Shared);
         }
     }
     claims

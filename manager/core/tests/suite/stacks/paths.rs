@@ -337,3 +337,13 @@ fn the_removal_of_a_node_does_not_decide_between_different_files() {
     });
     assert_eq!(at_risk, ["", "", "/data"]);
 }
+
+#[test]
+fn a_renamed_service_takes_its_path_after_the_old_one_has_stopped() {
+    let mut world = with_copies([Some(Found(None)), None, None]);
+    deploy(&mut world, &["db bind=/data"]);
+    let renamed = StackFile::new(&["pg bind=/data"]);
+    assert!(world.plan(&renamed).is_err());
+    assert_eq!(world.deploy(&renamed.pruning()), RevisionStatus::Deployed);
+    assert_eq!(world.writers_max, 1);
+}
