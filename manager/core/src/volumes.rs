@@ -395,8 +395,11 @@ pub(crate) fn diverged(state: &State, volume: &Volume, task: &Task) -> Option<Vo
         && task.fence.0 > volume.since.0
         && crate::rows::has_started(task)
         && state.node(other).is_some()
-        && of_task(state, task)
-            .any(|one| one.name == volume.name && one.pinning == Pinning::Always))
+        && of_task(state, task).any(|one| one.name == volume.name && (one.mount.is_exclusive() || one.pinning == Pinning::Always))
+        // The scope of a named volume is part of the task's own template.
+        && state.service(task.service_id).is_some_and(|service| {
+            of_slot(state, service, &service.template, task.slot).any(|one| one.name == volume.name && one.pinning == Pinning::Always)
+        }))
     .then(|| {
         let mut nodes = Vec::from([own, other].map(|node| node_name(state, node)));
         nodes.sort();

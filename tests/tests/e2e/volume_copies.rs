@@ -277,3 +277,24 @@ fn backups_and_copies_of_the_last_release_are_protected_after_an_upgrade() {
         "no older one was removed",
     );
 }
+
+#[muster_lab::test(full(embedded))]
+fn writes_to_a_former_copy_under_another_scope_are_a_conflict() {
+    require!(busybox::present());
+    let lab = with_volume(2, 0);
+    lab.muster("volume move db");
+    let source = format!("node.id=={}", lab.cluster[0].node_id());
+    let update = "service update --mount-add source=db,target=/v";
+    lab.muster(&format!(
+        "{update},volume-scope=node --constraint-add {source} app"
+    ));
+    lab.shell("app", "echo wednesday >>/v/rows");
+    lab.muster(&format!("{update} --detach --constraint-rm {source} app"));
+    lab.until_shown("status --format {{.Kind}}", "volume-conflict");
+    assert_eq!(lab.muster("volume prune --force"), "");
+    lab.muster(&format!(
+        "volume adopt --node {} db",
+        lab.cluster[0].node_id()
+    ));
+    assert_eq!(lab.until_shell("app", "xargs </v/rows"), "first wednesday");
+}

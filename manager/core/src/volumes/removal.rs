@@ -12,7 +12,7 @@ use muster_types::{
 use super::{drafted, of_service, of_task};
 use crate::state::State;
 
-/// Returns whether the node has an earlier generation that no task uses. While the volume's own
+/// Returns whether the node has an earlier generation that no task has used since. While the volume's own
 /// data is in doubt, any copy may be the last one.
 #[must_use]
 pub fn is_outdated(state: &State, down: &BTreeSet<NodeId>, volume: &Volume, node: NodeId) -> bool {
@@ -44,7 +44,9 @@ pub fn is_outdated(state: &State, down: &BTreeSet<NodeId>, volume: &Volume, node
         && known.superseded_on(volume).is_none()
         && state.operations().of_volume(&volume.name).is_none()
         && !state.tasks_of_node(node).any(|task| {
-            task.holds_resources() && of_task(state, task).any(|one| one.name == volume.name)
+            (task.holds_resources()
+                || task.fence.0 > volume.since.0 && crate::rows::has_started(task))
+                && of_task(state, task).any(|one| one.name == volume.name)
         })
 }
 
