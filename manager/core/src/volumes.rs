@@ -5,6 +5,7 @@ pub mod effects;
 pub mod host_storage;
 pub(crate) mod operation_tasks;
 pub(crate) mod original;
+pub mod other_files;
 pub mod owners;
 pub mod removal;
 pub mod unreported;
@@ -390,16 +391,20 @@ pub(crate) fn diverged(state: &State, volume: &Volume, task: &Task) -> Option<Vo
         .zip(task.node_id)
         .filter(|(own, other)| own != other)?;
     let has_data = volume.storage.is_some() || state.volumes().copy(&volume.name, other).is_some();
+    let pins = |one: &MountedVolume<'_>| one.name == volume.name && one.pinning == Pinning::Always;
+    let may_have_written =
+        |one: MountedVolume<'_>| pins(&one) || one.name == volume.name && one.mount.is_exclusive();
+    // The scope of a named volume is part of the task's own template.
+    let is_pinned_now = |service: &Service| {
+        of_slot(state, service, &service.template, task.slot).any(|one| pins(&one))
+    };
     (has_data
         && volume.provisional_for.is_none()
         && task.fence.0 > volume.since.0
         && crate::rows::has_started(task)
         && state.node(other).is_some()
-        && of_task(state, task).any(|one| one.name == volume.name && (one.mount.is_exclusive() || one.pinning == Pinning::Always))
-        // The scope of a named volume is part of the task's own template.
-        && state.service(task.service_id).is_some_and(|service| {
-            of_slot(state, service, &service.template, task.slot).any(|one| one.name == volume.name && one.pinning == Pinning::Always)
-        }))
+        && of_task(state, task).any(may_have_written)
+        && state.service(task.service_id).is_some_and(is_pinned_now))
     .then(|| {
         let mut nodes = Vec::from([own, other].map(|node| node_name(state, node)));
         nodes.sort();

@@ -10,7 +10,7 @@ use muster_types::{
     volume::{ExpectedContent, Pinning, VolumeCopy},
 };
 
-use super::{MountedVolume, drafted, is_of_a_slot, node_name, of_service};
+use super::{MountedVolume, drafted, is_of_a_slot, is_remote, node_name, of_service, of_task};
 use crate::{state::State, volumes::backup_settings};
 
 /// Maximum number of effects of one change.
@@ -57,6 +57,12 @@ pub enum DataEffect {
         "volume {0} is no longer pinned: a task on another node starts with what that node has"
     )]
     Unpinned(String),
+    #[error(
+        "volume {0} keeps the data of one replica's node, and leaves that of the others behind; \
+         compare them with `muster volume inspect --pretty {0}`, and choose with \
+         `muster volume adopt`"
+    )]
+    KeepsOneNode(String),
     #[error("volume {0} loses its scheduled backups; the earlier ones stay in the store")]
     LosesBackups(String),
     #[error(
@@ -217,6 +223,30 @@ fn left_targets(
     effects
 }
 
+/// Finds the volumes that get pinned after replicas have written to them on several nodes.
+fn narrowed(state: &State, service: &Service) -> Vec<DataEffect> {
+    let names = of_service(state, service).filter(|one| {
+        let writers = state.tasks_of_service(service.id).filter(|task| {
+            task.is_active()
+                && of_task(state, task).any(|own| {
+                    own.name == one.name
+                        && own.mount.is_exclusive()
+                        && own.pinning != Pinning::Always
+                })
+        });
+        one.pinning == Pinning::Always
+            && state.volumes().get(&one.name).is_none()
+            && !is_remote(state, one)
+            && BTreeSet::from_iter(writers.filter_map(|task| task.node_id)).len() > 1
+    });
+    // The check visits all tasks, and slots with volumes of their own have shared none.
+    let is_single = super::distinct_slots(service).nth(1).is_none();
+    let names = is_single.then_some(names).into_iter().flatten();
+    names
+        .map(|one| DataEffect::KeepsOneNode(one.name.into_owned()))
+        .collect()
+}
+
 /// Returns the effects of a change in which `after` takes the place of `before`.
 #[must_use]
 pub fn of_change(
@@ -309,6 +339,7 @@ pub fn of_change(
     effects.extend(left_targets(state, &old, after, |name| {
         mounted.contains(name)
     }));
+    effects.extend(new.iter().flat_map(|service| narrowed(state, service)));
     let released = new.iter().flat_map(|service| of_service(state, service));
     let released =
         released.filter(|one| one.pinning == Pinning::Never && old_mounts.contains_key(&*one.name));

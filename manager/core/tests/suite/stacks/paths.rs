@@ -5,7 +5,7 @@ use std::time::Duration;
 use muster_core::{
     command::{Command, VolumeCommand},
     operations::moves,
-    volumes::effects::DataEffect,
+    volumes::{effects::DataEffect, other_files},
 };
 use muster_types::{
     node::NodeState,
@@ -346,4 +346,50 @@ fn a_renamed_service_takes_its_path_after_the_old_one_has_stopped() {
     assert!(world.plan(&renamed).is_err());
     assert_eq!(world.deploy(&renamed.pruning()), RevisionStatus::Deployed);
     assert_eq!(world.writers_max, 1);
+}
+
+#[test]
+fn a_service_that_no_pin_leads_to_the_newest_files_is_warned() {
+    let said = |world: &StackWorld, line: &str| {
+        let state = &world.world.state;
+        let service = muster_core::volumes::drafted(state, &super::harness::service(line).spec);
+        String::from_iter(other_files::of(state, &service).map(|one| one.to_string()))
+    };
+    let mut world = with_copies([Some(Found(None)), Some(Empty), None]);
+    assert_eq!(said(&world, "db bind=/data"), "");
+    assert!(said(&world, "db bind=/data avoid=n1").contains("starts empty"));
+    assert!(said(&world, "db bind=/data replicas=2").contains("each replica"));
+    deploy(&mut world, &["db bind=/srv/data avoid=n2 avoid=n3"]);
+    let mut marker = world
+        .world
+        .state
+        .volumes()
+        .get("/srv/data")
+        .expect("pinned")
+        .marker();
+    marker.generation = 0;
+    let (node, changes) = (
+        node_id(2),
+        vec![("/srv/data".to_owned(), Some(VolumeCopy::Superseded(marker)))],
+    );
+    world
+        .world
+        .commit(Command::Volumes(VolumeCommand::Report { node, changes }));
+    assert_eq!(said(&world, "web reads=/srv/data"), "");
+    for line in ["web reads=/srv/data avoid=n1", "web bind=/srv"] {
+        assert!(said(&world, line).starts_with("on node n2"), "{line}");
+    }
+}
+
+#[test]
+fn a_scale_to_one_replica_names_the_data_of_the_others() {
+    let mut world = with_copies([Some(Empty); 3]);
+    deploy(&mut world, &["db bind=/data replicas=2"]);
+    let plan = world
+        .plan(&StackFile::new(&["db bind=/data replicas=1"]))
+        .expect("a plan");
+    assert_eq!(
+        plan.data_effects,
+        [DataEffect::KeepsOneNode("/data".to_owned())]
+    );
 }

@@ -8,7 +8,7 @@ use muster_core::{
     formats::{PROVENANCE, VOLUMES},
     plan::pins::Pins,
     state::State,
-    volumes::{self, host_storage},
+    volumes::{self, host_storage, other_files},
 };
 use muster_types::{
     backup::group,
@@ -90,12 +90,16 @@ impl Control {
             let is_known = |why: &String| {
                 current.is_some_and(|current| obstacle(state, current).as_ref() == Some(why))
             };
+            let other_files = other_files::of(state, &service).filter(|new| {
+                current.is_none_or(|current| other_files::of(state, current).all(|old| old != *new))
+            });
             match obstacle(state, &service).filter(|why| !is_known(why)) {
                 Some(why) => Err(Status::failed_precondition(why)),
                 None => Ok(warnings
                     .into_iter()
                     .chain(warning(state, &service, current))
                     .chain(separate_data(state, &service))
+                    .chain(other_files.map(|one| one.to_string()))
                     .collect()),
             }
         })
