@@ -43,11 +43,16 @@ pub fn is_outdated(state: &State, down: &BTreeSet<NodeId>, volume: &Volume, node
         && !known.lacks_reports(&volume.name)
         && known.superseded_on(volume).is_none()
         && state.operations().of_volume(&volume.name).is_none()
-        && !state.tasks_of_node(node).any(|task| {
-            (task.holds_resources()
-                || task.fence.0 > volume.since.0 && crate::rows::has_started(task))
-                && of_task(state, task).any(|one| one.name == volume.name)
-        })
+        && !is_used_on(state, volume, node)
+}
+
+/// Returns whether a task has the node's own copy, or has had it since the volume's present generation began.
+pub(crate) fn is_used_on(state: &State, volume: &Volume, node: NodeId) -> bool {
+    state.tasks_of_node(node).any(|task| {
+        let has_run = task.fence.0 > volume.since.0 && crate::rows::has_started(task);
+        (task.holds_resources() || has_run)
+            && of_task(state, task).any(|one| one.name == volume.name)
+    })
 }
 
 /// Returns the specs that `service rollback` or `stack rollback` would bring back.

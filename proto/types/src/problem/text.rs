@@ -246,9 +246,7 @@ impl Problem {
                 ),
             ),
             Cause::VolumeSuperseded { node } => (
-                format!(
-                    "its data on node {node} was superseded after the cluster's state was saved"
-                ),
+                format!("its data on node {node} was superseded by newer data"),
                 VolumeObstacle::after_supersession(name, node),
             ),
             Cause::VolumeUnconfirmed { .. } => (
