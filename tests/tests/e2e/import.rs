@@ -254,6 +254,7 @@ create device --constraint node.labels.disk==ssd --mount source=device,target=/d
         let rows = laptop.ok(&format!("admin exec {task} cat /data/rows"));
         assert_eq!(rows, "upload");
     }
+    laptop.ok("admin volume inspect device | tee /dev/stderr | grep \"HostPath.*$PWD/device\"");
     // The test's hosts share their directories, so the data alone does not show the host.
     assert_eq!(
         laptop.ok(&script("{ on 2 path; on 2 device; } | wc -l")),
@@ -411,6 +412,7 @@ services:
     image: box:1
     command: [sh, -c, "trap exit TERM; httpd -f & wait"]
     networks: [proxy, back]
+    configs: [site]
     deploy:
       endpoint_mode: dnsrr
       placement: {constraints: ["node.id!=${NODE}"]}
@@ -427,6 +429,7 @@ services:
       restart_policy: {condition: none}
       placement: {constraints: ["node.id==${NODE}"]}
 networks: {proxy: {}, back: {}}
+configs: {site: {file: compose.yml}}
 volumes: {data: {}}
 "#;
 
@@ -454,6 +457,7 @@ fn the_file_that_swarm_ran_changes_nothing() {
         let line = format!("service shop_{name}, which is unchanged");
         assert!(plan.contains(&line), "{plan}");
     }
+    assert!(!plan.contains("change "), "{plan}");
     deploy("");
     laptop.ok(&import("switch --undo shop"));
     laptop.fails("admin stack rollback shop", "still runs in Docker Swarm");

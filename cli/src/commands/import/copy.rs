@@ -6,13 +6,14 @@ use base64::{Engine, prelude::BASE64_STANDARD};
 use muster_proto::v1;
 use muster_types::{
     file::{FileKind, FileSpec},
+    runs::labels::FILE_ORIGIN,
     service::ServiceSpec,
     show,
 };
 
 use super::{
     Clusters, ImportFlags,
-    plan::copy::{CopyPlan, ORIGIN_LABEL},
+    plan::copy::CopyPlan,
     probes, secrets,
     survey::{SwarmSurvey, is_held},
     swarm::SwarmFile,
@@ -134,7 +135,7 @@ async fn copy_files(
             labels: file.spec.labels.clone(),
             has_placeholders: kind == FileKind::Config && file.spec.templating.is_some(),
         };
-        spec.labels.insert(ORIGIN_LABEL.to_owned(), file.id.clone());
+        spec.labels.insert(FILE_ORIGIN.to_owned(), file.id.clone());
         let bytes = match kind {
             FileKind::Secret => values.remove(&file.id),
             FileKind::Config => BASE64_STANDARD.decode(&file.spec.data).ok(),

@@ -3,14 +3,14 @@
 use std::time::Duration;
 
 use muster_proto::v1;
-use muster_types::file::FileKind;
+use muster_types::{file::FileKind, runs::labels::FILE_ORIGIN};
 use tokio::time::Instant;
 
 use super::{
     Clusters, copy,
     engine::SwarmEngine,
     journal::{SwitchJournal, stacks},
-    plan::{copy::ORIGIN_LABEL, service::ImportedService, undo::UndoPlan},
+    plan::{service::ImportedService, undo::UndoPlan},
     probes,
     survey::{SwarmSurvey, is_held},
     swarm::{ObjectId, SwarmService},
@@ -146,7 +146,7 @@ async fn forget_origin(daemon: &Daemon, kind: FileKind, name: &str) -> Result<()
     let (mut file, _) = daemon.file(kind, name).await?;
     file.spec
         .labels
-        .insert(ORIGIN_LABEL.to_owned(), String::new());
+        .insert(FILE_ORIGIN.to_owned(), String::new());
     let request = v1::UpdateFileRequest {
         kind: v1::FileKind::from(kind).into(),
         file: file.id,

@@ -22,6 +22,8 @@ pub const HOOK_TIMEOUT: &str = "muster.before_update.timeout";
 pub const HELD: &str = "muster.import.held";
 /// A [`super::SwarmOrigin`] in JSON.
 pub const ORIGIN: &str = "muster.import.origin";
+/// The label of an imported secret or config, with its id in Swarm.
+pub const FILE_ORIGIN: &str = "muster.import.id";
 /// The id of the service that a single run belongs to.
 pub const RUN_OF: &str = "muster.run.of";
 /// Set for the kinds of run that released versions do not have.

@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 
 use muster_docker::network::{DRIVER, MTU};
 use muster_types::{
-    file::FileKind, network::NetworkSpec, registry::Registry, service::ServiceSpec, show,
+    file::FileKind, network::NetworkSpec, registry::Registry, runs::labels::FILE_ORIGIN,
+    service::ServiceSpec, show,
 };
 
 use super::{AnonymousVolumes, groups, report, service::SwarmFate};
@@ -17,9 +18,6 @@ use crate::{
     format::text::one_line,
     object::Service,
 };
-
-/// The label of an imported secret or config, with its id in Swarm.
-pub(in crate::commands::import) const ORIGIN_LABEL: &str = "muster.import.id";
 
 #[derive(Debug)]
 pub(in crate::commands::import) struct CopyPlan<'a> {
@@ -92,7 +90,7 @@ fn network_spec(network: &SwarmNetwork) -> NetworkSpec {
 pub(super) fn missing_files(survey: &SwarmSurvey) -> impl Iterator<Item = &(FileKind, SwarmFile)> {
     survey.files.iter().filter(move |(kind, file)| {
         let own = survey.own_files.get(&(*kind, file.spec.name.clone()));
-        let origin = own.map(|own| own.spec.labels.get(ORIGIN_LABEL));
+        let origin = own.map(|own| own.spec.labels.get(FILE_ORIGIN));
         !file.spec.name.starts_with(OWN_PREFIX)
             && file.spec.driver.is_none()
             && origin.is_none_or(|id| id.is_some_and(|id| *id != file.id))

@@ -18,14 +18,14 @@ use muster_types::{
     privileges,
     restart::RestartCondition,
     rollout::FailureAction,
-    runs::{self, SwarmOrigin},
+    runs::{self, SwarmOrigin, labels::FILE_ORIGIN},
     service::{Mode, STACK_LABEL, ServiceSpec},
     stack::owner,
     validate,
 };
 use serde::Deserialize;
 
-use super::{AnonymousVolumes, copy::ORIGIN_LABEL, data::has_data};
+use super::{AnonymousVolumes, data::has_data};
 use crate::commands::import::{
     journal::{SavedService, SwarmActivity},
     survey::SwarmSurvey,
@@ -140,6 +140,13 @@ impl ImportedService {
         });
         if service.has_finished(&tasks) {
             service.finish(&tasks);
+            if survey
+                .journals
+                .iter()
+                .any(|journal| journal.has(found.spec.name()))
+            {
+                service.differences = vec!["it had completed before its switch".to_owned()];
+            }
             return service;
         }
         let activity = observe(&tasks, service.spec.mode, survey.now);
@@ -400,7 +407,7 @@ impl ImportedService {
                 .get(&(*kind, name.clone()))
                 .map(|own| &own.spec);
             if let Some(other) = survey.active_reader(*kind, name)
-                && own.is_some_and(|own| own.labels.get(ORIGIN_LABEL) != Some(&file.id))
+                && own.is_some_and(|own| own.labels.get(FILE_ORIGIN) != Some(&file.id))
             {
                 self.differences.push(format!(
                     "it gets the content that {kind} {name} has for Muster's service {}",
@@ -409,7 +416,7 @@ impl ImportedService {
             }
             if own.is_some_and(|own| {
                 let stack = owner(&own.labels);
-                !own.labels.contains_key(ORIGIN_LABEL)
+                !own.labels.contains_key(FILE_ORIGIN)
                     && (stack.is_none() || stack != owner(&file.spec.labels))
             }) {
                 self.obstacles

@@ -23,7 +23,7 @@ use muster_types::{
     parse::QuotedInput,
     pin::{self, Resolution, ResolveError},
     registry::{CredentialsError, RegistryCredentials},
-    runs::UnsetRolloutKeys,
+    runs::{UnsetRolloutKeys, labels::FILE_ORIGIN},
     service::{Mode, STACK_LABEL, ServiceSpec},
     stack::{self, OnFailure, ReleaseFile, ReleaseService, SERVICES_MAX},
     task::TaskSpec,
@@ -272,6 +272,12 @@ impl Control {
             let existing = state.file_named(spec.kind, &spec.name).cloned();
             (existing, next_pin(state, &request.stack, &spec, fresh))
         });
+        if let Some(id) = existing
+            .as_ref()
+            .and_then(|file| file.spec.labels.get(FILE_ORIGIN))
+        {
+            spec.labels.insert(FILE_ORIGIN.to_owned(), id.clone());
+        }
         let pin = match existing {
             Some(existing) if self.opened(&existing)? == content.bytes => existing.newest_pin(),
             Some(_) | None => {
