@@ -460,6 +460,7 @@ fn the_file_that_swarm_ran_changes_nothing() {
     assert!(!plan.contains("change "), "{plan}");
     deploy("");
     laptop.ok(&import("switch --undo shop"));
+    laptop.fails("admin volume move shop_data", "uses it in Docker Swarm");
     laptop.fails("admin stack rollback shop", "still runs in Docker Swarm");
     laptop.until("admin status | grep '3 services (3 waiting for `muster import switch`)'");
     let rows = laptop

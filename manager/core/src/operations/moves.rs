@@ -6,6 +6,7 @@ use muster_types::{
     id::{NodeId, OperationId},
     node::{Availability, NodeState},
     progress::ProgressState,
+    runs::ServiceRole,
     service::Service,
     show,
     task::{Slot, Task},
@@ -108,11 +109,29 @@ impl<'a> VolumeGroup<'a> {
 
     /// Checks that the node takes the volumes, and all their tasks together.
     pub fn check_target(&self, view: ClusterView<'_>, node: NodeId) -> Result<(), OperationError> {
+        self.check_not_held()?;
         self.fits(view, node)
             .map_err(|failure| OperationError::Unsuitable {
                 name: self.name(),
                 reason: reason(view.state, node, &failure),
             })
+    }
+
+    /// Swarm would go on with the data that stays behind, also if none of its containers runs now.
+    fn check_not_held(&self) -> Result<(), OperationError> {
+        let held = self
+            .services
+            .iter()
+            .find(|service| service.spec.role == ServiceRole::Held);
+        held.map_or(Ok(()), |held| {
+            Err(OperationError::Unsuitable {
+                name: self.name(),
+                reason: format!(
+                    "service {} uses it in Docker Swarm until `muster import switch`",
+                    held.spec.name
+                ),
+            })
+        })
     }
 
     fn fits(&self, view: ClusterView<'_>, node: NodeId) -> Result<(), FilterFailure> {
@@ -146,6 +165,7 @@ impl<'a> VolumeGroup<'a> {
     /// Returns the other nodes that take the volumes, the best first: one that has the slots' other volumes, then
     /// one with few tasks of the same services, then one with few tasks.
     pub fn targets(&self, view: ClusterView<'_>) -> Result<Vec<NodeId>, OperationError> {
+        self.check_not_held()?;
         let (state, name) = (view.state, self.name());
         let own = state.volumes().get(&name).and_then(|volume| volume.node);
         let (mut fitting, mut reasons) = (Vec::new(), Vec::new());
