@@ -233,8 +233,14 @@ fn each_slot_starts_on_the_host_where_swarm_ran_it() {
 create files --replicas 2 --constraint node.labels.disk==ssd --mount source=files,target=/data box:1 sh -c "$IDLE"
 mkdir path device
 create path --constraint node.labels.disk==ssd --mount type=bind,source=$PWD/path,target=/data box:1 sh -c "$IDLE"
-bind=volume-opt=type=none,volume-opt=o=bind,volume-opt=device=$PWD/device
-create device --constraint node.labels.disk==ssd --mount source=device,target=/data,$bind box:1 sh -c "$IDLE""#,
+create device --constraint node.labels.disk==ssd --replicas 0 box:1 sh -c "$IDLE""#,
+    ));
+    until_running(&laptop, 3);
+    let plan = laptop.ok(&import("swarm"));
+    // The held copy of this service lacks its mount.
+    laptop.ok(&script(
+        r"bind=volume-opt=type=none,volume-opt=o=bind,volume-opt=device=$PWD/device
+docker service update -d --no-resolve-image --replicas 1 --mount-add source=device,target=/data,$bind device",
     ));
     until_running(&laptop, 4);
     laptop.ok(&script(
@@ -245,7 +251,6 @@ create device --constraint node.labels.disk==ssd --mount source=device,target=/d
         "for host in 0 1; do docker node update --label-add disk=ssd $(node $host); done",
     ));
 
-    let plan = laptop.ok(&import("swarm"));
     assert!(plan.contains("nothing pins files on host"), "{plan}");
     for service in ["files", "path", "device"] {
         laptop.ok(&import(&format!("switch {service}")));
@@ -254,7 +259,7 @@ create device --constraint node.labels.disk==ssd --mount source=device,target=/d
         let rows = laptop.ok(&format!("admin exec {task} cat /data/rows"));
         assert_eq!(rows, "upload");
     }
-    laptop.ok("admin volume inspect device | tee /dev/stderr | grep \"HostPath.*$PWD/device\"");
+    laptop.ok("admin volume inspect device | grep \"HostPath.*$PWD/device\"");
     // The test's hosts share their directories, so the data alone does not show the host.
     assert_eq!(
         laptop.ok(&script("{ on 2 path; on 2 device; } | wc -l")),

@@ -92,6 +92,11 @@ pub(super) async fn run(
         )));
     }
     let plan = group.plan(stack).map_err(unchanged)?;
+    if group.journal.is_none() {
+        follow_mounts(daemon, &survey, &group)
+            .await
+            .map_err(unchanged)?;
+    }
     pin_volumes(daemon, &plan).await.map_err(unchanged)?;
     let journal = match group.journal {
         Some(journal) => {
@@ -163,6 +168,21 @@ async fn settle(
             break;
         }
         sleep(POLL_INTERVAL).await;
+    }
+    Ok(())
+}
+
+/// Gives the held services the mounts that they have in Swarm now. A pin takes its path or device from those.
+async fn follow_mounts(
+    daemon: &Daemon,
+    survey: &SwarmSurvey,
+    group: &SwitchGroup<'_>,
+) -> Result<(), Error> {
+    for spec in group.services.iter().map(|service| &service.spec) {
+        let held = survey.own_services.get(&spec.name);
+        if held.is_some_and(|held| held.spec.task.container.mounts != spec.task.container.mounts) {
+            copy::replace_held(daemon, &spec.clone().held()).await?;
+        }
     }
     Ok(())
 }

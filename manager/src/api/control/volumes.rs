@@ -353,7 +353,7 @@ fn check_local(state: &State, name: &str) -> Result<(), Status> {
         if storage == v1::volume::Storage::UnknownDevice {
             format!(
                 "volume {name} has options on node {node} that no service names; add them to its \
-                 mount, or as driver_opts"
+                 mount, or as driver_opts, and give it another name if it is pinned already"
             )
         } else {
             format!(
