@@ -207,6 +207,9 @@ impl Sessions {
                  seen {seen}); run `muster leave --force` there and join it again"
             ));
         }
+        if now > seen {
+            self.outbox.repeat_all();
+        }
         self.known_managers.meet(now);
         welcome
             .orders

@@ -45,6 +45,8 @@ struct SentReport {
 #[derive(Debug, Default)]
 struct UnackedReports {
     entries: BTreeMap<TaskId, OutboxEntry>,
+    /// The last report of each task that the managers have. A restored state can lack it.
+    acked: BTreeMap<TaskId, OutboxEntry>,
     sent: BTreeMap<TaskId, SentReport>,
     loops: CrashLoops,
 }
@@ -97,6 +99,7 @@ impl UnackedReports {
         let (mut chosen, mut later) = (BTreeSet::new(), None::<Instant>);
         let Self {
             entries,
+            acked: _,
             sent,
             loops,
         } = self;
@@ -158,7 +161,10 @@ impl UnackedReports {
     }
 
     fn ack(&mut self, sequence: u64) {
-        self.entries.retain(|_, entry| entry.sent != Some(sequence));
+        let acked = self
+            .entries
+            .extract_if(.., |_, entry| entry.sent == Some(sequence));
+        self.acked.extend(acked);
     }
 
     /// Makes everything unsent again, but keeps the crash loops. Sessions that break must not
@@ -181,6 +187,18 @@ pub(crate) struct Outbox {
 impl Outbox {
     fn locked(&self) -> MutexGuard<'_, UnackedReports> {
         self.unacked.locked()
+    }
+
+    /// Reports every task again, to managers whose state is older than their acknowledgements.
+    pub(super) fn repeat_all(&self) {
+        let mut reports = self.locked();
+        for (task, entry) in std::mem::take(&mut reports.acked) {
+            reports.entries.entry(task).or_insert(OutboxEntry {
+                sent: None,
+                ..entry
+            });
+        }
+        self.filled.notify_one();
     }
 
     pub(crate) fn put(&self, place: SlotKey, report: TaskReport) {
@@ -208,6 +226,7 @@ impl Outbox {
     pub(crate) fn forget(&self, task: TaskId) {
         let mut unacked = self.locked();
         unacked.entries.remove(&task);
+        unacked.acked.remove(&task);
         unacked.sent.remove(&task);
     }
 

@@ -298,3 +298,16 @@ fn writes_to_a_former_copy_under_another_scope_are_a_conflict() {
     ));
     assert_eq!(lab.until_shell("app", "xargs </v/rows"), "first wednesday");
 }
+
+#[muster_lab::test(full(embedded))]
+fn a_restored_state_learns_that_a_task_on_a_worker_has_stopped_since() {
+    require!(busybox::present());
+    let lab = with_volume(3, 1);
+    let restore = save_state(&lab);
+    lab.muster(&format!("volume move db --to {}", lab.cluster[2].node_id()));
+    lab.shell("app", "echo second >/v/rows");
+    lab.until_shown("volume inspect --pretty db", "Superseded");
+    lab.muster("leave --force");
+    lab.muster(&restore);
+    assert_eq!(lab.until_shell("app", "cat /v/rows"), "second");
+}
