@@ -71,6 +71,9 @@ struct MarkerFile {
     /// Name of the node with a later generation. Empty if that had none yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     successor: Option<String>,
+    /// These files have superseded others as an earlier volume.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    has_predecessor: bool,
     /// Of the data at a path of the host.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     identity: Option<Identity>,
@@ -85,6 +88,7 @@ impl MarkerFile {
             id,
             generation,
             successor: None,
+            has_predecessor: false,
             identity: None,
             file_system: None,
         }
@@ -187,6 +191,11 @@ impl VolumeDirectory {
             last_claim: None,
             ..self.clone()
         })
+    }
+
+    pub(super) fn has_predecessor(&self) -> bool {
+        let file = self.marker_file().ok().flatten();
+        file.is_some_and(|file| file.generation > 1 || file.has_predecessor)
     }
 
     fn record_claim(&self) -> io::Result<()> {
@@ -333,8 +342,14 @@ impl VolumeDirectory {
                 }
                 ExpectedContent::Imported(_) => return Err(VolumeRejection::Missing),
             }
+            let has_predecessor = self
+                .as_last_claimed()
+                .is_some_and(|last| last.has_predecessor());
             self.record_claim()?;
-            self.write_marker(&MarkerFile::new(claim.marker))?;
+            self.write_marker(&MarkerFile {
+                has_predecessor,
+                ..MarkerFile::new(claim.marker)
+            })?;
         }
         self.swap(&next, found.filter(|found| *found != claim.marker))?;
         if !self.is_intact() {

@@ -217,8 +217,10 @@ fn find_all(
 /// Describes files that have been superseded under another name, or have superseded others. A renamed volume follows
 /// that record.
 fn of_former_name(name: &str, directory: &VolumeDirectory) -> Option<v1::NodeVolume> {
-    let (volume, _) = describe(name.to_owned(), directory.as_last_claimed()?)?;
-    (volume.successor.is_some() || volume.marker.as_ref()?.generation > 1).then_some(volume)
+    let last = directory
+        .as_last_claimed()
+        .filter(|last| last.successor().is_some() || last.has_predecessor())?;
+    describe(name.to_owned(), last).map(|(volume, _)| volume)
 }
 
 /// Returns `None` for a volume without data.

@@ -195,6 +195,36 @@ fn the_source_of_a_move_is_superseded_under_every_name_of_its_path() {
 }
 
 #[muster_lab::test(full(embedded))]
+fn a_volume_on_a_path_follows_its_move_through_any_renames() {
+    require!(busybox::present());
+    let mut lab = BusyboxCluster::make(binary(), 2);
+    let own = [0, 1].map(|host| separate(&mut lab, host, binary()));
+    lab.cluster.wait_ready(0);
+    shell(&own[0], "mkdir data && echo one >data/rows");
+    shell(&own[1], "mkdir data");
+    let rename = |key: &str| {
+        let options = format!(
+            "{{type: none, o: bind, device: {}/project/data}}",
+            lab.hosts.dir().display()
+        );
+        let db = format!("  db: {{SERVICE, volumes: ['{key}:/data']}}");
+        deploy(
+            &lab,
+            "1",
+            &format!("{db}\nvolumes: {{{key}: {{driver_opts: {options}}}}}"),
+        );
+        lab.shell("shop_db", "cat /data/rows")
+    };
+    assert_eq!(["a", "b"].map(rename), ["one"; 2]);
+    fails(&lab, "volume move shop_b", "`muster volume rm shop_a`");
+    lab.muster("volume rm shop_a");
+    lab.muster("volume move shop_b");
+    lab.until_shell("shop_db", "echo two >/data/rows");
+    lab.until_shown("volume inspect --pretty shop_b", "Superseded");
+    assert_eq!(["a", "c", "d"].map(rename), ["two"; 3]);
+}
+
+#[muster_lab::test(full(embedded))]
 fn different_files_wait_for_a_choice_and_a_directory_that_is_gone_is_not_created() {
     require!(busybox::present());
     let mut lab = BusyboxCluster::make(binary(), 2);

@@ -309,8 +309,9 @@ pub fn check_storage(
         && let Some(other) = others(from).next()
     {
         return Err(OperationError::Obstructed(format!(
-            "volume {name} shares its files with volume {}, and cannot move; mount paths that do \
-             not contain each other, or keep both on node {}",
+            "volume {name} shares its files with volume {0}, and cannot move; mount paths that do \
+             not contain each other, keep both on node {1}, or unpin an unused one with \
+             `muster volume rm {0}`",
             other.name,
             node_name(state, from)
         )));

@@ -56,9 +56,9 @@ pub enum VolumeObstacle {
 impl VolumeObstacle {
     pub(crate) fn after_supersession(name: &str, node: &str) -> String {
         format!(
-            "start or join the host that `muster volume inspect --pretty {name}` names, run \
-             `muster volume restore {name}`, or give up the newer data with \
-             `muster volume adopt {name} --node {node}`"
+            "start or join the host that `muster volume inspect --pretty {name}` names, adopt the \
+             newer copy if that host is up, run `muster volume restore {name}`, or give up the \
+             newer data with `muster volume adopt {name} --node {node}`"
         )
     }
 

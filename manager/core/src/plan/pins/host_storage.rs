@@ -36,7 +36,16 @@ impl Pins<'_> {
             data,
             is_provisional: data.is_some_and(|node| self.may_be_elsewhere(mounted, node)),
         };
-        if let Some(node) = self.last_node(service, slot, &mounted.name) {
+        let is_current = |node: &NodeId| {
+            !matches!(
+                self.state.volumes().copy(&mounted.name, *node),
+                Some(VolumeCopy::Superseded(_))
+            )
+        };
+        if let Some(node) = self
+            .last_node(service, slot, &mounted.name)
+            .filter(is_current)
+        {
             return Ok(at(Some(node)));
         }
         let holders = self.holders(service, &mounted.name);

@@ -12,6 +12,7 @@ use muster_core::{
 };
 use muster_types::{
     backup::group,
+    host_storage::is_path,
     id::{NodeId, ServiceId},
     mount::MountSource,
     parse::QuotedInput,
@@ -234,7 +235,11 @@ fn obstacle(state: &State, service: &Service) -> Option<String> {
 /// Warns if the service gets other data at a path than a service that has it already.
 fn separate_data(state: &State, service: &Service) -> Option<String> {
     host_storage::to_pin(state, service).find_map(|(name, storage)| {
-        let other = state.volumes().at_path(storage.path()).next()?;
+        let other = state
+            .volumes()
+            .at_path(storage.path())
+            .next()
+            .filter(|_| is_path(&name))?;
         Some(format!(
             "it does not share {} with service {} on node {}, because it runs elsewhere; its own \
              data there is volume {name}",

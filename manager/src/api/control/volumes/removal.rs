@@ -78,7 +78,7 @@ impl Control {
             let node = &target.node_name;
             if let Some(storage) = storage.as_ref().filter(|_| !request.only_former) {
                 warnings.push(format!(
-                    "the files in {} stay on node {node}; delete them there if they are not needed",
+                    "the files in {} stay on node {node}; another volume or service may use them",
                     storage.path()
                 ));
             }
