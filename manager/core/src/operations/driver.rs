@@ -263,8 +263,6 @@ pub fn expired(view: ClusterView<'_>) -> impl Iterator<Item = &LeftCopy> {
                     && volume.generation > copy.marker.generation
                     && !known.is_missing(volume)
                     && !known.is_contested(volume)
-                    && (volume.node == Some(copy.node)
-                        || !crate::volumes::removal::is_used_on(view.state, volume, copy.node))
                     && volume
                         .node
                         .is_some_and(|node| view.liveness.of(node) == NodeState::Ready)

@@ -47,7 +47,7 @@ pub fn is_outdated(state: &State, down: &BTreeSet<NodeId>, volume: &Volume, node
 }
 
 /// Returns whether a task has the node's own copy, or has had it since the volume's present generation began.
-pub(crate) fn is_used_on(state: &State, volume: &Volume, node: NodeId) -> bool {
+fn is_used_on(state: &State, volume: &Volume, node: NodeId) -> bool {
     state.tasks_of_node(node).any(|task| {
         let has_run = task.fence.0 > volume.since.0 && crate::rows::has_started(task);
         (task.holds_resources() || has_run)
