@@ -246,12 +246,14 @@ fn handovers<'a>(
                 let is_own = owner(&holder.spec.labels) == Some(stack);
                 let is_leftover = leftovers.contains(from);
                 let is_twin = is_leftover
-                    && matches!(claim, Claim::Volume(_))
+                    && matches!(&claim, Claim::Volume(name) if !name.contains(".Service."))
                     && state.service_named(to).is_none()
-                    && release
-                        .services
-                        .get(*to)
-                        .is_some_and(|new| is_same_program(&holder.spec, &new.spec));
+                    && release.services.get(*to).is_some_and(|new| {
+                        is_same_program(&holder.spec, &new.spec)
+                            && may_meet(state, holder, &new.spec)
+                    });
+                let is_shared_already = matches!(claim, Claim::Volume(_))
+                    && held[&claim].iter().any(|(other, _)| other.spec.name == *to);
                 let (service, holder) = ((*to).to_owned(), from.to_owned());
                 let kept = wanted
                     .get(from)
@@ -259,6 +261,7 @@ fn handovers<'a>(
                     .map(|claims| claims.get(&claim).copied());
                 match (kept, sharing) {
                     _ if from == *to => {}
+                    (Some(_), _) if is_shared_already => {}
                     (Some(kept), _) if kept.is_none_or(|kept| together(kept) != sharing) => {
                         handovers.push(Handover {
                             claim,
@@ -308,6 +311,16 @@ fn is_same_program(old: &ServiceSpec, new: &ServiceSpec) -> bool {
         (repository, &container.entrypoint, &container.args)
     });
     old_program == new_program && !old.mode.is_job() && !new.mode.is_job()
+}
+
+/// Constraints can give two services their own files at one path.
+fn may_meet(state: &State, old: &Service, new: &ServiceSpec) -> bool {
+    let template = new.template();
+    state.nodes().any(|node| {
+        [&*old.template, &template]
+            .iter()
+            .all(|one| crate::constraints::check(one, node).is_ok())
+    })
 }
 
 /// Sorts the services in waves, each in order of name. Fails with the services in or behind a cycle.

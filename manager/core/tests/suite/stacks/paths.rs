@@ -393,3 +393,18 @@ fn a_scale_to_one_replica_names_the_data_of_the_others() {
         [DataEffect::KeepsOneNode("/data".to_owned())]
     );
 }
+
+#[test]
+fn services_that_share_a_path_or_have_their_own_files_are_no_renames() {
+    let mut world = with_copies([Some(Empty); 3]);
+    let worker = "worker bind=/data avoid=n2 avoid=n3";
+    deploy(
+        &mut world,
+        &[worker, "web image=v2 bind=/data after=worker"],
+    );
+    deploy(
+        &mut world,
+        &[worker, "web image=v2 bind=/data after=worker replicas=2"],
+    );
+    deploy(&mut world, &["second bind=/data avoid=n1"]);
+}
