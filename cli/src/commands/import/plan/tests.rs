@@ -604,6 +604,8 @@ fn the_undo_stops_nothing_unless_swarm_can_use_the_host_with_the_data() {
         let mut survey = switched(swarm(replicated(2, volume()), &[(1, 2, "running")]));
         let (node, _) = survey.nodes.get_mut("n2").expect("a node");
         (node.status.state, node.spec.availability) = (state.to_owned(), availability.to_owned());
+        assert!(undo(&survey).expect("a failed switch").hosts["db"].contains("n2"));
+        survey.journals[0].is_finished = Some(true);
         assert!(
             undo(&survey)
                 .expect_err(availability)

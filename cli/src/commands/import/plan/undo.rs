@@ -75,6 +75,19 @@ impl UndoPlan {
                 hosts
                     .iter()
                     .try_for_each(|host| check_constraints(survey, service, host))?;
+                // After a failed switch the group is down, and its other services must return in any case.
+                let is_unusable = |host: &&&str| {
+                    survey.nodes.get(**host).is_some_and(|(node, _)| {
+                        !survey.is_ready(host) || node.spec.availability != "active"
+                    })
+                };
+                if let Some(host) = hosts.iter().find(is_unusable).filter(|_| has_finished) {
+                    return Err(format!(
+                        "service {name} has data on host {}, which is not ready and active in Swarm; \
+                         check `docker node ls`",
+                        survey.hostname(host)
+                    ));
+                }
                 // Swarm would start it on any node, without its data.
                 let ties = ties(&hosts, survey.nodes.keys().map(String::as_str));
                 let spec = saved
@@ -172,14 +185,6 @@ fn check_constraints(
     let Some((node, own)) = survey.nodes.get(host) else {
         return Ok(());
     };
-    if !survey.is_ready(host) || node.spec.availability != "active" {
-        return Err(format!(
-            "service {} has data on host {}, which is not ready and active in Swarm; check \
-             `docker node ls`",
-            service.spec.name,
-            survey.hostname(host)
-        ));
-    }
     for constraint in &service.spec.task.placement.constraints {
         let value = match &constraint.field {
             NodeField::Id => own.as_ref().map(|own| &own.id),
