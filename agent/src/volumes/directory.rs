@@ -312,6 +312,8 @@ impl VolumeDirectory {
         if fs::symlink_metadata(&next).is_ok_and(|planted| !planted.is_dir()) {
             fs::remove_file(&next)?;
         }
+        let last = self.as_last_claimed();
+        let has_predecessor = last.as_ref().is_some_and(Self::has_predecessor);
         if found != Some(claim.marker) {
             let is_of_host = !matches!(self.kind, Kind::Engine);
             if is_of_host && claim.content == ExpectedContent::Reset {
@@ -342,14 +344,18 @@ impl VolumeDirectory {
                 }
                 ExpectedContent::Imported(_) => return Err(VolumeRejection::Missing),
             }
-            let has_predecessor = self
-                .as_last_claimed()
-                .is_some_and(|last| last.has_predecessor());
             self.record_claim()?;
             self.write_marker(&MarkerFile {
                 has_predecessor,
                 ..MarkerFile::new(claim.marker)
             })?;
+        } else if last.is_some_and(|last| last.records != self.records)
+            && let Some(mut file) = self.marker_file()?
+        {
+            // The files have got an earlier name back, as by a rollback.
+            file.has_predecessor |= has_predecessor;
+            self.write_marker(&file)?;
+            self.record_claim()?;
         }
         self.swap(&next, found.filter(|found| *found != claim.marker))?;
         if !self.is_intact() {

@@ -215,13 +215,21 @@ fn a_volume_on_a_path_follows_its_move_through_any_renames() {
         );
         lab.shell("shop_db", "cat /data/rows")
     };
-    assert_eq!(["a", "b"].map(rename), ["one"; 2]);
+    assert_eq!(["b", "a", "b"].map(rename), ["one"; 3]);
     fails(&lab, "volume move shop_b", "`muster volume rm shop_a`");
     lab.muster("volume rm shop_a");
     lab.muster("volume move shop_b");
     lab.until_shell("shop_db", "echo two >/data/rows");
     lab.until_shown("volume inspect --pretty shop_b", "Superseded");
     assert_eq!(["a", "c", "d"].map(rename), ["two"; 3]);
+    lab.muster(&format!(
+        "service create --detach --name old --constraint node.id=={} \
+         --mount type=bind,source={}/project/data,target=/data {}",
+        lab.cluster[0].node_id(),
+        lab.hosts.dir().display(),
+        lab.image
+    ));
+    lab.until_shown("service ps --no-trunc old", "was superseded");
 }
 
 #[muster_lab::test(full(embedded))]
