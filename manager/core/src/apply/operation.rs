@@ -293,6 +293,7 @@ fn replace_volumes(
                 marker,
                 since: stamp.at,
                 is_latest,
+                is_written: false,
             });
         } else {
             // These copies may be newer than the backup, so only a user removes them.
@@ -337,6 +338,7 @@ fn return_to_source(
             marker,
             since: stamp.at,
             is_latest: false,
+            is_written: false,
         });
         let next = volume::successor(state, stamp, marker.id, name, row.source);
         volume::replace(

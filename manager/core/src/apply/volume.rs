@@ -462,7 +462,7 @@ pub(super) fn note_use(state: &mut State, task: &Task, touched: &mut TouchedObje
     if !crate::rows::has_started(task) {
         return;
     }
-    keep_written_copies(state, task);
+    note_written_copies(state, task);
     let pinned = volumes::pinned_at(state, task).map(|(volume, _)| volume);
     let first_used =
         pinned.filter(|volume| !volume.content.has_data() && task.fence.0 >= volume.since.0);
@@ -478,20 +478,24 @@ pub(super) fn note_use(state: &mut State, task: &Task, touched: &mut TouchedObje
     }
 }
 
-/// A copy that a move has left behind no longer expires once a task with another scope has written to it.
-fn keep_written_copies(state: &mut State, task: &Task) {
+/// Records that a task with another scope writes to a copy that a move has left behind. The row of that task goes with
+/// its service.
+fn note_written_copies(state: &mut State, task: &Task) {
     if !state.uses_provenance() || state.operations().left_behind.is_empty() {
         return;
     }
     let written = volumes::of_task(state, task).filter(|one| {
         let volume = state.volumes().get(&one.name);
         one.mount.is_exclusive()
-            && volume
-                .is_some_and(|volume| volume.node != task.node_id && task.fence.0 > volume.since.0)
+            && volume.is_some_and(|volume| {
+                volume.node != task.node_id
+                    && (task.fence.0 > volume.since.0 || task.holds_resources())
+            })
     });
     for name in Vec::from_iter(written.map(|one| one.name.into_owned())) {
-        let left = &mut state.operations_mut().left_behind;
-        left.retain(|copy| copy.name != name || Some(copy.node) != task.node_id);
+        for copy in &mut state.operations_mut().left_behind {
+            copy.is_written |= copy.name == name && Some(copy.node) == task.node_id;
+        }
     }
 }
 

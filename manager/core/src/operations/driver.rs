@@ -255,6 +255,7 @@ pub fn expired(view: ClusterView<'_>) -> impl Iterator<Item = &LeftCopy> {
     let (known, operations) = (view.state.volumes(), view.state.operations());
     operations.left_behind.iter().filter(move |copy| {
         copy.since + LEFT_COPY_MAX <= view.now
+            && !copy.is_written
             && !known.is_unconfirmed()
             && !known.lacks_reports(&copy.name)
             && operations.of_volume(&copy.name).is_none()
@@ -263,6 +264,8 @@ pub fn expired(view: ClusterView<'_>) -> impl Iterator<Item = &LeftCopy> {
                     && volume.generation > copy.marker.generation
                     && !known.is_missing(volume)
                     && !known.is_contested(volume)
+                    && (volume.node == Some(copy.node)
+                        || !crate::volumes::removal::is_used_on(view.state, volume, copy.node))
                     && volume
                         .node
                         .is_some_and(|node| view.liveness.of(node) == NodeState::Ready)

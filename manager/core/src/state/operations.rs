@@ -61,6 +61,9 @@ pub struct LeftCopy {
     /// No task has run with the next generation, so this copy lacks no writes.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_latest: bool,
+    /// A task with another scope has written to this copy, so it is neither expired nor pruned.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_written: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

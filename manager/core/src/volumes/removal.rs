@@ -36,8 +36,15 @@ pub fn is_outdated(state: &State, down: &BTreeSet<NodeId>, volume: &Volume, node
             .node
             .is_some_and(|own| own != node && !down.contains(&own))
             && known.is_present(volume);
+    let is_written = state.operations().left_behind.iter().any(|left| {
+        left.is_written
+            && left.name == volume.name
+            && left.node == node
+            && copy.generation_of(volume) == Some(left.marker.generation)
+    });
     is_earlier
         && is_replaced
+        && !is_written
         && !known.is_contested(volume)
         && !known.is_unconfirmed()
         && !known.lacks_reports(&volume.name)
@@ -47,7 +54,7 @@ pub fn is_outdated(state: &State, down: &BTreeSet<NodeId>, volume: &Volume, node
 }
 
 /// Returns whether a task has the node's own copy, or has had it since the volume's present generation began.
-fn is_used_on(state: &State, volume: &Volume, node: NodeId) -> bool {
+pub(crate) fn is_used_on(state: &State, volume: &Volume, node: NodeId) -> bool {
     state.tasks_of_node(node).any(|task| {
         let has_run = task.fence.0 > volume.since.0 && crate::rows::has_started(task);
         (task.holds_resources() || has_run)

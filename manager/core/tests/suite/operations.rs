@@ -17,6 +17,7 @@ use muster_core::{
         BackupStore, BackupSubject, CommandOutcome, OperationFailure, OperationKind, OperationSpec,
         OperationStep,
     },
+    volumes::removal,
 };
 use muster_types::{
     backup::{self, Retention},
@@ -316,6 +317,51 @@ fn the_source_keeps_its_copy_for_a_day_and_while_the_volume_is_in_doubt() {
     assert_eq!([23, 25].map(|hours| expired(&lab.world, hours)), [0, 1]);
     lab.world.set_liveness(node_id(2), NodeState::Down);
     assert_eq!(expired(&lab.world, 25), 0);
+}
+
+#[test]
+fn the_copy_at_the_source_outlasts_its_readers_and_keeps_what_was_written() {
+    for is_reader in [true, false] {
+        let mut lab = Lab::new(&[], &[]);
+        let marked = |world: &mut World, node| {
+            let copy = world
+                .state
+                .volumes()
+                .get("data")
+                .map(|volume| VolumeCopy::Marked(volume.marker()));
+            let (node, changes) = (node_id(node), vec![("data".to_owned(), copy)]);
+            world.commit(Command::Volumes(VolumeCommand::Report { node, changes }));
+        };
+        marked(&mut lab.world, 1);
+        lab.begin_move();
+        lab.run(10);
+        let mut world = lab.world;
+        marked(&mut world, 2);
+        let is_removed = |world: &World| {
+            let later = ClusterView {
+                now: world.now + Duration::from_hours(25),
+                ..view(world)
+            };
+            let volume = world.state.volumes().get("data").expect("a volume");
+            [
+                driver::expired(later).count() == 1,
+                removal::is_outdated(&world.state, &[].into(), volume, node_id(1)),
+            ]
+        };
+        assert_eq!(is_removed(&world), [true; 2]);
+
+        let (id, mut spec) = (world.next_service_id(), Box::new(spec::base("other")));
+        for word in ["volume=data", "avoid=n2", "avoid=n3"] {
+            spec::set(&mut spec, word);
+        }
+        spec.task.container.mounts[0].read_only = is_reader;
+        world.commit(Command::CreateService { id, spec });
+        world.run_until(world.now + Duration::from_secs(5));
+        assert_eq!(is_removed(&world), [false; 2], "reader: {is_reader}");
+        world.commit(Command::RemoveService { id });
+        world.run_until(world.now + Duration::from_secs(60));
+        assert_eq!(is_removed(&world), [is_reader; 2]);
+    }
 }
 
 #[test]
