@@ -13,7 +13,7 @@ use muster_types::{
     host_storage::HostStorage,
     mount::{MountSource, plain_path},
     pin::full_tag,
-    service::{Service, ServiceSpec},
+    service::{Mode, Service, ServiceSpec},
     stack::{Release, owner},
     volume::Pinning,
 };
@@ -115,6 +115,15 @@ fn claims(state: &State, spec: &ServiceSpec, ports: &[PortConfig]) -> BTreeMap<C
         }
     }
     claims
+}
+
+/// A service with several replicas claims no path, but does not give it up either.
+fn writes_path(spec: &ServiceSpec, claim: &Claim) -> bool {
+    let mounts = spec.task.container.mounts.iter();
+    mounts
+        .filter(|mount| mount.is_exclusive())
+        .filter_map(|mount| HostStorage::of(&mount.source))
+        .any(|storage| *claim == Claim::Volume(plain_path(storage.path())))
 }
 
 /// For each service, those that come before it.
@@ -253,12 +262,21 @@ fn handovers<'a>(
                             && may_meet(state, holder, &new.spec)
                     });
                 let is_shared_already = matches!(claim, Claim::Volume(_))
-                    && held[&claim].iter().any(|(other, _)| other.spec.name == *to);
+                    && held[&claim].iter().any(|(other, _)| {
+                        other.spec.name == *to
+                            && other.spec.mode != Mode::Replicated { replicas: 0 }
+                    });
                 let (service, holder) = ((*to).to_owned(), from.to_owned());
-                let kept = wanted
-                    .get(from)
-                    .filter(|_| is_own)
-                    .map(|claims| claims.get(&claim).copied());
+                let kept = wanted.get(from).filter(|_| is_own).map(|claims| {
+                    let is_mounted = release
+                        .services
+                        .get(from)
+                        .is_some_and(|one| writes_path(&one.spec, &claim));
+                    claims
+                        .get(&claim)
+                        .copied()
+                        .or(is_mounted.then_some(Sharing::Shared))
+                });
                 match (kept, sharing) {
                     _ if from == *to => {}
                     (Some(_), _) if is_shared_already => {}
@@ -307,7 +325,11 @@ fn is_same_program(old: &ServiceSpec, new: &ServiceSpec) -> bool {
     let [old_program, new_program] = [old, new].map(|spec| {
         let container = &spec.task.container;
         let tagged = full_tag(&container.image);
-        let repository = tagged.rsplit_once(':').map(|(name, _)| name.to_owned());
+        // A built image is named after its service.
+        let own = format!("/{}", spec.name.to_ascii_lowercase());
+        let repository = tagged
+            .rsplit_once(':')
+            .map(|(name, _)| name.strip_suffix(&own).unwrap_or(name).to_owned());
         (repository, &container.entrypoint, &container.args)
     });
     old_program == new_program && !old.mode.is_job() && !new.mode.is_job()

@@ -150,3 +150,24 @@ fn a_renamed_service_does_not_become_a_second_writer() {
     assert_eq!(world.deploy(&renamed.pruning()), RevisionStatus::Deployed);
     assert_eq!(world.writers_max, 1);
 }
+
+#[test]
+fn a_renamed_service_is_known_although_its_image_was_named_after_it() {
+    let mut world = with_backups("app pinned=data image=app");
+    let renamed = StackFile::new(&["web pinned=data image=web"]);
+    let conflicts = world.plan(&renamed).expect_err("two servers");
+    assert!(
+        conflicts[0].to_string().contains("add --prune"),
+        "{conflicts:?}"
+    );
+}
+
+#[test]
+fn a_standby_starts_after_the_service_that_gives_the_volume_up() {
+    let mut world = StackWorld::new();
+    let before = StackFile::new(&["main pinned=data", "backup pinned=data replicas=0"]);
+    assert_eq!(world.deploy(&before), RevisionStatus::Deployed);
+    let after = StackFile::new(&["main image=v2", "backup pinned=data"]);
+    assert_eq!(world.deploy(&after), RevisionStatus::Deployed);
+    assert_eq!(world.writers_max, 1);
+}

@@ -408,3 +408,16 @@ fn services_that_share_a_path_or_have_their_own_files_are_no_renames() {
     );
     deploy(&mut world, &["second bind=/data avoid=n1"]);
 }
+
+#[test]
+fn a_service_that_scales_up_does_not_hand_its_path_over() {
+    let mut world = with_copies([Some(Empty); 3]);
+    deploy(&mut world, &["web bind=/data"]);
+    deploy(
+        &mut world,
+        &[
+            "worker image=v2 bind=/data",
+            "web bind=/data after=worker replicas=2",
+        ],
+    );
+}
