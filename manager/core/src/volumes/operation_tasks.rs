@@ -11,7 +11,7 @@ use muster_types::{
 
 use crate::{
     rows,
-    state::{OperationStep, State, VolumeOperation},
+    state::{OperationKind, OperationStep, State, VolumeOperation},
     volumes,
 };
 
@@ -31,6 +31,7 @@ impl VolumeOperation {
             .windows(2)
             .any(|pair| pair == [self.step, OperationStep::Stop]);
         let tasks = stops_next.then(|| self.tasks(state)).into_iter().flatten();
+        let is_move = matches!(self.spec.kind, OperationKind::Move { .. });
         tasks.filter(move |task| {
             let service = state.service(task.service_id);
             let job = service.filter(|service| service.spec.mode.is_job());
@@ -39,7 +40,7 @@ impl VolumeOperation {
                     // A drain waits for each run, also for one that only reads.
                     volumes::of_task(state, task).any(|one| {
                         self.spec.has_volume(&one.name)
-                            && (one.mount.is_exclusive() || rows::is_run(job))
+                            && (one.mount.is_exclusive() || is_move && rows::is_run(job))
                     })
                 })
         })
