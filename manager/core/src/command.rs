@@ -34,7 +34,7 @@ pub use self::{
     operations::OperationCommand,
     routing::RoutingCommand,
     runs::{ImageCommand, RunCommand},
-    stacks::{BeginDeployment, ReleaseSource, Schedule, StackCommand, StepEvent},
+    stacks::{BeginDeployment, KnownServices, ReleaseSource, Schedule, StackCommand, StepEvent},
     volumes::VolumeCommand,
 };
 use crate::action::Action;
@@ -340,7 +340,7 @@ impl Command {
             }
             Command::Stack(StackCommand::Begin(begin))
                 if !begin.author.is_empty()
-                    || begin.services_updated_at.is_some()
+                    || begin.known_services.is_some()
                     || matches!(begin.source, ReleaseSource::RevisionWithSecrets(..)) =>
             {
                 PROVENANCE

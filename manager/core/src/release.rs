@@ -5,7 +5,7 @@ pub(crate) mod rotation;
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use muster_types::{file::SealedContent, network::NetworkSpec, stack::OnFailure, time::Timestamp};
+use muster_types::{file::SealedContent, network::NetworkSpec, stack::OnFailure};
 use muster_types::{
     file::{FileKind, FilePin, FileSpec},
     id::FileId,
@@ -15,6 +15,7 @@ use muster_types::{
 };
 
 use crate::{
+    command::KnownServices,
     effect,
     progress::{self, Down},
     state::State,
@@ -318,14 +319,13 @@ pub fn next_pin(state: &State, stack: &str, spec: &FileSpec, fresh: FileId) -> F
     })
 }
 
-/// Returns the time at which one of the stack's services last got another spec.
 #[must_use]
-pub fn updated_at(state: &State, stack: &str) -> Timestamp {
+pub fn known_services(state: &State, stack: &str) -> KnownServices {
     let services = state.services().filter(|service| {
         owner(&service.spec.labels) == Some(stack) && service.spec.role.run_kind().is_none()
     });
-    services
-        .map(|service| service.updated_at)
-        .max()
-        .unwrap_or_default()
+    services.fold(KnownServices::default(), |known, service| KnownServices {
+        count: known.count + 1,
+        updated_at: known.updated_at.max(service.updated_at),
+    })
 }

@@ -179,7 +179,7 @@ fn begin(
         stack,
         author,
         basis,
-        services_updated_at,
+        known_services,
         source,
         takes_over,
         schedule,
@@ -205,7 +205,7 @@ fn begin(
         |file: &StoredFile| file.version > *basis && owner(&file.spec.labels) == Some(stack);
     if row.deployment.id.max(row.deployment.last_start) > *basis
         || state.files.rows().any(is_newer)
-        || services_updated_at.is_some_and(|at| at != release::updated_at(state, stack))
+        || known_services.is_some_and(|known| known != release::known_services(state, stack))
     {
         return Err(changed());
     }

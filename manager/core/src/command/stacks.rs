@@ -49,9 +49,9 @@ pub struct BeginDeployment {
     /// Last command of the state that the plan was made from. Rejected if the stack or one of its secrets and
     /// configs has changed since.
     pub basis: Version,
-    /// The last update of the stack's services that the plan knows. Their versions also count the progress of rollouts.
+    /// Rejected if the stack's services differ from these.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub services_updated_at: Option<Timestamp>,
+    pub known_services: Option<KnownServices>,
     pub source: ReleaseSource,
     /// The stack's objects become a revision of their own first.
     pub takes_over: bool,
@@ -88,4 +88,11 @@ pub enum StepEvent {
     Start(ServiceId),
     Done,
     Failed(Box<StepFailure>),
+}
+
+/// Differs once a stack's service has been created, updated or removed. Versions also count the progress of rollouts.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KnownServices {
+    pub count: u32,
+    pub updated_at: Timestamp,
 }

@@ -294,9 +294,9 @@ fn complete(
         author: String::new(),
         stack: stack.to_owned(),
         basis: Version(state.applied().index),
-        services_updated_at: state
+        known_services: state
             .uses_provenance()
-            .then(|| release::updated_at(state, stack)),
+            .then(|| release::known_services(state, stack)),
         source,
         takes_over: is_unrecorded && !changes.iter().all(PlannedChange::is_kept),
         schedule,

@@ -184,10 +184,10 @@ impl Control {
             self.check_managers().await?;
         }
         let mut warnings = Vec::new();
-        let (basis, updated_at) = self.handle.replica.read(|state| {
+        let (basis, known_services) = self.handle.replica.read(|state| {
             (
                 state.applied().index,
-                muster_core::release::updated_at(state, &stack),
+                muster_core::release::known_services(state, &stack),
             )
         });
         let goal = match target {
@@ -232,7 +232,7 @@ impl Control {
         changes::admit(&state, &plan.change)?;
         if let Some(begin) = &mut plan.begin {
             // The admission has chosen the pins of images and of new content from this earlier state.
-            begin.services_updated_at = Some(updated_at);
+            begin.known_services = Some(known_services);
             begin.basis = Version(basis);
             if !begin.schedule.networks.is_empty() {
                 warnings.extend(self.handle.replica.read(super::networks::warnings));
@@ -275,7 +275,7 @@ impl Control {
         if self.try_provenance().await? {
             begin.author = current_call::author();
         } else {
-            begin.services_updated_at = None;
+            begin.known_services = None;
         }
         let fits = raft_types::encoded_len(&begin) <= UPLOAD_BYTES_MAX;
         if let (ReleaseSource::New { upload, parts, .. }, false) = (&mut begin.source, fits) {

@@ -111,7 +111,7 @@ pub(super) fn command() -> impl Strategy<Value = StackCommand> {
             let (stack, basis) = (STACK.to_owned(), Version(basis));
             let author = String::new();
             StackCommand::Begin(Box::new(BeginDeployment {
-                stack, author, basis, source, takes_over, schedule, services_updated_at: None,
+                stack, author, basis, source, takes_over, schedule, known_services: None,
             }))
         }),
         8 => (index(), 0..4u32, event).prop_map(|(deployment, step, event)| {

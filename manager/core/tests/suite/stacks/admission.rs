@@ -179,7 +179,7 @@ fn no_path_starts_a_service_that_swarm_runs() {
     let other = world.plan(&StackFile::new(&["shop_web"])).expect("a plan");
     assert_eq!(admit(&world, &other.change, AccessRole::Admin), held);
     // This one was admitted before the undo of the import, and by an earlier version.
-    stale.begin.as_mut().expect("a change").services_updated_at = None;
+    stale.begin.as_mut().expect("a change").known_services = None;
     assert_eq!(world.carry_out(stale), RevisionStatus::Failed);
     assert!(world.running().is_empty());
 }
@@ -195,6 +195,20 @@ fn a_deployment_does_not_undo_an_update_that_its_admission_has_missed() {
     world.begin(scale);
     world.run_for(Duration::from_secs(30));
     assert_eq!(world.running(), ["shop_web.1 reviewed"]);
+}
+
+#[test]
+fn a_deployment_does_not_undo_a_removal_that_its_admission_has_missed() {
+    let mut world = deployed(&[StackFile::new(&["shop_db", "shop_web reads=/srv"])]);
+    world.update_by_hand("shop_db", "image=v2");
+    let scale = StackFile::new(&["shop_db image=v2", "shop_web reads=/srv replicas=2"]);
+    let scale = world.plan(&scale).expect("a plan");
+    assert_eq!(admit(&world, &scale.change, AccessRole::Deployer), Ok(()));
+    let id = world.service("shop_web").id;
+    world.world.commit(Command::RemoveService { id });
+    world.begin(scale);
+    world.run_for(Duration::from_secs(30));
+    assert_eq!(world.running(), ["shop_db.1 v2"]);
 }
 
 #[test]
