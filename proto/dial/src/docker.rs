@@ -86,7 +86,8 @@ pub async fn upgrade(socket: &Path, path: &str, body: Vec<u8>) -> io::Result<Upg
     let (response, _connection) = send(socket, request).await?;
     if response.status().is_success() {
         // The body would last as long as the command, which gets no input.
-        return Err(io::Error::other(
+        return Err(io::Error::new(
+            io::ErrorKind::Unsupported,
             "the command may have started, but the socket does not upgrade connections; use that \
              of Docker Engine itself",
         ));

@@ -133,6 +133,9 @@ async fn begin(
                 message,
             }))
         }
+        Err(err) if err.kind() == io::ErrorKind::Unsupported => {
+            Err(ExecutorError::Failed(err.to_string()))
+        }
         Err(err) => Err(failure::of_engine(Error::IOError { err })),
     }
 }
