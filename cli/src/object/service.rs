@@ -206,15 +206,8 @@ impl TryFrom<v1::Rollout> for Rollout {
 }
 
 pub(crate) fn rollout_state(text: &str) -> Result<RolloutState, Error> {
-    let all = [
-        RolloutState::Updating,
-        RolloutState::Paused,
-        RolloutState::Completed,
-        RolloutState::RollbackStarted,
-        RolloutState::RollbackPaused,
-        RolloutState::RollbackCompleted,
-    ];
-    all.into_iter()
+    RolloutState::ALL
+        .into_iter()
         .find(|state| state.as_str() == text)
         .ok_or_else(|| unreadable("a rollout's state", text))
 }

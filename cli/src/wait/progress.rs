@@ -341,14 +341,7 @@ fn rollout_of(service: &Service, counts_all_versions: bool) -> Option<&Rollout> 
         .rollout
         .as_ref()
         .filter(|rollout| rollout.target == service.template_version)?;
-    let is_over = match rollout.state {
-        RolloutState::Completed | RolloutState::RollbackCompleted => true,
-        RolloutState::Updating
-        | RolloutState::Paused
-        | RolloutState::RollbackStarted
-        | RolloutState::RollbackPaused => false,
-    };
-    (!counts_all_versions && !is_over).then_some(rollout)
+    (!counts_all_versions && !rollout.state.is_over()).then_some(rollout)
 }
 
 fn words_of(rollout: &Rollout) -> (&'static str, &'static str) {

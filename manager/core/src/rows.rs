@@ -6,7 +6,7 @@ use muster_types::{
     id::NodeId,
     node::{Availability, Node, NodeDescription},
     placeholder::PlaceholderValues,
-    rollout::{Rollout, RolloutConfidence, RolloutState},
+    rollout::{Rollout, RolloutConfidence},
     service::Service,
     task::Task,
     task_state::{DesiredState, TaskState},
@@ -72,13 +72,7 @@ pub(crate) fn awaited_until(service: &Service, task: &Task, node: &Node) -> Opti
 }
 
 pub(crate) fn is_over(rollout: &Rollout) -> bool {
-    match rollout.state {
-        RolloutState::Completed | RolloutState::RollbackCompleted => true,
-        RolloutState::Updating
-        | RolloutState::Paused
-        | RolloutState::RollbackStarted
-        | RolloutState::RollbackPaused => false,
-    }
+    rollout.state.is_over()
 }
 
 /// Returns whether an update waits for the promotion of its canaries. Until then, new slots get the

@@ -89,6 +89,15 @@ pub enum RolloutState {
 }
 
 impl RolloutState {
+    pub const ALL: [RolloutState; 6] = [
+        RolloutState::Updating,
+        RolloutState::Paused,
+        RolloutState::Completed,
+        RolloutState::RollbackStarted,
+        RolloutState::RollbackPaused,
+        RolloutState::RollbackCompleted,
+    ];
+
     /// Returns whether slots are being replaced.
     #[must_use]
     pub fn is_moving(self) -> bool {
@@ -99,6 +108,18 @@ impl RolloutState {
             | RolloutState::RollbackPaused
             | RolloutState::RollbackCompleted => false,
         }
+    }
+
+    /// Returns whether the update or rollback has completed.
+    #[must_use]
+    pub fn is_over(self) -> bool {
+        !self.is_moving() && !self.is_held()
+    }
+
+    /// Returns whether this is an unfinished update, which can still fail and restore the previous spec.
+    #[must_use]
+    pub fn may_roll_back(self) -> bool {
+        !self.is_over() && !self.is_rollback()
     }
 
     #[must_use]

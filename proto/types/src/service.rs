@@ -15,7 +15,7 @@ use crate::{
     id::ServiceId,
     network::NetworkAddress,
     registry::ServiceCredentials,
-    rollout::{Rollout, RolloutState, UpdateConfig},
+    rollout::{Rollout, UpdateConfig},
     runs::{HookState, RunSettings, ScheduleState, ServiceRole},
     task::{SettingsLevel, Slot, Task, TaskSpec, Template},
     time::Timestamp,
@@ -268,13 +268,7 @@ impl Service {
         let may_go_back = self
             .rollout
             .as_deref()
-            .is_some_and(|rollout| match rollout.state {
-                RolloutState::Updating | RolloutState::Paused => true,
-                RolloutState::Completed
-                | RolloutState::RollbackStarted
-                | RolloutState::RollbackPaused
-                | RolloutState::RollbackCompleted => false,
-            });
+            .is_some_and(|rollout| rollout.state.may_roll_back());
         let previous = self.previous.as_deref().filter(|_| may_go_back);
         std::iter::once(&self.spec).chain(previous.map(|previous| &previous.spec))
     }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use muster_proto::v1;
-use muster_types::{rollout::RolloutState, show::counted};
+use muster_types::show::counted;
 
 use super::rm::remove;
 use crate::{
@@ -79,13 +79,7 @@ fn needed(service: &Service) -> BTreeSet<String> {
     let may_go_back = service
         .rollout
         .as_ref()
-        .is_some_and(|rollout| match rollout.state {
-            RolloutState::Updating | RolloutState::Paused => true,
-            RolloutState::Completed
-            | RolloutState::RollbackStarted
-            | RolloutState::RollbackPaused
-            | RolloutState::RollbackCompleted => false,
-        });
+        .is_some_and(|rollout| rollout.state.may_roll_back());
     let previous = service.previous.as_ref().filter(|_| may_go_back);
     [&service.spec]
         .into_iter()

@@ -393,17 +393,8 @@ fn previous_after(
     if does_the_same(&before.spec, spec) {
         return before.previous.clone();
     }
-    let unfinished = match before.rollout.as_deref().map(|rollout| rollout.state) {
-        Some(RolloutState::Updating | RolloutState::Paused) => true,
-        None
-        | Some(
-            RolloutState::Completed
-            | RolloutState::RollbackStarted
-            | RolloutState::RollbackPaused
-            | RolloutState::RollbackCompleted,
-        ) => false,
-    };
-    if !unfinished {
+    let rollout = before.rollout.as_deref();
+    if !rollout.is_some_and(|rollout| rollout.state.may_roll_back()) {
         return Some(Arc::new(previous_of(before)));
     }
     let mut kept = before

@@ -77,7 +77,7 @@ fn resume(service: &Service, at: Timestamp) -> Result<Rollout, Rejection> {
         .rollout
         .as_deref()
         .ok_or_else(|| Rejection::NothingToResume(name()))?;
-    if !is_paused(rollout.state) {
+    if !rollout.state.is_held() {
         return Err(Rejection::NothingToResume(name()));
     }
     match rollout.hold {
@@ -121,16 +121,6 @@ fn promote(service: &Service, at: Timestamp) -> Result<Rollout, Rejection> {
             | RolloutState::RollbackCompleted,
             _,
         ) => Err(Rejection::NoCanary(name())),
-    }
-}
-
-fn is_paused(state: RolloutState) -> bool {
-    match state {
-        RolloutState::Paused | RolloutState::RollbackPaused => true,
-        RolloutState::Updating
-        | RolloutState::Completed
-        | RolloutState::RollbackStarted
-        | RolloutState::RollbackCompleted => false,
     }
 }
 

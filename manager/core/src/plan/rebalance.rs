@@ -21,7 +21,7 @@ use std::{
 use muster_types::{
     id::{NodeId, ServiceId, TaskId},
     node::{Availability, NodeState},
-    rollout::{RolloutState, UpdateOrder},
+    rollout::UpdateOrder,
     service::Service,
     task::{Slot, Task, Template},
     task_state::{DesiredState, TaskState},
@@ -289,14 +289,8 @@ impl<'a> RebalanceCandidate<'a> {
 /// Returns why the service's tasks, which are made from `template`, must not move. Moves do not run
 /// beside a rollout, and they start the new task before the old one stops.
 pub(super) fn stays(service: &Service, template: &Template) -> Option<StayReason> {
-    match service.rollout.as_deref().map(|rollout| rollout.state) {
-        None | Some(RolloutState::Completed | RolloutState::RollbackCompleted) => {}
-        Some(
-            RolloutState::Updating
-            | RolloutState::Paused
-            | RolloutState::RollbackStarted
-            | RolloutState::RollbackPaused,
-        ) => return Some(StayReason::Rollout),
+    if !service.rollout.as_deref().is_none_or(crate::rows::is_over) {
+        return Some(StayReason::Rollout);
     }
     if cannot_run_twice(template) {
         return Some(StayReason::CannotRunTwice);

@@ -5,20 +5,12 @@ use muster_types::{
     service::Service,
 };
 
-use crate::rows::is_over;
-
 pub(super) fn config(service: &Service) -> &UpdateConfig {
     // A finished rollback does not affect how the next drain proceeds.
     let back = service
         .rollout
         .as_ref()
-        .is_some_and(|rollout| match rollout.state {
-            RolloutState::RollbackStarted | RolloutState::RollbackPaused => true,
-            RolloutState::Updating
-            | RolloutState::Paused
-            | RolloutState::Completed
-            | RolloutState::RollbackCompleted => false,
-        });
+        .is_some_and(|rollout| rollout.state.is_rollback() && !rollout.state.is_over());
     if back {
         &service.spec.rollback
     } else {
@@ -38,7 +30,7 @@ pub(super) fn order(service: &Service) -> UpdateOrder {
 
 /// Returns whether the rollout waits for a user.
 pub(super) fn is_paused(rollout: &Rollout) -> bool {
-    rollout.hook.is_some() || !rollout.state.is_moving() && !is_over(rollout)
+    rollout.hook.is_some() || rollout.state.is_held()
 }
 
 pub(super) fn completed(rollout: &Rollout) -> RolloutState {

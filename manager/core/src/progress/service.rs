@@ -108,11 +108,7 @@ fn stage(change: &ServiceChange, service: &Service) -> RolloutStage {
 /// a node accepts.
 fn is_rolled_out(service: &Service) -> bool {
     service.rollout.as_ref().is_some_and(|rollout| {
-        let is_over = matches!(
-            rollout.state,
-            RolloutState::Completed | RolloutState::RollbackCompleted
-        );
-        is_over && rollout.target == service.template_version
+        rollout.state.is_over() && rollout.target == service.template_version
     })
 }
 

@@ -29,14 +29,6 @@ const AVAILABILITIES: [(Availability, &str); 3] = [
     (Availability::Pause, "pause"),
     (Availability::Drain, "drain"),
 ];
-const ROLLOUTS: [RolloutState; 6] = [
-    RolloutState::Updating,
-    RolloutState::Paused,
-    RolloutState::Completed,
-    RolloutState::RollbackStarted,
-    RolloutState::RollbackPaused,
-    RolloutState::RollbackCompleted,
-];
 
 /// Name and help of a metric, and its value for a service.
 type Column = (&'static str, &'static str, fn(&TaskCounts) -> usize);
@@ -165,7 +157,7 @@ fn rollouts(out: &mut Exposition, state: &State) {
     let state_of = |service: &Service| Some(service.rollout.as_ref()?.state);
     let help = "Services by the state of their last rollout. Services that were never updated are left out.";
     let mut rollouts = out.gauge("muster_rollouts", help);
-    for rollout in ROLLOUTS {
+    for rollout in RolloutState::ALL {
         let count = state
             .services()
             .filter(|service| state_of(service) == Some(rollout));
