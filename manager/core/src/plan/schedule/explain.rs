@@ -136,44 +136,31 @@ pub(super) fn passes_without<'f>(
 /// Counts the rejections, the most frequent first. Equal counts are in the order of [`FilterFailure`].
 pub(super) fn tally(rejections: impl Iterator<Item = FilterFailure>) -> Vec<(u32, FilterFailure)> {
     let mut counts: BTreeMap<FilterFailure, (u32, u64)> = BTreeMap::new();
-    for rejection in rejections {
-        let (cause, free) = without_free(rejection);
+    for mut cause in rejections {
+        let free = replace_free(&mut cause, 0);
         let (count, free_max) = counts.entry(cause).or_default();
         *count += 1;
         *free_max = free.max(*free_max);
     }
     let mut tallied: Vec<(u32, FilterFailure)> = counts
         .into_iter()
-        .map(|(cause, (count, free_max))| (count, with_free(cause, free_max)))
+        .map(|(mut cause, (count, free_max))| {
+            replace_free(&mut cause, free_max);
+            (count, cause)
+        })
         .collect();
     tallied.sort_by_key(|(count, _)| std::cmp::Reverse(*count));
     tallied.truncate(REJECTIONS_MAX);
     tallied
 }
 
-/// Separates the free amount, which differs from node to node, from the cause of the rejection.
-fn without_free(rejection: FilterFailure) -> (FilterFailure, u64) {
+/// Replaces the free amount, which differs from node to node, and returns the previous one. Returns 0
+/// for a rejection without an amount.
+fn replace_free(rejection: &mut FilterFailure, free: u64) -> u64 {
     match rejection {
-        FilterFailure::Cpu {
-            requested,
-            free_max,
-        } => (
-            FilterFailure::Cpu {
-                requested,
-                free_max: 0,
-            },
-            free_max,
-        ),
-        FilterFailure::Memory {
-            requested,
-            free_max,
-        } => (
-            FilterFailure::Memory {
-                requested,
-                free_max: 0,
-            },
-            free_max,
-        ),
+        FilterFailure::Cpu { free_max, .. } | FilterFailure::Memory { free_max, .. } => {
+            std::mem::replace(free_max, free)
+        }
         FilterFailure::NodeDown
         | FilterFailure::NodeUnknown
         | FilterFailure::NodePaused
@@ -186,38 +173,6 @@ fn without_free(rejection: FilterFailure) -> (FilterFailure, u64) {
         | FilterFailure::NetworksUnavailable(_)
         | FilterFailure::Device(_)
         | FilterFailure::DevicesTaken(_)
-        | FilterFailure::TooOld => (rejection, 0),
-    }
-}
-
-fn with_free(cause: FilterFailure, free_max: u64) -> FilterFailure {
-    match cause {
-        FilterFailure::Cpu {
-            requested,
-            free_max: _,
-        } => FilterFailure::Cpu {
-            requested,
-            free_max,
-        },
-        FilterFailure::Memory {
-            requested,
-            free_max: _,
-        } => FilterFailure::Memory {
-            requested,
-            free_max,
-        },
-        FilterFailure::NodeDown
-        | FilterFailure::NodeUnknown
-        | FilterFailure::NodePaused
-        | FilterFailure::NodeDrained
-        | FilterFailure::EngineUnavailable(_)
-        | FilterFailure::Constraint(_)
-        | FilterFailure::Platform(_)
-        | FilterFailure::HostPort(_)
-        | FilterFailure::MaxReplicas(_)
-        | FilterFailure::NetworksUnavailable(_)
-        | FilterFailure::Device(_)
-        | FilterFailure::DevicesTaken(_)
-        | FilterFailure::TooOld => cause,
+        | FilterFailure::TooOld => 0,
     }
 }
