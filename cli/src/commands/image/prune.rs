@@ -8,7 +8,7 @@ use muster_types::show::{self, counted};
 use super::ls::short;
 use crate::{
     context::Context,
-    environment::{CommandEnvironment, terminal::Echo},
+    environment::{CommandEnvironment, terminal},
     error::Error,
     format::text::{listed, one_line},
 };
@@ -84,17 +84,5 @@ fn described(unused: &[v1::Image]) -> String {
 
 fn confirm(removed: &str, environment: &dyn CommandEnvironment) -> Result<(), Error> {
     let question = format!("This removes {removed}. Continue? [y/N] ");
-    match environment.prompt(&question, Echo::Shown) {
-        Ok(Some(reply)) if ["y", "yes"].contains(&reply.trim().to_lowercase().as_str()) => Ok(()),
-        Ok(Some(_)) => Err(Error::Failed(
-            "not confirmed, nothing was removed".to_owned(),
-        )),
-        Ok(None) => Err(Error::Usage(
-            "there is no terminal to confirm on; repeat with --force to remove the images"
-                .to_owned(),
-        )),
-        Err(error) => Err(Error::Failed(format!(
-            "cannot read the reply: {error}; use --force instead"
-        ))),
-    }
+    terminal::confirm(&question, "the images", environment)
 }
