@@ -51,12 +51,8 @@ impl Daemon {
             .service
             .ok_or_else(|| object::missing("the service"))?
             .try_into()?;
-        let limits = response.limits.map(|limits| {
-            limits
-                .try_into()
-                .map_err(|why| object::unreadable("limits", why))
-        });
-        let closed_ports = object::service::closed_ports(response.closed_ports)?;
+        let limits = response.limits.map(|limits| object::read("limits", limits));
+        let closed_ports = object::all(response.closed_ports)?;
         Ok(Service {
             limits: limits.transpose()?,
             closed_ports,
@@ -65,7 +61,7 @@ impl Daemon {
     }
 
     pub async fn tasks(&self, of: v1::ListTasksRequest) -> Result<Vec<Task>, Error> {
-        object::task::all(self.control().list_tasks(of).await?.into_inner().tasks)
+        object::all(self.control().list_tasks(of).await?.into_inner().tasks)
     }
 
     pub async fn nodes(&self) -> Result<Vec<Node>, Error> {
@@ -74,7 +70,7 @@ impl Daemon {
             .list_nodes(v1::ListNodesRequest {})
             .await?
             .into_inner();
-        object::node::all(response.nodes)
+        object::all(response.nodes)
     }
 }
 

@@ -18,6 +18,8 @@ pub use node::{ManagerStatus, Node};
 pub use service::Service;
 pub use task::Task;
 
+use muster_proto::convert::ConvertError;
+
 use crate::error::Error;
 
 /// Returns the error for a response that another version of the protocol may explain.
@@ -29,4 +31,25 @@ pub(crate) fn unreadable(what: &str, why: impl std::fmt::Display) -> Error {
 
 pub(crate) fn missing(what: &str) -> Error {
     unreadable(what, "it is missing")
+}
+
+/// Converts a part of a response to its domain type. `what` names the part in the error.
+pub(crate) fn read<W, D: TryFrom<W, Error = ConvertError>>(
+    what: &str,
+    wire: W,
+) -> Result<D, Error> {
+    D::try_from(wire).map_err(|why| unreadable(what, why))
+}
+
+/// Converts a part that must be present.
+pub(crate) fn required<W, D: TryFrom<W, Error = ConvertError>>(
+    what: &str,
+    wire: Option<W>,
+) -> Result<D, Error> {
+    read(what, wire.ok_or_else(|| missing(what))?)
+}
+
+/// Converts a list of objects.
+pub fn all<W, D: TryFrom<W, Error = Error>>(wire: Vec<W>) -> Result<Vec<D>, Error> {
+    wire.into_iter().map(D::try_from).collect()
 }

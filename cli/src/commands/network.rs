@@ -62,6 +62,6 @@ impl Daemon {
     pub async fn networks(&self) -> Result<Vec<Network>, Error> {
         let request = v1::ListNetworksRequest {};
         let response = self.control().list_networks(request).await?.into_inner();
-        object::network::all(response.networks)
+        object::all(response.networks)
     }
 }

@@ -138,13 +138,7 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
 }
 
 fn relocation(wire: v1::rebalance_response::Move, nodes: &[Node]) -> Result<Relocation, Error> {
-    let slot = wire
-        .slot
-        .clone()
-        .ok_or_else(|| object::missing("a task's slot"))?;
-    let slot: Slot = slot
-        .try_into()
-        .map_err(|why| object::unreadable("a task's slot", why))?;
+    let slot: Slot = object::required("a task's slot", wire.slot.clone())?;
     Ok(Relocation {
         from: one_line(&object::node::name(nodes, &wire.from)),
         to: one_line(&object::node::name(nodes, &wire.to)),

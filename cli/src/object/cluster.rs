@@ -3,7 +3,7 @@
 use muster_proto::v1;
 use muster_types::{cluster::ClusterSpec, task::SettingsLevel, time::Timestamp};
 
-use super::{missing, unreadable};
+use super::required;
 use crate::error::Error;
 
 #[derive(Clone, Debug)]
@@ -26,17 +26,12 @@ impl TryFrom<v1::GetClusterResponse> for Cluster {
     type Error = Error;
 
     fn try_from(response: v1::GetClusterResponse) -> Result<Self, Error> {
-        let spec = response
-            .spec
-            .ok_or_else(|| missing("the cluster's settings"))?;
         Ok(Self {
             id: response.id,
             version: response.version,
             created_at: Timestamp::from_millis(response.created_at),
             incarnation: response.incarnation,
-            spec: spec
-                .try_into()
-                .map_err(|why| unreadable("the cluster's settings", why))?,
+            spec: required("the cluster's settings", response.spec)?,
             managers: response.managers,
             nodes: response.nodes,
             services: response.services,

@@ -3,7 +3,7 @@
 use muster_proto::v1;
 use muster_types::{file::FileSpec, time::Timestamp};
 
-use super::{missing, unreadable};
+use super::required;
 use crate::error::Error;
 
 #[derive(Clone, Debug)]
@@ -29,15 +29,12 @@ impl TryFrom<v1::File> for File {
     type Error = Error;
 
     fn try_from(file: v1::File) -> Result<Self, Error> {
-        let spec = file.spec.ok_or_else(|| missing("a file's spec"))?;
         Ok(Self {
             id: file.id,
             version: file.version,
             created_at: Timestamp::from_millis(file.created_at),
             updated_at: Timestamp::from_millis(file.updated_at),
-            spec: spec
-                .try_into()
-                .map_err(|why| unreadable("a file's spec", why))?,
+            spec: required("a file's spec", file.spec)?,
             revision: file.revision,
         })
     }

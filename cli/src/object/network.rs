@@ -8,7 +8,7 @@ use muster_types::{
     time::Timestamp,
 };
 
-use super::{missing, unreadable};
+use super::{all, missing, required, unreadable};
 use crate::{error::Error, format::text::one_line};
 
 #[derive(Clone, Debug)]
@@ -73,16 +73,12 @@ impl TryFrom<v1::Network> for Network {
     type Error = Error;
 
     fn try_from(network: v1::Network) -> Result<Self, Error> {
-        let spec = network.spec.ok_or_else(|| missing("a network's spec"))?;
         let gateways = network.gateways.into_iter();
-        let containers = network.containers.into_iter().map(Container::try_from);
         Ok(Self {
             id: network.id,
             version: network.version,
             created_at: Timestamp::from_millis(network.created_at),
-            spec: spec
-                .try_into()
-                .map_err(|why| unreadable("a network's spec", why))?,
+            spec: required("a network's spec", network.spec)?,
             subnet: network
                 .subnet
                 .parse()
@@ -90,7 +86,7 @@ impl TryFrom<v1::Network> for Network {
             gateways: gateways
                 .map(|(node, gateway)| Ok((node, address(&gateway)?)))
                 .collect::<Result<_, Error>>()?,
-            containers: containers.collect::<Result<_, _>>()?,
+            containers: all(network.containers)?,
         })
     }
 }
@@ -139,11 +135,7 @@ impl TryFrom<v1::NetworkService> for Member {
                 .as_deref()
                 .map(address)
                 .transpose()?,
-            tasks: service
-                .tasks
-                .into_iter()
-                .map(MemberTask::try_from)
-                .collect::<Result<_, _>>()?,
+            tasks: all(service.tasks)?,
             service_id: service.service_id,
         })
     }
@@ -160,12 +152,4 @@ impl TryFrom<v1::NetworkTask> for MemberTask {
             is_ready: task.is_ready,
         })
     }
-}
-
-pub fn all(networks: Vec<v1::Network>) -> Result<Vec<Network>, Error> {
-    networks.into_iter().map(Network::try_from).collect()
-}
-
-pub fn addresses(addresses: Vec<v1::NetworkAddress>) -> Result<Vec<Address>, Error> {
-    addresses.into_iter().map(Address::try_from).collect()
 }

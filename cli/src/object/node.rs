@@ -9,7 +9,7 @@ use muster_types::{
     time::Timestamp,
 };
 
-use super::{service::ClosedOn, unreadable};
+use super::{read, service::ClosedOn, unreadable};
 use crate::error::Error;
 
 #[derive(Clone, Debug)]
@@ -100,14 +100,8 @@ impl TryFrom<v1::Node> for Node {
     type Error = Error;
 
     fn try_from(node: v1::Node) -> Result<Self, Error> {
-        let role = node
-            .role()
-            .try_into()
-            .map_err(|why| unreadable("a node's role", why))?;
-        let availability = node
-            .availability()
-            .try_into()
-            .map_err(|why| unreadable("a node's availability", why))?;
+        let role = read("a node's role", node.role())?;
+        let availability = read("a node's availability", node.availability())?;
         let closed_ports: Result<_, ConvertError> = node
             .closed_ports
             .iter()
@@ -154,8 +148,4 @@ pub fn name(nodes: &[Node], id: &str) -> String {
         .count()
         > 1;
     if is_shared { id } else { hostname }.to_owned()
-}
-
-pub fn all(nodes: Vec<v1::Node>) -> Result<Vec<Node>, Error> {
-    nodes.into_iter().map(Node::try_from).collect()
 }

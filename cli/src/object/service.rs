@@ -11,11 +11,7 @@ use muster_types::{
     time::Timestamp,
 };
 
-use super::{
-    missing,
-    network::{self, Address},
-    unreadable,
-};
+use super::{all, network::Address, read, required, unreadable};
 use crate::{error::Error, format::text::one_line};
 
 #[derive(Clone, Debug)]
@@ -131,36 +127,27 @@ impl TryFrom<v1::ClosedPortOnNode> for ClosedOn {
     type Error = Error;
 
     fn try_from(closed: v1::ClosedPortOnNode) -> Result<Self, Error> {
-        let port = closed.port.ok_or_else(|| missing("a closed port"))?;
-        let port = port
-            .try_into()
-            .map_err(|why| unreadable("a closed port", why))?;
         Ok(Self {
-            port,
+            port: required("a closed port", closed.port)?,
             node_id: closed.node_id,
             node_name: one_line(&closed.node_name),
         })
     }
 }
 
-pub fn closed_ports(closed: Vec<v1::ClosedPortOnNode>) -> Result<Vec<ClosedOn>, Error> {
-    closed.into_iter().map(ClosedOn::try_from).collect()
-}
-
 impl TryFrom<v1::Service> for Service {
     type Error = Error;
 
     fn try_from(service: v1::Service) -> Result<Self, Error> {
-        let spec = service.spec.ok_or_else(|| missing("a service's spec"))?;
         Ok(Self {
             id: service.id,
             version: service.version,
             created_at: Timestamp::from_millis(service.created_at),
             updated_at: Timestamp::from_millis(service.updated_at),
-            spec: read_spec(spec)?,
+            spec: required("a service's spec", service.spec)?,
             previous: service.previous_spec.map(read_spec).transpose()?,
             ports: ports(service.ports)?,
-            virtual_addresses: network::addresses(service.virtual_addresses)?,
+            virtual_addresses: all(service.virtual_addresses)?,
             template_version: service.template_version,
             rollout: service.rollout.map(Rollout::try_from).transpose()?,
             run: service.run.map(JobRun::from),
@@ -171,15 +158,11 @@ impl TryFrom<v1::Service> for Service {
 }
 
 pub(crate) fn read_spec(spec: v1::ServiceSpec) -> Result<ServiceSpec, Error> {
-    spec.try_into()
-        .map_err(|why| unreadable("a service's spec", why))
+    read("a service's spec", spec)
 }
 
 pub(crate) fn ports(ports: Vec<v1::PortConfig>) -> Result<Vec<PortConfig>, Error> {
-    ports
-        .into_iter()
-        .map(|port| port.try_into().map_err(|why| unreadable("a port", why)))
-        .collect()
+    ports.into_iter().map(|port| read("a port", port)).collect()
 }
 
 impl TryFrom<v1::Rollout> for Rollout {
@@ -194,11 +177,7 @@ impl TryFrom<v1::Rollout> for Rollout {
             completed_at: rollout.completed_at.map(Timestamp::from_millis),
             done: rollout.done.len(),
             failed: rollout.failed.len(),
-            failures: rollout
-                .failures
-                .into_iter()
-                .map(Failure::try_from)
-                .collect::<Result<_, _>>()?,
+            failures: all(rollout.failures)?,
             message: one_line(&rollout.message),
             awaits_promotion: rollout.hold.as_deref() == Some(PauseReason::Canary.as_str()),
         })
@@ -216,12 +195,9 @@ impl TryFrom<v1::RolloutFailure> for Failure {
     type Error = Error;
 
     fn try_from(failure: v1::RolloutFailure) -> Result<Self, Error> {
-        let slot = failure.slot.ok_or_else(|| missing("a failure's slot"))?;
         Ok(Self {
             task_id: failure.task_id,
-            slot: slot
-                .try_into()
-                .map_err(|why| unreadable("a failure's slot", why))?,
+            slot: required("a failure's slot", failure.slot)?,
             node_id: failure.node_id,
             at: Timestamp::from_millis(failure.at),
             error: one_line(&failure.error),

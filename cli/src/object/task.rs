@@ -9,11 +9,7 @@ use muster_types::{
     waiting::{WaitingOn, WaitingReason},
 };
 
-use super::{
-    missing,
-    network::{self, Address},
-    unreadable,
-};
+use super::{all, network::Address, read, required};
 use crate::{error::Error, format::text::one_line};
 
 #[derive(Clone, Debug)]
@@ -156,16 +152,8 @@ impl TryFrom<v1::Task> for Task {
     type Error = Error;
 
     fn try_from(task: v1::Task) -> Result<Self, Error> {
-        let desired = task
-            .desired()
-            .try_into()
-            .map_err(|why| unreadable("a task's desired state", why))?;
-        let slot = task.slot.ok_or_else(|| missing("a task's slot"))?;
-        let spec = task.spec.ok_or_else(|| missing("a task's spec"))?;
-        let status = task.status.ok_or_else(|| missing("a task's status"))?;
-        let status: TaskStatus = status
-            .try_into()
-            .map_err(|why| unreadable("a task's status", why))?;
+        let desired = read("a task's desired state", task.desired())?;
+        let status: TaskStatus = required("a task's status", task.status)?;
         let reason = WaitingReason::try_from(
             v1::WaitingReason::try_from(task.waiting_reason).unwrap_or_default(),
         );
@@ -178,15 +166,11 @@ impl TryFrom<v1::Task> for Task {
             created_at: Timestamp::from_millis(task.created_at),
             service_id: task.service_id,
             service_name: task.service_name,
-            slot: slot
-                .try_into()
-                .map_err(|why| unreadable("a task's slot", why))?,
+            slot: required("a task's slot", task.slot)?,
             template_version: task.template_version,
-            spec: spec
-                .try_into()
-                .map_err(|why| unreadable("a task's spec", why))?,
+            spec: required("a task's spec", task.spec)?,
             host_ports: super::service::ports(task.host_ports)?,
-            addresses: network::addresses(task.addresses)?,
+            addresses: all(task.addresses)?,
             node_id: task.node_id,
             desired,
             // The messages may contain output of the container.
@@ -221,8 +205,4 @@ pub(crate) fn reason_of_sentence(waiting: &str) -> Option<WaitingReason> {
             .ends_with(" restarts are used up; update the service, or use --force")
             .then_some(WaitingReason::RestartsUsedUp),
     }
-}
-
-pub fn all(tasks: Vec<v1::Task>) -> Result<Vec<Task>, Error> {
-    tasks.into_iter().map(Task::try_from).collect()
 }

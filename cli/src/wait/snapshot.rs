@@ -48,7 +48,7 @@ pub struct SlotTasks<'a> {
 
 impl Snapshot {
     pub fn read(message: v1::WatchServiceResponse) -> Result<Self, Error> {
-        let closed_ports = object::service::closed_ports(message.closed_ports)?;
+        let closed_ports = object::all(message.closed_ports)?;
         let service = message.service.map(Service::try_from).transpose()?;
         let service = service.map(|service| Service {
             closed_ports,
@@ -56,7 +56,7 @@ impl Snapshot {
         });
         Ok(Self {
             service,
-            tasks: object::task::all(message.tasks)?,
+            tasks: object::all(message.tasks)?,
             progress: message.progress.map(ServiceProgress::read).transpose()?,
         })
     }

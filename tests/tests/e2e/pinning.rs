@@ -214,7 +214,7 @@ fn finished_attempts(daemon: &Daemon, service: &str) -> BTreeMap<Timestamp, Time
             .into_inner()
             .tasks
     });
-    let tasks = object::task::all(tasks).expect("tasks that can be read");
+    let tasks: Vec<object::Task> = object::all(tasks).expect("tasks that can be read");
     let finished = tasks.iter().filter(|task| task.status.state.is_final());
     finished
         .map(|task| (task.created_at, task.status.at))

@@ -86,7 +86,7 @@ fn read(summary: v1::ServiceSummary) -> Result<Summary, Error> {
         .service
         .ok_or_else(|| object::missing("the service of a summary"))?
         .try_into()?;
-    let closed_ports = object::service::closed_ports(summary.closed_ports)?;
+    let closed_ports = object::all(summary.closed_ports)?;
     Ok(Summary {
         service: Service {
             closed_ports,

@@ -65,7 +65,7 @@ pub(super) async fn services(daemon: &Daemon) -> Result<Vec<Service>, Error> {
             .service
             .ok_or_else(|| object::missing("the service of a summary"))?;
         Ok(Service {
-            closed_ports: object::service::closed_ports(summary.closed_ports)?,
+            closed_ports: object::all(summary.closed_ports)?,
             ..Service::try_from(service)?
         })
     });
