@@ -18,7 +18,7 @@ use muster_types::{
     id::{ServiceId, TaskId},
     node::{Availability, Node},
     rollout::{Rollout, RolloutState},
-    service::{Mode, Service},
+    service::Service,
     version::Term,
 };
 
@@ -134,19 +134,11 @@ pub(crate) fn of_service(
         (Some(old), Some(new)) => {
             if old.spec != new.spec {
                 let updated = changed(event(new, Action::Update), IMAGE, &image(old), &image(new));
-                let replicas = [old, new].map(|service| replicas(service.spec.mode));
+                let replicas = [old, new].map(|service| service.spec.mode.replicas().unwrap_or(0));
                 events.push(changed(updated, REPLICAS, &replicas[0], &replicas[1]));
             }
             of_rollout(old, new, events);
         }
-    }
-}
-
-fn replicas(mode: Mode) -> u32 {
-    match mode {
-        Mode::Replicated { replicas } => replicas,
-        Mode::ReplicatedJob { completions, .. } => completions,
-        Mode::Global | Mode::GlobalJob => 0,
     }
 }
 

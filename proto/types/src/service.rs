@@ -55,6 +55,16 @@ impl Mode {
         }
     }
 
+    /// Returns the number of replicas, or of a job's completions. Returns `None` for global modes.
+    #[must_use]
+    pub fn replicas(self) -> Option<u32> {
+        match self {
+            Mode::Replicated { replicas } => Some(replicas),
+            Mode::ReplicatedJob { completions, .. } => Some(completions),
+            Mode::Global | Mode::GlobalJob => None,
+        }
+    }
+
     /// Returns whether the service has one slot for each node.
     #[must_use]
     pub fn is_global(self) -> bool {

@@ -64,10 +64,8 @@ impl Pinning {
         };
         let has = |text: &str, field: &str| text.contains("{{") && text.contains(field);
         let uses = |field: &str| has(name, field) || device.is_some_and(|path| has(path, field));
-        let replicas = match mode {
-            Mode::Replicated { replicas } => replicas,
-            Mode::ReplicatedJob { completions, .. } => completions,
-            Mode::Global | Mode::GlobalJob => return Some(Self::Never),
+        let Some(replicas) = mode.replicas() else {
+            return Some(Self::Never);
         };
         Some(match scope.map(String::as_str) {
             Some(SCOPE_NODE | SCOPE_SHARED) => Self::Never,

@@ -1,9 +1,6 @@
 //! A change in one line, for the audit log. It has the names of fields, and no values but images and replicas.
 
-use muster_types::{
-    pin,
-    service::{Mode, ServiceSpec},
-};
+use muster_types::{pin, service::ServiceSpec};
 
 use super::{Change, ObjectKind, Operation, PlannedChange};
 
@@ -54,14 +51,6 @@ fn image(spec: &ServiceSpec) -> String {
     }
 }
 
-fn replicas(mode: Mode) -> u32 {
-    match mode {
-        Mode::Replicated { replicas } => replicas,
-        Mode::ReplicatedJob { completions, .. } => completions,
-        Mode::Global | Mode::GlobalJob => 0,
-    }
-}
-
 /// Returns the fields that differ, by their keys in a Compose file.
 fn fields(before: &ServiceSpec, after: &ServiceSpec) -> Vec<String> {
     let mut found = Vec::new();
@@ -69,7 +58,7 @@ fn fields(before: &ServiceSpec, after: &ServiceSpec) -> Vec<String> {
     if old != new {
         found.push(format!("image {old} -> {new}"));
     }
-    let (old, new) = (replicas(before.mode), replicas(after.mode));
+    let [old, new] = [before.mode, after.mode].map(|mode| mode.replicas().unwrap_or(0));
     if old != new {
         found.push(format!("replicas {old} -> {new}"));
     } else if before.mode != after.mode {
@@ -143,7 +132,7 @@ fn fields(before: &ServiceSpec, after: &ServiceSpec) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
-    use muster_types::pin::ImagePin;
+    use muster_types::{pin::ImagePin, service::Mode};
 
     use super::*;
 
