@@ -19,6 +19,7 @@ use muster_types::{
 /// a HEALTHCHECK leaves open.
 pub(crate) const DOCKER_INTERVAL: Duration = Duration::from_secs(30);
 pub(crate) const DOCKER_TIMEOUT: Duration = Duration::from_secs(30);
+pub(crate) const DOCKER_RETRIES: u32 = 3;
 
 /// Returns the check that applies to a task: the service's own, or the image's with the timing that
 /// the service sets.

@@ -13,7 +13,7 @@ use muster_types::health::{HealthCheck, Probe};
 
 use crate::{
     executor::{ContainerState, Exit},
-    health::{DOCKER_INTERVAL, DOCKER_TIMEOUT},
+    health::{DOCKER_INTERVAL, DOCKER_RETRIES, DOCKER_TIMEOUT},
 };
 
 pub(super) fn address(networks: Option<HashMap<String, EndpointSettings>>) -> Option<IpAddr> {
@@ -59,10 +59,6 @@ fn exit(state: EngineState) -> Exit {
     }
 }
 
-/// Docker's own defaults. [`crate::health`] has the others.
-const RETRIES: u32 = 3;
-const START_PERIOD: Duration = Duration::ZERO;
-
 /// Converts the HEALTHCHECK of an image. `StartInterval`, which Engine 25 and newer support, is not
 /// needed. It is the interval between probes whose failures do not count, and the agent shortens
 /// that interval by itself.
@@ -83,8 +79,8 @@ pub(super) fn health(config: HealthConfig) -> Option<HealthCheck> {
             .retries
             .and_then(|n| u32::try_from(n).ok())
             .filter(|n| *n > 0)
-            .unwrap_or(RETRIES),
-        start_period: span(config.start_period, START_PERIOD),
+            .unwrap_or(DOCKER_RETRIES),
+        start_period: span(config.start_period, Duration::ZERO),
     })
 }
 

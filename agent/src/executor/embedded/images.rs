@@ -25,7 +25,7 @@ use crate::{
             PruneResult, RemoteImage, check_room, is_nearly_full, platforms,
         },
     },
-    health::{DOCKER_INTERVAL, DOCKER_TIMEOUT},
+    health::{DOCKER_INTERVAL, DOCKER_RETRIES, DOCKER_TIMEOUT},
 };
 
 /// Maximum time for a registry to respond to a user's query.
@@ -33,9 +33,6 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Time after which an image without a container counts as unused.
 const UNUSED_MIN: Duration = Duration::from_secs(60 * 60);
-
-/// Docker's own default for health checks of images.
-const RETRIES: u32 = 3;
 
 fn credentials(login: &RegistryCredentials) -> Credentials {
     Credentials {
@@ -247,7 +244,7 @@ pub(super) fn health(check: &Healthcheck) -> Option<HealthCheck> {
         probe: Probe::from_test(&check.test)?,
         interval: check.interval.unwrap_or(DOCKER_INTERVAL),
         timeout: check.timeout.unwrap_or(DOCKER_TIMEOUT),
-        retries: check.retries.unwrap_or(RETRIES),
+        retries: check.retries.unwrap_or(DOCKER_RETRIES),
         start_period: check.start_period.unwrap_or_default(),
     })
 }

@@ -1,5 +1,7 @@
 //! `muster network ls`.
 
+use muster_docker::network::{DRIVER, SCOPE};
+
 use crate::{
     context::Context,
     error::Error,
@@ -46,10 +48,6 @@ const COLUMNS: &[Column] = &[
     Column::on_request("Labels", "LABELS"),
     Column::on_request("CreatedAt", "CREATED AT"),
 ];
-
-/// Every network has docker's driver and scope for networks that span a cluster.
-const DRIVER: &str = "overlay";
-const SCOPE: &str = "swarm";
 
 pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     let keys = ["name", "id", "label", "driver", "scope"];
