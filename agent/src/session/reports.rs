@@ -54,21 +54,7 @@ struct UnackedReports {
 /// Returns whether managers decide something by this state, which is then reported immediately. The
 /// other states only show the progress of a task.
 fn is_decisive(state: TaskState) -> bool {
-    match state {
-        TaskState::Ready
-        | TaskState::Running
-        | TaskState::Complete
-        | TaskState::Shutdown
-        | TaskState::Failed
-        | TaskState::Rejected
-        | TaskState::Orphaned => true,
-        TaskState::New
-        | TaskState::Pending
-        | TaskState::Assigned
-        | TaskState::Accepted
-        | TaskState::Preparing
-        | TaskState::Starting => false,
-    }
+    state == TaskState::Ready || state == TaskState::Running || state.is_final()
 }
 
 /// Returns the time at which the status may be reported. `None` means immediately.

@@ -154,20 +154,8 @@ pub(crate) fn is_current(task: &Task) -> bool {
 }
 
 fn is_failed(task: &Task) -> bool {
-    match task.status.state {
-        TaskState::Failed | TaskState::Rejected => true,
-        TaskState::New
-        | TaskState::Pending
-        | TaskState::Assigned
-        | TaskState::Accepted
-        | TaskState::Preparing
-        | TaskState::Ready
-        | TaskState::Starting
-        | TaskState::Running
-        | TaskState::Complete
-        | TaskState::Shutdown
-        | TaskState::Orphaned => false,
-    }
+    let state = task.status.state;
+    state.is_failure() && state != TaskState::Orphaned
 }
 
 fn uncount<K: Ord>(counts: &mut BTreeMap<K, u32>, key: K) {
