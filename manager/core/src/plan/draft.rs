@@ -90,11 +90,6 @@ impl<'a> Draft<'a> {
     }
 
     #[must_use]
-    pub fn now(&self) -> Timestamp {
-        self.now
-    }
-
-    #[must_use]
     pub fn node(&self, id: NodeId) -> Option<&'a Node> {
         self.state.node(id)
     }
