@@ -105,9 +105,20 @@ impl Mounts {
 
 /// Follows links, also to a place that does not exist at the moment.
 pub(super) fn resolve(path: &Path) -> PathBuf {
-    fs::canonicalize(path).unwrap_or_else(|_| match (path.parent(), fs::read_link(path)) {
-        (Some(parent), Ok(target)) => parent.join(target),
-        (_, _) => path.to_owned(),
+    fs::canonicalize(path).unwrap_or_else(|_| {
+        let path = match (path.parent(), fs::read_link(path)) {
+            (Some(parent), Ok(target)) => parent.join(target),
+            (_, _) => path.to_owned(),
+        };
+        let mut parents = path.ancestors().skip(1);
+        let resolved = parents.find_map(|parent| {
+            Some(
+                fs::canonicalize(parent)
+                    .ok()?
+                    .join(path.strip_prefix(parent).ok()?),
+            )
+        });
+        resolved.unwrap_or(path)
     })
 }
 

@@ -76,8 +76,13 @@ impl HostVolumes {
         self.dir.join(format!("{key:032x}"))
     }
 
+    /// All links to a directory lead to one record. The target of a device's link can change at each boot.
     fn last_claim(&self, storage: &HostStorage) -> PathBuf {
-        self.records("", &HostStorage::Bind(plain_path(storage.path())))
+        let path = match storage.file_system() {
+            Some(_) => storage.path().into(),
+            None => host_files::resolve(storage.path().as_ref()),
+        };
+        self.records("", &HostStorage::Bind(plain_path(&path.to_string_lossy())))
     }
 
     /// Returns a directory that has no access to the files of a device. It blocks.

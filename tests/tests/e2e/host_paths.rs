@@ -186,7 +186,9 @@ fn the_source_of_a_move_is_superseded_under_every_name_of_its_path() {
     create("free", "", &named("renamed"));
     assert_eq!(lab.until_shell("free", "cat /data/rows"), "two");
     let source = lab.cluster[0].node_id();
-    for (name, mount) in [("pg", bind), ("device", named("device"))] {
+    shell(&own[0], "mkdir release && ln -s ../data release/data");
+    let link = bind.replace("project/data", "project/release/data");
+    for (name, mount) in [("pg", bind), ("link", link), ("device", named("device"))] {
         create(name, &format!("--constraint node.id=={source} "), &mount);
         lab.until_shown(&format!("service ps --no-trunc {name}"), "was superseded");
     }
