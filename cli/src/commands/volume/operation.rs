@@ -254,7 +254,11 @@ pub async fn restore(args: RestoreArgs, context: &mut Context<'_>) -> Result<(),
             Ok(begun) => {
                 restored.extend(begun.get_ref().volumes.clone());
                 // After Ctrl-C, no further volume may be replaced.
-                progress::follow(&daemon, begun.into_inner(), args.flags.wait, context).await?;
+                let watched =
+                    progress::watch(&daemon, begun.into_inner(), args.flags.wait, context);
+                if let Some(finished) = watched.await? {
+                    each.note(progress::conclude(&finished, context), context.out)?;
+                }
             }
             Err(status) if is_single => return Err(status.into()),
             Err(status) => each.note(Err(status.into()), context.out)?,

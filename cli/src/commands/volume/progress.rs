@@ -149,6 +149,17 @@ pub(crate) async fn follow(
     flags: WaitFlags,
     context: &mut Context<'_>,
 ) -> Result<(), Error> {
+    let finished = watch(daemon, begun, flags, context).await?;
+    finished.map_or(Ok(()), |finished| conclude(&finished, context))
+}
+
+/// Returns the operation once it has finished, or `None` with `--detach`. Fails if the watch is interrupted.
+pub(super) async fn watch(
+    daemon: &Daemon,
+    begun: v1::VolumeOperation,
+    flags: WaitFlags,
+    context: &mut Context<'_>,
+) -> Result<Option<v1::VolumeOperation>, Error> {
     let title = title(&begun);
     context.out.warn(&begun.warnings);
     let next = match begun.volumes.first() {
@@ -159,14 +170,24 @@ pub(crate) async fn follow(
         None => "`muster backup-store ls` shows its result".to_owned(),
     };
     if flags.detach {
-        return context.out.line(format_args!("{title} has begun; {next}"));
+        context
+            .out
+            .line(format_args!("{title} has begun; {next}"))?;
+        return Ok(None);
     }
     let finished = tokio::select! {
         finished = until_finished(daemon, begun, flags.quiet, context.out) => finished,
         _ = tokio::signal::ctrl_c() => Err(Error::Failed(format!("{title} continues in the background; {next}"))),
     };
     context.out.leave_live(&[]);
-    let finished = finished?;
+    finished.map(Some)
+}
+
+/// Prints the result of a finished operation, or returns its failure.
+pub(super) fn conclude(
+    finished: &v1::VolumeOperation,
+    context: &mut Context<'_>,
+) -> Result<(), Error> {
     if finished.step() == Step::Failed {
         let unchanged = if matches!(finished.kind(), Kind::Backup | Kind::Verification) {
             ""
@@ -174,14 +195,15 @@ pub(crate) async fn follow(
             ", and changed no data"
         };
         return Err(Error::Failed(format!(
-            "{title} failed{unchanged}: {}",
+            "{} failed{unchanged}: {}",
+            title(finished),
             one_line(&finished.error)
         )));
     }
-    context.out.warn(&warnings(&finished));
+    context.out.warn(&warnings(finished));
     context
         .out
-        .line(result(&finished, context.environment.now()))?;
+        .line(result(finished, context.environment.now()))?;
     match finished.starting_services.first() {
         Some(service) => Err(Error::Failed(format!(
             "service {service} is not ready yet; `muster service ps {service}` shows why"
