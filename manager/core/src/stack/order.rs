@@ -254,7 +254,7 @@ fn handovers<'a>(
                 }
                 let is_own = owner(&holder.spec.labels) == Some(stack);
                 let is_leftover = leftovers.contains(from);
-                let is_twin = is_leftover
+                let is_twin = (is_leftover || !is_own)
                     && matches!(&claim, Claim::Volume(name) if !name.contains(".Service."))
                     && state.service_named(to).is_none()
                     && release.services.get(*to).is_some_and(|new| {
@@ -291,7 +291,7 @@ fn handovers<'a>(
                     // The step that takes the route frees it, so its service can stay until the end.
                     (None, _) if is_own && !is_leftover && matches!(claim, Claim::Route(_)) => {}
                     (None, _) if is_own && !is_leftover => _ = order.vacated.insert(from),
-                    (None, _) if is_twin || is_leftover && sharing == Sharing::Exclusive => {
+                    (None, _) if is_leftover && (is_twin || sharing == Sharing::Exclusive) => {
                         order.conflicts.push(Conflict::TakenByLeftover {
                             claim,
                             service,
@@ -306,9 +306,16 @@ fn handovers<'a>(
                         });
                     }
                     (_, Sharing::Shared | Sharing::AmongRoutes) => {
-                        if let (Claim::Volume(volume), true) = (claim, is_leftover) {
-                            order.notes.push(PlanNote::SharedVolume {
-                                service: holder,
+                        let Claim::Volume(volume) = claim else {
+                            continue;
+                        };
+                        if is_leftover {
+                            let service = holder;
+                            order.notes.push(PlanNote::SharedVolume { service, volume });
+                        } else if is_twin {
+                            order.notes.push(PlanNote::SecondWriter {
+                                service,
+                                holder,
                                 volume,
                             });
                         }
