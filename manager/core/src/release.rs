@@ -253,8 +253,10 @@ pub(crate) fn resolved(
         return spec;
     };
     spec.task.force_update = existing.task.force_update;
+    let has_completed_in_swarm = spec.runs.origin().is_some_and(|origin| origin.is_complete);
     if let (Mode::Replicated { .. }, Mode::Replicated { .. }) = (spec.mode, existing.mode)
         && service.keeps_scale
+        && !(is_rollback && has_completed_in_swarm)
     {
         spec.mode = existing.mode;
     }

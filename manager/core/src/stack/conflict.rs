@@ -152,6 +152,11 @@ pub enum PlanNote {
     )]
     JobKeepsContent(String),
     #[error(
+        "service {0} has completed and runs again with its earlier spec, because it is no job; \
+         `mode: replicated-job` keeps rollbacks from that"
+    )]
+    RunsAgain(String),
+    #[error(
         "revision {0} is still being deployed; a deployment waits for it, and a rollback cancels \
          it"
     )]

@@ -8,6 +8,7 @@ use muster_types::{
     stack::{
         DeploymentStep, Release, ReleaseService, RevisionStatus, StepAction, StepState, owner,
     },
+    task_state::TaskState,
 };
 
 use super::{
@@ -178,6 +179,11 @@ impl Comparison<'_> {
         if is_skipped && !service.is_unfinished {
             difference.schedule.skipped_jobs.push(spec.name.clone());
         }
+        if self.is_rollback && existing.is_some_and(|existing| self.runs_again(existing, &spec)) {
+            difference
+                .notes
+                .push(PlanNote::RunsAgain(spec.name.clone()));
+        }
         let mut change = PlannedChange::new(ObjectKind::Service, &spec.name, operation);
         if !change.is_kept() {
             change.before = existing.map(|existing| Box::new(existing.spec.clone()));
@@ -189,6 +195,16 @@ impl Comparison<'_> {
             difference.notes.push(PlanNote::JobKeepsContent(spec.name));
         }
         change
+    }
+
+    /// Returns whether a service that is no job gets new tasks, although its tasks have exited for good.
+    fn runs_again(&self, existing: &Service, spec: &ServiceSpec) -> bool {
+        let tasks = || self.state.tasks_of_service(existing.id);
+        !spec.mode.is_job()
+            && spec.mode.replicas() != Some(0)
+            && !spec.template().has_container_of(&existing.template)
+            && tasks().any(|task| task.status.state == TaskState::Complete)
+            && tasks().all(|task| task.status.state.is_final())
     }
 
     fn operation(

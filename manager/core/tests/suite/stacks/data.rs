@@ -183,3 +183,32 @@ fn the_plan_names_a_second_server_on_the_data_of_another_stack() {
     assert!(notes("postgres:17").contains("SecondWriter"));
     assert_eq!(notes("exporter:1"), "[]");
 }
+
+#[test]
+fn a_rollback_names_a_seed_that_runs_again_and_spares_one_from_swarm() {
+    for is_imported in [false, true] {
+        let mut world = StackWorld::new();
+        let mut spec = Box::new(service("seed image=job-1 restart=none").spec);
+        if is_imported {
+            spec.mode = Mode::Replicated { replicas: 0 };
+            spec.set_origin(Some(&SwarmOrigin {
+                is_complete: true,
+                ..SwarmOrigin::default()
+            }));
+        }
+        let id = world.world.next_service_id();
+        world.world.commit(Command::CreateService { id, spec });
+        world.run_for(Duration::from_secs(30));
+        world.deploy(&StackFile::new(&[
+            "seed image=job-2 restart=none replicas=1",
+        ]));
+        world.run_for(Duration::from_secs(30));
+        let plan = world.plan_rollback(Some(1));
+        assert_eq!(
+            plan.notes.contains(&PlanNote::RunsAgain("seed".to_owned())),
+            !is_imported
+        );
+        world.carry_out(plan);
+        assert_eq!(world.started.is_empty(), is_imported, "{:?}", world.started);
+    }
+}
