@@ -84,7 +84,8 @@ pub enum Command {
     },
     /// Stop the run that is in progress
     ///
-    /// Its tasks get their stop signal and grace period. The schedule continues.
+    /// Its tasks get their stop signal and grace period. The schedule continues. This also stops the
+    /// job of a before_update, which fails its update, or of `service run --detach`.
     #[command(after_help = "Examples:\n  muster job stop report\n  muster job stop shop_report")]
     Stop(JobName),
 }

@@ -180,9 +180,7 @@ fn leaving(
             .zip(state.node(node))
             .and_then(|(service, node)| rows::awaited_until(service, task, node));
         if let Some(until) = awaited.filter(|_| task.waiting.is_none()) {
-            let why = format!(
-                "this run may finish until {until}; `muster job stop` ends one of a schedule"
-            );
+            let why = format!("this run may finish until {until}; `muster job stop` ends it");
             return (ProgressState::Waiting, why);
         }
         return match &task.waiting {

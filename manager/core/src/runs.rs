@@ -104,6 +104,24 @@ pub fn present_hook(state: &State, service: &Service) -> Option<ServiceId> {
     hooks(state, service.id).find(|known| *known == id)
 }
 
+/// Returns the command that ends a migration or a detached run. Its output stays among the logs of its service.
+#[must_use]
+pub fn stop_single(state: &State, run: &Service) -> Option<Command> {
+    let ServiceRole::Run {
+        of,
+        kind: RunKind::BeforeUpdate { .. } | RunKind::Detached,
+    } = run.spec.role
+    else {
+        return None;
+    };
+    let finish = RunCommand::FinishHook {
+        run: run.id,
+        error: Some("before_update was stopped".to_owned()),
+        task: None,
+    };
+    state.service(of).map(|_| finish.of(of))
+}
+
 /// Returns whether nothing waits for a single run any more.
 fn is_obsolete(state: &State, run: &Service, of: ServiceId, kind: RunKind) -> bool {
     state.service(of).is_none_or(|of| match kind {

@@ -275,6 +275,18 @@ fn a_run_succeeds_only_by_its_exit_code_and_can_be_stopped() {
 
     laptop.ok("admin service update --health-interval 300ms report");
     laptop.fails("admin job start report", "run 3 failed");
+
+    laptop.ok("admin service create --name web --no-healthcheck --update-monitor 1s web:1 serve");
+    laptop.ok("admin service run -d web -- sh -c 'echo begun; serve' >name");
+    laptop.until("admin service logs $(cat name) | grep begun");
+    laptop.ok("admin job stop $(cat name); admin service logs web | grep begun");
+    for stop in ["job stop", "service rm"] {
+        laptop.ok("admin service update -d --env-add N=1 --before-update serve web");
+        laptop.until("admin service ls --format {{.Name}} | grep web-run- >name; admin exec $(cat name) true");
+        laptop.ok(&format!("admin {stop} $(cat name)"));
+        laptop.until("admin service inspect web >web; grep rollback_completed web");
+        laptop.ok("grep 'before_update was stopped' web");
+    }
 }
 
 const PRIVILEGES: &str = r#"

@@ -5,7 +5,7 @@ use muster_core::{
     change::Change,
     command::{Command, RunCommand},
     rejection::RunError,
-    runs::single,
+    runs::{self, single},
     state::State,
 };
 use muster_proto::v1::{
@@ -24,7 +24,7 @@ use muster_types::{
 use tokio::time::Instant;
 use tonic::{Request, Response, Status};
 
-use super::{Control, RpcResult, changes, lookup};
+use super::{Control, RpcResult, changes, lookup, request::Repetition};
 use crate::{api::forward::PassedOn, handle::Handle, replica::current_call, status};
 
 impl PassedOn for JobsServer<Control> {
@@ -169,8 +169,16 @@ impl Jobs for Control {
     }
 
     async fn stop_job(&self, request: Request<v1::JobRequest>) -> RpcResult<v1::JobChanged> {
-        let at = self.handle.platform.clock.now();
-        self.steer_job(&request, RunCommand::Stop { at }).await?;
+        let (at, context) = (self.handle.platform.clock.now(), self.context(&request)?);
+        self.up_to_date().await?;
+        let stop = self.inspect(context.first(), |state| {
+            let job = lookup::service(state, &request.get_ref().service)?;
+            Ok(runs::stop_single(state, job).unwrap_or(RunCommand::Stop { at }.of(job.id)))
+        })?;
+        if let Repetition::New(command) = stop {
+            self.check_first(&command)?;
+            self.propose(context.first(), command).await?;
+        }
         Ok(Response::new(Default::default()))
     }
 

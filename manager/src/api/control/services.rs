@@ -11,10 +11,11 @@ use muster_core::{
     formats::PLATFORMS,
     plan,
     rejection::Rejection,
+    runs,
     state::State,
 };
 use muster_proto::v1;
-use muster_types::{id::ServiceId, service::Service, validate, version::Version};
+use muster_types::{id::ServiceId, runs::RunKind, service::Service, validate, version::Version};
 use prost::Message as _;
 use tonic::Status;
 
@@ -343,14 +344,18 @@ impl Control {
         wanted: &str,
     ) -> Result<v1::RemoveServiceResponse, Status> {
         self.up_to_date().await?;
-        match self.inspect(context.first(), |state| {
-            lookup::service(state, wanted).map(|service| service.id)
-        })? {
-            Repetition::Done(_) => {}
-            Repetition::New(id) => {
-                self.propose(context.first(), Command::RemoveService { id })
-                    .await?;
-            }
+        let removal = self.inspect(context.first(), |state| {
+            let service = lookup::service(state, wanted)?;
+            // The rollout would only start its migration again.
+            let is_hook = matches!(
+                service.spec.role.run_kind(),
+                Some(RunKind::BeforeUpdate { .. })
+            );
+            let stop = runs::stop_single(state, service).filter(|_| is_hook);
+            Ok(stop.unwrap_or(Command::RemoveService { id: service.id }))
+        })?;
+        if let Repetition::New(command) = removal {
+            self.propose(context.first(), command).await?;
         }
         Ok(v1::RemoveServiceResponse {})
     }
