@@ -75,6 +75,13 @@ pub fn unplaceable_tasks(
         let Some(service) = state.service(task.service_id) else {
             continue;
         };
+        // The drain waits for a run, which needs no other node.
+        if state
+            .node(node)
+            .is_some_and(|node| crate::rows::awaited_until(service, task, node).is_some())
+        {
+            continue;
+        }
         let meanwhile = if task.status.state == TaskState::Running {
             InterimTreatment::Stays
         } else {

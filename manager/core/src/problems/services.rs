@@ -8,6 +8,7 @@ use muster_types::{
     progress::SlotPhase,
     restart::RestartPolicy,
     rollout::{PauseReason, RolloutFailure, RolloutState},
+    runs::ServiceRole,
     service::{STACK_LABEL, Service},
     task::Task,
     task_state::TaskState,
@@ -175,7 +176,10 @@ fn crash_loop(slot: &SlotTasks<'_>, now: Timestamp) -> Option<SlotFault> {
 }
 
 fn without_node(state: &State, facts: &LeaderFacts<'_>, service: &Service) -> Option<Finding> {
-    if !service.spec.mode.is_global() || facts.now.since(service.updated_at) < BLOCKED_MAX {
+    if !service.spec.mode.is_global()
+        || service.spec.role == ServiceRole::Held
+        || facts.now.since(service.updated_at) < BLOCKED_MAX
+    {
         return None;
     }
     let detail = schedule::none_eligible(state, facts.liveness, service)?.to_string();
