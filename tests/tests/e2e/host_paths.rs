@@ -431,3 +431,29 @@ fn an_upgrade_pins_a_bind_mount_and_restarts_nothing() {
     lab.until_shown(&backup, "is in store");
     assert_eq!(lab.muster("service ps --quiet db"), task);
 }
+
+#[muster_lab::test(full(embedded))]
+fn a_failed_restore_does_not_end_those_of_the_other_volumes() {
+    require!(busybox::present());
+    let mut lab = BusyboxCluster::make(binary(), 2);
+    let own = [0, 1].map(|host| separate(&mut lab, host, binary()));
+    lab.cluster.wait_ready(0);
+    add_directory(&lab);
+    shell(&own[0], "mkdir a b && echo one | tee a/rows b/rows");
+    let [a, b] = ["a", "b"].map(|name| {
+        let path = format!("{}/project/{name}", lab.hosts.dir().display());
+        lab.create(
+            name,
+            &format!("--mount type=bind,source={path},target=/data IMAGE"),
+        );
+        lab.muster(&format!("volume backup {path}"));
+        path
+    });
+    shell(&own[1], "mkdir a && touch a/.gitkeep");
+    let restore = format!("volume restore --node {} {a} {b}", lab.cluster[1].node_id());
+    fails(&lab, &restore, "has other files on this host");
+    assert_eq!(
+        fs::read_to_string(own[1].join("b/rows")).expect("restored"),
+        "one\n"
+    );
+}

@@ -5,6 +5,7 @@ use std::time::Duration;
 use muster_core::{
     command::{Command, RunCommand},
     formats::PROVENANCE,
+    plan::drain_check,
     runs,
 };
 use muster_types::{
@@ -66,6 +67,11 @@ fn a_drain_waits_an_hour_for_a_run() {
         let command = drain(&world, 3);
         run(&mut world, command, Duration::from_mins(59));
         assert_eq!(running(&world, id), tasks, "{mode}");
+        let (state, node) = (&world.state, node_id(3));
+        let movable = drain_check::movable(state, node);
+        let warned =
+            drain_check::unplaceable_tasks(state, world.liveness(), world.now, node, &movable);
+        assert_eq!(warned, [], "{mode}");
         assert_eq!(world.state.tasks_of_service(id).count(), 1, "{mode}");
         world.run_until(world.now + Duration::from_mins(2));
         let mut all = world.state.tasks_of_service(id);

@@ -1,12 +1,18 @@
 //! Where a deployment puts new volumes, and what its plan says about data.
 
+use std::time::Duration;
+
 use muster_core::{
-    change::Change, command::Command, operations::backups, stack::StackPlan, state::BackupSubject,
+    change::Change,
+    command::Command,
+    operations::backups,
+    stack::{PlanNote, StackPlan},
+    state::BackupSubject,
     volumes::effects::DataEffect,
 };
-use muster_types::stack::RevisionStatus;
+use muster_types::{runs::SwarmOrigin, service::Mode, stack::RevisionStatus};
 
-use super::harness::{StackFile, StackWorld};
+use super::harness::{StackFile, StackWorld, service};
 
 #[test]
 fn volumes_that_a_later_service_mounts_together_begin_on_a_node_that_suits_it() {
