@@ -211,6 +211,16 @@ pub(super) fn order<'a>(
     order
 }
 
+fn holders(state: &State) -> BTreeMap<Claim, Vec<(&Service, Sharing)>> {
+    let mut held: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    for service in state.services() {
+        for (claim, sharing) in claims(state, &service.spec, &service.ports) {
+            held.entry(claim).or_default().push((service, sharing));
+        }
+    }
+    held
+}
+
 /// Returns the handovers inside the release, and records the other claims that are held in `order`.
 fn handovers<'a>(
     state: &'a State,
@@ -219,12 +229,7 @@ fn handovers<'a>(
     leftovers: &BTreeSet<&str>,
     order: &mut ServiceOrder<'a>,
 ) -> Vec<Handover<'a>> {
-    let mut held: BTreeMap<Claim, Vec<(&Service, Sharing)>> = BTreeMap::new();
-    for service in state.services() {
-        for (claim, sharing) in claims(state, &service.spec, &service.ports) {
-            held.entry(claim).or_default().push((service, sharing));
-        }
-    }
+    let held = holders(state);
     let wanted: BTreeMap<&str, _> = release
         .services
         .iter()
@@ -254,13 +259,9 @@ fn handovers<'a>(
                 }
                 let is_own = owner(&holder.spec.labels) == Some(stack);
                 let is_leftover = leftovers.contains(from);
+                let new = release.services.get(*to).map(|new| &new.spec);
                 let is_twin = (is_leftover || !is_own)
-                    && matches!(&claim, Claim::Volume(name) if !name.contains(".Service."))
-                    && state.service_named(to).is_none()
-                    && release.services.get(*to).is_some_and(|new| {
-                        is_same_program(&holder.spec, &new.spec)
-                            && may_meet(state, holder, &new.spec)
-                    });
+                    && new.is_some_and(|new| is_twin(state, holder, new, &claim));
                 let is_shared_already = matches!(claim, Claim::Volume(_))
                     && held[&claim].iter().any(|(other, _)| {
                         other.spec.name == *to
@@ -327,7 +328,14 @@ fn handovers<'a>(
     handovers
 }
 
-/// Returns whether a new service looks like the old one under another name. Two servers would corrupt their one volume.
+/// Returns whether a new service looks like the holder of its volume under another name. Two servers would corrupt it.
+fn is_twin(state: &State, holder: &Service, new: &ServiceSpec, claim: &Claim) -> bool {
+    matches!(claim, Claim::Volume(name) if !name.contains(".Service."))
+        && state.service_named(&new.name).is_none()
+        && is_same_program(&holder.spec, new)
+        && may_meet(state, holder, new)
+}
+
 fn is_same_program(old: &ServiceSpec, new: &ServiceSpec) -> bool {
     let [old_program, new_program] = [old, new].map(|spec| {
         let container = &spec.task.container;
