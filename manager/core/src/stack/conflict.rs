@@ -127,8 +127,9 @@ pub enum PlanNote {
     )]
     SharedVolume { service: String, volume: String },
     #[error(
-        "service {service} writes to volume {volume} beside {holder}, which runs the same program \
-         outside of this stack; two databases would corrupt it, so check the stack's name"
+        "service {service} writes to volume {volume} beside {holder}, which seems to run the same \
+         program outside of this stack; two databases would corrupt it, so check the \
+         stack's name"
     )]
     SecondWriter {
         service: String,

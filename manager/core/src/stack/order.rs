@@ -337,17 +337,22 @@ fn is_twin(state: &State, holder: &Service, new: &ServiceSpec, claim: &Claim) ->
 }
 
 fn is_same_program(old: &ServiceSpec, new: &ServiceSpec) -> bool {
-    let [old_program, new_program] = [old, new].map(|spec| {
-        let container = &spec.task.container;
-        let tagged = full_tag(&container.image);
-        // A built image is named after its service.
-        let own = format!("/{}", spec.name.to_ascii_lowercase());
-        let repository = tagged
+    let repository = |spec: &ServiceSpec| {
+        let tagged = full_tag(&spec.task.container.image);
+        tagged
             .rsplit_once(':')
-            .map(|(name, _)| name.strip_suffix(&own).unwrap_or(name).to_owned());
-        (repository, &container.entrypoint, &container.args)
-    });
-    old_program == new_program && !old.mode.is_job() && !new.mode.is_job()
+            .map_or(tagged.as_str(), |(name, _)| name)
+            .to_owned()
+    };
+    // A built image is named after its service.
+    let is_built = |spec: &ServiceSpec| {
+        repository(spec).ends_with(&format!("/{}", spec.name.to_ascii_lowercase()))
+    };
+    let (before, after) = (&old.task.container, &new.task.container);
+    (repository(old) == repository(new) || is_built(old) && is_built(new))
+        && (&before.entrypoint, &before.args) == (&after.entrypoint, &after.args)
+        && !old.mode.is_job()
+        && !new.mode.is_job()
 }
 
 /// Constraints can give two services their own files at one path.

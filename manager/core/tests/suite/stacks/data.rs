@@ -160,12 +160,15 @@ fn a_renamed_service_does_not_become_a_second_writer() {
 #[test]
 fn a_renamed_service_is_known_although_its_image_was_named_after_it() {
     let mut world = with_backups("app pinned=data image=app");
-    let renamed = StackFile::new(&["web pinned=data image=web"]);
-    let conflicts = world.plan(&renamed).expect_err("two servers");
-    assert!(
-        conflicts[0].to_string().contains("add --prune"),
-        "{conflicts:?}"
-    );
+    for renamed in ["web pinned=data image=web", "web pinned=data image=app"] {
+        let conflicts = world
+            .plan(&StackFile::new(&[renamed]))
+            .expect_err("two servers");
+        assert!(
+            conflicts[0].to_string().contains("add --prune"),
+            "{conflicts:?}"
+        );
+    }
 }
 
 #[test]
