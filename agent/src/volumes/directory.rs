@@ -349,10 +349,11 @@ impl VolumeDirectory {
                 has_predecessor,
                 ..MarkerFile::new(claim.marker)
             })?;
-        } else if last.is_some_and(|last| last.records != self.records)
+        } else if self.last_claim.is_some()
+            && last.is_none_or(|last| last.records != self.records)
             && let Some(mut file) = self.marker_file()?
         {
-            // The files have got an earlier name back, as by a rollback.
+            // A rollback has brought an earlier name back, or the path has become a link.
             file.has_predecessor |= has_predecessor;
             self.write_marker(&file)?;
             self.record_claim()?;
