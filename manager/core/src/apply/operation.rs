@@ -95,7 +95,7 @@ pub(super) fn apply(
 /// Fails all operations. The disks may be far ahead of a recovered state.
 pub(crate) fn interrupt_operations(state: &mut State) {
     let operations = state.operations_mut();
-    operations.left_behind.clear();
+    operations.left_behind.retain(|copy| copy.is_written);
     for row in operations.active.clone() {
         finish(
             state,
@@ -297,7 +297,7 @@ fn replace_volumes(
             });
         } else {
             // These copies may be newer than the backup, so only a user removes them.
-            left.retain(|copy| copy.name != *name);
+            left.retain(|copy| copy.name != *name || copy.is_written);
             next.unknown_generations.clear();
             state.volumes_mut().accept(name);
         }
