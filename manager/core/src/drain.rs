@@ -180,7 +180,15 @@ fn leaving(
             .zip(state.node(node))
             .and_then(|(service, node)| rows::awaited_until(service, task, node));
         if let Some(until) = awaited.filter(|_| task.waiting.is_none()) {
-            let why = format!("this run may finish until {until}; `muster job stop` ends it");
+            let can_stop = state.service(task.service_id).is_some_and(|job| {
+                job.schedule().is_some() || crate::runs::stop_single(state, job).is_some()
+            });
+            let next = if can_stop {
+                "; `muster job stop` ends it"
+            } else {
+                ""
+            };
+            let why = format!("this run may finish until {until}{next}");
             return (ProgressState::Waiting, why);
         }
         return match &task.waiting {

@@ -209,6 +209,8 @@ fn jobs_run_on_their_schedule_by_hand_and_before_an_update() {
     laptop.ok("admin stack rollback shop 1");
     laptop.ok("admin service run -d -e WHO=me shop_web -- sh -c 'echo $WHO $VERSION' >name");
     laptop.until("admin service logs --raw $(cat name) | grep -x 'me 1'");
+    laptop.until("admin service ps $(cat name) | grep Complete");
+    laptop.fails("admin job stop $(cat name)", "has finished");
     laptop.ok("admin service rm $(cat name)");
     assert_eq!(
         laptop.ok(

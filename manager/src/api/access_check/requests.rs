@@ -47,7 +47,7 @@ pub(super) fn check(
 
 fn repetition(rpc: Rpc, first: CommandOutcome) -> Option<Result<CheckedRequest, Status>> {
     let response: fn(u64) -> Vec<u8> = match rpc {
-        Rpc::RemoveService | Rpc::RemoveNetwork | Rpc::RemoveFile => |_| Vec::new(),
+        Rpc::RemoveService | Rpc::RemoveNetwork | Rpc::RemoveFile | Rpc::StopJob => |_| Vec::new(),
         Rpc::UpdateService | Rpc::RollbackService => |version| {
             let warnings = Vec::new();
             v1::UpdateServiceResponse { version, warnings }.encode_to_vec()

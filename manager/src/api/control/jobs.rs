@@ -173,6 +173,16 @@ impl Jobs for Control {
         self.up_to_date().await?;
         let stop = self.inspect(context.first(), |state| {
             let job = lookup::service(state, &request.get_ref().service)?;
+            let mut tasks = state.tasks_of_service(job.id).peekable();
+            if job.spec.role.run_kind().is_some()
+                && tasks.peek().is_some()
+                && tasks.all(|task| task.status.state.is_final())
+            {
+                let name = &job.spec.name;
+                return Err(Status::failed_precondition(format!(
+                    "job {name} has finished; `muster service ps {name}` shows its result"
+                )));
+            }
             Ok(runs::stop_single(state, job).unwrap_or(RunCommand::Stop { at }.of(job.id)))
         })?;
         if let Repetition::New(command) = stop {
