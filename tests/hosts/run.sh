@@ -483,7 +483,8 @@ step_package() {
 # Swarm's ingress ports and virtual addresses need IPVS, and its rules must not outlast its services.
 step_swarm() {
     local url=http://web.test:8100/ flags host
-    run 1 docker swarm init --advertise-addr 10.0.0.1 --dispatcher-heartbeat 60s
+    # The default subnet of Swarm's ingress is that of the hosts.
+    run 1 docker swarm init --advertise-addr 10.0.0.1 --dispatcher-heartbeat 60s --default-addr-pool 10.200.0.0/16
     run 2 docker swarm join --token "$(on 1 docker swarm join-token -q worker)" 10.0.0.1
     printf '%s\n' 'version: "3.8"' 'services: {site: {image: "box:1", ports: ["8100:80"]}}' >"$scratch/old.yml"
     send 1 "$scratch/old.yml" old.yml
