@@ -37,16 +37,17 @@ pub(super) async fn used_beside(
     snapshot: &Snapshot,
     is_own: impl Fn(&Link) -> bool,
 ) -> io::Result<Vec<Subnet>> {
-    let own: BTreeSet<u32> = snapshot
+    // The kernel lists links, addresses and routes in turn. A link that is not listed may be a bridge that is just new.
+    let foreign: BTreeSet<u32> = snapshot
         .links
         .iter()
-        .filter(|link| is_own(link))
+        .filter(|link| !is_own(link))
         .map(|link| link.index)
         .collect();
     let routes = routes(kernel).await?;
-    let routes = routes.iter().filter_map(|route| subnet(route, &own));
+    let routes = routes.iter().filter_map(|route| subnet(route, &foreign));
     let addresses = snapshot.addresses.iter().filter_map(|a| match a.address {
-        IpAddr::V4(address) if !own.contains(&a.link) => Some(Subnet::around(address, a.prefix)),
+        IpAddr::V4(address) if foreign.contains(&a.link) => Some(Subnet::around(address, a.prefix)),
         IpAddr::V4(_) | IpAddr::V6(_) => None,
     });
     let mut subnets: BTreeSet<Subnet> = routes.chain(addresses).collect();
@@ -116,7 +117,7 @@ fn is_own(link: &Link) -> bool {
     name.starts_with("mu-") || name.starts_with("mx-") || is_tap
 }
 
-fn subnet(route: &RouteMessage, own: &BTreeSet<u32>) -> Option<Subnet> {
+fn subnet(route: &RouteMessage, foreign: &BTreeSet<u32>) -> Option<Subnet> {
     let prefix = route.header.destination_prefix_length;
     let mut table = u32::from(route.header.table);
     let mut first = None;
@@ -124,9 +125,25 @@ fn subnet(route: &RouteMessage, own: &BTreeSet<u32>) -> Option<Subnet> {
         match attribute {
             RouteAttribute::Destination(RouteAddress::Inet(address)) => first = Some(*address),
             RouteAttribute::Table(number) => table = *number,
-            RouteAttribute::Oif(link) if own.contains(link) => return None,
+            RouteAttribute::Oif(link) if !foreign.contains(link) => return None,
             _ => {}
         }
     }
     (table != LOCAL && prefix >= PREFIX_MIN).then_some(Subnet::around(first?, prefix))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::Ipv4Addr;
+
+    use super::*;
+
+    #[test]
+    fn a_route_counts_only_through_a_link_that_is_known_to_be_foreign() {
+        let first = Ipv4Addr::new(10, 64, 0, 0);
+        let route = RouteMessageBuilder::<Ipv4Addr>::new().destination_prefix(first, 20);
+        let route = route.output_interface(7).build();
+        assert_eq!(subnet(&route, &[7].into()), Some(Subnet::around(first, 20)));
+        assert_eq!(subnet(&route, &[2].into()), None);
+    }
 }
