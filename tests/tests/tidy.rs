@@ -51,6 +51,7 @@ const BANNED: &[(&str, &str)] = &[
     ("unimplemented!(", "finish it, or leave it out"),
     ("#[ignore", "use `#[muster_lab::test(full)]`"),
     ("dbg!(", "use tracing"),
+    ("rustfmt::skip", "let rustfmt format it"),
     ("mod util", "name what it holds"),
     ("mod common", "name what it holds"),
     ("mod helper", "name what it holds"),

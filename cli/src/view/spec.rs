@@ -26,14 +26,22 @@ const ROLLOUT_FIELDS: &str =
 
 /// The released order of the fields of each object, by the name of the field that has the object. These
 /// fields are null while they are unset, so templates accept them. Other fields follow them.
-#[rustfmt::skip]
 const RELEASED_FIELDS: &[(&str, &str)] = &[
-    ("Spec", "Name Labels TaskTemplate Mode UpdateConfig RollbackConfig EndpointSpec"),
-    ("TaskTemplate", "ContainerSpec Resources RestartPolicy Placement ForceUpdate OnIsolation \
-        LogDriver Networks"),
-    ("ContainerSpec", "Image ImageDigest ImageID Labels Command Args Hostname Env Dir User ReadOnly \
-        Init Privileges StopSignal StopGracePeriod Mounts Healthcheck Hosts DNSConfig Secrets Configs \
-        CapabilityAdd CapabilityDrop TTY OpenStdin Groups Sysctls OomScoreAdj Ulimits"),
+    (
+        "Spec",
+        "Name Labels TaskTemplate Mode UpdateConfig RollbackConfig EndpointSpec",
+    ),
+    (
+        "TaskTemplate",
+        "ContainerSpec Resources RestartPolicy Placement ForceUpdate OnIsolation LogDriver \
+         Networks",
+    ),
+    (
+        "ContainerSpec",
+        "Image ImageDigest ImageID Labels Command Args Hostname Env Dir User ReadOnly Init \
+         Privileges StopSignal StopGracePeriod Mounts Healthcheck Hosts DNSConfig Secrets \
+         Configs CapabilityAdd CapabilityDrop TTY OpenStdin Groups Sysctls OomScoreAdj Ulimits",
+    ),
     ("Mounts", "Type Source Target ReadOnly"),
     ("BindOptions", "Propagation CreateMountpoint"),
     ("TmpfsOptions", "SizeBytes Mode"),

@@ -79,7 +79,7 @@ async fn call(daemon: &Daemon, rpc: &str, message: &[u8]) -> Result<String, Stat
 }
 
 /// Returns a request about the stack, if the RPC can name one. What it removes is in use, or is created for it.
-#[rustfmt::skip]
+#[expect(clippy::too_many_lines, reason = "one arm for each RPC")]
 async fn request(admin: &Daemon, caller: &Daemon, rpc: &str, stack: &str) -> Option<Vec<u8>> {
     macro_rules! message {
         ($kind:ident { $($field:ident: $value:expr),* }) => {{
@@ -88,16 +88,28 @@ async fn request(admin: &Daemon, caller: &Daemon, rpc: &str, stack: &str) -> Opt
             message.encode_to_vec()
         }};
     }
-    let mut web = admin.service(&format!("{stack}_web")).await.expect("the service");
-    let [new, network, site, data] = ["new", "default", "site", "data"].map(|name| format!("{stack}_{name}"));
+    let mut web = admin
+        .service(&format!("{stack}_web"))
+        .await
+        .expect("the service");
+    let [new, network, site, data] =
+        ["new", "default", "site", "data"].map(|name| format!("{stack}_{name}"));
     let (kind, labels) = (v1::FileKind::Config as i32, web.spec.labels.clone());
-    let spec = v1::ServiceSpec { labels: labels.clone(), ..(&ServiceSpec::new(&new, "app:1")).into() };
-    let create = v1::CreateServiceRequest { spec: Some(spec), login: None };
+    let spec = v1::ServiceSpec {
+        labels: labels.clone(),
+        ..(&ServiceSpec::new(&new, "app:1")).into()
+    };
+    let create = v1::CreateServiceRequest {
+        spec: Some(spec),
+        login: None,
+    };
     Some(match rpc.split('/').nth(1)? {
         "CreateService" => create.encode_to_vec(),
         "PreviewServices" => {
             let request = Some(v1::service_request::Request::Create(create));
-            message!(PreviewServicesRequest { requests: [v1::ServiceRequest { request }] })
+            message!(PreviewServicesRequest {
+                requests: [v1::ServiceRequest { request }]
+            })
         }
         "UpdateService" => {
             // An operator sends the spec as it has read it.
@@ -105,52 +117,82 @@ async fn request(admin: &Daemon, caller: &Daemon, rpc: &str, stack: &str) -> Opt
             PreparedUpdate::request(&web, &web.spec).encode_to_vec()
         }
         "RollbackService" | "PauseRollout" | "ResumeRollout" | "PromoteService" => {
-            message!(SteerRolloutRequest { id: web.id, version: web.version })
+            message!(SteerRolloutRequest {
+                id: web.id,
+                version: web.version
+            })
         }
         "RemoveService" => {
             drop(admin.control().create_service(create).await);
             message!(RemoveServiceRequest { id: new })
         }
-        "GetService" | "WatchService" | "ListTasks" | "ServiceLogs" => message!(GetServiceRequest { service: web.id }),
-        "ListJobs" | "StartJob" | "StopJob" | "PauseJob" | "ResumeJob" | "CreateRun" | "KeepRun" =>
-            message!(JobRequest { service: web.id }),
+        "GetService" | "WatchService" | "ListTasks" | "ServiceLogs" => {
+            message!(GetServiceRequest { service: web.id })
+        }
+        "ListJobs" | "StartJob" | "StopJob" | "PauseJob" | "ResumeJob" | "CreateRun"
+        | "KeepRun" => message!(JobRequest { service: web.id }),
         "BeginPush" | "FinishPush" => message!(PushRequest { name: new }),
-        "GetUsage" => message!(UsageRequest { service_ids: [web.id] }),
-        "CreateNetwork" => message!(
-            CreateNetworkRequest {
-                spec: v1::NetworkSpec { name: new, labels, ..Default::default() }
+        "GetUsage" => message!(UsageRequest {
+            service_ids: [web.id]
+        }),
+        "CreateNetwork" => message!(CreateNetworkRequest {
+            spec: v1::NetworkSpec {
+                name: new,
+                labels,
+                ..Default::default()
             }
-        ),
+        }),
         "GetNetwork" | "RemoveNetwork" => message!(GetNetworkRequest { network: network }),
-        "CreateFile" => message!(
-            CreateFileRequest {
-                spec: v1::FileSpec { kind, name: new, labels, ..Default::default() }
+        "CreateFile" => message!(CreateFileRequest {
+            spec: v1::FileSpec {
+                kind,
+                name: new,
+                labels,
+                ..Default::default()
             }
-        ),
-        "GetFile" | "RemoveFile" | "UpdateFile" => message!(
-            UpdateFileRequest { kind: kind, file: site, labels: labels }
-        ),
+        }),
+        "GetFile" | "RemoveFile" | "UpdateFile" => message!(UpdateFileRequest {
+            kind: kind,
+            file: site,
+            labels: labels
+        }),
         "Exec" => {
-            let tasks = admin.tasks(v1::ListTasksRequest { service_id: web.id, ..Default::default() }).await;
+            let tasks = admin
+                .tasks(v1::ListTasksRequest {
+                    service_id: web.id,
+                    ..Default::default()
+                })
+                .await;
             let task_id = tasks.expect("its tasks").remove(0).id;
             let begin = v1::exec_input::Begin {
-                task_id, command: vec!["true".into()], detach: true, ..Default::default()
+                task_id,
+                command: vec!["true".into()],
+                detach: true,
+                ..Default::default()
             };
-            message!(ExecInput { message: v1::exec_input::Message::Begin(begin) })
+            message!(ExecInput {
+                message: v1::exec_input::Message::Begin(begin)
+            })
         }
         "PlanStack" | "DeployStack" => {
-            message!(
-                DeployStackRequest {
-                    stack: stack, target: v1::deploy_stack_request::Target::Spec(Default::default())
-                }
-            )
+            message!(DeployStackRequest {
+                stack: stack,
+                target: v1::deploy_stack_request::Target::Spec(Default::default())
+            })
         }
-        "WatchStack" | "CompareRevision" | "ForgetStack" | "ListGrants" => message!(
-            WatchStackRequest { stack: stack, revision: 1_u64 }
-        ),
-        "CreateVolume" => message!(CreateClusterVolumeRequest { name: new, labels: labels }),
-        "DeleteVolume" | "BackUpVolume" | "VerifyVolume" | "ListBackups" =>
-            message!(DeleteVolumeRequest { name: data }),
+        "WatchStack" | "CompareRevision" | "ForgetStack" | "ListGrants" => {
+            message!(WatchStackRequest {
+                stack: stack,
+                revision: 1_u64
+            })
+        }
+        "CreateVolume" => message!(CreateClusterVolumeRequest {
+            name: new,
+            labels: labels
+        }),
+        "DeleteVolume" | "BackUpVolume" | "VerifyVolume" | "ListBackups" => {
+            message!(DeleteVolumeRequest { name: data })
+        }
         _ => return None,
     })
 }
@@ -293,24 +335,59 @@ fn every_rpc_needs_its_role_and_its_stack_on_every_manager() {
 }
 
 /// The keys of a service, those of its file, and the grant that they need.
-#[rustfmt::skip]
 const GUARDED: &[(&str, &str, &str)] = &[
     ("volumes: ['/:/host']", "", "--bind /"),
-    ("volumes: ['/srv/shop/link:/x']", "", "--bind /srv/shop/link"),
+    (
+        "volumes: ['/srv/shop/link:/x']",
+        "",
+        "--bind /srv/shop/link",
+    ),
     ("volumes: ['/srv/static:/x']", "", "--bind /srv/static"),
-    ("volumes: ['/var/run/docker.sock:/s:ro']", "", "--bind /var/run/docker.sock:ro"),
-    ("volumes: ['v:/x']", "volumes: {v: {driver_opts: {type: none, o: bind, device: /}}}", "--setting volume-driver"),
-    ("volumes: ['v:/x']", "volumes: {v: {driver: nfs}}", "--setting volume-driver"),
-    ("volumes: ['other_data:/x']", "volumes: {other_data: {}}", "--volume shop_other_data"),
-    ("volumes: ['other_later:/x']", "volumes: {other_later: {}}", "--volume shop_other_later"),
-    ("volumes: ['v:/x']", "volumes: {v: {name: 'shop_o{{.Task.Slot}}'}}", "--volume 'shop_o{{.Task.Slot}}'"),
-    ("volumes: ['v:/x']", "volumes: {v: {x-muster: {backup: {store: offsite}}}}", "--backup-store offsite"),
+    (
+        "volumes: ['/var/run/docker.sock:/s:ro']",
+        "",
+        "--bind /var/run/docker.sock:ro",
+    ),
+    (
+        "volumes: ['v:/x']",
+        "volumes: {v: {driver_opts: {type: none, o: bind, device: /}}}",
+        "--setting volume-driver",
+    ),
+    (
+        "volumes: ['v:/x']",
+        "volumes: {v: {driver: nfs}}",
+        "--setting volume-driver",
+    ),
+    (
+        "volumes: ['other_data:/x']",
+        "volumes: {other_data: {}}",
+        "--volume shop_other_data",
+    ),
+    (
+        "volumes: ['other_later:/x']",
+        "volumes: {other_later: {}}",
+        "--volume shop_other_later",
+    ),
+    (
+        "volumes: ['v:/x']",
+        "volumes: {v: {name: 'shop_o{{.Task.Slot}}'}}",
+        "--volume 'shop_o{{.Task.Slot}}'",
+    ),
+    (
+        "volumes: ['v:/x']",
+        "volumes: {v: {x-muster: {backup: {store: offsite}}}}",
+        "--backup-store offsite",
+    ),
     ("tmpfs: ['/x:dev']", "", "--setting device-files"),
     ("cap_add: [CAP_SYS_ADMIN]", "", "--cap-add SYS_ADMIN"),
     ("devices: [/dev/sda]", "", "--device /dev/sda"),
     ("gpus: all", "", "--setting generic-resources"),
     ("privileged: true", "", "--setting privileged"),
-    ("security_opt: ['seccomp:unconfined']", "", "--setting security-opt"),
+    (
+        "security_opt: ['seccomp:unconfined']",
+        "",
+        "--setting security-opt",
+    ),
     ("pid: host", "", "--setting pid"),
     ("ipc: host", "", "--setting ipc"),
     ("network_mode: host", "", "--setting host-network"),
@@ -318,27 +395,79 @@ const GUARDED: &[(&str, &str, &str)] = &[
     ("oom_score_adj: -500", "", "--setting priority"),
     ("ulimits: {rtprio: 99}", "", "--setting priority"),
     ("sysctls: {kernel.domainname: x}", "", "--setting sysctls"),
-    ("security_opt: ['no-new-privileges=false']", "", "--setting new-privileges"),
+    (
+        "security_opt: ['no-new-privileges=false']",
+        "",
+        "--setting new-privileges",
+    ),
     ("dns: [127.0.0.53]", "", "--setting host-dns"),
     ("ports: ['22:22']", "", "--port 22"),
     ("ports: ['80']", "", "--port 30000-32767"),
-    ("x-muster: {routes: ['bank.test:80']}", "", "--route bank.test"),
-    ("x-muster: {routes: ['other.example.test/login:80']}", "", "--route other.example.test"),
+    (
+        "x-muster: {routes: ['bank.test:80']}",
+        "",
+        "--route bank.test",
+    ),
+    (
+        "x-muster: {routes: ['other.example.test/login:80']}",
+        "",
+        "--route other.example.test",
+    ),
     (
         "x-muster: {routes: ['a.example.test:80,basic-auth=s']}",
         "secrets: {s: {name: shop_other_key, external: true}}",
-        "--secret shop_other_key"
+        "--secret shop_other_key",
     ),
-    ("x-muster: {routes: ['*.example.test:80']}", "", "--route other.example.test"),
-    ("networks: {proxy: {aliases: [shop_OTHER_web]}}", "networks: {proxy: {external: true}}", "--setting aliases"),
-    ("networks: [proxy], hostname: probe", "networks: {proxy: {external: true}}", "--setting aliases"),
-    ("deploy: {labels: [traefik.enable=true]}", "", "--setting traefik-labels"),
-    ("secrets: [s]", "secrets: {s: {name: shop_other_key, external: true}}", "--secret shop_other_key"),
-    ("configs: [c]", "configs: {c: {name: shop_other_site, external: true}}", "--config shop_other_site"),
-    ("configs: [c]", "configs: {c: {name: blog_site, content: x}}", "--config blog_site"),
-    ("networks: [other_default]", "networks: {other_default: {}}", "--network shop_other_default"),
-    ("networks: [n]", "networks: {n: {ipam: {config: [{subnet: 198.51.100.0/24}]}}}", "--setting subnets"),
-    ("networks: {proxy: {aliases: [api.bank.test]}}", "networks: {proxy: {external: true}}", "--setting aliases"),
+    (
+        "x-muster: {routes: ['*.example.test:80']}",
+        "",
+        "--route other.example.test",
+    ),
+    (
+        "networks: {proxy: {aliases: [shop_OTHER_web]}}",
+        "networks: {proxy: {external: true}}",
+        "--setting aliases",
+    ),
+    (
+        "networks: [proxy], hostname: probe",
+        "networks: {proxy: {external: true}}",
+        "--setting aliases",
+    ),
+    (
+        "deploy: {labels: [traefik.enable=true]}",
+        "",
+        "--setting traefik-labels",
+    ),
+    (
+        "secrets: [s]",
+        "secrets: {s: {name: shop_other_key, external: true}}",
+        "--secret shop_other_key",
+    ),
+    (
+        "configs: [c]",
+        "configs: {c: {name: shop_other_site, external: true}}",
+        "--config shop_other_site",
+    ),
+    (
+        "configs: [c]",
+        "configs: {c: {name: blog_site, content: x}}",
+        "--config blog_site",
+    ),
+    (
+        "networks: [other_default]",
+        "networks: {other_default: {}}",
+        "--network shop_other_default",
+    ),
+    (
+        "networks: [n]",
+        "networks: {n: {ipam: {config: [{subnet: 198.51.100.0/24}]}}}",
+        "--setting subnets",
+    ),
+    (
+        "networks: {proxy: {aliases: [api.bank.test]}}",
+        "networks: {proxy: {external: true}}",
+        "--setting aliases",
+    ),
 ];
 
 #[muster_lab::test(gate)]

@@ -302,8 +302,8 @@ pub(super) fn lacks_state(state: &State, store: &str) -> bool {
 fn lacks_supersession(view: ClusterView<'_>, store: &str) -> bool {
     let (state, subject) = (view.state, BackupSubject::State(store.to_owned()));
     let record = state.operations().record(&subject);
+    // The record stays outdated during a deployment.
     record.is_some_and(|record| record.is_outdated)
-        // The record stays outdated during a deployment.
         && !state.stacks().any(muster_types::stack::Stack::is_active)
         && view
             .liveness

@@ -219,8 +219,8 @@ fn check(survey: &SwarmSurvey, journal: &SwitchJournal) -> Result<(), String> {
             || networks.any(|id| !survey.networks.contains_key(id))
         {
             return Err(
-                "Swarm no longer has all networks, secrets and configs; remove the stack here, and \
-                 deploy it there from its files"
+                "Swarm no longer has all networks, secrets and configs; remove the stack here, \
+                 and deploy it there from its files"
                     .to_owned(),
             );
         }
