@@ -3,8 +3,6 @@
 use std::{
     fs,
     net::{TcpListener, TcpStream},
-    os::unix::fs::OpenOptionsExt,
-    path::PathBuf,
     sync::Arc,
     time::Duration,
 };
@@ -23,7 +21,6 @@ use muster_types::{
         TaskState::{Failed, Preparing, Running, Shutdown},
     },
 };
-use nix::{fcntl::OFlag, sys::stat::Mode, unistd::mkfifo};
 use tokio::time::{Instant, timeout};
 
 use crate::fake::{
@@ -490,36 +487,28 @@ async fn sent(manager: &Manager, change: impl FnOnce()) {
         .await;
 }
 
-/// A write to this file hangs until the value is dropped.
-struct HangingFile(PathBuf);
-
-impl HangingFile {
-    fn create(path: PathBuf) -> Self {
-        mkfifo(&path, Mode::S_IRWXU).unwrap();
-        Self(path)
-    }
-}
-
-impl Drop for HangingFile {
-    fn drop(&mut self) {
-        let mut reader = fs::OpenOptions::new();
-        reader.read(true).custom_flags(OFlag::O_NONBLOCK.bits());
-        drop(reader.open(&self.0));
-        fs::remove_file(&self.0).unwrap();
-    }
-}
-
 /// A disk that hangs stops the roster, once more changes wait for the disk than its queue holds.
-#[tokio::test]
-async fn a_roster_that_falls_behind_costs_neither_the_session_nor_a_task() {
+#[test]
+fn a_roster_that_falls_behind_costs_neither_the_session_nor_a_task() {
+    let mut runtime = tokio::runtime::Builder::new_current_thread();
+    let runtime = runtime
+        .enable_all()
+        .max_blocking_threads(1)
+        .build()
+        .unwrap();
+    runtime.block_on(fall_behind());
+}
+
+async fn fall_behind() {
     const WRITES: std::ops::Range<u128> = 2..400;
     const LATER: std::ops::Range<u128> = 1_000..1_080;
     let (dir, sim, manager) = (tempfile::tempdir().unwrap(), sim(), Manager::start().await);
     manager.grant_lease(10_000);
     let agent = Node::start(dir.path(), &sim, &manager).await;
     manager.until_sessions(1).await;
-    let file = dir.path().join("tasks").join(format!("{}.tmp", task(1)));
-    let hanging = HangingFile::create(file);
+    // Each write waits for the only blocking thread, until `hanging` is dropped.
+    let (hanging, released) = std::sync::mpsc::channel::<()>();
+    tokio::task::spawn_blocking(move || released.recv());
 
     sent(&manager, || manager.assign(assignment(1, &[]))).await;
     let port = muster_lab::reserve_address();
