@@ -5,7 +5,7 @@ use std::{fmt, io, pin::Pin};
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::stream::BoxStream;
-use tokio::io::AsyncWrite;
+use tokio::{io::AsyncWrite, time::Instant};
 
 use super::Result;
 
@@ -70,9 +70,10 @@ pub trait CommandProcess: fmt::Debug + Send + Sync {
     /// visible from this host.
     fn signal(&self, number: i32) -> io::Result<()>;
 
-    /// Returns whether the engine drops output that is still unread two seconds after the exit.
-    fn drops_unread_output(&self) -> bool {
-        false
+    /// Returns the earliest time at which the command can have started, if the engine drops output that is still
+    /// unread two seconds after the exit.
+    fn drops_output_since(&self) -> Option<Instant> {
+        None
     }
 
     /// Returns the exit code once the command has exited.

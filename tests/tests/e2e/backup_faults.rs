@@ -172,15 +172,31 @@ fn a_full_target_changes_nothing_and_a_host_that_returns_keeps_its_copy_unused()
 
 #[muster_lab::test(full(docker))]
 fn a_dump_whose_end_the_engine_has_dropped_is_no_backup() {
+    stall_during_dump("sleep 1");
+}
+
+#[muster_lab::test(full(docker))]
+fn a_dump_whose_end_was_dropped_before_the_first_read_is_no_backup() {
+    stall_during_dump("true");
+}
+
+/// Pauses the daemon right after the command `first` of a dump.
+fn stall_during_dump(first: &str) {
     require!(busybox::present());
     let lab = with_volume(1, 0);
     crate::backup_stores::add_directory(&lab);
     let data = data_of(&lab.cluster[0], "db");
     // The command exits while all buffers are full. The engine shows no sign of its timeout.
-    let dump = "echo begun; touch /v/begun; until [ -e /v/go ]; do sleep 0.1; done
-        head -c 9000000 /dev/zero & (sleep 6; touch /v/late) >/dev/null 2>&1 & sleep 1";
-    lab.cluster[0].ok(&["volume", "backup", "--detach", "--command", dump, "db"]);
-    wait::until("the command to begin", || fs::metadata(data.join("begun")));
+    let dump = format!(
+        "{first}; echo begun; : >/v/begun; until [ -e /v/go ]; do sleep 0.1; done
+        head -c 9000000 /dev/zero & (sleep 6; touch /v/late) >/dev/null 2>&1 & sleep 1"
+    );
+    lab.cluster[0].ok(&["volume", "backup", "--detach", "--command", &dump, "db"]);
+    // The first read follows within milliseconds, so each check spins for a while.
+    wait::until("the command to begin", || {
+        let found = (0..1_000_000).any(|_| data.join("begun").exists());
+        found.then_some(()).ok_or("no file")
+    });
     lab.cluster[0].pause();
     fs::write(data.join("go"), "").expect("a file");
     wait::until("the engine's timeout to pass", || {

@@ -21,7 +21,7 @@ use rustix::{
 use tokio::{
     io::{AsyncRead, AsyncReadExt, BufReader},
     net::unix::OwnedWriteHalf,
-    time::{sleep, timeout},
+    time::{Instant, sleep, timeout},
 };
 
 use super::{RESPONSE_TIMEOUT, client, failure};
@@ -73,11 +73,12 @@ pub(super) async fn attach(
         started.map_err(failure::of_container)?;
         return Ok(AttachedCommand::Detached);
     }
+    let requested_at = Instant::now();
     let begun = begin(socket, &client, &id, command.terminal);
     let (output, input) = timeout(RESPONSE_TIMEOUT, begun)
         .await
         .unwrap_or_else(|_| Err(client::silent(socket, RESPONSE_TIMEOUT)))?;
-    let process = ExecProcess::find(client, id, container).await;
+    let process = ExecProcess::find(client, id, container, requested_at).await;
     // Engines before version 23 take the size only now.
     if let Some(size) = command.terminal
         && let Err(error) = process.resize(size).await
@@ -203,13 +204,21 @@ pub(super) struct ExecProcess {
     id: String,
     /// None if the process has exited, or if the engine runs in another process namespace.
     process: Option<(OwnedFd, i32)>,
+    /// The last time at which it is known not to have started.
+    unstarted_at: Instant,
 }
 
 impl ExecProcess {
     /// Waits until the engine has started the command.
-    pub(super) async fn find(client: Client, id: String, container: &ContainerId) -> Self {
-        let mut process = None;
+    pub(super) async fn find(
+        client: Client,
+        id: String,
+        container: &ContainerId,
+        requested_at: Instant,
+    ) -> Self {
+        let (mut process, mut unstarted_at) = (None, requested_at);
         for _ in 0..START_POLLS {
+            let polled_at = Instant::now();
             match client.inspect_exec(&id).await {
                 Ok(found) if found.exit_code.is_some() => break,
                 Ok(found) => {
@@ -224,12 +233,14 @@ impl ExecProcess {
                     break;
                 }
             }
+            unstarted_at = polled_at;
             sleep(POLL).await;
         }
         Self {
             client,
             id,
             process,
+            unstarted_at,
         }
     }
 }
@@ -244,8 +255,8 @@ fn open(pid: i32, container: &ContainerId) -> Option<OwnedFd> {
 
 #[async_trait]
 impl CommandProcess for ExecProcess {
-    fn drops_unread_output(&self) -> bool {
-        true
+    fn drops_output_since(&self) -> Option<Instant> {
+        Some(self.unstarted_at)
     }
 
     async fn resize(&self, size: TerminalSize) -> Result<()> {

@@ -9,7 +9,7 @@ use bollard::{
 };
 use futures_util::{Stream, StreamExt};
 use muster_types::task::Evidence;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use super::{attach::ExecProcess, failure};
 use crate::executor::{ContainerId, ExecOutput, ExecutorError, Result, command::CommandProcess};
@@ -63,7 +63,7 @@ pub(super) async fn exec(
         let (client, container) = (client.clone(), container.clone());
         // The result of the check must not wait for an engine that is slow.
         tokio::spawn(async move {
-            let process = ExecProcess::find(client, id, &container).await;
+            let process = ExecProcess::find(client, id, &container, Instant::now()).await;
             if let Err(error) = process.signal(nix::libc::SIGKILL) {
                 tracing::debug!(%error, "cannot kill a command after its timeout");
             }

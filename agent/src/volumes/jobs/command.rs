@@ -164,13 +164,15 @@ pub(super) async fn feed(
         process,
         input: _input,
     } = start(executor, &container, argv).await?;
+    // The daemon can also stall before it reads for the first time.
+    let at_risk_since = process.drops_output_since();
     let (mut running, mut errors, mut is_empty) =
         (StopOnDrop(Some(process)), LastMessages::default(), true);
     let (mut backlog, mut backlog_max) = (BytesMut::new(), 0);
     let mut checks = interval(EXIT_CHECK_INTERVAL);
     checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut pauses = PauseWatch {
-        read_at: Instant::now(),
+        read_at: at_risk_since.unwrap_or_else(Instant::now),
         bytes_since: None,
     };
     loop {
@@ -209,7 +211,7 @@ pub(super) async fn feed(
         0 if is_empty => Err(format!(
             "the command wrote nothing{errors}; let it write the backup to its standard output"
         )),
-        0 if process.drops_unread_output() && pauses.may_lack_output() => Err(
+        0 if at_risk_since.is_some() && pauses.may_lack_output() => Err(
             "the daemon stalled while the command exited, so the engine may have dropped the \
                  end of its output; try again"
                 .to_owned(),
