@@ -115,8 +115,9 @@ fn an_image_built_on_the_only_host_is_shared_once_the_cluster_has_a_store() {
         r#"printf '#!/bin/sh\n[ $1 != save ] && exec %s "$@"\n' $(command -v docker) >docker
         chmod +x docker; admin service update -q --image app:1 web; rm docker"#,
     );
+    // Newer engines export the image to inspect it, and older ones only for the push.
     assert!(
-        said.contains("warning") && said.contains("image app:1"),
+        said.contains("app:1 is not shared") || said.contains("app:1 is not pushed"),
         "{said}"
     );
     let said = run("admin service update -q --image app:1 web");
