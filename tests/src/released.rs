@@ -25,7 +25,7 @@ pub const BEFORE_PROVENANCE: &str = "107b9a53";
 /// repository, with the release's binary.
 #[must_use]
 pub fn data(release: &str) -> PathBuf {
-    let place = if release == BEFORE_SECURITY_OPTIONS {
+    let place = if [BEFORE_SECURITY_OPTIONS, BEFORE_PROVENANCE].contains(&release) {
         "../../shared/released"
     } else {
         "released"

@@ -320,17 +320,8 @@ fn an_upgraded_cluster_keeps_no_new_privileges_and_can_go_back() {
     );
 }
 
-#[muster_lab::test(full(embedded))]
-fn data_from_before_security_options_opens_whole() {
-    require!(
-        released::data(released::BEFORE_SECURITY_OPTIONS)
-            .metadata()
-            .map_err(|_| "it needs ../shared/released")
-    );
-    require!(hosts::present());
-    let (release, hosts) = (released::BEFORE_SECURITY_OPTIONS, Hosts::make(1));
-    drop(restored(release));
-
+/// Starts a daemon over a data directory with containers of the embedded engine.
+fn open_embedded(release: &str, hosts: &Hosts) -> Daemon {
     let mut daemon = Daemon::prepare(binary(), Engine::Embedded, hosts.place(0));
     daemon.move_to(hosts.place(0));
     daemon.separate_images();
@@ -347,6 +338,21 @@ fn data_from_before_security_options_opens_whole() {
             .success()
     );
     daemon.restart();
+    daemon
+}
+
+#[muster_lab::test(full(embedded))]
+fn data_from_before_security_options_opens_whole() {
+    require!(
+        released::data(released::BEFORE_SECURITY_OPTIONS)
+            .metadata()
+            .map_err(|_| "it needs ../shared/released")
+    );
+    require!(hosts::present());
+    let (release, hosts) = (released::BEFORE_SECURITY_OPTIONS, Hosts::make(1));
+    drop(restored(release));
+
+    let daemon = open_embedded(release, &hosts);
     let script = "cat /data/rows /run/secrets/pw; grep NoNewPrivs /proc/1/status";
     let seen = wait::until("the database to run again", || {
         let printed = daemon.run(&["exec", "shop_db", "sh", "-c", script]);
@@ -363,4 +369,34 @@ fn data_from_before_security_options_opens_whole() {
         "{seen}"
     );
     check_specs(&daemon, release);
+}
+
+#[muster_lab::test(full(embedded))]
+fn settings_that_the_last_release_stored_as_labels_keep_working() {
+    let release = released::BEFORE_PROVENANCE;
+    require!(
+        released::data(release)
+            .metadata()
+            .map_err(|_| "it needs ../shared/released")
+    );
+    require!(hosts::present());
+    let hosts = Hosts::make(1);
+    let daemon = open_embedded(release, &hosts);
+    daemon.wait_running("shop_db", 1);
+    daemon.wait_running("shop_web", 2);
+    check_specs(&daemon, release);
+    let line = |line: &str| daemon.ok(&Vec::from_iter(line.split(' ')));
+    let shows = |command: &str, text: &str| {
+        let shown = line(command);
+        assert!(shown.contains(text), "{command}: {shown}");
+    };
+    shows("job ls", "30 2 * * *");
+    line("job start shop_report");
+    shows("job logs shop_report", "done");
+    shows("volume inspect --pretty shop_data", "daily=7");
+    shows(
+        "service update --dry-run --env-add RELEASE=next shop_web",
+        "before_update",
+    );
+    line("service update --quiet --update-monitor 1s --env-add RELEASE=next shop_web");
 }

@@ -249,6 +249,8 @@ fn backups_and_copies_of_the_last_release_are_protected_after_an_upgrade() {
     );
     add_directory(&lab);
     lab.muster("volume backup db");
+    lab.create("web", "--before-update true IMAGE");
+    let tasks = lab.muster("service ps --quiet web");
     let upgrade = |lab: &mut BusyboxCluster, host: usize| {
         lab.cluster[host].stop();
         lab.cluster[host].install(Path::new(binary()));
@@ -276,6 +278,7 @@ fn backups_and_copies_of_the_last_release_are_protected_after_an_upgrade() {
         "volume backup --keep last=1 db",
         "no older one was removed",
     );
+    assert_eq!(lab.muster("service ps --quiet web"), tasks);
 }
 
 #[muster_lab::test(full(embedded))]
