@@ -13,8 +13,9 @@ use muster_types::{
     file::{FileKind, FileMount},
     practice,
     runs::{ServiceRole, labels},
-    service::{STACK_LABEL, ServiceSpec},
+    service::{Mode, STACK_LABEL, ServiceSpec},
     stack::owner,
+    volume::SHARES_DATA_LABEL,
 };
 
 use self::privileges::ForbiddenPrivileges;
@@ -26,6 +27,7 @@ use crate::{
     change::{Change, ObjectKind, Operation},
     rejection::RunError,
     state::State,
+    volumes::second_server,
 };
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -43,6 +45,17 @@ pub enum Denial {
     Privileges {
         service: String,
         forbidden: ForbiddenPrivileges,
+    },
+    #[error(
+        "service {service} would write to {volume} beside {holder}, which seems to run the same \
+         program, and two databases would corrupt it; check the stack's name, or remove {holder} \
+         first, or give one of them the service label {SHARES_DATA_LABEL}=true if both can use \
+         the data at once"
+    )]
+    SecondServer {
+        service: String,
+        holder: String,
+        volume: String,
     },
     /// A sentence about a practice that the cluster requires.
     #[error("{0}")]
@@ -89,6 +102,7 @@ pub fn admit(
     let mut denials = Vec::new();
     for (before, after) in change.services() {
         denials.extend(check_role(change, before, after).err());
+        denials.extend(check_data(state, before, after).err());
         denials.extend(
             privileges::forbidden(state, before, after).map(|forbidden| {
                 let service = after.name.clone();
@@ -177,6 +191,51 @@ fn check_role(
         Some(key) if !is_of_import => Err(Denial::ReservedLabel { service, key }),
         Some(_) | None => Ok(()),
     }
+}
+
+/// Denies a second server on the data of another stack, as after a typo in a stack's name. Inside a stack, the plan
+/// decides, because it knows which service stops first.
+fn check_data(
+    state: &State,
+    before: Option<&ServiceSpec>,
+    after: &ServiceSpec,
+) -> Result<(), Denial> {
+    let shares = |spec: &ServiceSpec| {
+        let value = spec.labels.get(SHARES_DATA_LABEL);
+        value.is_some_and(|value| value == "true")
+    };
+    // Swarm has run these beside each other.
+    let is_imported = after.role == ServiceRole::Held || after.runs.origin().is_some();
+    // A service that has run several replicas on the data gains nothing with one.
+    let running = before.filter(|before| before.mode.replicas() != Some(0));
+    let had = running.map_or_else(Vec::new, |before| {
+        second_server::served(&ServiceSpec {
+            mode: Mode::Replicated { replicas: 1 },
+            ..before.clone()
+        })
+    });
+    let mut gained = second_server::served(after);
+    gained.retain(|volume| !had.contains(volume));
+    if gained.is_empty() || shares(after) || is_imported && before.is_none() {
+        return Ok(());
+    }
+    let mut others = state.services().filter(|other| {
+        owner(&other.spec.labels) != owner(&after.labels)
+            && other.spec.name != after.name
+            && !shares(&other.spec)
+    });
+    let found = others.find_map(|holder| {
+        let mut volumes = second_server::served(&holder.spec).into_iter();
+        let volume = volumes.find(|volume| {
+            gained.contains(volume) && second_server::is_twin(state, holder, after, volume)
+        })?;
+        Some(Denial::SecondServer {
+            service: after.name.clone(),
+            holder: holder.spec.name.clone(),
+            volume,
+        })
+    });
+    found.map_or(Ok(()), Err)
 }
 
 /// How much of a service changes.

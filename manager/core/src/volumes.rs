@@ -8,6 +8,7 @@ pub(crate) mod original;
 pub mod other_files;
 pub mod owners;
 pub mod removal;
+pub(crate) mod second_server;
 pub mod unreported;
 
 use std::{

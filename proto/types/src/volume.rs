@@ -27,6 +27,10 @@ pub const SCOPE_NODE: &str = "node";
 pub const SCOPE_SHARED: &str = "shared";
 pub const SCOPES: [&str; 3] = [SCOPE_CLUSTER, SCOPE_NODE, SCOPE_SHARED];
 
+/// Label of a service whose program may run in another stack on the same data. As a label, it also passes through
+/// `docker stack deploy`.
+pub const SHARES_DATA_LABEL: &str = "muster.shares_data";
+
 /// Returns the label of a service that chooses the scope of a bind mount, which has no labels of its own.
 #[must_use]
 pub fn scope_label(path: &str) -> String {

@@ -90,3 +90,25 @@ fn a_rollback_is_denied_what_the_direct_command_is_and_records_say_what_changed(
         );
     }
 }
+
+#[muster_lab::test(gate)]
+fn a_typo_in_the_name_of_a_stack_starts_no_second_database() {
+    require!(hosts::present());
+    let laptop = Laptop::new(binary(), &Engine::Sim, 1);
+    laptop.write(
+        "compose.yml",
+        "services: {db: {image: 'app:1', volumes: ['data:/data'], deploy: {
+           update_config: {monitor: 1ms}, labels: {muster.shares_data: '${SHARES:-false}'}}}}
+volumes: {data: {name: orders}}",
+    );
+    laptop.ok("admin stack deploy -c compose.yml shop");
+    for command in [
+        "stack deploy -c compose.yml shpo",
+        "stack deploy -c compose.yml --dry-run shpo",
+        "service create --name db --mount source=orders,target=/data app:1",
+    ] {
+        laptop.fails(&format!("admin {command}"), "orders beside shop_db");
+    }
+    laptop.ok("[ $(admin service ls -q | wc -l) = 1 ]
+        SHARES=true admin stack deploy -c compose.yml green; admin service update --force shop_db");
+}

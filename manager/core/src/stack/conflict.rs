@@ -127,16 +127,6 @@ pub enum PlanNote {
     )]
     SharedVolume { service: String, volume: String },
     #[error(
-        "service {service} writes to volume {volume} beside {holder}, which seems to run the same \
-         program outside of this stack; two databases would corrupt it, so check the \
-         stack's name"
-    )]
-    SecondWriter {
-        service: String,
-        holder: String,
-        volume: String,
-    },
-    #[error(
         "network {name} keeps its settings, because networks cannot be changed ({}); remove the \
          stack and deploy it again for new ones",
         .fields.join(", ")

@@ -11,15 +11,13 @@ use std::{
 use muster_types::{
     endpoint::{PortConfig, Protocol, PublishMode},
     host_storage::HostStorage,
-    mount::{MountSource, plain_path},
-    pin::full_tag,
+    mount::plain_path,
     service::{Mode, Service, ServiceSpec},
     stack::{Release, owner},
-    volume::Pinning,
 };
 
 use super::{Conflict, PlanNote};
-use crate::state::State;
+use crate::{state::State, volumes::second_server};
 
 /// Something that passes from one service to another.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -99,21 +97,8 @@ fn claims(state: &State, spec: &ServiceSpec, ports: &[PortConfig]) -> BTreeMap<C
             claims.insert(Claim::Name { network, name }, Sharing::Exclusive);
         }
     }
-    for mount in &spec.task.container.mounts {
-        if let MountSource::Volume { name, .. } = &mount.source
-            && mount.is_exclusive()
-            && spec.pinning(mount) != Some(Pinning::Never)
-            && !name.is_empty()
-        {
-            claims.insert(Claim::Volume(name.clone()), Sharing::Shared);
-        }
-        if let Some(storage) = HostStorage::of(&mount.source)
-            && mount.is_exclusive()
-            && spec.pinning(mount) == Some(Pinning::Always)
-        {
-            claims.insert(Claim::Volume(plain_path(storage.path())), Sharing::Shared);
-        }
-    }
+    let volumes = second_server::written(spec).into_iter();
+    claims.extend(volumes.map(|name| (Claim::Volume(name), Sharing::Shared)));
     claims
 }
 
@@ -260,8 +245,10 @@ fn handovers<'a>(
                 let is_own = owner(&holder.spec.labels) == Some(stack);
                 let is_leftover = leftovers.contains(from);
                 let new = release.services.get(*to).map(|new| &new.spec);
-                let is_twin = (is_leftover || !is_own)
-                    && new.is_some_and(|new| is_twin(state, holder, new, &claim));
+                let is_twin = is_leftover
+                    && state.service_named(to).is_none()
+                    && matches!((&claim, new), (Claim::Volume(name), Some(new))
+                        if second_server::is_twin(state, holder, new, name));
                 let is_shared_already = matches!(claim, Claim::Volume(_))
                     && held[&claim].iter().any(|(other, _)| {
                         other.spec.name == *to
@@ -307,18 +294,9 @@ fn handovers<'a>(
                         });
                     }
                     (_, Sharing::Shared | Sharing::AmongRoutes) => {
-                        let Claim::Volume(volume) = claim else {
-                            continue;
-                        };
-                        if is_leftover {
+                        if is_leftover && let Claim::Volume(volume) = claim {
                             let service = holder;
                             order.notes.push(PlanNote::SharedVolume { service, volume });
-                        } else if is_twin {
-                            order.notes.push(PlanNote::SecondWriter {
-                                service,
-                                holder,
-                                volume,
-                            });
                         }
                     }
                 }
@@ -326,43 +304,6 @@ fn handovers<'a>(
         }
     }
     handovers
-}
-
-/// Returns whether a new service looks like the holder of its volume under another name. Two servers would corrupt it.
-fn is_twin(state: &State, holder: &Service, new: &ServiceSpec, claim: &Claim) -> bool {
-    matches!(claim, Claim::Volume(name) if !name.contains(".Service."))
-        && state.service_named(&new.name).is_none()
-        && is_same_program(&holder.spec, new)
-        && may_meet(state, holder, new)
-}
-
-fn is_same_program(old: &ServiceSpec, new: &ServiceSpec) -> bool {
-    let repository = |spec: &ServiceSpec| {
-        let tagged = full_tag(&spec.task.container.image);
-        tagged
-            .rsplit_once(':')
-            .map_or(tagged.as_str(), |(name, _)| name)
-            .to_owned()
-    };
-    // A built image is named after its service.
-    let is_built = |spec: &ServiceSpec| {
-        repository(spec).ends_with(&format!("/{}", spec.name.to_ascii_lowercase()))
-    };
-    let (before, after) = (&old.task.container, &new.task.container);
-    (repository(old) == repository(new) || is_built(old) && is_built(new))
-        && (&before.entrypoint, &before.args) == (&after.entrypoint, &after.args)
-        && !old.mode.is_job()
-        && !new.mode.is_job()
-}
-
-/// Constraints can give two services their own files at one path.
-fn may_meet(state: &State, old: &Service, new: &ServiceSpec) -> bool {
-    let template = new.template();
-    state.nodes().any(|node| {
-        [&*old.template, &template]
-            .iter()
-            .all(|one| crate::constraints::check(one, node).is_ok())
-    })
 }
 
 /// Sorts the services in waves, each in order of name. Fails with the services in or behind a cycle.

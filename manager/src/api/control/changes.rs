@@ -54,9 +54,13 @@ pub(super) fn denied(is_stack: bool, denials: &[Denial]) -> Status {
     let code = match denials.first() {
         Some(Denial::Token { .. }) => Code::PermissionDenied,
         Some(Denial::ReservedLabel { .. } | Denial::SingleRun(_)) => Code::InvalidArgument,
-        Some(Denial::Held(_) | Denial::Privileges { .. } | Denial::Practice(_)) | None => {
-            Code::FailedPrecondition
-        }
+        Some(
+            Denial::Held(_)
+            | Denial::SecondServer { .. }
+            | Denial::Privileges { .. }
+            | Denial::Practice(_),
+        )
+        | None => Code::FailedPrecondition,
     };
     if is_stack && code != Code::PermissionDenied {
         return Status::new(code, nothing_changed(denials));

@@ -13,6 +13,7 @@ use muster_types::{
     access::{AccessRole, AccessToken, Grant, GrantKind, GuardedSetting, TokenKind},
     file::{ContentChange, FileKind, SealedContent},
     id::TokenId,
+    parse,
     privileges::Privilege,
     stack::{FailureReason, RevisionStatus},
     time::Timestamp,
@@ -209,6 +210,68 @@ fn a_deployment_does_not_undo_a_removal_that_its_admission_has_missed() {
     world.begin(scale);
     world.run_for(Duration::from_secs(30));
     assert_eq!(world.running(), ["shop_db.1 v2"]);
+}
+
+#[test]
+fn no_path_starts_a_second_server_on_the_data_of_another_stack() {
+    const DB: &str = "shop_db bind=/srv/data image=postgres:17.2";
+    let mut world = deployed(&[
+        StackFile::new(&[DB]),
+        StackFile::new(&["shop_db bind=/srv/other image=postgres:17.2"]),
+    ]);
+    world.create_by_hand("prod_db bind=/srv/data image=postgres:17.1", false);
+    let mut deploy = |line: &str| world.plan(&StackFile::new(&[line])).expect("a plan").change;
+    let renamed = DB.replace("shop_db", "shop_pg");
+    let (update, create) = (deploy(DB), deploy(&renamed));
+    let exporter = deploy("shop_db bind=/srv/data image=exporter:1");
+    let rollback = world.plan_rollback(Some(1)).change;
+    let mut spec = service(&renamed).spec;
+    let direct = Change::of_service(None, &spec);
+    let verdict = |world: &StackWorld, change: &Change| admit(world, change, AccessRole::Admin);
+    for change in [&update, &create, &rollback, &direct] {
+        let denial = said(verdict(&world, change));
+        assert!(denial.contains("/srv/data beside prod_db"), "{denial}");
+    }
+    assert_eq!(verdict(&world, &exporter), Ok(()));
+    let imported = Change::of_service(None, &spec.clone().held());
+    assert_eq!(verdict(&world, &imported), Ok(()));
+    spec.labels
+        .insert("muster.shares_data".to_owned(), "true".to_owned());
+    assert_eq!(verdict(&world, &Change::of_service(None, &spec)), Ok(()));
+    world.update_by_hand("prod_db", "replicas=0");
+    assert_eq!(verdict(&world, &create), Ok(()));
+}
+
+#[test]
+fn a_second_server_is_known_when_it_scales_up_and_on_a_file_server() {
+    let spec = |replicas: u32| service(&format!("shop_db bind=/srv/data replicas={replicas}")).spec;
+    let mut world = world();
+    world.create_by_hand("prod_db bind=/srv/data", false);
+    for (before, after, is_allowed) in [(0, 1, false), (1, 0, true), (2, 1, true), (1, 1, true)] {
+        let change = Change::of_service(Some(&spec(before)), &spec(after));
+        let verdict = admit(&world, &change, AccessRole::Admin);
+        assert_eq!(verdict.is_ok(), is_allowed, "{before} to {after}");
+    }
+    let on_server = |name: &str, export: &str| {
+        let mut spec = service(name).spec;
+        let mount = format!(
+            "source={name},target=/d,volume-opt=type=nfs,volume-opt=o=addr=nas,volume-opt=device=:{export}"
+        );
+        spec.task.container.mounts = vec![parse::mount(&mount).expect("a mount")];
+        spec.labels.retain(|_, _| name.starts_with("shop_"));
+        spec
+    };
+    let (id, spec) = (
+        world.world.next_service_id(),
+        Box::new(on_server("prod_pg", "/pg")),
+    );
+    world.world.commit(Command::CreateService { id, spec });
+    let verdict = |export| {
+        let change = Change::of_service(None, &on_server("shop_pg", export));
+        admit(&world, &change, AccessRole::Admin)
+    };
+    assert!(said(verdict("/pg")).contains("nas:/pg beside prod_pg"));
+    assert_eq!(verdict("/other"), Ok(()));
 }
 
 #[test]

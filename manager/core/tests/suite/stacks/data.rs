@@ -182,18 +182,6 @@ fn a_standby_starts_after_the_service_that_gives_the_volume_up() {
 }
 
 #[test]
-fn the_plan_names_a_second_server_on_the_data_of_another_stack() {
-    let mut world = StackWorld::new();
-    world.create_by_hand("other_db bind=/srv/data image=postgres:17", false);
-    let mut notes = |image: &str| {
-        let file = StackFile::new(&[&format!("db bind=/srv/data image={image}")]);
-        format!("{:?}", world.plan(&file).expect("a plan").notes)
-    };
-    assert!(notes("postgres:17").contains("SecondWriter"));
-    assert_eq!(notes("exporter:1"), "[]");
-}
-
-#[test]
 fn a_rollback_names_a_seed_that_runs_again_and_spares_one_from_swarm() {
     for is_imported in [false, true] {
         let mut world = StackWorld::new();

@@ -1,0 +1,122 @@
+//! Recognizes a service that runs the program of another one on the same data. Two databases would corrupt it.
+
+use std::collections::BTreeSet;
+
+use muster_types::{
+    host_storage::HostStorage,
+    id::NodeId,
+    mount::{Mount, MountSource, plain_path},
+    pin::full_tag,
+    service::{Service, ServiceSpec},
+    stack::owner,
+    volume::{Pinning, SCOPE_LABEL, SCOPE_SHARED, scope_label},
+};
+
+use crate::state::State;
+
+/// Returns the volumes and paths that the service writes to, and that another service can reach by the same name.
+pub(crate) fn written(spec: &ServiceSpec) -> Vec<String> {
+    let mut names = Vec::new();
+    let mounts = spec.task.container.mounts.iter();
+    for mount in mounts.filter(|mount| mount.is_exclusive()) {
+        let pinning = spec.pinning(mount);
+        if let MountSource::Volume { name, .. } = &mount.source
+            && pinning != Some(Pinning::Never)
+            && !name.is_empty()
+        {
+            names.push(name.clone());
+        }
+        if let Some(storage) = HostStorage::of(&mount.source)
+            && pinning == Some(Pinning::Always)
+        {
+            names.push(plain_path(storage.path()));
+        }
+    }
+    names
+}
+
+/// Returns the data that the service's tasks write to as if they were alone: [`written`], and the shared storage of a
+/// single replica.
+pub(crate) fn served(spec: &ServiceSpec) -> Vec<String> {
+    match spec.mode.replicas() {
+        Some(0) => Vec::new(),
+        Some(1) => {
+            let mounts = spec.task.container.mounts.iter();
+            let shared = mounts.filter_map(|mount| shared_storage(spec, mount));
+            written(spec).into_iter().chain(shared).collect()
+        }
+        Some(_) | None => written(spec),
+    }
+}
+
+/// An export of a file server has another volume name in each stack, so its address stands for it.
+fn shared_storage(spec: &ServiceSpec, mount: &Mount) -> Option<String> {
+    let name = mount.data_source().filter(|_| !mount.read_only)?;
+    let scope = match &mount.source {
+        MountSource::Volume { options, .. } => {
+            let option = |key: &str| options.driver_options.get(key).map_or("", String::as_str);
+            if spec.pinning(mount).is_none() && option("device").contains('/') {
+                let mut flags = option("o").split(',');
+                let server = flags.find_map(|flag| flag.strip_prefix("addr="));
+                return Some(format!(
+                    "{}{}",
+                    server.unwrap_or_default(),
+                    option("device")
+                ));
+            }
+            options.labels.get(SCOPE_LABEL)
+        }
+        MountSource::Bind { .. } | MountSource::Tmpfs { .. } => spec.labels.get(&scope_label(name)),
+    };
+    scope
+        .filter(|scope| *scope == SCOPE_SHARED)
+        .map(|_| plain_path(name))
+}
+
+/// Returns whether `new` looks like `holder` under another name. Both write to `volume`.
+pub(crate) fn is_twin(state: &State, holder: &Service, new: &ServiceSpec, volume: &str) -> bool {
+    [".Service.", ".Task.ID", ".Task.Name"]
+        .iter()
+        .all(|field| !volume.contains(field))
+        && is_same_program(&holder.spec, new)
+        && may_meet(state, holder, new)
+}
+
+fn is_same_program(old: &ServiceSpec, new: &ServiceSpec) -> bool {
+    let repository = |spec: &ServiceSpec| {
+        let tagged = full_tag(&spec.task.container.image);
+        tagged
+            .rsplit_once(':')
+            .map_or(tagged.as_str(), |(name, _)| name)
+            .to_owned()
+    };
+    // A built image is named after its service.
+    let is_built = |spec: &ServiceSpec| {
+        repository(spec).ends_with(&format!("/{}", spec.name.to_ascii_lowercase()))
+    };
+    let is_renamed = owner(&old.labels) == owner(&new.labels) || key(old) == key(new);
+    let (before, after) = (&old.task.container, &new.task.container);
+    (repository(old) == repository(new) || is_built(old) && is_built(new) && is_renamed)
+        && (&before.entrypoint, &before.args) == (&after.entrypoint, &after.args)
+        && !old.mode.is_job()
+        && !new.mode.is_job()
+}
+
+/// Returns the service's name without that of its stack.
+fn key(spec: &ServiceSpec) -> &str {
+    let stack = owner(&spec.labels).unwrap_or_default();
+    spec.name.strip_prefix(stack).unwrap_or(&spec.name)
+}
+
+/// Constraints can give two services their own files at one path. Those of `old` are where its tasks are.
+fn may_meet(state: &State, old: &Service, new: &ServiceSpec) -> bool {
+    let tasks = state
+        .tasks_of_service(old.id)
+        .filter(|task| task.is_active());
+    let used: BTreeSet<NodeId> = tasks.filter_map(|task| task.node_id).collect();
+    let template = new.template();
+    state.nodes().any(|node| {
+        let suits = |one| crate::constraints::check(one, node).is_ok();
+        suits(&template) && (used.contains(&node.id) || used.is_empty() && suits(&old.template))
+    })
+}
