@@ -10,6 +10,7 @@ pub mod pause;
 pub mod pretty;
 pub mod promote;
 pub mod ps;
+pub mod restart;
 pub mod resume;
 pub mod rm;
 pub mod rollback;
@@ -35,6 +36,7 @@ pub enum Command {
     Pause(pause::Args),
     Promote(promote::Args),
     Ps(ps::Args),
+    Restart(restart::Args),
     Resume(resume::Args),
     #[command(visible_alias = "remove")]
     Rm(rm::Args),
@@ -52,6 +54,7 @@ pub async fn run(command: Command, context: &mut Context<'_>) -> Result<(), Erro
         Command::Ls(args) => ls::run(args, context).await,
         Command::Pause(args) => pause::run(args, context).await,
         Command::Promote(args) => promote::run(args, context).await,
+        Command::Restart(args) => restart::run(args, context).await,
         Command::Resume(args) => resume::run(args, context).await,
         Command::Ps(args) => ps::run(args, context).await,
         Command::Rm(args) => rm::run(args, context).await,

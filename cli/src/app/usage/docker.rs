@@ -84,7 +84,7 @@ pub(super) const COMMANDS: &[(&str, Equivalent)] = &[
     ("pull", Command("image pull")),
     ("push", Command("image push")),
     ("rename", ENGINE),
-    ("restart", Command("service update --force")),
+    ("restart", Command("service restart")),
     ("rm", Missing("use `muster service rm` or `muster node rm`")),
     ("rmi", Command("image rm")),
     ("run", Command("service create")),
@@ -92,6 +92,10 @@ pub(super) const COMMANDS: &[(&str, Equivalent)] = &[
     ("scale", Command("service scale")),
     ("search", IMAGES),
     ("service status", Command("status")),
+    (
+        "stack stop",
+        Missing("`muster stack rm` stops a stack and keeps its volumes"),
+    ),
     ("stack status", Command("status")),
     ("start", Command("service scale")),
     (
