@@ -1,6 +1,7 @@
 //! Calls of managers about the containers of this node's tasks: commands for people, clean-ups, and the
 //! resources that tasks use. The daemon serves them at its port and decides who may call.
 
+mod builtin;
 mod exec;
 
 use crate::volumes::{VolumeData, Volumes};
@@ -170,6 +171,10 @@ pub async fn run_command(
 ) -> Result<ExecStream, Status> {
     let mut begin = exec::begin(messages.message().await?)?;
     let container = container(&begin.task_id)?;
+    if let Some(work) = begin.builtin {
+        let attached = builtin::start(executor.as_ref(), &container, work).await;
+        return follow(attached.map(exec::RunningCommand::new), messages, dismissed);
+    }
     if begin.command.is_empty() && !begin.entrypoint_args.is_empty() {
         let entrypoint = executor
             .image_entrypoint(&container)
@@ -209,6 +214,14 @@ pub async fn run_command(
         });
         return Ok(stream::iter(output).boxed());
     }
+    follow(attached, messages, dismissed)
+}
+
+fn follow(
+    attached: Result<Option<exec::RunningCommand>, ExecutorError>,
+    messages: Streaming<v1::ExecInput>,
+    dismissed: impl Future<Output = ()> + Send + 'static,
+) -> Result<ExecStream, Status> {
     Ok(match attached.map_err(|error| rejected(&error))? {
         None => stream::empty().boxed(),
         Some(running) => running.follow(messages, dismissed).boxed(),

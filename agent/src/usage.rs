@@ -43,6 +43,16 @@ impl Default for KernelPaths {
 }
 
 impl KernelPaths {
+    /// Returns the cgroups of the container's process. Fails if another process has got the id.
+    pub(crate) fn groups(&self, container: &ContainerId, process: u32) -> io::Result<String> {
+        let groups = fs::read_to_string(self.proc.join(process.to_string()).join("cgroup"))?;
+        if groups.contains(&container.0) {
+            Ok(groups)
+        } else {
+            Err(io::ErrorKind::NotFound.into())
+        }
+    }
+
     /// Returns the file that freezes the container that the process belongs to.
     pub(crate) fn freezer(&self, container: &ContainerId, process: u32) -> io::Result<PathBuf> {
         let groups = fs::read_to_string(self.proc.join(process.to_string()).join("cgroup"))?;
@@ -65,12 +75,8 @@ impl KernelPaths {
     /// Reads the use of the container that the process belongs to. Fails if the process has exited.
     /// Blocking, but without disk access.
     pub(crate) fn usage(&self, container: &ContainerId, process: u32) -> io::Result<Usage> {
+        let groups = self.groups(container, process)?;
         let process = self.proc.join(process.to_string());
-        let groups = fs::read_to_string(process.join("cgroup"))?;
-        if !groups.contains(&container.0) {
-            // Another process has got the id.
-            return Err(io::ErrorKind::NotFound.into());
-        }
         let controlled = |controller: &str| {
             let path = groups.lines().find_map(|line| path_of(line, controller));
             path.map(|path| {

@@ -12,8 +12,9 @@ use futures_util::FutureExt;
 use self::{help::HelpLength, usage::line::CommandLine};
 use crate::{
     commands::{
-        audit, backup, ca, cert, cluster, contexts, dial_stdio, events, exec, file, image, import,
-        job, join_token, local, network, node, notify, rebalance, registry, route, service, stack,
+        audit, backup, ca, cert, cluster, contexts, cp, dial_stdio, events, exec, file, image,
+        import, job, join_token, local, network, node, notify, port_forward, rebalance, registry,
+        route, service, stack,
         standalone::{self, StandaloneCommands},
         stats, status, token, unlock_key, volume,
     },
@@ -127,6 +128,8 @@ enum Command {
     Audit(audit::Args),
     DialStdio(dial_stdio::Args),
     Exec(exec::Args),
+    Cp(cp::Args),
+    PortForward(port_forward::Args),
     Stats(stats::Args),
     Events(events::Args),
     Rebalance(rebalance::Args),
@@ -331,6 +334,8 @@ impl App {
             | Command::Cluster(_)
             | Command::Status(_)
             | Command::Exec(_)
+            | Command::Cp(_)
+            | Command::PortForward(_)
             | Command::Stats(_)
             | Command::Events(_)
             | Command::Rebalance(_)
@@ -402,6 +407,8 @@ fn execute(
         Command::Cluster(command) => cluster::run(command, &mut context).boxed_local(),
         Command::Status(args) => status::run(args, &mut context).boxed_local(),
         Command::Exec(args) => exec::run(args, &mut context).boxed_local(),
+        Command::Cp(args) => cp::run(args, &mut context).boxed_local(),
+        Command::PortForward(args) => port_forward::run(args, &mut context).boxed_local(),
         Command::Stats(args) => stats::run(args, &mut context).boxed_local(),
         Command::Events(args) => events::run(args, &mut context).boxed_local(),
         Command::Rebalance(args) => rebalance::run(args, &mut context).boxed_local(),

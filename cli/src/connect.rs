@@ -52,6 +52,9 @@ const PING_MAX: Duration = Duration::from_secs(15);
 /// Maximum size of a response. Lists of tens of thousands of tasks exceed tonic's default of 4 MiB.
 const RESPONSE_BYTES_MAX: usize = 256 << 20;
 
+/// Has room for the windows of all streams of `port-forward`, so clients that do not read hold up no others.
+const CONNECTION_WINDOW_BYTES: u32 = 256 << 20;
+
 #[derive(Clone, Debug)]
 pub struct Daemon {
     channel: Transport,
@@ -66,7 +69,8 @@ impl Daemon {
         let endpoint = Endpoint::from_static("http://muster")
             .timeout(RESPONSE_TIMEOUT)
             .http2_keep_alive_interval(PING_INTERVAL)
-            .keep_alive_timeout(PING_MAX);
+            .keep_alive_timeout(PING_MAX)
+            .initial_connection_window_size(CONNECTION_WINDOW_BYTES);
         let Some(path) = host.socket().map(std::path::Path::to_owned) else {
             return host
                 .connection

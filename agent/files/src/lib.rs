@@ -16,5 +16,5 @@ pub use self::{
     handle::{DEPTH_MAX, at, handle, handle_below, path_of},
     metadata::{FileMetadata, FileTime, SELINUX_LABEL, time},
     space::{CHECK_BYTES, check_room, punch_hole, write_sparse},
-    walk::{WalkStep, WalkedEntry, walk},
+    walk::{WalkStep, WalkedEntry, is_of_kernel, walk},
 };

@@ -8,6 +8,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use rustix::fs::{FsWord, PROC_SUPER_MAGIC, fstatfs};
+
 use crate::{DEPTH_MAX, FileMetadata, at, handle, path_of};
 
 #[derive(Debug)]
@@ -35,7 +37,7 @@ pub enum WalkStep<'a> {
 }
 
 /// Visits the root and everything below it, in order of names. Entries of the root itself are left out if their
-/// names begin with one of `left_out`.
+/// names begin with one of `left_out`, and so are the entries of the kernel's own file systems.
 pub fn walk(
     root: &File,
     left_out: &[&str],
@@ -46,6 +48,12 @@ pub fn walk(
         first_names: HashMap::new(),
     }
     .entry(root, Path::new(""), left_out)
+}
+
+/// Returns whether the file is on proc, sysfs or cgroup. What those show depends on the rights of the reader.
+pub fn is_of_kernel(file: &File) -> io::Result<bool> {
+    const MAGICS: [FsWord; 4] = [PROC_SUPER_MAGIC, 0x6265_6572, 0x0027_e0eb, 0x6367_7270];
+    Ok(MAGICS.contains(&fstatfs(file)?.f_type))
 }
 
 struct Walk<'a> {
@@ -70,7 +78,7 @@ impl Walk<'_> {
             }
         }
         (self.visit)(WalkStep::Enter(&entry)).map_err(at(path))?;
-        if stat.is_dir() {
+        if stat.is_dir() && !is_of_kernel(file).map_err(at(path))? {
             self.children(file, path, left_out).map_err(at(path))?;
         }
         (self.visit)(WalkStep::Leave(&entry)).map_err(at(path))

@@ -7,4 +7,7 @@ mod import;
 mod tests;
 
 pub(crate) use self::export::export_layer;
-pub use self::{export::export, import::import};
+pub use self::{
+    export::{export, export_handle},
+    import::import,
+};

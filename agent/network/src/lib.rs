@@ -14,7 +14,7 @@ mod drain;
 mod flows;
 mod lost_nodes;
 mod names;
-mod namespace;
+pub mod namespace;
 mod netlink;
 mod passed;
 pub mod plumbing;

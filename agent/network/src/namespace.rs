@@ -6,7 +6,7 @@ use nix::sched::{CloneFlags, setns};
 use tokio::sync::oneshot;
 
 /// Runs `work` in the network namespace of a process. It may block.
-pub(crate) async fn run_in<T: Send + 'static>(
+pub async fn run_in<T: Send + 'static>(
     process: impl std::fmt::Display,
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {

@@ -1,5 +1,6 @@
 //! `muster exec`.
 
+pub(super) mod builtin;
 mod keyboard;
 
 use std::{
@@ -148,6 +149,7 @@ fn begin(args: &Args, env: Vec<String>, task: &Task) -> exec_input::Begin {
         input: args.interactive,
         detach: args.detach,
         privileged: args.privileged,
+        builtin: None,
     }
 }
 

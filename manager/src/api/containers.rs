@@ -70,7 +70,13 @@ impl Containers for Relay {
                 "the first message must say which command to run",
             ));
         };
-        let command = [&begin.command[..], &begin.entrypoint_args].concat();
+        // An older node would run the command, and the records would name the built-in.
+        if begin.builtin.is_some() && begin.command.len() + begin.entrypoint_args.len() > 0 {
+            return Err(Status::invalid_argument(
+                "the call has both a command and a built-in; send one of them",
+            ));
+        }
+        let program = exec::program(begin);
         let task: TaskId = begin.task_id.parse().map_err(|_invalid| {
             Status::invalid_argument(format!("{:?} is not a task's id", begin.task_id))
         })?;
@@ -83,7 +89,7 @@ impl Containers for Relay {
         let responses = responses
             .map_err(|error| explained(&name, &error))?
             .into_inner();
-        exec::note(&self.handle, &self.connect, task, &command);
+        exec::note(&self.handle, &self.connect, task, program);
         let responses = responses.map(move |response| {
             let _place = &place;
             response.map_err(|error| explained(&name, &error))

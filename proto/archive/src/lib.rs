@@ -1,6 +1,7 @@
-//! Reads tar archives: layers, volumes, and the archives of `docker save` and of OCI tools.
+//! Reads tar archives: layers, volumes, the files of `muster cp`, and the archives of `docker save` and of OCI tools.
 
 pub mod compression;
+pub mod copy;
 pub mod entries;
 mod files;
 mod local_image;

@@ -20,6 +20,7 @@ mod containers;
 mod crash;
 mod cuts;
 mod daemon_restarts;
+mod daily_commands;
 mod dashboard;
 mod database;
 mod dead_hosts;

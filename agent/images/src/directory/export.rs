@@ -22,28 +22,40 @@ const NAME_BYTES: usize = 100;
 /// Writes the archive. After an error it has no end marker, so nobody takes it for complete. Entries of the directory
 /// itself are left out if their names begin with one of `left_out`. Blocks.
 pub fn export(directory: &Path, left_out: &[&str], output: impl Write) -> io::Result<()> {
-    Archive::write_all(directory, left_out, false, output)
+    Archive::write_all(&File::open(directory)?, left_out, Purpose::Volume, output)
+}
+
+/// As [`export`], for the handle of a directory or of a single file. It fails if a file shrinks meanwhile.
+pub fn export_handle(root: &File, output: impl Write) -> io::Result<()> {
+    Archive::write_all(root, &[], Purpose::Copy, output)
 }
 
 /// Writes a directory for overlayfs as a layer, in which names mark the files that it hides.
 pub(crate) fn export_layer(directory: &Path, output: impl Write) -> io::Result<()> {
-    Archive::write_all(directory, &[], true, output)
+    Archive::write_all(&File::open(directory)?, &[], Purpose::Layer, output)
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Purpose {
+    Volume,
+    Layer,
+    Copy,
 }
 
 struct Archive<W> {
     output: W,
-    is_layer: bool,
+    purpose: Purpose,
     buffer: Vec<u8>,
 }
 
 impl<W: Write> Archive<W> {
-    fn write_all(directory: &Path, left_out: &[&str], is_layer: bool, output: W) -> io::Result<()> {
+    fn write_all(root: &File, left_out: &[&str], purpose: Purpose, output: W) -> io::Result<()> {
         let mut archive = Self {
             output,
-            is_layer,
+            purpose,
             buffer: vec![0; BUFFER_BYTES],
         };
-        walk(&File::open(directory)?, left_out, &mut |step| match step {
+        walk(root, left_out, &mut |step| match step {
             WalkStep::Enter(entry) => archive.add(entry),
             WalkStep::Leave(_) => Ok(()),
         })?;
@@ -53,12 +65,12 @@ impl<W: Write> Archive<W> {
     fn add(&mut self, entry: &WalkedEntry<'_>) -> io::Result<()> {
         let (path, found) = (entry.path, &entry.metadata);
         // A layer has no other devices than whiteouts.
-        if self.is_layer && found.kind() == FileType::CharacterDevice {
+        if self.purpose == Purpose::Layer && found.kind() == FileType::CharacterDevice {
             let name = [WHITEOUT, path.file_name().unwrap_or_default().as_bytes()].concat();
             return self.mark(&path.with_file_name(OsStr::from_bytes(&name)), found);
         }
         self.entry(entry)?;
-        if self.is_layer
+        if self.purpose == Purpose::Layer
             && found
                 .attributes
                 .iter()
@@ -128,7 +140,7 @@ impl<W: Write> Archive<W> {
             );
         }
         for (name, value) in &found.attributes {
-            if !self.is_layer || !name.as_bytes().starts_with(b"trusted.") {
+            if self.purpose != Purpose::Layer || !name.as_bytes().starts_with(b"trusted.") {
                 record(
                     &mut records,
                     &[b"SCHILY.xattr.", name.as_bytes()].concat(),
@@ -145,6 +157,10 @@ impl<W: Write> Archive<W> {
         }
         if kind != EntryType::Regular {
             return self.write(header, 0, &mut io::empty());
+        }
+        if self.purpose == Purpose::Copy {
+            let mut content = entry.open()?.chain(Shrunk).take(found.size);
+            return self.write(header, found.size, &mut content);
         }
         // A file that shrinks meanwhile is filled up with zeros, as GNU tar does.
         let mut content = entry.open()?.chain(io::repeat(0)).take(found.size);
@@ -166,6 +182,17 @@ impl<W: Write> Archive<W> {
         let padding =
             usize::try_from(size.next_multiple_of(512) - size).expect("less than a block");
         self.output.write_all(&[0; 512][..padding])
+    }
+}
+
+/// Follows the end of a file that should have been longer.
+struct Shrunk;
+
+impl Read for Shrunk {
+    fn read(&mut self, _buffer: &mut [u8]) -> io::Result<usize> {
+        Err(io::Error::other(
+            "a file has shrunk during the copy; try again",
+        ))
     }
 }
 

@@ -19,10 +19,6 @@ const ENGINE: Equivalent = Missing(
     "containers belong to services; use `muster service ps`, `logs` and `update`, or \
      `muster exec` for a command in a container",
 );
-const COPY: Equivalent = Missing(
-    "copy with `muster exec SERVICE tar -C DIRECTORY -c . | tar -x`, or \
-     `tar -c . | muster exec -i SERVICE tar -C DIRECTORY -x`",
-);
 const IMAGES: Equivalent =
     Missing("use docker for this; `muster image push` sends an image to the cluster");
 const ADVERTISED: Equivalent = Missing(
@@ -48,13 +44,12 @@ pub(super) const COMMANDS: &[(&str, Equivalent)] = &[
     ("commit", IMAGES),
     ("compose", STACKS),
     ("container", ENGINE),
-    ("container cp", COPY),
+    ("container cp", Command("cp")),
     ("container exec", Command("exec")),
     ("container stats", Command("stats")),
-    ("cp", COPY),
     ("create", Command("service create")),
     ("diff", ENGINE),
-    ("export", COPY),
+    ("export", Command("cp")),
     ("history", IMAGES),
     ("image build", IMAGES),
     ("image history", IMAGES),

@@ -312,16 +312,7 @@ fn command(check: &mut RequestCheck<'_>, input: &v1::ExecInput) -> Verdict {
         return Err(unknown());
     };
     let (state, id) = (check.state, begin.task_id.parse().map_err(|_| unknown())?);
-    exec::describe(
-        check.call,
-        state,
-        id,
-        begin
-            .command
-            .first()
-            .or(begin.entrypoint_args.first())
-            .map_or("", String::as_str),
-    );
+    exec::describe(check.call, state, id, &exec::program(begin));
     let task = state.task(id).ok_or_else(unknown)?;
     let service = &state.service(task.service_id).ok_or_else(unknown)?.spec;
     check.owned(&task.name(), owner(&service.labels))?;

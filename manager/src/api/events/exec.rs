@@ -6,10 +6,11 @@
 use std::{sync::Arc, time::Duration};
 
 use muster_core::{command::Command, formats::DOCKER_API, state::State};
-use muster_proto::v1::{self, events_client::EventsClient};
+use muster_proto::v1::{self, events_client::EventsClient, exec_input::begin::Builtin};
 use muster_types::{
     audit::AuditedCall,
     id::{RequestId, TaskId},
+    mount::plain_path,
     stack::owner,
 };
 use tokio::time::{sleep, timeout};
@@ -25,21 +26,43 @@ use crate::{
 
 /// Maximum length of an executable's path. The rest is cut off.
 pub(super) const EXECUTABLE_BYTES_MAX: usize = 256;
+/// The same for the path of a copy, which loses its start.
+const PATH_BYTES_MAX: usize = 200;
 /// Maximum time until the event is in the log.
 const NOTED_MAX: Duration = Duration::from_secs(60);
 /// Delay between two attempts.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 
-/// Records that `command` was started in the container of a task. Its arguments can hold passwords and are left
+/// Returns what the records call the work: the program, or else the built-in with its path or port.
+pub(crate) fn program(begin: &v1::exec_input::Begin) -> String {
+    // `describe` cuts a program at these characters. The end of a long path says most.
+    let escaped = |path: &str| {
+        let path = plain_path(&format!("/{path}"));
+        let path = path.replace(' ', "%20").replace('=', "%3D");
+        match path.ceil_char_boundary(path.len().saturating_sub(PATH_BYTES_MAX)) {
+            0 => path,
+            start => format!("…{}", &path[start..]),
+        }
+    };
+    match &begin.builtin {
+        Some(Builtin::ReadFiles(path)) => format!("cp-from:{}", escaped(path)),
+        Some(Builtin::WriteFiles(files)) => format!("cp-to:{}", escaped(&files.path)),
+        Some(Builtin::Connect(0)) => "port-forward".to_owned(),
+        Some(Builtin::Connect(port)) => format!("port-forward:{port}"),
+        None => {
+            let first = begin.command.first().or(begin.entrypoint_args.first());
+            first.cloned().unwrap_or_default()
+        }
+    }
+}
+
+/// Records that `program` was started in the container of a task. Its arguments can hold passwords and are left
 /// out. Records nothing while a manager of an earlier version could not read the entry.
-pub(crate) fn note(handle: &Handle, connect: &Arc<dyn Connect>, task: TaskId, command: &[String]) {
+pub(crate) fn note(handle: &Handle, connect: &Arc<dyn Connect>, task: TaskId, mut program: String) {
     if handle.replica.read(State::log_format) < DOCKER_API {
         return;
     }
-    let mut program = command.first().cloned().unwrap_or_default();
-    while program.len() > EXECUTABLE_BYTES_MAX {
-        program.pop();
-    }
+    program.truncate(program.floor_char_boundary(EXECUTABLE_BYTES_MAX));
     let (by, from, audit_id) = current_call::take_for_command()
         .map(|call| (call.by, call.from, call.id.to_string()))
         .unwrap_or_default();

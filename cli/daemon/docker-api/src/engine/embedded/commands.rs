@@ -207,6 +207,7 @@ fn begin(described: &ExecDescription, wanted: ExecStart, input: bool) -> exec_in
         detach: false,
         privileged: described.privileged,
         entrypoint_args: Vec::new(),
+        builtin: None,
     }
 }
 
