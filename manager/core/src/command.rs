@@ -33,7 +33,7 @@ pub use self::{
     access::AccessCommand,
     operations::OperationCommand,
     routing::RoutingCommand,
-    runs::{ImageCommand, RunCommand},
+    runs::{ImageCommand, PruneScope, RunCommand},
     stacks::{BeginDeployment, KnownServices, ReleaseSource, Schedule, StackCommand, StepEvent},
     volumes::VolumeCommand,
 };
@@ -354,6 +354,7 @@ impl Command {
             Command::Images(command) if matches!(&**command, ImageCommand::Push(image) if image.copy_of.is_some()) => {
                 PROVENANCE
             }
+            Command::Images(command) if matches!(**command, ImageCommand::Prune(_)) => PROVENANCE,
             Command::Images(_) | Command::Run { .. } => RUNS,
             command if runs::are_in(command) => RUNS,
             Command::Access(_) => ACCESS,

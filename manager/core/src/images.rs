@@ -1,5 +1,7 @@
 //! Decides what a name of the cluster's images stands for, which images stay, and which nodes hold them.
 
+pub mod unused;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use muster_types::{
@@ -321,6 +323,7 @@ mod tests {
             holders: [NodeId::from_bits(holder)].into(),
             pushed_at: NOW,
             copy_of: Some(ID.to_owned()),
+            unused_since: None,
         }]);
     }
 

@@ -27,6 +27,9 @@ pub struct ClusterImage {
     /// the embedded engine keeps no archives of layers.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub copy_of: Option<String>,
+    /// When the leader found that no service or revision needs the image.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unused_since: Option<Timestamp>,
 }
 
 /// The image for one platform, as digests of blobs.

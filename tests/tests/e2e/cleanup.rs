@@ -63,3 +63,29 @@ fn a_clean_up_keeps_what_specs_need_and_what_cannot_be_pulled() {
     assert_eq!(counts(&printed.stdout), "0 containers, 1 images");
     assert_eq!(held(), [false, true, true, true, false, true]);
 }
+
+#[muster_lab::test(full(embedded), lease = 15)]
+fn the_pushed_images_of_a_removed_stack_free_their_space_at_once() {
+    use muster_tests::{busybox, daemon::Engine, laptop::Laptop};
+
+    require!(busybox::present());
+    let laptop = Laptop::new(binary(), &Engine::Embedded, 1);
+    for version in ["1", "2", "3"] {
+        let files = busybox::ImageFiles::default().file("version", 0o644, version.as_bytes());
+        let image = files.into_image("app:1", &serde_json::json!({}));
+        let archive = image.archive("app:1").expect("an archive");
+        std::fs::write(laptop.home().join(version), archive).expect("a file");
+    }
+    laptop.write("compose.yml", "services: {web: {image: preview_web}}");
+    laptop.ok(
+        "blobs() { find {$DATA0,$DATA1,$DATA2}/agent/blobs -type f | wc -l; }
+        for version in 1 2; do admin image push --archive $version preview_web; done
+        admin image push --archive 3 tool:1; [ $(blobs) = 18 ]
+        admin stack deploy -c compose.yml preview
+        admin image prune --cluster --force 2>&1 | grep '1 pushed image removed, .*MiB free again$'; [ $(blobs) = 12 ]
+        admin image rm --cluster tool:1; [ $(blobs) = 6 ]
+        admin image prune --cluster --all --force; [ $(blobs) = 6 ]
+        admin stack rm preview; admin image prune --cluster --force; [ $(blobs) = 6 ]
+        admin image prune --cluster --all --force; [ $(blobs) = 0 ]; admin status",
+    );
+}

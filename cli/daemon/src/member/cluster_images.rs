@@ -235,6 +235,7 @@ impl NodeImages for NodeImageStore {
             v1::BlobList {
                 digests,
                 mut sources,
+                removed: _,
             },
             this,
         ) = (request.into_inner(), self.clone());
@@ -263,10 +264,12 @@ impl NodeImages for NodeImageStore {
         &self,
         request: Request<v1::BlobList>,
     ) -> Result<Response<v1::BlobStatus>, Status> {
-        self.on_disk(move |blobs| blobs.retain(&request.get_ref().digests))
-            .await
-            .map_err(failed)?;
-        Ok(Response::new(v1::BlobStatus::default()))
+        let list = request.into_inner();
+        let freed = self.on_disk(move |blobs| blobs.retain(&list.digests, &list.removed));
+        Ok(Response::new(v1::BlobStatus {
+            freed_bytes: Some(freed.await.map_err(failed)?),
+            ..v1::BlobStatus::default()
+        }))
     }
 
     async fn copy_engine_image(

@@ -22,15 +22,15 @@ const NAMED_MAX: usize = 5;
 ///
 /// With --cluster, every node removes at once what it would remove by itself within three days: the
 /// containers of replaced tasks, and the images that it has pulled and that no present or previous
-/// spec needs.
+/// spec needs. Of the images that were pushed to the cluster, it removes the unused earlier ones of each name.
 #[derive(clap::Args, Clone, Debug)]
 #[command(after_help = "Examples:
   muster image prune
   muster image prune --all --force
   muster image prune --cluster")]
 pub struct Args {
-    /// Remove every image that no container uses, also those with a name; with --cluster, also loaded
-    /// images that tasks have used and no spec needs
+    /// Remove every image that no container uses, also those with a name; with --cluster, also pushed
+    /// images, and loaded ones that tasks have used, if no spec needs them
     #[arg(short, long)]
     pub all: bool,
     /// Clean up all nodes: old containers, and images that no present or previous spec needs

@@ -1,6 +1,7 @@
 //! `muster image rm`.
 
 use muster_proto::v1;
+use muster_types::show;
 
 use crate::{
     context::{BatchOutcome, Context},
@@ -28,15 +29,21 @@ pub struct Args {
 pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     let daemon = context.connect().await?;
     if args.cluster {
+        let request = v1::RemoveClusterImagesRequest {
+            names: args.images,
+            ..Default::default()
+        };
         let removed = daemon
             .cluster_images()
-            .remove_cluster_images(v1::ImageNames { names: args.images })
+            .remove_cluster_images(request)
             .await?;
-        return removed
-            .get_ref()
+        let removed = removed.into_inner();
+        removed
             .names
             .iter()
-            .try_for_each(|name| context.out.line(name));
+            .try_for_each(|name| context.out.line(name))?;
+        context.out.note(freed(&removed));
+        return Ok(());
     }
     let mut each = BatchOutcome::default();
     for image in args.images {
@@ -54,4 +61,18 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
         each.note(outcome, context.out)?;
     }
     each.outcome()
+}
+
+pub(super) fn freed(removed: &v1::RemoveClusterImagesResponse) -> String {
+    match (removed.freed_bytes, removed.is_delayed) {
+        (Some(0), false) => "no space is freed, because the layers are still in use".to_owned(),
+        (Some(bytes), false) => format!("{} free again", show::bytes(bytes)),
+        (Some(bytes @ 1..), true) => {
+            format!(
+                "{} free again, and more within six hours",
+                show::bytes(bytes)
+            )
+        }
+        (Some(0) | None, _) => "the space is free again within six hours".to_owned(),
+    }
 }

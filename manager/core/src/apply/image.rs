@@ -37,6 +37,9 @@ pub(super) fn apply(
                 image.holders = &(&image.holders | added) - removed;
             }
         }
+        ImageCommand::Prune(scope) => {
+            state.images = Arc::new(images::unused::pruned(state, *scope))
+        }
         ImageCommand::Remove { names } => {
             let (users, mut kept) = (images::users(state), state.images().to_vec());
             for name in names {

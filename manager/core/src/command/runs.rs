@@ -16,6 +16,15 @@ use serde::{Deserialize, Serialize};
 
 use super::{AccessCommand, Command, services};
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum PruneScope {
+    /// Those that have long been unused at this time of the leader. Notes the time in the other unused ones.
+    Expired(Timestamp),
+    /// Those that no name stands for.
+    Unnamed,
+    All,
+}
+
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum ImageCommand {
     Push(ClusterImage),
@@ -27,6 +36,8 @@ pub enum ImageCommand {
     Remove {
         names: Vec<String>,
     },
+    /// Removes images that nothing needs.
+    Prune(PruneScope),
 }
 
 /// Times are those of the leader's clock. Unlike the log's, it goes back when it is corrected.

@@ -17,5 +17,6 @@ mod scenario;
 mod spec;
 mod stacks;
 mod trace;
+mod unused_images;
 mod volumes;
 mod world;

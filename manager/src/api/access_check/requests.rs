@@ -129,7 +129,10 @@ fn dispatch(check: &mut RequestCheck<'_>, message: &mut Bytes) -> Verdict {
             check.name(&it.name)
         }),
         Rpc::RemoveClusterImages => {
-            with!(|it: ImageNames| check.name(&it.names.join(" ")))
+            with!(|it: RemoveClusterImagesRequest| match it.names.join(" ") {
+                names if names.is_empty() => check.name("unused images"),
+                names => check.name(&names),
+            })
         }
         Rpc::Exec => with!(|it: ExecInput| command(check, it)),
         Rpc::PlanStack | Rpc::DeployStack => {

@@ -1,6 +1,7 @@
 //! The services for the cluster's images. Blobs pass through a manager to a node, and from there to the other holders.
 
 mod holders;
+mod removal;
 
 use std::{collections::BTreeSet, future::ready, sync::Arc, time::Duration};
 
@@ -22,7 +23,7 @@ use muster_types::{
     cluster_image::{ClusterImage, ImageVariant, LAYERS_MAX, VARIANTS_MAX},
     parse, pin,
 };
-use tokio::time::timeout;
+use tokio::{sync::Mutex, time::timeout};
 use tonic::{Request, Response, Status, Streaming};
 
 use super::{Control, RpcResult};
@@ -42,6 +43,8 @@ const LOCATE_NODES_MAX: usize = 16;
 pub struct ImageService {
     control: Control,
     connect: Arc<dyn Connect>,
+    /// Locked while blobs are removed at once.
+    pushes: Mutex<removal::OpenPushes>,
 }
 
 impl PassedOn for ClusterImagesServer<ImageService> {
@@ -57,6 +60,7 @@ impl Handle {
                 handle: self.clone(),
             },
             connect,
+            pushes: Mutex::default(),
         })
     }
 }
@@ -86,6 +90,7 @@ impl ImageService {
             holders: BTreeSet::new(),
             pushed_at: handle.platform.clock.now(),
             copy_of: None,
+            unused_since: None,
         };
         let (state, reference) = (
             handle.state().await?,
@@ -134,6 +139,7 @@ impl ClusterImages for ImageService {
         request: Request<v1::PushRequest>,
     ) -> RpcResult<v1::BeginPushResponse> {
         let (state, image) = self.admit(request.get_ref()).await?;
+        self.pushes.lock().await.begin(&image);
         self.choose_receiver(&state, &image)
             .await
             .map(Response::new)
@@ -151,6 +157,7 @@ impl ClusterImages for ImageService {
                 .parse()
                 .map_err(|error| status::malformed(&error))?,
         );
+        self.pushes.lock().await.begin(&image);
         let copies = self.replicate(&state, &image).await;
         // A fix has to be shipped also while the other nodes are down. They get the image when they return.
         let down = self.control.handle.leases.down_now();
@@ -169,6 +176,7 @@ impl ClusterImages for ImageService {
         );
         self.control.prepare_format(&command).await?;
         self.control.propose(context.first(), command).await?;
+        self.pushes.lock().await.finish(&shown.digest);
         Ok(Response::new(shown))
     }
 
@@ -197,17 +205,9 @@ impl ClusterImages for ImageService {
 
     async fn remove_cluster_images(
         &self,
-        request: Request<v1::ImageNames>,
-    ) -> RpcResult<v1::ImageNames> {
-        let command = Command::from(ImageCommand::Remove {
-            names: request.get_ref().names.clone(),
-        });
-        self.control.up_to_date().await?;
-        self.control.prepare_format(&command).await?;
-        self.control
-            .propose(self.control.context(&request)?.first(), command)
-            .await?;
-        Ok(Response::new(request.into_inner()))
+        request: Request<v1::RemoveClusterImagesRequest>,
+    ) -> RpcResult<v1::RemoveClusterImagesResponse> {
+        self.remove(request).await.map(Response::new)
     }
 
     async fn locate_images(

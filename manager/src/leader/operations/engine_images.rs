@@ -133,6 +133,7 @@ impl EngineImageCopier<'_> {
             holders: [source.id].into(),
             pushed_at: self.now,
             copy_of: image.pin.as_ref().map(ToString::to_string),
+            unused_since: None,
         };
         let node = &source.address.name;
         match &copy.copy_of {

@@ -96,23 +96,25 @@ impl BlobDirectory {
         })
     }
 
-    pub(super) fn retain(&self, digests: &[String]) -> io::Result<()> {
-        let kept: BTreeSet<_> = digests
-            .iter()
-            .filter_map(|digest| self.path(digest).ok())
-            .collect();
+    /// Removes the blobs that are not `kept`, if they are old or `removed`. Returns their size.
+    pub(super) fn retain(&self, kept: &[String], removed: &[String]) -> io::Result<u64> {
+        let [kept, removed] = [kept, removed].map(|digests| {
+            let paths = digests.iter().filter_map(|digest| self.path(digest).ok());
+            paths.collect::<BTreeSet<_>>()
+        });
+        let mut freed = 0;
         for entry in fs::read_dir(&self.0).into_iter().flatten().flatten() {
-            if !kept.contains(&entry.path())
-                && entry
-                    .metadata()?
-                    .modified()?
-                    .elapsed()
-                    .is_ok_and(|age| age > GRACE)
-            {
-                fs::remove_file(entry.path())?;
+            // An upload renames its file meanwhile.
+            let (path, Ok(found)) = (entry.path(), entry.metadata()) else {
+                continue;
+            };
+            let is_old = found.modified()?.elapsed().is_ok_and(|age| age > GRACE);
+            if !kept.contains(&path) && (is_old || removed.contains(&path)) {
+                fs::remove_file(path)?;
+                freed += found.len();
             }
         }
-        Ok(())
+        Ok(freed)
     }
 }
 

@@ -1,10 +1,13 @@
 //! `muster image prune --cluster`: the clean-up of all nodes, with a row for each.
 
-use muster_proto::v1::{self, node_cleanup::Outcome};
+use muster_proto::v1::{self, node_cleanup::Outcome, remove_cluster_images_request::Unused};
 use muster_types::show::{self, counted};
+use tonic::Code;
 
 use super::{Args, confirm};
 use crate::{
+    commands::image::rm,
+    connect::Daemon,
     context::Context,
     error::Error,
     format::{table, text::one_line},
@@ -16,9 +19,10 @@ pub(super) async fn run(args: &Args, context: &mut Context<'_>) -> Result<(), Er
     let daemon = context.connect().await?;
     if !args.force {
         let images = if args.all {
-            "the images that no present or previous spec needs, even if no registry has them"
+            "the images that no present or previous spec needs, even if no registry has them, \
+             including those that were pushed to the cluster"
         } else {
-            "the pulled images that no present or previous spec needs"
+            "the pulled images and the earlier pushes of a name that no present or previous spec needs"
         };
         let removed = format!(
             "on all nodes the containers of replaced tasks, with their logs and anonymous volumes, and {images}"
@@ -35,6 +39,7 @@ pub(super) async fn run(args: &Args, context: &mut Context<'_>) -> Result<(), Er
     let mut rows = vec![TITLES.map(str::to_owned).to_vec()];
     rows.extend(nodes.iter().map(row));
     context.out.bytes(table::lay_out(&rows).as_bytes())?;
+    prune_pushed(args, &daemon, context).await?;
     match nodes.iter().filter_map(problem).count() {
         0 => Ok(()),
         count => Err(Error::Failed(format!(
@@ -42,6 +47,46 @@ pub(super) async fn run(args: &Args, context: &mut Context<'_>) -> Result<(), Er
             counted(count, "node")
         ))),
     }
+}
+
+/// Removes unused images from those that the cluster keeps itself.
+async fn prune_pushed(
+    args: &Args,
+    daemon: &Daemon,
+    context: &mut Context<'_>,
+) -> Result<(), Error> {
+    let request = v1::RemoveClusterImagesRequest {
+        names: Vec::new(),
+        unused: if args.all {
+            Unused::All
+        } else {
+            Unused::Unnamed
+        }
+        .into(),
+    };
+    let removed = match daemon.cluster_images().remove_cluster_images(request).await {
+        // Such a leader keeps no images.
+        Err(status) if status.code() == Code::Unimplemented => return Ok(()),
+        Err(status) if status.code() == Code::FailedPrecondition => {
+            let why = status.message();
+            context
+                .out
+                .warn(&[format!("pushed images are kept: {why}")]);
+            return Ok(());
+        }
+        removed => removed?.into_inner(),
+    };
+    if removed.freed_bytes.is_none() {
+        let older = "pushed images are kept, because the leader runs an older muster; upgrade it";
+        context.out.warn(&[older.to_owned()]);
+    } else if !removed.names.is_empty() {
+        let (count, freed) = (
+            counted(removed.names.len(), "pushed image"),
+            rm::freed(&removed),
+        );
+        context.out.note(format_args!("{count} removed, {freed}"));
+    }
+    Ok(())
 }
 
 fn row(node: &v1::NodeCleanup) -> Vec<String> {

@@ -1,6 +1,6 @@
 //! Commands about images and runs.
 
-use muster_core::command::{Command, ImageCommand, RunCommand};
+use muster_core::command::{Command, ImageCommand, PruneScope, RunCommand};
 use muster_types::{
     cluster_image::ClusterImage, id::ServiceId, runs::RunResult, schedule::DueRun, time::Timestamp,
 };
@@ -10,6 +10,7 @@ pub(super) fn command((id, choice, at): (ServiceId, u8, Timestamp)) -> Command {
     match choice {
         0 => ImageCommand::Push(ClusterImage {
             copy_of: None,
+            unused_since: None,
             name,
             digest,
             variants: Vec::new(),
@@ -18,6 +19,7 @@ pub(super) fn command((id, choice, at): (ServiceId, u8, Timestamp)) -> Command {
             pushed_at: at,
         })
         .into(),
+        1 if id.bits() % 2 == 0 => ImageCommand::Prune(PruneScope::Expired(at)).into(),
         1 => ImageCommand::Remove { names: vec![name] }.into(),
         2 => ImageCommand::ChangeHolders {
             digest,

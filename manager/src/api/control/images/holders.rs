@@ -86,6 +86,7 @@ impl ImageService {
         let request = v1::BlobList {
             digests: blobs.into_iter().cloned().collect(),
             sources: holders_of(state, sources),
+            removed: Vec::new(),
         };
         let response = timeout(COPY_TIMEOUT, self.client(state, node)?.copy_blobs(request)).await;
         let response = response.unwrap_or_else(|_| {
@@ -238,6 +239,7 @@ impl ImageService {
     /// Returns the time until the next pass.
     async fn repair(&self, up: &BTreeSet<NodeId>) -> Result<Duration, Status> {
         let mut delay = PASS_INTERVAL;
+        self.expire().await?;
         let (handle, state) = (&self.control.handle, self.control.handle.state().await?);
         let mut lost = BTreeSet::new();
         for image in state.images().iter().rev() {
@@ -275,23 +277,7 @@ impl ImageService {
         for node in up {
             // A deposed leader gets no state, so it removes nothing.
             let state = handle.state().await?;
-            let held: BTreeSet<_> = state
-                .images()
-                .iter()
-                .filter(|image| image.holders.contains(node))
-                .flat_map(ClusterImage::blobs)
-                .cloned()
-                .collect();
-            drop(
-                timeout(
-                    CHECK_INTERVAL,
-                    self.client(&state, *node)?.retain_blobs(v1::BlobList {
-                        digests: held.into_iter().collect(),
-                        sources: Vec::new(),
-                    }),
-                )
-                .await,
-            );
+            self.retain(&state, *node, Vec::new()).await;
         }
         Ok(delay)
     }
