@@ -149,8 +149,14 @@ pub fn failed_task(name: &str, failure: &Failure) -> TaskProblem {
 fn keeps_failing(service: &Service, view: &SlotTasks<'_>) -> String {
     let (name, what) = (&service.spec.name, unstable(service));
     let failures = view.task.map_or(0, Task::failures_in_a_row);
+    let has_ended = |task: &Task| task.status.state == TaskState::Complete;
+    let once = if view.last_failure.is_some_and(has_ended) {
+        "\na program that runs once needs --restart-condition none, or restart: \"no\" in a Compose file"
+    } else {
+        ""
+    };
     format!(
-        "{what}: {name}.{} {} {failures} times in a row{}\nmuster tries again with growing \
+        "{what}: {name}.{} {} {failures} times in a row{}{once}\nmuster tries again with growing \
          delays; check `muster service {} {name}`, then fix it with `muster service update {name}` or remove it with \
          `muster service rm {name}`",
         view.slot,

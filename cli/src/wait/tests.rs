@@ -588,6 +588,7 @@ fn repeated_successful_exits_are_reported_with_evidence() {
             exit code 0
             last output:
               | nothing to do
+        a program that runs once needs --restart-condition none, or restart: "no" in a Compose file
         muster tries again with growing delays; check `muster service logs web`, then fix it with `muster service update web` or remove it with `muster service rm web`
     "#]]);
 }

@@ -81,7 +81,9 @@ pub enum StayReason {
     CannotRunTwice,
     #[error("its update order is stop-first, so a move would interrupt its tasks")]
     StopFirst,
-    #[error("its tasks stay with a pinned volume")]
+    #[error(
+        "its tasks stay with a pinned volume, which `muster volume move` takes to another node"
+    )]
     Volume,
     #[error("its rollout is under way or paused")]
     Rollout,

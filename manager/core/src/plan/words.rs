@@ -3,9 +3,11 @@
 use std::time::Duration;
 
 use muster_types::{
+    restart::RestartCondition,
     rollout::{Rollout, RolloutFailure},
     service::Service,
     task::{Slot, Task},
+    task_state::TaskState,
 };
 
 /// Returns the first failure as a clause: `first web.1: exited with code 1`. The record of a
@@ -44,7 +46,11 @@ pub(crate) fn cause(task: &Task) -> String {
     if let Some(error) = &task.status.error {
         return error.clone();
     }
+    let is_always_restarted = task.template.spec.restart.condition == RestartCondition::Any;
     match (task.status.exit_code, &task.waiting) {
+        (Some(0), _) if task.status.state == TaskState::Complete && is_always_restarted => {
+            r#"exited with code 0 (a program that runs once needs restart: "no")"#.to_owned()
+        }
         (Some(code), _) if task.status.state.is_final() => format!("exited with code {code}"),
         (_, Some(waiting)) => waiting.to_string(),
         (_, None) if task.status.message.is_empty() => task.status.state.to_string().to_lowercase(),

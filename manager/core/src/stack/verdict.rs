@@ -15,7 +15,7 @@ use muster_types::{
 use crate::{
     command::StepEvent,
     liveness::Liveness,
-    plan::unplaceable,
+    plan::{unplaceable, words},
     progress::{BLOCKED_MAX, Down, ServiceJudge, ServiceView},
     state::State,
 };
@@ -252,11 +252,7 @@ fn failure(
             slot: task.slot,
             node_id: task.node_id,
             at: task.status.at,
-            error: task
-                .status
-                .error
-                .clone()
-                .unwrap_or_else(|| task.status.message.clone()),
+            error: words::cause(task),
             exit_code: task.status.exit_code,
             evidence: task.status.evidence.clone(),
         }),
