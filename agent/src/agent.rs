@@ -234,7 +234,7 @@ impl Agent {
         })
         .await;
         // The earlier ports stay open until a manager has spoken.
-        ingress.handle().set(routes.get().services);
+        ingress.handle().set(routes.get().into_services());
         let (census, census_seen) = watch::channel(None);
         let (store_problem, store_problem_seen) = watch::channel(None);
         let ((deltas, deltas_in), (leaves, leaves_in)) =

@@ -19,6 +19,7 @@ use muster_network::{Client, DesiredView, LocalTask, Status, View};
 use muster_process::Command;
 use muster_types::{
     assignment::Assignment,
+    health::{HealthCheck, HealthPolicy, Probe},
     id::{NetworkId, NodeId, ServiceId, TaskId},
     lock::MutexExt,
     network::{NetworkAddress, NetworkService, NodeNetwork},
@@ -235,6 +236,7 @@ impl Networks {
             addresses: addresses.collect(),
             name_servers: assignment.template.spec.container.dns.servers.clone(),
             is_leaving: false,
+            checks_own_name: checks_own_name(assignment),
         };
         self.change(|table| table.tasks.insert(task.task_id, task));
         self.wanted.borrow().number
@@ -404,6 +406,22 @@ fn obstacle<'n>(
     )
 }
 
+fn checks_own_name(assignment: &Assignment) -> bool {
+    let spec = &assignment.template.spec;
+    let HealthPolicy::Check(HealthCheck {
+        probe: Probe::Command { argv, .. },
+        ..
+    }) = &spec.container.health
+    else {
+        return false;
+    };
+    let aliases = spec.networks.iter().flat_map(|network| &network.aliases);
+    let names: Vec<&String> = aliases.chain([&assignment.service_name]).collect();
+    let is_outside = |letter: char| !letter.is_ascii_alphanumeric() && !"-_.".contains(letter);
+    let mut words = argv.iter().flat_map(|text| text.split(is_outside));
+    words.any(|word| names.iter().any(|name| name.eq_ignore_ascii_case(word)))
+}
+
 /// Returns the containers of this node that were started without Muster, as tasks. A container in
 /// several networks is one task.
 fn foreign<'n>(
@@ -419,6 +437,7 @@ fn foreign<'n>(
                     addresses: Vec::new(),
                     name_servers: other.container.name_servers.clone(),
                     is_leaving: false,
+                    checks_own_name: false,
                 });
             task.addresses.push(NetworkAddress {
                 network_id: network.id,

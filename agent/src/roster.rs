@@ -207,9 +207,7 @@ impl Roster {
             self.kept_networks.set(list);
         }
         if let Some(services) = self.routes.apply(extent, ingress, &ingress_gone) {
-            self.kept_routes.set(IngressList {
-                services: services.clone(),
-            });
+            self.kept_routes.set(IngressList::new(&services));
             self.context.ingress.set(services);
         }
         let named: BTreeSet<TaskId> = assign.iter().map(|assignment| assignment.task_id).collect();

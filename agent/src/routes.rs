@@ -9,7 +9,26 @@ use serde::{Deserialize, Serialize};
 /// The ingress list as stored on disk.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct IngressList {
-    pub(crate) services: Vec<IngressService>,
+    services: Vec<IngressService>,
+    /// Services with a port at one address. Earlier versions would open it at all addresses.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    at_addresses: Vec<IngressService>,
+}
+
+impl IngressList {
+    pub(crate) fn new(all: &[IngressService]) -> Self {
+        let has_address =
+            |service: &IngressService| service.ports.iter().any(|port| port.host_ip.is_some());
+        let (at_addresses, services) = all.iter().cloned().partition(has_address);
+        Self {
+            services,
+            at_addresses,
+        }
+    }
+
+    pub(crate) fn into_services(self) -> Vec<IngressService> {
+        [self.services, self.at_addresses].concat()
+    }
 }
 
 #[derive(Debug, Default)]

@@ -194,7 +194,7 @@ impl HostShutdown {
     }
 
     async fn stop_in_stages(&self, tasks: &[LiveTask]) {
-        let published = self.routes.get().services;
+        let published = self.routes.get().into_services();
         let mut stages = BTreeMap::<ShutdownStage, Vec<&LiveTask>>::new();
         for task in tasks {
             let stage = ShutdownStage::of(&task.orders.borrow().assignment, &published);

@@ -258,12 +258,17 @@ impl Handle {
         clippy::unused_async,
         reason = "binding is quick today; callers must not come to depend on it"
     )]
-    pub async fn check_port(&self, protocol: Protocol, port: u16) -> Result<(), String> {
+    pub async fn check_port(
+        &self,
+        protocol: Protocol,
+        port: u16,
+        ip: Option<IpAddr>,
+    ) -> Result<(), String> {
         let port = (protocol, port);
         if self.0.open_ports.locked().contains(&port) {
             return Ok(());
         }
-        ports::bind(self.0.ip, port)
+        ports::bind((port, ip.unwrap_or(self.0.ip)))
             .map(drop)
             .map_err(|closed| closed.to_string())
     }

@@ -5,11 +5,12 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     io,
     net::{IpAddr, SocketAddr},
-    os::fd::OwnedFd,
+    os::fd::{AsFd, OwnedFd},
     sync::Arc,
 };
 
 use muster_types::endpoint::{ClosedPort, ClosedReason, Protocol};
+use nix::sys::socket::{setsockopt, sockopt};
 
 use super::{
     listener,
@@ -18,7 +19,10 @@ use super::{
     view::{SocketName, Sockets},
 };
 
-pub(super) fn bind(ip: IpAddr, (protocol, port): Port) -> Result<OwnedFd, ClosedPort> {
+/// A published port at one address of the host.
+pub(super) type Endpoint = (Port, IpAddr);
+
+pub(super) fn bind(((protocol, port), ip): Endpoint) -> Result<OwnedFd, ClosedPort> {
     let bound = match protocol {
         Protocol::Tcp => listener::bind(ip, port),
         Protocol::Udp => udp::Published::bind(ip, port),
@@ -33,51 +37,72 @@ pub(super) fn bind(ip: IpAddr, (protocol, port): Port) -> Result<OwnedFd, Closed
     })
 }
 
+/// Lets a socket be bound to an address that the host does not have. Such a port opens when the address arrives, as
+/// that of a VPN does.
+pub(super) fn allow_any_address(socket: &impl AsFd) -> io::Result<()> {
+    Ok(setsockopt(socket, sockopt::IpFreebind, &true)?)
+}
+
 #[derive(Debug)]
 pub(super) struct Ports {
-    ip: IpAddr,
-    open: BTreeMap<Port, Arc<OwnedFd>>,
+    open: BTreeMap<Endpoint, Arc<OwnedFd>>,
 }
 
 impl Ports {
-    /// Begins with those of the `inherited` sockets that are published at `ip`.
-    pub(super) fn new(ip: IpAddr, inherited: &Sockets) -> Self {
+    /// Begins with the published ones of the `inherited` sockets.
+    pub(super) fn new(inherited: &Sockets) -> Self {
         let open = inherited.iter().filter_map(|(name, socket)| match name {
-            SocketName::Published(protocol, address) if address.ip() == ip => {
-                Some(((*protocol, address.port()), socket.clone()))
+            SocketName::Published(protocol, address) => {
+                Some((((*protocol, address.port()), address.ip()), socket.clone()))
             }
-            SocketName::Published(..) | SocketName::NodePort(_) | SocketName::Unix(_) => None,
+            SocketName::NodePort(_) | SocketName::Unix(_) => None,
         });
         Self {
-            ip,
             open: open.collect(),
         }
     }
 
     pub(super) fn open(&self) -> BTreeSet<Port> {
-        self.open.keys().copied().collect()
+        self.open.keys().map(|(port, _)| *port).collect()
     }
 
-    /// Returns the sockets of the `wanted` ports, and the ports that cannot be opened. A port that a proxy
+    /// Returns the sockets of the `wanted` endpoints, and the ports that cannot be opened. A port that a proxy
     /// still has `in_use` is kept, because it could not be bound again.
     pub(super) fn update(
         &mut self,
-        wanted: &BTreeSet<Port>,
+        wanted: &BTreeSet<Endpoint>,
         in_use: &BTreeSet<Port>,
     ) -> (Sockets, Vec<ClosedPort>) {
-        (self.open).retain(|port, _| wanted.contains(port) || in_use.contains(port));
-        let (mut sockets, mut closed) = (Sockets::new(), Vec::new());
-        for &port in wanted {
-            let known = self.open.get(&port).cloned();
-            match known.map_or_else(|| bind(self.ip, port).map(Arc::new), Ok) {
+        let is_kept =
+            |endpoint: &Endpoint| wanted.contains(endpoint) || in_use.contains(&endpoint.0);
+        self.open.retain(|endpoint, _| is_kept(endpoint));
+        let (mut sockets, mut closed, mut served) = (Sockets::new(), Vec::new(), BTreeSet::new());
+        for &endpoint in wanted {
+            let (port, ip) = endpoint;
+            let known = self.open.get(&endpoint).cloned();
+            match known.map_or_else(|| bind(endpoint).map(Arc::new), Ok) {
                 Ok(socket) => {
-                    let name = SocketName::Published(port.0, SocketAddr::new(self.ip, port.1));
+                    let name = SocketName::Published(port.0, SocketAddr::new(ip, port.1));
                     sockets.insert(name, socket.clone());
-                    self.open.insert(port, socket);
+                    self.open.insert(endpoint, socket);
+                    served.insert(port);
                 }
                 Err(failure) => closed.push(failure),
             }
         }
+        let failed = BTreeSet::from_iter(closed.iter().map(|one| (one.protocol, one.port)));
+        // A port that has moved to another address stays in use, and its former socket would queue clients for ever.
+        let has_moved = |port: &Port| served.contains(port) && !failed.contains(port);
+        self.open
+            .retain(|own, _| wanted.contains(own) || !has_moved(&own.0));
+        // The former socket may be in the way until the proxy reports that it has closed the port.
+        let leaving = self.open.keys().filter(|own| !wanted.contains(own));
+        let leaving: BTreeSet<Port> = leaving.map(|(port, _)| *port).collect();
+        sockets.retain(|name, _| {
+            !matches!(name, SocketName::Published(protocol, at) if leaving.contains(&(*protocol, at.port())))
+        });
+        closed.retain(|failure| !leaving.contains(&(failure.protocol, failure.port)));
+        closed.dedup();
         (sockets, closed)
     }
 }

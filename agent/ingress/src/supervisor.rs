@@ -28,8 +28,7 @@ use tracing::{info, warn};
 
 use super::{
     handle::{Handle, Inner, ProxyLocation, State},
-    port::Port,
-    ports::{self, Ports},
+    ports::{self, Endpoint, Ports},
     process::{self, Connection, Link, SLOTS, Slot},
     proxy::Proxy,
     view::{self, ProxyOrder, SocketName, Sockets, View},
@@ -49,7 +48,7 @@ pub struct Config {
     pub node: NodeId,
     /// Connects a proxy in the daemon to other nodes.
     pub dial: Arc<dyn DialNode>,
-    /// Address on which published ports are opened. The unspecified address stands for all
+    /// Address of the published ports that name none. The unspecified address stands for all
     /// addresses of the host.
     pub ip: IpAddr,
     pub removed_nodes: watch::Receiver<BTreeSet<NodeId>>,
@@ -100,7 +99,7 @@ impl Ingress {
             })),
             removed_nodes: config.removed_nodes,
             process: config.process,
-            ports: Ports::new(config.ip, &Sockets::new()),
+            ports: Ports::new(&Sockets::new()),
             found: Vec::new(),
             proxies: BTreeMap::new(),
             links: JoinSet::new(),
@@ -129,7 +128,7 @@ impl Ingress {
                 }
             });
         }
-        ingress.ports = Ports::new(ingress.handle.0.ip, &inherited);
+        ingress.ports = Ports::new(&inherited);
         *ingress.handle.0.open_ports.locked() = ingress.ports.open();
         ingress
     }
@@ -180,7 +179,7 @@ impl Ingress {
         for (task, offer) in &state.inherited_offers {
             view.offers.entry(*task).or_insert(*offer);
         }
-        let wanted = published(&view);
+        let wanted = published(&view, handle.0.ip);
         let statuses = state.statuses.values().flatten();
         let in_use = statuses.flat_map(|it| it.ports.iter().copied()).collect();
         let (mut sockets, mut closed) = self.ports.update(&wanted, &in_use);
@@ -209,12 +208,13 @@ impl Ingress {
 
         let has_earlier = self.proxies.keys().any(|slot| Some(*slot) != current);
         if let Some(failure) = self.failure.as_ref().filter(|_| !has_earlier) {
-            let unserved = |&(protocol, port): &Port| ClosedPort {
+            let unserved = |&((protocol, port), _): &Endpoint| ClosedPort {
                 protocol,
                 port,
                 reason: ClosedReason::Other(failure.clone()),
             };
             closed = wanted.iter().map(unserved).collect();
+            closed.dedup();
         }
         let must_retry = !closed.is_empty() || is_needed && current.is_none();
         *handle.0.open_ports.locked() = self.ports.open();
@@ -347,11 +347,12 @@ impl Ingress {
     }
 }
 
-fn published(view: &View) -> BTreeSet<Port> {
+/// `ip` is the address of the ports that name none.
+fn published(view: &View, ip: IpAddr) -> BTreeSet<Endpoint> {
     let ports = view.services.iter().flat_map(|service| &service.ports);
-    let of_routes = view.routes.ports().map(|port| (Protocol::Tcp, port));
+    let of_routes = view.routes.ports().map(|port| ((Protocol::Tcp, port), ip));
     ports
-        .map(|port| (port.protocol, port.published))
+        .map(|port| ((port.protocol, port.published), port.host_ip.unwrap_or(ip)))
         .chain(of_routes)
         .filter(|_| !view.is_closing)
         .collect()

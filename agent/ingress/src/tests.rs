@@ -291,7 +291,7 @@ async fn a_port_that_is_taken_is_a_problem_until_it_is_free() {
         .expect("nobody has it yet");
     let rejection = edge
         .handle
-        .check_port(Protocol::Tcp, PUBLISHED)
+        .check_port(Protocol::Tcp, PUBLISHED, None)
         .await
         .expect_err("it is taken");
     assert!(
@@ -317,7 +317,7 @@ async fn a_port_that_is_taken_is_a_problem_until_it_is_free() {
         .expect("alive");
     assert_eq!(edge.connect().await.get("/").await.as_deref(), Some("11"));
     assert_eq!(
-        edge.handle.check_port(Protocol::Tcp, PUBLISHED).await,
+        edge.handle.check_port(Protocol::Tcp, PUBLISHED, None).await,
         Ok(()),
         "its own port is free to it"
     );

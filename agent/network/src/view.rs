@@ -35,6 +35,9 @@ pub struct LocalTask {
     pub name_servers: Vec<IpAddr>,
     /// The task is about to stop or has exited. New connections to it go to other tasks.
     pub is_leaving: bool,
+    /// The health check has a name of the task's own service.
+    #[serde(default)]
+    pub checks_own_name: bool,
 }
 
 impl View {

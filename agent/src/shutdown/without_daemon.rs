@@ -31,7 +31,7 @@ pub async fn stop_containers(
     );
     executor.recall(store::Record::containers(&records));
     let published = kept::open::<IngressList>(data_dir, ROUTES_FILE)
-        .map(|(routes, _)| routes.get().services)
+        .map(|(routes, _)| routes.get().into_services())
         .unwrap_or_default();
     let mut stages = BTreeMap::<Option<ShutdownStage>, Vec<_>>::new();
     for found in executor.list().await? {

@@ -114,8 +114,9 @@ impl EngineFlags {
             // `EngineLists` and `EngineChanges` set these.
             sysctls: _,
             groups: _,
-            // `--network host` sets it.
+            // `--network` sets these.
             host_network: _,
+            no_network: _,
             // It has no flag.
             stdin_open: _,
         } = options;

@@ -5,6 +5,7 @@ use std::net::IpAddr;
 
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use muster_types::{
+    engine_options::EngineOptions,
     network::{EndpointMode, NetworkAttachment},
     parse::{self, ParseError},
     service::ServiceSpec,
@@ -15,6 +16,8 @@ use crate::error::Error;
 
 /// Name of the network that each node has for itself.
 const HOST: &str = "host";
+/// Name that stands for no network at all.
+const NONE: &str = "none";
 
 /// Flags of `service create`.
 #[derive(clap::Args, Clone, Debug, Default, PartialEq, Eq)]
@@ -23,7 +26,7 @@ pub struct NetworkFlags {
     /// Put the tasks in a network: NAME, or name=NAME,alias=OTHER-NAME
     ///
     /// Services of one network reach each other by name. `muster network create` creates a network.
-    /// The name host stands for the network of the node itself.
+    /// The name host stands for the network of the node itself, and none for no network at all.
     #[arg(long, value_name = "NETWORK", value_parser = attachment)]
     pub network: Vec<NetworkAttachment>,
     /// Add a name with its address to /etc/hosts, like db:10.0.0.5 (Swarm: --host)
@@ -80,11 +83,14 @@ pub struct NetworkChanges {
 
 impl NetworkFlags {
     pub fn apply(&self, spec: &mut ServiceSpec) {
-        let (host, others): (Vec<_>, Vec<_>) =
-            (self.network.iter().cloned()).partition(|attachment| attachment.network == HOST);
-        spec.task.container.options.host_network = !host.is_empty();
         let task = &mut spec.task;
-        task.networks = others;
+        task.networks.clear();
+        for attachment in &self.network {
+            match option(&mut task.container.options, &attachment.network) {
+                Some(is_on) => *is_on = true,
+                None => task.networks.push(attachment.clone()),
+            }
+        }
         task.container.hosts.clone_from(&self.add_host);
         let dns = &mut task.container.dns;
         dns.servers.clone_from(&self.dns);
@@ -116,8 +122,7 @@ impl NetworkChanges {
         let removed: Vec<&String> = self.network_rm.iter().collect();
         keyed::reject_both("network", &added, &removed)?;
         for name in &self.network_rm {
-            if name == HOST && spec.task.container.options.host_network {
-                spec.task.container.options.host_network = false;
+            if option(&mut spec.task.container.options, name).is_some_and(std::mem::take) {
                 continue;
             }
             let (networks, is_named) = (&mut spec.task.networks, |one: &NetworkAttachment| {
@@ -126,8 +131,8 @@ impl NetworkChanges {
             warnings.extend(keyed::remove(networks, "network-rm", name, is_named));
         }
         for attachment in &self.network_add {
-            if attachment.network == HOST {
-                spec.task.container.options.host_network = true;
+            if let Some(is_on) = option(&mut spec.task.container.options, &attachment.network) {
+                *is_on = true;
                 continue;
             }
             let networks = &mut spec.task.networks;
@@ -162,12 +167,21 @@ impl NetworkChanges {
     }
 }
 
+/// Returns the option that the name of a network stands for.
+fn option<'a>(options: &'a mut EngineOptions, network: &str) -> Option<&'a mut bool> {
+    match network {
+        HOST => Some(&mut options.host_network),
+        NONE => Some(&mut options.no_network),
+        _ => None,
+    }
+}
+
 /// Parses a network of a service. Explains the names that docker gives to networks of another kind.
 fn attachment(text: &str) -> Result<NetworkAttachment, ParseError> {
     let attachment = parse::attachment(text)?;
     let network = attachment.network.to_ascii_lowercase();
     let (wrong, accepted) = match network.as_str() {
-        HOST if attachment.aliases.is_empty() => {
+        HOST | NONE if attachment.aliases.is_empty() => {
             return Ok(NetworkAttachment {
                 network,
                 aliases: Vec::new(),
@@ -177,10 +191,7 @@ fn attachment(text: &str) -> Result<NetworkAttachment, ParseError> {
             "services have no other names in the network of the node",
             "write host",
         ),
-        "none" => (
-            "containers without any network are not supported yet",
-            "leave it out",
-        ),
+        NONE => ("services have no names without a network", "write none"),
         "bridge" | "default" => (
             "it is the engine's own network, which cannot be chosen yet",
             "leave it out, or name one that `muster network ls` lists",

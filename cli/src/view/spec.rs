@@ -131,6 +131,9 @@ fn adapt_task(shown: &mut Value, task: &TaskSpec) {
     add_unset_fields::<docker::task::TaskTemplate>(shown, "Runtime");
     adapt_container(&mut shown["ContainerSpec"], &task.container);
     shown["OnIsolation"] = json!(task.on_isolation.to_string());
+    if task.container.options.no_network {
+        shown["Networks"] = json!([{"Target": "none"}]);
+    }
     let platforms = task.placement.platforms.iter();
     let platforms = platforms.map(|one| json!({"OS": one.os, "Architecture": one.architecture}));
     shown["Placement"]["Platforms"] = json!(set(platforms.collect::<Vec<_>>()));

@@ -351,6 +351,7 @@ impl Command {
                 PROVENANCE
             }
             command if services::any(command, |spec| spec.runs.origin().is_some()) => PROVENANCE,
+            command if services::have_restrictions(command) => PROVENANCE,
             Command::Images(command) if matches!(&**command, ImageCommand::Push(image) if image.copy_of.is_some()) => {
                 PROVENANCE
             }

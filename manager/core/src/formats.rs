@@ -58,5 +58,6 @@ pub const RUNS: u16 = 15;
 /// Superseded copies of volumes, read-only and inherited stores, the reasons of backups, and moves
 /// that return. From the first such entry on, a later generation that appears after a restore can
 /// be a conflict, and operations wait for jobs. Authors of revisions, replaced content of secrets, and
-/// the stacks of unpinned volumes.
+/// the stacks of unpinned volumes. Settings of [`muster_types::task::SettingsLevel::Restrictions`], and nodes that
+/// know them.
 pub const PROVENANCE: u16 = 16;

@@ -14,6 +14,7 @@
 
 mod conflict;
 mod driver;
+mod limits;
 mod order;
 mod plan;
 mod schedule;

@@ -9,7 +9,7 @@ use std::{
 
 use muster_types::{
     endpoint::ClosedPort, id::NodeId, lock::MutexExt, network::Networking,
-    route::report::RouteReport,
+    route::report::RouteReport, task::SettingsLevel,
 };
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
@@ -43,6 +43,8 @@ struct SessionEntry {
     log_requests: mpsc::Sender<Request>,
     /// The node's ability to have networks, as it last described it.
     networking: Option<Networking>,
+    /// From the same description.
+    settings: Option<SettingsLevel>,
     /// `None` for an agent of an earlier version.
     volumes: Option<Arc<NodeVolumes>>,
     /// The same.
@@ -75,6 +77,7 @@ impl Sessions {
             replaced: replaced.clone(),
             log_requests: sender,
             networking: None,
+            settings: None,
             routes: Some(Arc::default()),
             volumes: reports_volumes.then_some(volumes),
         };
@@ -133,6 +136,14 @@ impl Sessions {
             .collect()
     }
 
+    /// Returns the settings that each node knows. The state lacks the newest level until it is used.
+    pub(crate) fn settings(&self) -> BTreeMap<NodeId, SettingsLevel> {
+        let table = self.table();
+        let seats = table.seats.iter();
+        let known = seats.filter_map(|(node, seat)| Some((*node, seat.settings?)));
+        known.collect()
+    }
+
     /// Returns the latest descriptions of the hosts' networks. The state lacks them until the first
     /// network is created.
     pub(crate) fn networking(&self) -> BTreeMap<NodeId, Networking> {
@@ -181,8 +192,8 @@ impl SessionTable {
 }
 
 impl SessionGuard {
-    pub(super) fn set_networking(&self, networking: Networking) {
-        self.edit(|seat| seat.networking = Some(networking));
+    pub(super) fn set_abilities(&self, networking: Networking, settings: SettingsLevel) {
+        self.edit(|seat| (seat.networking, seat.settings) = (Some(networking), Some(settings)));
     }
 
     pub(super) fn set_route_report(&self, report: RouteReport) {

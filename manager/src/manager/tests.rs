@@ -71,7 +71,12 @@ impl Preflight for NoHost {
         Ok(None)
     }
 
-    async fn check_ingress_port(&self, _protocol: Protocol, _port: u16) -> Result<(), String> {
+    async fn check_ingress_port(
+        &self,
+        _protocol: Protocol,
+        _port: u16,
+        _ip: Option<std::net::IpAddr>,
+    ) -> Result<(), String> {
         Ok(())
     }
 }

@@ -28,7 +28,12 @@ pub trait Preflight: std::fmt::Debug + Send + Sync + 'static {
 
     /// Checks that an ingress port can be opened on this host. The error says what prevents it. A
     /// port that this node's own ingress holds already counts as free.
-    async fn check_ingress_port(&self, protocol: Protocol, port: u16) -> Result<(), String>;
+    async fn check_ingress_port(
+        &self,
+        protocol: Protocol,
+        port: u16,
+        ip: Option<std::net::IpAddr>,
+    ) -> Result<(), String>;
 
     /// Has a node store the blobs of an image in its engine.
     async fn copy_engine_image(

@@ -124,7 +124,12 @@ impl Preflight for StubHost {
         }
     }
 
-    async fn check_ingress_port(&self, _protocol: Protocol, port: u16) -> Result<(), String> {
+    async fn check_ingress_port(
+        &self,
+        _protocol: Protocol,
+        port: u16,
+        _ip: Option<std::net::IpAddr>,
+    ) -> Result<(), String> {
         let (_, held) = &*self.0.lock().expect("no test panics with it");
         if held.contains(&port) {
             Err(format!(

@@ -6,10 +6,12 @@
 use std::collections::BTreeSet;
 
 use muster_types::{
+    cluster::ClusterSpec,
     health::HealthPolicy,
     mount::{ApiSocket, MountSource, Propagation, VolumeOptions},
     practice::{Practice, PracticeViolation},
     service::ServiceSpec,
+    show,
 };
 
 use crate::{
@@ -162,9 +164,11 @@ fn advice(breach: &PracticeViolation) -> Option<(&'static str, String)> {
         ),
         PracticeViolation::NoMemoryLimit => (
             "",
-            "there is no memory limit, so the cluster's default applies; set \
-             deploy.resources.limits.memory"
-                .to_owned(),
+            format!(
+                "there is no memory limit, so a task is killed at {}, unless the cluster has \
+                 another default; set deploy.resources.limits.memory",
+                show::bytes(ClusterSpec::default().default_memory_limit_bytes)
+            ),
         ),
         PracticeViolation::Root { user } => (
             ".user",

@@ -2,6 +2,8 @@
 //!
 //! It is read only when it is needed, so a mistake in it does not stop a deployment without `--build`.
 
+mod order;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     path::{Path, PathBuf},
@@ -9,9 +11,14 @@ use std::{
 
 use muster_types::parse;
 
-use crate::{Findings, ProjectInputs, Stack, yaml::Node};
+pub use self::order::{Builds, ordered};
+use crate::{
+    Findings, ProjectInputs, Stack, project::ContentVariables, stack::ContentSource, yaml::Node,
+};
 
 const DOCKERFILE_BYTES_MAX: u64 = 1 << 20;
+/// Start of an additional context that is the image of a service.
+const SERVICE_CONTEXT: &str = "service:";
 
 #[derive(Clone, Debug)]
 pub struct Build {
@@ -27,6 +34,8 @@ pub struct BuildCommand {
     pub context: String,
     pub flags: Vec<String>,
     pub inline_dockerfile: Option<String>,
+    /// By their ids in the Dockerfile.
+    pub secrets: Vec<(String, ContentSource)>,
     /// Empty for those of the nodes.
     pub platforms: Vec<String>,
 }
@@ -98,7 +107,9 @@ impl Build {
                 ("args", None) => pairs("build-arg"),
                 ("labels", None) => pairs("label"),
                 ("ssh", None) => pairs("ssh"),
-                ("additional_contexts", None) => pairs("build-context"),
+                ("additional_contexts", None) => {
+                    flags.extend(context_flags(node, stack, &path, findings))
+                }
                 ("cache_from" | "cache_to", _) => flags.extend(
                     items()
                         .filter_map(Node::as_text)
@@ -114,15 +125,15 @@ impl Build {
                             .or(item.text_of("source"))
                             .unwrap_or_default();
                         match stack.build_secrets.get(name) {
-                            Some(source) => flags.push(format!(
-                                "--secret=id={},{source}",
-                                item.text_of("target").unwrap_or(name)
-                            )),
+                            Some(source) => {
+                                let id = item.text_of("target").unwrap_or(name);
+                                command.secrets.push((id.to_owned(), source.clone()));
+                            }
                             None => findings.error(
                                 item.at,
                                 &path,
-                                "there is no such secret with a file or an environment variable; \
-                                 add it below secrets: at the top level",
+                                "there is no such secret with a file or a variable that is set; \
+                                 add it below secrets: at the top level, or set its variable",
                             ),
                         }
                     }
@@ -137,6 +148,29 @@ impl Build {
         command
     }
 
+    fn dockerfile_names(&self) -> Vec<&str> {
+        let named = self.node.text_of("dockerfile");
+        named.map_or(vec!["Dockerfile", "Containerfile"], |file| vec![file])
+    }
+
+    /// Returns the images in the `FROM` lines of the Dockerfile, or `None` if it cannot be read.
+    fn bases(&self, dir: &Path, inputs: &dyn ProjectInputs) -> Option<BTreeSet<String>> {
+        let read = |file: &str| {
+            let bytes = inputs.read(&self.context(dir).join(file), DOCKERFILE_BYTES_MAX);
+            parse::decode(&bytes.ok()?).ok()
+        };
+        let inline = self.node.text_of("dockerfile_inline").map(str::to_owned);
+        let text = inline.or_else(|| self.dockerfile_names().into_iter().find_map(read))?;
+        Some(bases(&text, self.node.get("args")))
+    }
+
+    /// Returns the keys of the services whose images are additional contexts.
+    fn context_services(&self) -> impl Iterator<Item = &str> {
+        let contexts = self.node.get("additional_contexts").and_then(Node::as_map);
+        let contexts = contexts.into_iter().flatten();
+        contexts.filter_map(|(_, node)| node.as_text()?.strip_prefix(SERVICE_CONTEXT))
+    }
+
     /// Reads the Dockerfile, unless the context is a URL.
     pub fn advise(
         &self,
@@ -149,33 +183,20 @@ impl Build {
         if !context.is_absolute() {
             return;
         }
-        let files = self
-            .node
-            .text_of("dockerfile")
-            .map_or(vec!["Dockerfile", "Containerfile"], |file| vec![file]);
-        let read = || {
-            files.iter().find_map(|file| {
-                parse::decode(
-                    &inputs
-                        .read(&context.join(file), DOCKERFILE_BYTES_MAX)
-                        .ok()?,
-                )
-                .ok()
-            })
-        };
-        let Some(text) = self
-            .node
-            .text_of("dockerfile_inline")
-            .map(str::to_owned)
-            .or_else(read)
-        else {
+        let files = self.dockerfile_names();
+        let Some(bases) = self.bases(dir, inputs) else {
             let text = format!(
                 "{} cannot be read, so --build would fail; check context and dockerfile",
                 findings.name(&context.join(files[0]))
             );
             return findings.warning(at, path, text);
         };
-        for image in unpinned_bases(&text, self.node.get("args")) {
+        let contexts = self.node.get("additional_contexts");
+        let is_unpinned = |image: &&String| {
+            contexts.is_none_or(|all| all.get(image).is_none())
+                && parse::image(image).is_ok_and(|reference| reference.is_unpinned())
+        };
+        for image in bases.iter().filter(is_unpinned) {
             findings.advice(
                 at,
                 None,
@@ -207,21 +228,62 @@ impl Build {
     }
 }
 
-/// Returns the sources of the secrets that a builder can read.
-pub(crate) fn secrets(all: Option<&Node>) -> BTreeMap<String, String> {
-    let source = |node: &Node| {
-        node.text_of("file")
-            .map(|file| format!("src={file}"))
-            .or_else(|| Some(format!("env={}", node.text_of("environment")?)))
-    };
-    all.and_then(Node::as_map)
-        .into_iter()
+/// Builders know no services, so each gets the name of its image.
+fn context_flags(
+    contexts: &Node,
+    stack: &Stack,
+    path: &str,
+    findings: &mut Findings,
+) -> Vec<String> {
+    let mut flags = Vec::new();
+    for (name, node) in contexts.as_map().into_iter().flatten() {
+        let text = node.as_text().unwrap_or_default();
+        let key = text.strip_prefix(SERVICE_CONTEXT);
+        match key.map(|key| stack.services.get(key).ok_or(key)) {
+            None => flags.push(format!("--build-context={name}={text}")),
+            Some(Ok(service)) => {
+                let image = &service.spec.task.container.image;
+                flags.push(format!("--build-context={name}=docker-image://{image}"));
+            }
+            Some(Err(key)) => {
+                let text = format!("there is no service {key}; add it, or choose its profile");
+                findings.error(node.at, path, text);
+            }
+        }
+    }
+    flags
+}
+
+/// Returns the keys of the secrets that the services name, or else their mappings at the key `below`.
+pub(crate) fn secret_keys(root: &Node, below: Option<&str>) -> BTreeSet<String> {
+    let services = root.get("services").and_then(Node::as_map);
+    let lists = services.into_iter().flatten().filter_map(|(_, service)| {
+        let user = below.map_or(Some(service), |key| service.get(key))?;
+        let list = user.get("secrets")?;
+        Some(list.as_list().unwrap_or(std::slice::from_ref(list)))
+    });
+    let keys = lists
         .flatten()
-        .filter_map(|(key, node)| Some((key.clone(), source(node)?)))
+        .filter_map(|item| item.as_text().or(item.text_of("source")));
+    keys.map(str::to_owned).collect()
+}
+
+/// Returns the secrets of the builds that have a file, or a variable of the project.
+pub(crate) fn secrets(root: &Node, values: &ContentVariables) -> BTreeMap<String, ContentSource> {
+    let source = |key: &str| {
+        let node = root.get("secrets")?.get(key)?;
+        if let Some(file) = node.text_of("file") {
+            return Some(ContentSource::Path(file.into()));
+        }
+        let value = values.get(&format!("secrets.{key}"), node.text_of("environment")?)?;
+        Some(ContentSource::Bytes(value.as_bytes().to_vec()))
+    };
+    let keys = secret_keys(root, Some("build")).into_iter();
+    keys.filter_map(|key| source(&key).map(|source| (key, source)))
         .collect()
 }
 
-fn unpinned_bases(dockerfile: &str, given: Option<&Node>) -> BTreeSet<String> {
+fn bases(dockerfile: &str, given: Option<&Node>) -> BTreeSet<String> {
     let (mut stages, mut arguments, mut found) = (
         BTreeSet::from(["scratch".to_owned()]),
         BTreeMap::new(),
@@ -252,9 +314,7 @@ fn unpinned_bases(dockerfile: &str, given: Option<&Node>) -> BTreeSet<String> {
                     ))
                 });
                 let image = filled.unwrap_or_else(|| image.to_owned());
-                if !stages.contains(&image.to_ascii_lowercase())
-                    && parse::image(&image).is_ok_and(|reference| reference.is_unpinned())
-                {
+                if !stages.contains(&image.to_ascii_lowercase()) {
                     found.insert(image);
                 }
                 stages.extend(words.get(3).map(|stage| stage.to_ascii_lowercase()));
@@ -283,13 +343,13 @@ impl PartialEq for Build {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn only_base_images_without_a_version_are_found() {
+    fn base_images_are_found_and_stages_are_not() {
         let text = "ARG TAG=latest\r\nFROM --platform=x node:${TAG} AS Build\r\nfrom \\\r\n \
                     debian\nFROM build\nFROM scratch\nFROM a:1\nFROM $X\nfrom os import path\n# \
                     FROM b";
         assert_eq!(
-            Vec::from_iter(super::unpinned_bases(text, None)),
-            ["debian", "node:latest"]
+            Vec::from_iter(super::bases(text, None)),
+            ["$X", "a:1", "debian", "node:latest"]
         );
     }
 }

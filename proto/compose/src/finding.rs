@@ -9,11 +9,15 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use muster_types::practice::Practice;
+use muster_types::{practice::Practice, show};
 
-/// Maximum number of findings that are kept. Nobody reads more, and a broken file can have one for
-/// each line.
+/// Maximum number of findings of one kind that are kept. Nobody reads more, and a broken file can
+/// have one for each line.
 const FINDINGS_MAX: usize = 500;
+/// The same for unset variables, which share one line. Real files have hundreds.
+const UNSET_MAX: usize = 10_000;
+/// Maximum number of variables that a summary names.
+const NAMES_MAX: usize = 5;
 
 /// Position in one of the files that were read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -48,9 +52,21 @@ impl Severity {
     }
 }
 
+/// The subject of a warning, as far as a summary needs it. The more dangerous one comes first.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum FindingKind {
+    DataLoss,
+    /// `${NAME}` became an empty string.
+    UnsetVariable(String),
+    Other,
+    /// A name in `environment` got no value.
+    UnsetEnvironment(String),
+}
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Finding {
     pub level: Severity,
+    pub kind: FindingKind,
     /// Name of the file as the user wrote it.
     pub file: String,
     /// Zero if the finding is about the whole file.
@@ -83,6 +99,7 @@ impl fmt::Display for Finding {
 struct FindingRecord {
     location: Location,
     level: Severity,
+    kind: FindingKind,
     key: String,
     text: String,
     /// The file is valid, but has something that muster cannot deploy.
@@ -96,8 +113,10 @@ pub struct Findings {
     dir: Option<PathBuf>,
     files: Vec<String>,
     entries: Vec<FindingRecord>,
-    known: BTreeSet<(Location, String)>,
+    known: BTreeSet<(Location, Severity, String)>,
     left_out: usize,
+    /// Of errors, warnings about data, other findings, and unset variables.
+    counts: [usize; 4],
     has_errors: bool,
 }
 
@@ -127,7 +146,7 @@ impl Findings {
     }
 
     pub fn error(&mut self, location: Location, key: &str, text: impl Into<String>) {
-        self.add(location, Severity::Error, key, text);
+        self.add(location, (Severity::Error, FindingKind::Other), key, text);
     }
 
     /// Adds an error about something that is valid in a Compose file.
@@ -159,7 +178,17 @@ impl Findings {
     }
 
     pub fn warning(&mut self, location: Location, key: &str, text: impl Into<String>) {
-        self.add(location, Severity::Warning, key, text);
+        self.warning_of(FindingKind::Other, location, key, text);
+    }
+
+    pub fn warning_of(
+        &mut self,
+        kind: FindingKind,
+        location: Location,
+        key: &str,
+        text: impl Into<String>,
+    ) {
+        self.add(location, (Severity::Warning, kind), key, text);
     }
 
     pub fn advice(
@@ -169,24 +198,44 @@ impl Findings {
         key: &str,
         text: impl Into<String>,
     ) {
-        self.add(location, Severity::Advice(practice), key, text);
+        self.add(
+            location,
+            (Severity::Advice(practice), FindingKind::Other),
+            key,
+            text,
+        );
     }
 
-    fn add(&mut self, location: Location, level: Severity, key: &str, text: impl Into<String>) {
+    fn add(
+        &mut self,
+        location: Location,
+        (level, kind): (Severity, FindingKind),
+        key: &str,
+        text: impl Into<String>,
+    ) {
         let text = text.into();
-        self.has_errors |= level == Severity::Error;
         // An alias repeats the mistakes of its anchor.
-        if self.known.contains(&(location, text.clone())) {
+        if self.known.contains(&(location, level, text.clone())) {
             return;
         }
-        if self.entries.len() >= FINDINGS_MAX {
+        // Hundreds of unset variables must not push out an error or a warning about data.
+        let (group, max) = match (level, &kind) {
+            (Severity::Error, _) => (0, FINDINGS_MAX),
+            (_, FindingKind::DataLoss) => (1, FINDINGS_MAX),
+            (_, FindingKind::Other) => (2, FINDINGS_MAX),
+            (_, FindingKind::UnsetVariable(_) | FindingKind::UnsetEnvironment(_)) => (3, UNSET_MAX),
+        };
+        self.has_errors |= level == Severity::Error;
+        self.counts[group] += 1;
+        if self.counts[group] > max {
             self.left_out += 1;
             return;
         }
-        self.known.insert((location, text.clone()));
+        self.known.insert((location, level, text.clone()));
         self.entries.push(FindingRecord {
             location,
             level,
+            kind,
             key: key.to_owned(),
             text,
             is_unsupported: false,
@@ -205,6 +254,7 @@ impl Findings {
         entries.sort_by_key(|entry| (entry.location, entry.level));
         let shown = entries.into_iter().map(|entry| Finding {
             level: entry.level,
+            kind: entry.kind.clone(),
             file: self
                 .files
                 .get(usize::from(entry.location.file))
@@ -216,6 +266,7 @@ impl Findings {
             text: entry.text.clone(),
         });
         let rest = (self.left_out > 0).then(|| Finding {
+            kind: FindingKind::Other,
             level: if self.has_errors {
                 Severity::Error
             } else {
@@ -234,33 +285,72 @@ impl Findings {
     }
 }
 
-/// Joins warnings with the same message. The first one counts the other places so that a habit
-/// of a large file does not hide everything else.
+/// Findings that share one line of a summary.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum FindingGroup {
+    /// Each error needs a fix of its own.
+    Single(usize),
+    UnsetVariables,
+    UnsetEnvironment,
+    Practice(Practice),
+    Text(String),
+}
+
+/// Returns one finding for each kind, the dangerous ones first. A habit of a large file would otherwise hide
+/// everything else.
 #[must_use]
-pub fn joined(list: Vec<Finding>) -> Vec<Finding> {
-    let mut locations: BTreeMap<String, usize> = BTreeMap::new();
-    for finding in list
-        .iter()
-        .filter(|finding| finding.level == Severity::Warning)
-    {
-        *locations.entry(finding.text.clone()).or_default() += 1;
-    }
-    let mut joined = Vec::new();
-    for mut finding in list {
-        if finding.level == Severity::Warning {
-            // The count is gone once the first warning has it.
-            let Some(count) = locations.remove(&finding.text) else {
-                continue;
-            };
-            match count {
-                1 => {}
-                2 => finding.text.push_str(" (also in another place)"),
-                _ => finding
-                    .text
-                    .push_str(&format!(" (also in {} other places)", count - 1)),
+pub fn summarized(list: Vec<Finding>) -> Vec<Finding> {
+    let mut groups: BTreeMap<FindingGroup, (usize, Vec<Finding>)> = BTreeMap::new();
+    for (position, finding) in list.into_iter().enumerate() {
+        let group = match (finding.level, &finding.kind) {
+            (Severity::Error, _) => FindingGroup::Single(position),
+            (Severity::Advice(Some(practice)), _) => FindingGroup::Practice(practice),
+            (_, FindingKind::UnsetVariable(_)) => FindingGroup::UnsetVariables,
+            (_, FindingKind::UnsetEnvironment(_)) => FindingGroup::UnsetEnvironment,
+            (_, FindingKind::DataLoss | FindingKind::Other) => {
+                FindingGroup::Text(finding.text.clone())
             }
-        }
-        joined.push(finding);
+        };
+        let (_, members) = groups.entry(group).or_insert((position, Vec::new()));
+        members.push(finding);
     }
-    joined
+    let mut lines: Vec<(usize, Finding)> = groups
+        .into_values()
+        .filter_map(|(position, members)| Some((position, joined(&members)?)))
+        .collect();
+    lines.sort_by_key(|(position, line)| {
+        let level = match line.level {
+            Severity::Advice(_) => Severity::Advice(None),
+            level @ (Severity::Error | Severity::Warning) => level,
+        };
+        (level, line.kind.clone(), *position)
+    });
+    lines.into_iter().map(|(_, line)| line).collect()
+}
+
+/// Returns the first member, with a message that covers the others.
+fn joined(members: &[Finding]) -> Option<Finding> {
+    let mut first = members.first()?.clone();
+    let names = members.iter().filter_map(|member| match &member.kind {
+        FindingKind::UnsetVariable(name) | FindingKind::UnsetEnvironment(name) => {
+            Some(name.clone())
+        }
+        FindingKind::DataLoss | FindingKind::Other => None,
+    });
+    let names = Vec::from_iter(names.collect::<BTreeSet<String>>());
+    let listed = show::listed(&names, NAMES_MAX);
+    first.text = match (&first.kind, names.len(), members.len()) {
+        (FindingKind::UnsetVariable(_), 2.., _) => format!(
+            "the variables {listed} are not set, so empty strings are used; set them, or write $$ \
+             for a dollar sign"
+        ),
+        (FindingKind::UnsetEnvironment(_), 2.., _) => format!(
+            "{listed} are not set in your environment, so the containers run without them, even if \
+             the image sets them; write a value, or \"\" for an empty one"
+        ),
+        (_, _, 1) => first.text,
+        (_, _, 2) => format!("{} (also in another place)", first.text),
+        (_, _, count) => format!("{} (also in {} other places)", first.text, count - 1),
+    };
+    Some(first)
 }

@@ -1,11 +1,12 @@
 //! Loads a project: its files with everything that they include and extend, merged into one tree.
 
+mod empty;
 mod environment;
 mod extends;
 mod source;
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     fmt,
     path::{Path, PathBuf},
 };
@@ -51,6 +52,8 @@ pub struct Project {
     /// Names of the services that `profiles` leaves out.
     pub inactive: Vec<String>,
     pub(crate) values: ContentVariables,
+    /// Keys of the secrets that builds use, also those of other profiles, and that no service mounts.
+    pub(crate) build_only: BTreeSet<String>,
 }
 
 /// Variables that secrets and configs take their content from. The key is the path of the secret or
@@ -143,8 +146,12 @@ impl Project {
             .collect();
         let mut root = loader.files(&files, &scope);
         merge::settle(&mut root);
+        empty::remove(&mut root);
+        let mut build_only = crate::build::secret_keys(&root, Some("build"));
         let profiles = profiles(request, &scope.variables);
         let inactive = leave_out(&mut root, &profiles);
+        let mounted = crate::build::secret_keys(&root, None);
+        build_only.retain(|key| !mounted.contains(key));
         let included = &loader.included;
         let mut files =
             environment::EnvFileReader::new(outside, &scope.variables, included, loader.findings);
@@ -154,6 +161,7 @@ impl Project {
             root,
             inactive,
             values: loader.values,
+            build_only,
         }
     }
 

@@ -41,6 +41,8 @@ struct DeclaredObjects {
     backups: Vec<backups::VolumeBackup>,
     files: BTreeMap<(FileKind, String), String>,
     values: ContentVariables,
+    /// Keys of the secrets that only builds use.
+    build_only: BTreeSet<String>,
 }
 
 impl DeclaredObjects {
@@ -64,6 +66,7 @@ impl Project {
         let mut known = DeclaredObjects {
             stack: name.to_owned(),
             values: self.values.clone(),
+            build_only: self.build_only.clone(),
             ..DeclaredObjects::default()
         };
         let services = root.entries("services", findings);
@@ -93,7 +96,7 @@ impl Project {
         }
         let mut backups = std::mem::take(&mut known.backups);
         for (key, node) in services {
-            service_name(key, node, findings);
+            check_key(key, node, &root, findings);
             if let Some(service) = service::read(key, node, &known, &mut backups, findings) {
                 stack.services.insert(key.to_owned(), service);
             }
@@ -115,7 +118,7 @@ impl Project {
             .collect();
         stack.networks = networks;
         stack.volumes = volumes;
-        stack.build_secrets = crate::build::secrets(root.get("secrets"));
+        stack.build_secrets = crate::build::secrets(&self.root, &self.values);
         if let Some(own) = root.below("x-muster", keys::ROOT_MUSTER, findings) {
             stack.pauses_on_failure = pauses_on_failure(&own, findings).unwrap_or_default();
             stack.context = own.text("context", findings).map(str::to_owned);
@@ -283,19 +286,29 @@ fn unreachable(stack: &Stack, findings: &mut Findings) {
     }
 }
 
-fn service_name(key: &str, node: &Node, findings: &mut Findings) {
-    if !is_service_name(key) {
-        let text = format!(
-            "a service cannot be called {}; use letters, digits, - and _",
+fn check_key(key: &str, node: &Node, root: &FieldReader<'_>, findings: &mut Findings) {
+    let same = key.replace('.', "-");
+    let text = if !is_service_name(key) {
+        format!(
+            "a service cannot be called {}; use letters, digits, -, _ and dots",
             QuotedInput(key)
-        );
-        findings.error(node.key, "services", text);
-    }
+        )
+    } else if same != key
+        && root
+            .get("services")
+            .is_some_and(|all| all.get(&same).is_some())
+    {
+        format!("{key} and {same} would get the same name in the cluster; rename one of them")
+    } else {
+        return;
+    };
+    findings.error(node.key, "services", text);
 }
 
 fn is_service_name(key: &str) -> bool {
     let is_inner = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_');
-    !key.is_empty() && key.chars().all(is_inner)
+    let mut parts = key.split('.');
+    parts.all(|part| !part.is_empty() && part.chars().all(is_inner))
 }
 
 /// Returns services that depend on each other in a circle. The first one is repeated at the end.

@@ -22,14 +22,14 @@ pub struct Stack {
     pub networks: BTreeMap<String, StackNetwork>,
     /// Named volumes that a service uses. Engines create them on the nodes of the tasks.
     pub volumes: BTreeMap<String, StackVolume>,
-    /// Secrets and configs, including those that no service uses.
+    /// Secrets and configs, including unused ones, but without the secrets that only builds use.
     pub files: Vec<StackFile>,
     /// A failed deployment pauses, and the services that it has updated are not rolled back.
     pub pauses_on_failure: bool,
     /// The only context through which the stack may be deployed.
     pub context: Option<String>,
-    /// The sources of the secrets, by their keys, as the option `--secret` of builders takes them.
-    pub build_secrets: BTreeMap<String, String>,
+    /// The secrets that builds use, by their keys. Those whose variable is not set are missing.
+    pub build_secrets: BTreeMap<String, ContentSource>,
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -42,6 +42,14 @@ pub struct StackService {
     pub has_replicas: bool,
     pub unset: UnsetRolloutKeys,
     pub build: Option<crate::build::Build>,
+    /// The image must not come from a registry.
+    pub never_pulls: bool,
+}
+
+/// Returns the name of a service in the cluster. It has no dots, because one separates it from the slot of a task.
+#[must_use]
+pub fn service_name(stack: &str, key: &str) -> String {
+    format!("{stack}_{}", key.replace('.', "-"))
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -1,14 +1,17 @@
 //! Whole files, read as the command line reads them.
 
 mod advice;
+mod builds;
 mod files;
 mod limits;
 mod merging;
 mod public;
+mod restrictions;
 mod routes;
 mod schedules;
 mod services;
 mod stack_wide;
+mod summary;
 mod typical;
 mod values;
 mod volumes;

@@ -6,7 +6,7 @@ use muster_types::parse;
 
 use crate::{
     ProjectInputs, dotenv,
-    finding::{Findings, Location},
+    finding::{FindingKind, Findings, Location},
     interpolate::InterpolationWarning,
 };
 
@@ -135,7 +135,7 @@ pub fn report(found: &dotenv::Dotenv, file: u16, findings: &mut Findings) {
     };
     for (line, note) in &found.notes {
         if let InterpolationWarning::Unset(name) = note {
-            findings.warning(location(*line), "", unset(name));
+            report_unset(name, location(*line), findings);
         }
     }
     for (line, text) in &found.mistakes {
@@ -143,9 +143,9 @@ pub fn report(found: &dotenv::Dotenv, file: u16, findings: &mut Findings) {
     }
 }
 
-#[must_use]
-pub fn unset(name: &str) -> String {
-    format!(
+pub fn report_unset(name: &str, at: Location, findings: &mut Findings) {
+    let text = format!(
         "the variable {name} is not set, so an empty string is used; set it, or write $$ for a dollar sign"
-    )
+    );
+    findings.warning_of(FindingKind::UnsetVariable(name.to_owned()), at, "", text);
 }

@@ -15,7 +15,10 @@ use muster_types::{
     volume::{Pinning, SCOPE_LABEL, scope_label},
 };
 
-use crate::{finding::Findings, stack::Stack};
+use crate::{
+    finding::{FindingKind, Findings},
+    stack::Stack,
+};
 
 /// Public images of data stores, by the last part of their names, with their data directories. A mount above or
 /// below such a directory counts.
@@ -108,7 +111,7 @@ pub fn warn(stack: &Stack, findings: &mut Findings) {
                  if the data matters",
                 mount.target
             );
-            findings.warning(service.at, &path, text);
+            findings.warning_of(FindingKind::DataLoss, service.at, &path, text);
         }
         let is_written =
             |mount: &&Mount| mount.is_exclusive() && spec.pinning(mount) == Some(Pinning::Always);
@@ -125,19 +128,20 @@ pub fn warn(stack: &Stack, findings: &mut Findings) {
                  unless the application allows that",
                 mount.target
             );
-            findings.warning(
+            findings.warning_of(
+                FindingKind::DataLoss,
                 service.at,
                 &format!("services.{key}.deploy.update_config.order"),
                 text,
             );
         }
         if let Some(text) = backup::group::warning(spec) {
-            findings.warning(service.at, &path, text);
+            findings.warning_of(FindingKind::DataLoss, service.at, &path, text);
         }
         if let Some(text) =
             data_directory(spec).and_then(|directory| exposed(spec, directory, &pinned, &on_hosts))
         {
-            findings.warning(service.at, &path, text);
+            findings.warning_of(FindingKind::DataLoss, service.at, &path, text);
         }
     }
 }

@@ -106,6 +106,7 @@ pub(crate) fn write(spec: &domain::container::ContainerSpec, ids: &dyn ObjectIds
         log: _,
         host_network: _,
         // Swarm has no such fields. `keep_own` keeps them.
+        no_network: _,
         privileges: _,
     } = options;
     ContainerSpec {
@@ -260,6 +261,7 @@ fn read_options(template: &TaskTemplate) -> EngineOptions {
         groups: written.groups.clone(),
         oom_score_adj: written.oom_score_adj,
         host_network: template.networks.iter().any(|one| one.target == HOST),
+        no_network: false,
         privileges: Default::default(),
     }
 }

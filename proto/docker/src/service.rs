@@ -271,6 +271,7 @@ fn keep_own(spec: &mut domain::service::ServiceSpec, base: &domain::service::Ser
         .options
         .privileges
         .clone_from(&base.task.container.options.privileges);
+    spec.task.container.options.no_network = base.task.container.options.no_network;
     spec.endpoint.routes.clone_from(&base.endpoint.routes);
     for (config, own) in [
         (&mut spec.update, &base.update),
@@ -280,14 +281,34 @@ fn keep_own(spec: &mut domain::service::ServiceSpec, base: &domain::service::Ser
         config.analysis = own.analysis;
         config.progress_deadline = own.progress_deadline;
     }
-    for port in &mut spec.endpoint.ports {
-        let numbers = |port: &PortConfig| (port.protocol, port.target, port.published, port.mode);
-        let own = base
-            .endpoint
-            .ports
-            .iter()
-            .find(|own| numbers(own) == numbers(port));
-        port.host_ip = own.and_then(|own| own.host_ip);
+    keep_addresses(&mut spec.endpoint.ports, &base.endpoint.ports);
+}
+
+/// The client cannot see the address of a port, so a change of one of its numbers must not open it at all addresses.
+fn keep_addresses(ports: &mut Vec<PortConfig>, former: &[PortConfig]) {
+    type Likeness = fn(&PortConfig, &PortConfig) -> bool;
+    let best_first: [Likeness; 3] = [
+        |a, b| (a.target, a.published, a.mode) == (b.target, b.published, b.mode),
+        |a, b| a.published != 0 && a.published == b.published,
+        |a, b| a.target == b.target,
+    ];
+    // `docker service update` merges ports that differ only in their addresses.
+    for own in former {
+        let is_same =
+            |port: &&PortConfig| port.protocol == own.protocol && best_first[0](port, own);
+        let count = |all: &[PortConfig]| all.iter().filter(is_same).count();
+        if (1..count(former)).contains(&count(ports)) {
+            ports.push(own.clone());
+        }
+    }
+    let (mut open, mut left) = (Vec::from_iter(ports), Vec::from_iter(former));
+    for is_like in best_first {
+        open.retain_mut(|port| {
+            let is_former = |own: &&PortConfig| own.protocol == port.protocol && is_like(own, port);
+            let found = left.iter().position(is_former);
+            port.host_ip = found.and_then(|at| left.remove(at).host_ip);
+            found.is_none()
+        });
     }
 }
 

@@ -96,8 +96,10 @@ impl TryFrom<v1::Backend> for Backend {
 
 impl From<&IngressService> for v1::IngressService {
     fn from(domain: &IngressService) -> Self {
+        let (at_addresses, others): (Vec<_>, Vec<_>) =
+            domain.ports.iter().partition(|port| port.host_ip.is_some());
         let ports = |protocol| {
-            let all = domain.ports.iter();
+            let all = others.iter().copied();
             all.filter(|port| port.protocol == protocol)
                 .map(Into::into)
                 .collect()
@@ -106,6 +108,7 @@ impl From<&IngressService> for v1::IngressService {
             service_id: domain.service_id.to_string(),
             ports: ports(Protocol::Tcp),
             udp_ports: ports(Protocol::Udp),
+            ports_at_addresses: at_addresses.into_iter().map(Into::into).collect(),
             backends: domain.backends.iter().map(Into::into).collect(),
         }
     }
@@ -116,6 +119,10 @@ impl TryFrom<v1::IngressService> for IngressService {
     fn try_from(wire: v1::IngressService) -> Result<Self> {
         let mut ports: Vec<PortConfig> = field::list("ports", wire.ports)?;
         ports.extend(field::list::<_, PortConfig>("udp_ports", wire.udp_ports)?);
+        ports.extend(field::list::<_, PortConfig>(
+            "ports_at_addresses",
+            wire.ports_at_addresses,
+        )?);
         Ok(Self {
             service_id: field::id("service_id", &wire.service_id)?,
             ports,

@@ -111,6 +111,7 @@ impl From<&EngineOptions> for v1::EngineOptions {
             groups,
             oom_score_adj,
             host_network,
+            no_network,
             privileges,
         } = domain;
         Self {
@@ -122,6 +123,7 @@ impl From<&EngineOptions> for v1::EngineOptions {
             groups: groups.clone(),
             oom_score_adj: *oom_score_adj,
             host_network: *host_network,
+            no_network: *no_network,
             privileges: (!privileges.is_empty()).then(|| privileges.into()),
         }
     }
@@ -140,6 +142,7 @@ impl From<v1::EngineOptions> for EngineOptions {
             groups: wire.groups,
             oom_score_adj: wire.oom_score_adj,
             host_network: wire.host_network,
+            no_network: wire.no_network,
             privileges: wire.privileges.unwrap_or_default().into(),
         }
     }

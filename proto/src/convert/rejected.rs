@@ -180,6 +180,7 @@ fn unparsable_strings_are_rejected() {
         node_address: "10.0.0.9:7377".to_owned(),
     };
     let service = v1::IngressService {
+        ports_at_addresses: Vec::new(),
         service_id: ServiceId::from_bits(1).to_string(),
         ports: Vec::new(),
         backends: vec![backend.clone()],

@@ -103,6 +103,12 @@ impl ContainerSpec {
     /// Returns whether the container gets no interface but the loopback.
     #[must_use]
     pub fn has_no_network(&self) -> bool {
+        self.options.no_network || self.is_verification()
+    }
+
+    /// Returns whether the container runs on a backup that is being verified.
+    #[must_use]
+    pub fn is_verification(&self) -> bool {
         self.labels.contains_key(crate::backup::VERIFICATION_LABEL)
     }
 

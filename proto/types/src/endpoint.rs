@@ -36,8 +36,8 @@ pub struct PortConfig {
     /// (host). In [`crate::service::Service::ports`] it is always set for ingress.
     pub published: u16,
     pub mode: PublishMode,
-    /// Address of the host on which the port is bound. `None` stands for all addresses. Only host mode
-    /// has one, because an ingress port is open on every node.
+    /// Address of the host on which the port is bound. `None` stands for all addresses. An ingress port
+    /// is open on the nodes that have the address.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub host_ip: Option<IpAddr>,
 }
@@ -125,6 +125,12 @@ impl EndpointSpec {
 
     pub fn ingress_ports(&self) -> impl Iterator<Item = &PortConfig> {
         self.ports.iter().filter(|p| p.mode == PublishMode::Ingress)
+    }
+
+    /// Returns whether an ingress port is limited to one address.
+    #[must_use]
+    pub fn has_ingress_address(&self) -> bool {
+        self.ingress_ports().any(|port| port.host_ip.is_some())
     }
 }
 

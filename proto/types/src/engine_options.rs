@@ -25,6 +25,9 @@ pub struct EngineOptions {
     pub oom_score_adj: i32,
     /// The container has the network of its node instead of one of its own.
     pub host_network: bool,
+    /// The container has no interface but the loopback.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub no_network: bool,
     #[serde(skip_serializing_if = "Privileges::is_empty")]
     pub privileges: Privileges,
 }

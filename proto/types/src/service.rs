@@ -151,10 +151,13 @@ impl ServiceSpec {
             name: _,
             update: _,
             rollback: _,
-            endpoint: _,
+            endpoint,
             as_written: _,
             credentials: _,
         } = self;
+        if endpoint.has_ingress_address() {
+            return SettingsLevel::Restrictions;
+        }
         let of_mode = if *runs != RunSettings::default() || *role != ServiceRole::Ordinary {
             SettingsLevel::Privileges
         } else if mode.is_job() {

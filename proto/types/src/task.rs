@@ -41,10 +41,12 @@ pub enum SettingsLevel {
     /// Devices and privileges, images of the cluster, schedules and single runs.
     #[serde(rename = "Delivery")]
     Privileges,
+    /// Tasks without a network, and ingress ports at one address.
+    Restrictions,
 }
 
 impl SettingsLevel {
-    pub const NEWEST: SettingsLevel = SettingsLevel::Privileges;
+    pub const NEWEST: SettingsLevel = SettingsLevel::Restrictions;
 
     /// Returns the number of the generation on the wire.
     #[must_use]
@@ -54,6 +56,7 @@ impl SettingsLevel {
             SettingsLevel::ContainerOptions => 1,
             SettingsLevel::SecurityOptions => 2,
             SettingsLevel::Privileges => 3,
+            SettingsLevel::Restrictions => 4,
         }
     }
 
@@ -64,7 +67,8 @@ impl SettingsLevel {
             0 => SettingsLevel::First,
             1 => SettingsLevel::ContainerOptions,
             2 => SettingsLevel::SecurityOptions,
-            _ => SettingsLevel::Privileges,
+            3 => SettingsLevel::Privileges,
+            _ => SettingsLevel::Restrictions,
         }
     }
 
@@ -155,8 +159,12 @@ impl TaskSpec {
             groups: _,
             oom_score_adj: _,
             host_network: _,
+            no_network,
             privileges,
         } = options;
+        if *no_network {
+            return SettingsLevel::Restrictions;
+        }
         if !privileges.is_empty()
             || matches!(pin, Some(crate::pin::ImagePin::Cluster(_)))
             || entrypoint

@@ -138,6 +138,7 @@ fn rules(spec: &ServiceSpec) -> Result {
     rollout::check("rollback", rollback, *on_isolation)?;
     networks::check_attachments(networks)?;
     networks::check_host(spec)?;
+    networks::check_none(spec)?;
     routes::check(spec)?;
     ports::check(endpoint)
 }

@@ -19,7 +19,7 @@ services:
 "#;
 const DOCKERFILE: &str = "FROM scratch\nADD root.tar /\nCOPY version /\nARG MESSAGE\nENV \
                           PATH=/bin MESSAGE=$MESSAGE\nCMD [\"serve\"]\n";
-const BUILDAH: &str = r#"printf '[storage]\ndriver="vfs"\nrunroot="%s/run"\ngraphroot="%s/store"\n' $HOME $HOME >storage.conf
+pub(super) const BUILDAH: &str = r#"printf '[storage]\ndriver="vfs"\nrunroot="%s/run"\ngraphroot="%s/store"\n' $HOME $HOME >storage.conf
 export CONTAINERS_STORAGE_CONF=$HOME/storage.conf MUSTER_BUILDER=buildah"#;
 
 /// Its files `root.tar` and `image.tar` have busybox.

@@ -15,6 +15,7 @@ mod cleanup;
 mod clients;
 mod cluster;
 mod compatibility;
+mod compose_keys;
 mod connections;
 mod containers;
 mod crash;

@@ -369,6 +369,9 @@ fn data_from_before_security_options_opens_whole() {
         "{seen}"
     );
     check_specs(&daemon, release);
+    let create = "service create --dry-run --name new --network none tools:1";
+    let planned = daemon.ok(&Vec::from_iter(create.split(' ')));
+    assert!(planned.starts_with("start"), "{planned}");
 }
 
 #[muster_lab::test(full(embedded))]

@@ -10,8 +10,8 @@ use std::{
 use nix::{
     cmsg_space, libc,
     sys::socket::{
-        ControlMessage, ControlMessageOwned, MsgFlags, SockaddrIn, recvmsg, sendmsg, setsockopt,
-        sockopt,
+        AddressFamily, ControlMessage, ControlMessageOwned, MsgFlags, SockFlag, SockType,
+        SockaddrIn, SockaddrStorage, bind, recvmsg, sendmsg, setsockopt, socket, sockopt,
     },
 };
 use tokio::{io::Interest, net::UdpSocket};
@@ -32,12 +32,20 @@ pub(super) const DATAGRAM_BYTES_MAX: usize = 65_535;
 
 impl Published {
     pub(crate) fn bind(ip: IpAddr, port: u16) -> io::Result<OwnedFd> {
-        let socket = std::net::UdpSocket::bind((ip, port))?;
-        socket.set_nonblocking(true)?;
+        let family = if ip.is_ipv4() {
+            AddressFamily::Inet
+        } else {
+            AddressFamily::Inet6
+        };
+        let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
+        let socket = socket(family, SockType::Datagram, flags, None)?;
+        crate::ports::allow_any_address(&socket)?;
+        let address = SockaddrStorage::from(SocketAddr::new(ip, port));
+        bind(socket.as_raw_fd(), &address)?;
         if ip.is_ipv4() {
             setsockopt(&socket, sockopt::Ipv4PacketInfo, &true)?;
         }
-        Ok(socket.into())
+        Ok(socket)
     }
 
     /// Takes a socket of [`Published::bind`].

@@ -82,6 +82,7 @@ pub(super) fn local(id: u128, addresses: &[NetworkAddress], name_servers: &[&str
         addresses: addresses.to_vec(),
         name_servers: name_servers.iter().map(server).collect(),
         is_leaving: false,
+        checks_own_name: false,
     }
 }
 

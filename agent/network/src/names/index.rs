@@ -21,6 +21,8 @@ pub(super) struct Index {
     clients: HashMap<NetworkAddress, Client>,
     /// Stacks of the tasks that have one.
     stacks: HashMap<TaskId, String>,
+    /// The names that lead a task to itself until it is ready.
+    own_names: HashMap<TaskId, HashMap<Name, Ipv4Addr>>,
     /// Addresses on which this process serves queries.
     own: HashSet<IpAddr>,
 }
@@ -110,6 +112,7 @@ impl Index {
             });
         Self {
             stacks: stacks.collect(),
+            own_names: own_names(view),
             own: networks.values().map(|zone| zone.gateway.into()).collect(),
             networks,
             clients: clients(view),
@@ -157,6 +160,11 @@ impl Index {
             .task
             .and_then(|task| self.stacks.get(&task))
             .map_or("", String::as_str)
+    }
+
+    /// Returns the client's own address, if the name leads there.
+    pub(super) fn own_address(&self, client: &Client, name: &Name) -> Option<&Ipv4Addr> {
+        self.own_names.get(&client.task?)?.get(name)
     }
 
     /// Returns the client's networks, beginning with the one through which it queries.
@@ -238,8 +246,7 @@ impl Zone {
             add_to(self.names.entry(name).or_default());
         }
         let own = service.names.first();
-        let short = own.and_then(|own| own.strip_prefix(&service.stack)?.strip_prefix('_'));
-        if let Some(short) = short.and_then(parse).filter(|_| !service.stack.is_empty()) {
+        if let Some(short) = short_name(service).and_then(parse) {
             let of_stack = self.short_names.entry(service.stack.clone()).or_default();
             add_to(of_stack.entry(short).or_default());
         }
@@ -355,6 +362,42 @@ fn of_service<'a>(services: &'a HashMap<Name, Addresses>, name: &Name) -> Option
     found
         .or_else(|| Some(&services.get(name)?.services))
         .map(Vec::as_slice)
+}
+
+/// A health check that calls its service by name must reach its own task. It would otherwise wait for itself, or pass
+/// because of another task. Other tasks keep the service's address while it leads somewhere, because they may join
+/// their peers through it.
+fn own_names(view: &View) -> HashMap<TaskId, HashMap<Name, Ipv4Addr>> {
+    let local = view.tasks.iter();
+    let checks: HashMap<TaskId, bool> = local
+        .map(|task| (task.task_id, task.checks_own_name))
+        .collect();
+    let mut all: HashMap<TaskId, HashMap<Name, Ipv4Addr>> = HashMap::new();
+    for service in &view.services {
+        let has_ready = service.tasks.iter().any(|task| task.is_ready);
+        let starting = service.tasks.iter().filter(|task| {
+            let checks_own_name = checks.get(&task.task_id);
+            !task.is_ready
+                && task.presence == Presence::Active
+                && checks_own_name.is_some_and(|checks| *checks || !has_ready)
+        });
+        for task in starting {
+            let names = service.names.iter().map(String::as_str);
+            let names = names.chain(short_name(service)).filter_map(parse);
+            let own = all.entry(task.task_id).or_default();
+            own.extend(names.map(|name| (name, task.address)));
+        }
+    }
+    all
+}
+
+/// Returns the name of a service within its stack.
+fn short_name(service: &NetworkService) -> Option<&str> {
+    let own = service
+        .names
+        .first()
+        .filter(|_| !service.stack.is_empty())?;
+    own.strip_prefix(&service.stack)?.strip_prefix('_')
 }
 
 fn clients(view: &View) -> HashMap<NetworkAddress, Client> {

@@ -131,6 +131,9 @@ fn look_up(index: &Index, client: &Client, question: &Query, turn: usize) -> Loo
 /// Returns the addresses of a name. The short names of the client's own stack come first, then its networks
 /// in order, then names that end with the name of one of them.
 fn named<'a>(index: &'a Index, client: &Client, name: &Name) -> Option<&'a [Ipv4Addr]> {
+    if let Some(own) = index.own_address(client, name) {
+        return Some(std::slice::from_ref(own));
+    }
     let stack = index.stack_of(client);
     let zones = || index.zones_of(client);
     let in_stack = zones().find_map(|zone| zone.in_stack(stack, name));
@@ -339,6 +342,24 @@ mod tests {
         view.tasks[0].is_leaving = true;
         assert!(addresses(&view, from, "tasks.db").is_empty());
         assert_eq!(addresses(&view, from, "db"), ["10.1.0.200"]);
+    }
+
+    #[test]
+    fn a_task_that_is_not_ready_reaches_itself_by_the_name_of_its_service() {
+        let (own, service) = ("10.1.0.10", "10.1.0.200");
+        for (is_ready, has_ready_peer, checks_own_name, expected) in [
+            (false, false, false, own),
+            (false, true, true, own),
+            (false, true, false, service),
+            (true, false, true, service),
+        ] {
+            let mut view = node();
+            view.services[0].tasks[0].is_ready = is_ready;
+            view.services[0].tasks[1].is_ready = has_ready_peer;
+            view.tasks[0].checks_own_name = checks_own_name;
+            assert_eq!(addresses(&view, at(1, own), "DB"), [expected]);
+            assert_eq!(addresses(&view, at(1, "10.1.0.11"), "db"), [service]);
+        }
     }
 
     #[test]

@@ -482,6 +482,7 @@ mod tests {
                 }],
                 name_servers: Vec::new(),
                 is_leaving: true,
+                checks_own_name: false,
             }],
             services: vec![database, waiting, service(2, 3, 1)],
             networks: vec![app, internal],

@@ -167,6 +167,7 @@ fn host_config(
         tty: _,
         stdin_open: _,
         host_network: _,
+        no_network: _,
     } = &spec.options;
     let resolv_conf = setting.resolv_conf.as_deref();
     // A file of our own leaves nothing for the engine to decide.

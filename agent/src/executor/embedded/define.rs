@@ -115,6 +115,8 @@ pub(super) fn definition(
         groups,
         oom_score_adj,
         host_network,
+        // Such a task has no place in the node's bridge, and therefore no interface.
+        no_network: _,
         privileges,
     } = options;
     let (config, id) = (&image.config, assignment.task_id.to_string());

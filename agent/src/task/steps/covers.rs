@@ -11,7 +11,7 @@ use muster_types::{
 
 /// Removes the covers that have no mount point.
 pub(super) fn fit(assignment: &mut Cow<'_, Assignment>) {
-    if !assignment.template.spec.container.has_no_network() {
+    if !assignment.template.spec.container.is_verification() {
         return;
     }
     let template = Arc::make_mut(&mut assignment.to_mut().template);

@@ -113,9 +113,14 @@ impl Preflight for LocalHost {
         }
     }
 
-    async fn check_ingress_port(&self, protocol: Protocol, port: u16) -> Result<(), String> {
+    async fn check_ingress_port(
+        &self,
+        protocol: Protocol,
+        port: u16,
+        ip: Option<std::net::IpAddr>,
+    ) -> Result<(), String> {
         match self.ingress.get() {
-            Some(ingress) => ingress.check_port(protocol, port).await,
+            Some(ingress) => ingress.check_port(protocol, port, ip).await,
             None => Ok(()),
         }
     }

@@ -4,12 +4,13 @@ use std::{
     ffi::OsStr,
     fs::{self, File},
     io,
+    os::unix::ffi::OsStrExt,
     path::PathBuf,
     process::Stdio,
     time::Duration,
 };
 
-use muster_compose::build::BuildCommand;
+use muster_compose::{build::BuildCommand, stack::ContentSource};
 use tokio::{process::Command, time::timeout};
 
 use crate::{environment::CommandEnvironment, error::Error};
@@ -156,7 +157,8 @@ impl ImageBuilder {
         };
         let archive = saved.await.map_err(|error| {
             Error::Failed(format!(
-                "cannot export image {name}: {error}; check that TMPDIR has room for it"
+                "cannot export image {name}: {error}; read its output above, and check that TMPDIR has \
+                 room, or send the image's file with `muster image push --archive`"
             ))
         })?;
         into.add(archive, name).map_err(|error| {
@@ -189,12 +191,26 @@ impl ImageBuilder {
             .env("BUILDX_NO_DEFAULT_ATTESTATIONS", "1")
             .args(&build.flags)
             .args(platform.map(|platform| format!("--platform={platform}")));
+        for (number, (id, source)) in build.secrets.iter().enumerate() {
+            // The name of the project's variable could mean something to the builder.
+            let variable = format!("MUSTER_BUILD_SECRET_{number}");
+            match source {
+                ContentSource::Path(path) => {
+                    command.arg(format!("--secret=id={id},src={}", path.display()))
+                }
+                ContentSource::Bytes(bytes) => command
+                    .arg(format!("--secret=id={id},env={variable}"))
+                    .env(variable, OsStr::from_bytes(bytes)),
+                ContentSource::External => continue,
+            };
+        }
         if self.name == "docker" {
-            let needs_buildkit = build.flags.iter().any(|flag| {
-                ["--secret", "--ssh", "--build-context"]
-                    .iter()
-                    .any(|name| flag.starts_with(name))
-            });
+            let needs_buildkit = !build.secrets.is_empty()
+                || build.flags.iter().any(|flag| {
+                    ["--ssh", "--build-context"]
+                        .iter()
+                        .any(|name| flag.starts_with(name))
+                });
             command.envs(needs_buildkit.then_some(BUILDKIT));
             command.args(self.has_load_flag(needs_buildkit).await.then_some("--load"));
         } else {

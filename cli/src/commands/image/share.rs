@@ -98,6 +98,36 @@ pub(crate) async fn local_images<'a>(
     Ok(())
 }
 
+/// Fails unless the cluster has the images, so no node pulls them. Pushes those that this machine has built. One that
+/// it has pulled would take its name from the registry for all stacks, which is for `image push` to decide.
+pub(crate) async fn require(
+    names: Vec<String>,
+    daemon: &Daemon,
+    context: &mut Context<'_>,
+) -> Result<(), Error> {
+    if names.is_empty() {
+        return Ok(());
+    }
+    for (name, mut known) in locate(daemon, names.clone()).await? {
+        // A node that joins later would pull it.
+        known.common_id = None;
+        for builder in ImageBuilder::installed(context.environment) {
+            if let Some(id) = builder.id(&name).await {
+                share(&builder, (&name, &id), &known, daemon, context).await?;
+                break;
+            }
+        }
+    }
+    let located = locate(daemon, names).await?;
+    let missing = located.iter().find(|(_, known)| known.configs.is_empty());
+    missing.map_or(Ok(()), |(name, _)| {
+        Err(Error::Failed(format!(
+            "nothing was deployed: image {name} has pull_policy: never, and is not among the \
+             cluster's images; build it here, or run `muster image push {name}`"
+        )))
+    })
+}
+
 /// Pushes the builder's image if it differs from the cluster's, was built here, and is the newer one.
 async fn share(
     builder: &ImageBuilder,

@@ -181,6 +181,9 @@ fn endpoint(lines: &mut Lines, service: &Service, networks: &[Network]) {
     if service.spec.task.container.options.host_network {
         lines.under("host", "the network of each node");
     }
+    if service.spec.task.container.options.no_network {
+        lines.under("none", "only the loopback");
+    }
     for NetworkAttachment { network, aliases } in attachments {
         let id = networks
             .iter()

@@ -1,12 +1,9 @@
 //! `muster stack build`, and the images of `stack deploy`. Builds run on this machine, and never on the nodes.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    path::Path,
-};
+use std::collections::{BTreeMap, BTreeSet};
 
 use muster_archive::LocalImage;
-use muster_compose::{Findings, Stack, build::BuildCommand};
+use muster_compose::{Findings, Stack, build::Builds};
 use muster_types::placement::go_architecture;
 
 use super::{
@@ -19,9 +16,6 @@ use crate::{
     context::Context,
     error::Error,
 };
-
-/// By the name of the image.
-pub(super) type Builds = BTreeMap<String, BuildCommand>;
 
 /// Build the images of a stack and push them to the cluster, without a deployment
 #[derive(clap::Args, Clone, Debug)]
@@ -44,7 +38,9 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
         .files
         .load(Some(&args.stack), context.environment, &mut findings)
         .stack(&args.stack, &mut findings);
-    let builds = commands(&stack, &args.files.dir(context.environment), &mut findings);
+    let builds = args
+        .files
+        .builds(&stack, context.environment, &mut findings);
     usable(&findings, context.out)?;
     deploy::check_context(&stack, context)?;
     if builds.is_empty() {
@@ -53,32 +49,9 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
             .note("no service has build:, so there is nothing to build");
     }
     build_and_push(&builds, &context.connect().await?, context).await?;
-    builds.keys().try_for_each(|name| context.out.line(name))
-}
-
-pub(super) fn commands(stack: &Stack, dir: &Path, findings: &mut Findings) -> Builds {
-    let mut builds = Builds::new();
-    for (key, service) in &stack.services {
-        let (Some(build), image, path) = (
-            &service.build,
-            &service.spec.task.container.image,
-            format!("services.{key}.build"),
-        ) else {
-            continue;
-        };
-        let command = build.command(stack, dir, &path, findings);
-        if builds
-            .insert(image.clone(), command.clone())
-            .is_some_and(|other| other != command)
-        {
-            findings.error(
-                service.at,
-                &path,
-                format!("another service builds {image} differently; give each image its own name"),
-            );
-        }
-    }
     builds
+        .iter()
+        .try_for_each(|(name, _)| context.out.line(name))
 }
 
 /// Pushes nothing unless all builds succeed.
@@ -127,8 +100,9 @@ pub(super) async fn build(
         format!("linux/{}", go_architecture(std::env::consts::ARCH)),
         BTreeMap::new(),
     );
-    for (name, known) in share::locate(daemon, builds.keys().cloned().collect()).await? {
-        let (build, mut image) = (&builds[&name], LocalImage::default());
+    let names = builds.iter().map(|(name, _)| name.clone()).collect();
+    for ((name, known), (_, build)) in share::locate(daemon, names).await?.into_iter().zip(builds) {
+        let mut image = LocalImage::default();
         let platforms = if build.platforms.is_empty() {
             &of_nodes
         } else {
@@ -188,7 +162,7 @@ pub(super) async fn provide_others(
     for (key, service) in &stack.services {
         let image = &service.spec.task.container.image;
         match &service.build {
-            _ if builds.contains_key(image) => {}
+            _ if builds.iter().any(|(built, _)| built == image) => {}
             // An earlier build on this machine must not replace a later one from elsewhere.
             Some(build) if build.is_required => required.push(image.clone()),
             Some(_) => {
@@ -210,5 +184,16 @@ pub(super) async fn provide_others(
             "nothing was changed: the cluster has no image {name}; add --build"
         )));
     }
+    let never_pulls = |image: &&str| {
+        let mut services = stack.services.values();
+        services.any(|one| one.never_pulls && one.spec.task.container.image == *image)
+    };
+    let (unpulled, named): (BTreeSet<_>, _) = named.into_iter().partition(never_pulls);
+    share::require(
+        unpulled.into_iter().map(str::to_owned).collect(),
+        daemon,
+        context,
+    )
+    .await?;
     share::local_images(named, daemon, context).await
 }

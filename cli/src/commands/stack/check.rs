@@ -10,10 +10,10 @@ use crate::{context::Context, error::Error};
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub enum CheckFormat {
-    /// one line for each finding
+    /// lines for people
     #[default]
     Text,
-    /// an array of objects
+    /// an array with every finding
     Json,
 }
 
@@ -28,6 +28,9 @@ pub enum CheckFormat {
 pub struct Args {
     #[command(flatten)]
     pub files: FileFlags,
+    /// List every finding in the order of the files, instead of one line for each kind
+    #[arg(short, long)]
+    pub all: bool,
     /// Layout of the output
     #[arg(long, value_enum, default_value_t, value_name = "LAYOUT")]
     pub format: CheckFormat,
@@ -39,13 +42,14 @@ pub fn run(args: &Args, context: &mut Context<'_>) -> Result<(), Error> {
     let mut stack = project.stack(project.name().unwrap_or(read::ANY_NAME), &mut findings);
     stack.read_files(&ComposeEnvironment(context.environment), &mut findings);
     advice::add(&stack, &mut findings);
+    args.files
+        .builds(&stack, context.environment, &mut findings);
     for (key, service) in &stack.services {
         if let Some(build) = &service.build {
             let (dir, path) = (
                 args.files.dir(context.environment),
                 format!("services.{key}.build"),
             );
-            build.command(&stack, &dir, &path, &mut findings);
             build.advise(
                 &dir,
                 &path,
@@ -57,7 +61,12 @@ pub fn run(args: &Args, context: &mut Context<'_>) -> Result<(), Error> {
     let list = findings.list();
     match args.format {
         CheckFormat::Text => {
-            finding::joined(list.clone())
+            let lines = if args.all {
+                list.clone()
+            } else {
+                finding::summarized(list.clone())
+            };
+            lines
                 .iter()
                 .try_for_each(|finding| context.out.line(finding))?;
             if !findings.has_errors() {

@@ -6,6 +6,7 @@ use clap::ValueEnum;
 use muster_archive::LocalImage;
 use muster_compose::{
     Findings, Stack,
+    build::Builds,
     stack::{ContentSource, StackNetwork},
 };
 use muster_proto::v1::{self, deploy_stack_request::Target, stack_spec::ResolveImages};
@@ -16,7 +17,6 @@ use muster_types::{
 };
 use prost::Message as _;
 
-use super::build::Builds;
 use super::{
     deployment::{Deployment, DeploymentFlags},
     files::{ComposeEnvironment, FileFlags, usable},
@@ -195,7 +195,8 @@ fn read(args: &Args, context: &mut Context<'_>) -> Result<(Stack, Builds), Error
     stack.read_files(&ComposeEnvironment(context.environment), &mut findings);
     muster_compose::volumes::warn(&stack, &mut findings);
     let builds = if args.build {
-        super::build::commands(&stack, &args.files.dir(context.environment), &mut findings)
+        args.files
+            .builds(&stack, context.environment, &mut findings)
     } else {
         Builds::new()
     };

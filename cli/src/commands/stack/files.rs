@@ -5,7 +5,11 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use muster_compose::{Finding, Findings, LoadRequest, Project, ProjectInputs, Severity, finding};
+use muster_compose::{
+    Finding, Findings, LoadRequest, Project, ProjectInputs, Severity, Stack,
+    build::{self, Builds},
+    finding,
+};
 
 use crate::{environment::CommandEnvironment, error::Error, out::Out};
 
@@ -34,6 +38,16 @@ impl FileFlags {
                 .and_then(|file| file.parent())
                 .unwrap_or(Path::new("")),
         )
+    }
+
+    pub fn builds(
+        &self,
+        stack: &Stack,
+        environment: &dyn CommandEnvironment,
+        findings: &mut Findings,
+    ) -> Builds {
+        let inputs = ComposeEnvironment(environment);
+        build::ordered(stack, &self.dir(environment), &inputs, findings)
     }
 
     pub fn load(
@@ -73,7 +87,7 @@ impl ProjectInputs for ComposeEnvironment<'_> {
 
 /// Prints warnings and errors to stderr. Returns an error if the files cannot be used.
 pub fn usable(findings: &Findings, out: &mut Out) -> Result<(), Error> {
-    let list = finding::joined(findings.list());
+    let list = finding::summarized(findings.list());
     list.iter().for_each(|finding| out.note(finding));
     if findings.has_errors() {
         return Err(failed(&list));

@@ -48,15 +48,18 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
 
 /// Finds a service by its name in the Compose file, or else by its full name.
 fn full_name(services: &[Service], stack: &str, name: &str) -> Result<String, Error> {
-    [format!("{stack}_{name}"), name.to_owned()]
-        .into_iter()
-        .find(|name| services.iter().any(|service| service.spec.name == *name))
-        .ok_or_else(|| {
-            Error::Failed(format!(
-                "stack {stack} has no service {}; `muster stack services {stack}` lists them",
-                QuotedInput(name)
-            ))
-        })
+    [
+        muster_compose::stack::service_name(stack, name),
+        name.to_owned(),
+    ]
+    .into_iter()
+    .find(|name| services.iter().any(|service| service.spec.name == *name))
+    .ok_or_else(|| {
+        Error::Failed(format!(
+            "stack {stack} has no service {}; `muster stack services {stack}` lists them",
+            QuotedInput(name)
+        ))
+    })
 }
 
 /// An older leader ignores the stack in the request, and rejects it for naming no service.

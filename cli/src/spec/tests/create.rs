@@ -689,7 +689,7 @@ fn networks_and_names() {
     for flags in [
         "--network host --network app",
         "--network host --publish 80:80",
-        "--network none",
+        "--network none --publish 80",
         "--network bridge",
         "--network ingress",
         "--network container:web",
@@ -708,7 +708,7 @@ fn networks_and_names() {
     expect![[r#"
         a service in the network of its nodes can have no other network and no published ports; leave them out, because its processes already listen at the addresses of the nodes
         a service in the network of its nodes can have no other network and no published ports; leave them out, because its processes already listen at the addresses of the nodes
-        error: invalid value 'none' for '--network <NETWORK>': invalid network "none": containers without any network are not supported yet; leave it out
+        a service in the network none can have no published ports and no routes; leave out one of the two
         error: invalid value 'bridge' for '--network <NETWORK>': invalid network "bridge": it is the engine's own network, which cannot be chosen yet; leave it out, or name one that `muster network ls` lists
         error: invalid value 'ingress' for '--network <NETWORK>': invalid network "ingress": published ports need no network of their own; leave it out, and publish ports with --publish
         error: invalid value 'container:web' for '--network <NETWORK>': invalid network "container:web": the network of another container cannot be shared; put both services in one network that `muster network create` creates

@@ -336,6 +336,7 @@ impl<'a> PolicyCheck<'a> {
                     oom_score_adj,
                     host_network,
                     privileges,
+                    no_network: _,
                     tty: _,
                     stdin_open: _,
                     groups: _,

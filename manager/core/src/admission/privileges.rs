@@ -62,8 +62,15 @@ pub fn drop_forbidden(
     if held.any(|(kind, _)| forbidden.kinds.contains(&kind)) {
         return None;
     }
+    // So is that of a service that would run without its AppArmor profile or SELinux label.
+    let privileges = &mut spec.task.container.options.privileges;
+    if forbidden.kinds.contains(&Privilege::SecurityOptions)
+        && privileges.confinements().next().is_some()
+    {
+        return None;
+    }
     for kind in &forbidden.kinds {
-        spec.task.container.options.privileges.remove(*kind);
+        privileges.remove(*kind);
     }
     Some(forbidden)
 }

@@ -218,6 +218,7 @@ pub(super) fn remove(
         .remove_service(id)
         .ok_or(Rejection::NoSuchService(id))?;
     touched.service(Some(&service), None);
+    crate::images::unused::note_use(state, &service.spec.task);
     let hooks = state.finished_hooks.remove(&id).unwrap_or_default();
     for id in hooks.into_iter().chain([id]) {
         dismiss_tasks(state, stamp, id, DesiredState::Remove, touched);

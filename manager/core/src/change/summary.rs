@@ -110,7 +110,7 @@ fn fields(before: &ServiceSpec, after: &ServiceSpec) -> Vec<String> {
         "sysctls": task.container.options.sysctls,
         "logging": task.container.options.log,
         "oom_score_adj": task.container.options.oom_score_adj,
-        "network_mode": task.container.options.host_network,
+        "network_mode": task.container.options.host_network | task.container.options.no_network,
         "tty": task.container.options.tty | task.container.options.stdin_open,
         "group_add": task.container.options.groups,
         "networks": task.networks,

@@ -2,6 +2,7 @@
 
 use muster_types::{
     endpoint::PortConfig, network::EndpointMode, placeholder, service::ServiceSpec,
+    task::SettingsLevel,
 };
 
 use super::{Command, ReleaseSource, StackCommand};
@@ -47,6 +48,16 @@ fn has_swarms_meanings(spec: &ServiceSpec) -> bool {
         || constraints
             .iter()
             .any(|constraint| constraint.value.is_empty())
+}
+
+/// Returns whether the command has settings of [`SettingsLevel::Restrictions`], or a node that knows them.
+pub(super) fn have_restrictions(command: &Command) -> bool {
+    if let Command::DescribeNode { description, .. } = command {
+        return description.settings >= SettingsLevel::Restrictions;
+    }
+    any(command, |spec| {
+        spec.settings() >= SettingsLevel::Restrictions
+    })
 }
 
 /// Returns whether the command carries a spec that passes the test.

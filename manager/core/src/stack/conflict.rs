@@ -5,12 +5,16 @@ use std::{collections::BTreeSet, fmt};
 use muster_types::{
     file::FileKind,
     network::NetworkSpec,
+    show,
     stack::{Release, owner},
 };
 
 use super::order::Claim;
 use crate::release::DeployRequest;
 use crate::state::State;
+
+/// Maximum number of services that a note names.
+const NAMES_MAX: usize = 8;
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Conflict {
@@ -42,6 +46,11 @@ pub enum Conflict {
     NoExternalFile { kind: FileKind, name: String },
     #[error("the external network {0} does not exist; create it with `muster network create {0}`")]
     NoExternalNetwork(String),
+    #[error(
+        "network {0} reaches the outside and cannot become internal, because networks cannot be \
+         changed; give it another key or name in the file"
+    )]
+    NotInternal(String),
     #[error(
         "the mode of service {0} cannot change; remove the service first with \
          `muster service rm {0}`"
@@ -135,6 +144,24 @@ pub enum PlanNote {
         name: String,
         fields: Vec<&'static str>,
     },
+    #[error("port {port} of service {service} closes at all addresses except {addresses}")]
+    PortCloses {
+        service: String,
+        port: String,
+        addresses: String,
+    },
+    #[error("port {port} of service {service} opens at all addresses, instead of only {addresses}")]
+    PortOpens {
+        service: String,
+        port: String,
+        addresses: String,
+    },
+    #[error(
+        "without a memory limit, a task of {} is killed at {}; mem_limit sets another",
+        show::listed(.services, NAMES_MAX),
+        show::bytes(*.bytes)
+    )]
+    DefaultMemoryLimit { services: Vec<String>, bytes: u64 },
     #[error("the last update of service {0} is paused; `muster service resume {0}` continues it")]
     RolloutPaused(String),
     #[error(
@@ -215,6 +242,15 @@ pub(super) fn of_release(state: &State, stack: &str, release: &Release) -> Vec<C
         }
     }
     conflicts
+}
+
+/// Returns the networks that would stay open although the release closes them.
+pub(super) fn of_open_networks(state: &State, release: &Release) -> Vec<Conflict> {
+    let internal = release.networks.values().filter(|spec| spec.internal);
+    let existing = internal.filter_map(|spec| state.network_named(&spec.name));
+    let open = existing.filter(|network| !network.spec.internal);
+    open.map(|network| Conflict::NotInternal(network.spec.name.clone()))
+        .collect()
 }
 
 /// Returns a note if an existing network has other settings. `None` leaves the choice to the managers.

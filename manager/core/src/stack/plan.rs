@@ -270,6 +270,7 @@ fn complete(
         mut notes,
         schedule,
     } = difference;
+    notes.extend(super::limits::notes(state, &changes));
     let latest = state.stack(stack).and_then(Stack::latest);
     notes.extend(
         latest

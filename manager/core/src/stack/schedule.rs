@@ -54,6 +54,9 @@ impl Comparison<'_> {
             self.is_rollback,
         );
         conflicts.append(&mut order.conflicts);
+        if !self.is_rollback {
+            conflicts.extend(conflict::of_open_networks(self.state, self.target));
+        }
         if !conflicts.is_empty() {
             return Err(conflicts);
         }

@@ -207,7 +207,7 @@ impl Access for Control {
         );
         if let Some(port) = port.filter(|new| *new != 0 && port != state.access().settings.port)
             && preflight
-                .check_ingress_port(Protocol::Tcp, port)
+                .check_ingress_port(Protocol::Tcp, port, None)
                 .await
                 .is_err()
         {

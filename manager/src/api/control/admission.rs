@@ -191,7 +191,7 @@ async fn check_ports(
         .filter(|port| port.published != 0 && !held(port))
     {
         preflight
-            .check_ingress_port(port.protocol, port.published)
+            .check_ingress_port(port.protocol, port.published, port.host_ip)
             .await
             .map_err(Status::failed_precondition)?;
     }
@@ -414,6 +414,7 @@ mod tests {
             &self,
             _protocol: muster_types::endpoint::Protocol,
             _port: u16,
+            _ip: Option<std::net::IpAddr>,
         ) -> Result<(), String> {
             Ok(())
         }

@@ -36,6 +36,8 @@ const LABELS: &str = "labels";
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum KnownFields {
     Everything,
+    /// All but `no_network`, which the following ones lack too.
+    UpToPrivileges,
     /// All but privileges.
     UpToSecurityOptions,
     /// All but [`OF_SECURITY_OPTIONS`].
@@ -49,7 +51,8 @@ impl KnownFields {
     /// has no effect.
     pub(super) fn of(settings: u32, names_files: bool) -> Self {
         match (SettingsLevel::known(settings), names_files) {
-            (SettingsLevel::Privileges, _) => KnownFields::Everything,
+            (SettingsLevel::Restrictions, _) => KnownFields::Everything,
+            (SettingsLevel::Privileges, _) => KnownFields::UpToPrivileges,
             (SettingsLevel::SecurityOptions, _) => KnownFields::UpToSecurityOptions,
             (SettingsLevel::ContainerOptions, _) => KnownFields::UpToContainerOptions,
             (SettingsLevel::First, true) => KnownFields::These(OF_FIRST_SETTINGS),
@@ -59,7 +62,9 @@ impl KnownFields {
 
     fn has(self, parent: &str, field: &str) -> bool {
         match self {
-            KnownFields::Everything | KnownFields::UpToSecurityOptions => true,
+            KnownFields::Everything
+            | KnownFields::UpToPrivileges
+            | KnownFields::UpToSecurityOptions => true,
             KnownFields::UpToContainerOptions => !OF_SECURITY_OPTIONS.contains(&(parent, field)),
             KnownFields::These(fields) => fields.contains(&field),
         }
@@ -101,6 +106,10 @@ pub(super) fn complete(
     knows: KnownFields,
 ) -> serde_json::Result<ServiceSpec> {
     if knows == KnownFields::Everything {
+        return Ok(spec);
+    }
+    spec.task.container.options.no_network = current.task.container.options.no_network;
+    if knows == KnownFields::UpToPrivileges {
         return Ok(spec);
     }
     let privileges = &current.task.container.options.privileges;

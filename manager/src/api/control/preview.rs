@@ -5,7 +5,7 @@ use muster_core::{
     command::{Command, VolumeCommand},
     formats::{PLATFORMS, VOLUMES},
     plan,
-    preview::Simulation,
+    preview::{self, Simulation},
     rejection::Rejection,
     state::State,
     volumes,
@@ -148,12 +148,19 @@ impl Control {
         self.context(&Request::new(()))
     }
 
+    /// Returns a copy of the state for a plan.
+    pub(super) fn state_to_simulate(&self) -> State {
+        let mut state = self.handle.replica.read(State::clone);
+        preview::assume_settings(&mut state, &self.handle.sessions.settings());
+        state
+    }
+
     /// Runs a simulation of the present state on another thread.
     async fn simulate(
         &self,
         run: impl FnOnce(Simulation) -> Result<v1::PreviewResponse, Rejection> + Send + 'static,
     ) -> RpcResult<v1::PreviewResponse> {
-        let state = self.handle.replica.read(State::clone);
+        let state = self.state_to_simulate();
         let liveness = self.handle.leases.liveness();
         let now = self.handle.platform.clock.now();
         let work = move || run(Simulation::new(state, &liveness, now));

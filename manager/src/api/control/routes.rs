@@ -22,6 +22,7 @@ use muster_types::{
         table::{Middleware, RouteTable, RoutedService},
     },
     service::{Service, ServiceSpec},
+    task::SettingsLevel,
     time::Timestamp,
 };
 use tonic::{Request, Response, Status};
@@ -106,6 +107,27 @@ impl Control {
         })
     }
 
+    /// An older node would also reject the connections of a port that has an address.
+    pub(super) fn check_nodes_know_addresses(
+        &self,
+        spec: &ServiceSpec,
+        current: Option<&Service>,
+    ) -> Result<(), Status> {
+        let has_address = |spec: &ServiceSpec| spec.endpoint.has_ingress_address();
+        if !has_address(spec) || current.is_some_and(|current| has_address(&current.spec)) {
+            return Ok(());
+        }
+        let mut nodes = self.handle.sessions.settings().into_iter();
+        let older = nodes.find(|(_, known)| *known < SettingsLevel::Restrictions);
+        let name = |state: &State| Some(lookup::name(state, state.node(older?.0)?));
+        self.handle.replica.read(name).map_or(Ok(()), |name| {
+            Err(Status::failed_precondition(format!(
+                "node {name} runs a version of muster that cannot limit a port to one address; \
+                 upgrade it first, or publish the port with mode: host"
+            )))
+        })
+    }
+
     /// Skips the ports of services, about which `apply` decides.
     pub(super) async fn check_route_ports(
         &self,
@@ -121,7 +143,12 @@ impl Control {
                         .any(|own| own.published == port)
                 })
             };
-            if host.check_ingress_port(Protocol::Tcp, port).await.is_err() && !is_published() {
+            if host
+                .check_ingress_port(Protocol::Tcp, port, None)
+                .await
+                .is_err()
+                && !is_published()
+            {
                 return Err(Status::failed_precondition(format!(
                     "routes need port {port}, which the leader's host cannot open; stop the \
                      process that uses it, or move the routes with \

@@ -257,6 +257,7 @@ impl Control {
         } = candidate;
         let replica = &self.handle.replica;
         let of_privileges = replica.read(|state| settings::complete(state, &mut spec, current));
+        self.check_nodes_know_addresses(&spec, current)?;
         let of_routes = self.admit_routes(&spec, current, preflight).await?;
         let mut warnings = self.admit_volumes(id, &spec, current, is_dry_run).await?;
         let credentials = self

@@ -206,7 +206,7 @@ impl Control {
                     .await?,
             )),
         };
-        let state = self.handle.replica.read(State::clone);
+        let state = self.state_to_simulate();
         let (liveness, now) = (
             self.handle.leases.liveness(),
             self.handle.platform.clock.now(),

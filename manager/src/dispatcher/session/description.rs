@@ -38,7 +38,8 @@ impl Session {
         let mut description =
             NodeDescription::try_from(description).map_err(|error| status::malformed(&error))?;
         add_address(&mut description.networking, &self.address);
-        self.seated.set_networking(description.networking.clone());
+        self.seated
+            .set_abilities(description.networking.clone(), description.settings);
         self.propose_description(description);
         Ok(())
     }
@@ -49,7 +50,9 @@ impl Session {
     /// back to such a version.
     fn propose_description(&mut self, mut description: NodeDescription) {
         let (networks, files, settings) = self.replica.read(|state| {
-            let settings = if state.uses_runs() {
+            let settings = if state.uses_provenance() {
+                SettingsLevel::Restrictions
+            } else if state.uses_runs() {
                 SettingsLevel::Privileges
             } else if state.uses_platforms() {
                 SettingsLevel::SecurityOptions

@@ -113,6 +113,11 @@ fn is_path(source: &str) -> bool {
     source.starts_with(['/', '.', '~', '\\']) || is_windows_path(source)
 }
 
+fn letters(option: &str) -> String {
+    let letters = option.chars().filter(char::is_ascii_alphabetic);
+    letters.collect::<String>().to_ascii_lowercase()
+}
+
 fn long(
     short: &ShortMount<'_>,
     item: &Node,
@@ -143,6 +148,8 @@ fn long(
                 let nocopy = Node::map(at, [("nocopy", Node::plain(at, "true"))]);
                 set("volume", nocopy);
             }
+            // Engines label their own volumes.
+            "z" | "Z" if !is_bind => {}
             "z" | "Z" => {
                 bind.insert("selinux".to_owned(), text(option));
             }
@@ -151,6 +158,10 @@ fn long(
             }
             // They speed up Docker Desktop, and mean nothing on Linux.
             "cached" | "delegated" | "consistent" => {}
+            other if ["ro", "readonly"].contains(&letters(other).as_str()) => {
+                let text = format!("the option {other} does not make it read-only; write ro");
+                findings.error(at, path, text);
+            }
             other => {
                 let text = format!("the option {other} has no effect; ro, rw and nocopy have one");
                 findings.warning(at, path, text);

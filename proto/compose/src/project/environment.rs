@@ -18,14 +18,18 @@ const BYTES_MAX: u64 = 1 << 20;
 /// Values of a file. `None` stands for the caller's value.
 type Entries = Vec<(String, Option<String>, Location)>;
 
-/// Gives the names without a value in `environment` those of the caller.
+/// Gives the names without a value in `environment` and in the arguments of the build those of the caller.
 pub(super) fn take_values(service: &mut Map, variables: &Variables<'_>) {
-    let environment = service.get_mut("environment").and_then(Node::as_map_mut);
-    for (name, node) in environment.into_iter().flatten() {
-        if let (Value::Null, Some(value)) = (&node.value, variables.get(name)) {
-            node.value = Node::text(node.at, value).value;
+    let fill = |names: Option<&mut Node>| {
+        for (name, node) in names.and_then(Node::as_map_mut).into_iter().flatten() {
+            if let (Value::Null, Some(value)) = (&node.value, variables.get(name)) {
+                node.value = Node::text(node.at, value).value;
+            }
         }
-    }
+    };
+    fill(service.get_mut("environment"));
+    let build = service.get_mut("build").and_then(Node::as_map_mut);
+    fill(build.and_then(|build| build.get_mut("args")));
 }
 
 /// Variables of included projects, for their env files. The including project does not know them.

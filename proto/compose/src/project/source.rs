@@ -148,9 +148,7 @@ impl VariableReplacer<'_, '_> {
 
     fn note(&mut self, note: &InterpolationWarning, at: Location) {
         match note {
-            InterpolationWarning::Unset(name) => {
-                self.findings.warning(at, "", variables::unset(name))
-            }
+            InterpolationWarning::Unset(name) => variables::report_unset(name, at, self.findings),
             InterpolationWarning::Differs(part) if self.is_versioned => {
                 let text = format!(
                     "muster replaces the variables of {part} like `docker compose`; \

@@ -139,6 +139,9 @@ fn resources(
     let mut all = ResourceRequirements::default();
     let cpus = limits.and_then(|limits| limits.parse("cpus", parse::cpus, findings));
     all.limits.nano_cpus = either(service, "cpus", cpus, parse::cpus, findings).unwrap_or_default();
+    let cpus = [Some(all.limits.nano_cpus), cpu_quota(service, findings)];
+    let cpus = cpus.into_iter().flatten().filter(|limit| *limit > 0);
+    all.limits.nano_cpus = cpus.min().unwrap_or_default();
     let memory = limits.and_then(|limits| limits.parse("memory", parse::memory, findings));
     all.limits.memory_bytes =
         either(service, "mem_limit", memory, parse::memory, findings).unwrap_or_default();
@@ -150,6 +153,21 @@ fn resources(
     let cpus = reserved.and_then(|reserved| reserved.parse("cpus", parse::cpus, findings));
     all.reservations.nano_cpus = cpus.unwrap_or_default();
     all
+}
+
+/// Returns `cpu_quota` for each `cpu_period` in billionths of a core. Both are microseconds, or have a unit.
+fn cpu_quota(service: &FieldReader<'_>, findings: &mut Findings) -> Option<u64> {
+    /// The kernel's default, in microseconds.
+    const PERIOD: u128 = 100_000;
+    let micros = |text: &str| match text.parse::<i64>() {
+        // -1 stands for no limit.
+        Ok(number) => Ok(u128::try_from(number).unwrap_or_default()),
+        Err(_) => parse::duration(text).map(|time| time.as_micros()),
+    };
+    let period = service.parse("cpu_period", micros, findings);
+    let period = period.filter(|period| *period > 0).unwrap_or(PERIOD);
+    let quota = service.parse("cpu_quota", micros, findings)?;
+    Some(u64::try_from(quota * 1_000_000_000 / period).unwrap_or(u64::MAX))
 }
 
 fn restart(

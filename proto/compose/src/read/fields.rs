@@ -20,6 +20,12 @@ pub(crate) enum KeySupport {
     Harmless,
     /// The key has no effect. The message says what happens instead.
     NoEffect(&'static str),
+    /// The key takes something away from the service, and Muster cannot enforce that. `except` are the values that
+    /// take nothing away, and only have no effect.
+    Restricts {
+        except: &'static [&'static str],
+        instead: &'static str,
+    },
     /// The service would not work without the key. The message says what to do.
     Unsupported(&'static str),
 }
@@ -63,12 +69,19 @@ impl<'a> FieldReader<'a> {
                 .map(|(_, support)| support)
             {
                 Some(KeySupport::Read | KeySupport::Harmless) => {}
-                Some(KeySupport::NoEffect(_)) if is_off(value) => {}
-                Some(KeySupport::NoEffect(instead)) => findings.warning(
-                    value.key,
-                    &below(),
-                    format!("this has no effect: {instead}"),
-                ),
+                Some(KeySupport::NoEffect(_) | KeySupport::Restricts { .. }) if is_off(value) => {}
+                Some(KeySupport::Restricts { except, instead })
+                    if !value.as_text().is_some_and(|text| except.contains(&text)) =>
+                {
+                    findings.unsupported(value.key, &below(), unenforced(instead));
+                }
+                Some(KeySupport::NoEffect(instead) | KeySupport::Restricts { instead, .. }) => {
+                    findings.warning(
+                        value.key,
+                        &below(),
+                        format!("this has no effect: {instead}"),
+                    )
+                }
                 Some(KeySupport::Unsupported(why)) => {
                     findings.unsupported(value.key, &below(), *why)
                 }
@@ -250,6 +263,11 @@ impl<'a> FieldReader<'a> {
         }
         pairs
     }
+}
+
+/// Returns the error for a restriction that would have no effect.
+pub(crate) fn unenforced(instead: &str) -> String {
+    format!("muster cannot enforce this: {instead}; remove it if the service may run without it")
 }
 
 /// Returns whether the value turns the key off, so it does not matter that it is unsupported.

@@ -31,6 +31,9 @@ pub(super) fn all(
 ) -> Vec<StackFile> {
     let mut files = Vec::new();
     for (name, node) in root.entries(key(kind), findings) {
+        if kind == FileKind::Secret && known.build_only.contains(name) {
+            continue;
+        }
         let file = one(name, node, kind, known, findings);
         // Services may refer to it even if it is not correct. One message is enough.
         let named = match &file {

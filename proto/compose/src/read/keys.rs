@@ -3,7 +3,7 @@
 mod service;
 
 use super::fields::{
-    KeySupport::{Harmless, NoEffect, Read, Unsupported},
+    KeySupport::{Harmless, NoEffect, Read, Restricts, Unsupported},
     Keys,
 };
 pub(super) use service::SERVICE;
@@ -111,7 +111,10 @@ pub(super) const MOUNT_BIND: Keys = &[
     ("create_host_path", Read),
     (
         "recursive",
-        NoEffect("file systems below the directory are mounted, too"),
+        Restricts {
+            except: &["enabled", "writable"],
+            instead: "file systems below the directory are mounted, too",
+        },
     ),
     (
         "selinux",

@@ -9,7 +9,11 @@ use muster_types::{
     validate,
 };
 
-use super::{DeclaredObjects, fields::FieldReader, keys};
+use super::{
+    DeclaredObjects,
+    fields::{FieldReader, unenforced},
+    keys,
+};
 use crate::{
     finding::Findings,
     similar::nearest,
@@ -19,10 +23,17 @@ use crate::{
 
 /// Network of services that name none.
 const DEFAULT: &str = "default";
-/// The engines' own networks. The first one is that of the node, and the second one that of containers
-/// without any other.
+/// The engines' own networks: that of the node, that of containers without any other, and none at all.
 const HOST: &str = "host";
 const BRIDGE: &str = "bridge";
+const NONE: &str = "none";
+/// Options of Docker's bridges, each with the values that close nothing.
+const BRIDGE_RESTRICTIONS: [(&str, &[&str]); 4] = [
+    ("enable_icc", &["true", "1"]),
+    ("enable_ip_masquerade", &["true", "1"]),
+    ("host_binding_ipv4", &["0.0.0.0"]),
+    ("gateway_mode_ipv4", &["nat", "nat-unprotected", "routed"]),
+];
 
 /// Reads the networks of the file, and the one that services without networks are in.
 pub(super) fn all(
@@ -81,13 +92,7 @@ fn one(
     };
     let named = fields.text("name", findings);
     if fields.truth("external", findings) == Some(true) {
-        let name = named.unwrap_or(key);
-        if name == "none" {
-            let text = "the engine's network none cannot be used; use a network with internal: \
-                        true to cut services off from the outside";
-            findings.error(node.key, &path, text);
-        }
-        return Some(StackNetwork::External(name.to_owned()));
+        return Some(StackNetwork::External(named.unwrap_or(key).to_owned()));
     }
     let mut network = spec(
         named.map_or_else(|| known.scoped(key), str::to_owned),
@@ -101,6 +106,12 @@ fn one(
             "encrypted" => parse::truth(value).map(|encrypted| network.encrypted = encrypted),
             "mtu" | "com.docker.network.driver.mtu" => {
                 parse::whole(value, 0..=u16::MAX).map(|mtu| network.mtu = Some(mtu))
+            }
+            _ if restricts(option, value) => {
+                let instead = "networks are no bridges of Docker, and only internal: true or the \
+                               address of a port closes something";
+                findings.unsupported(node.key, &fields.path("driver_opts"), unenforced(instead));
+                Ok(())
             }
             _ => {
                 let text = "this has no effect: networks have the options encrypted and \
@@ -121,6 +132,14 @@ fn one(
         findings.error(node.key, &path, invalid.to_string());
     }
     Some(StackNetwork::Own(Box::new(network)))
+}
+
+fn restricts(option: &str, value: &str) -> bool {
+    let option = option.strip_prefix("com.docker.network.bridge.");
+    let mut known = BRIDGE_RESTRICTIONS.iter();
+    known.any(|(name, open)| {
+        option == Some(name) && !open.contains(&value.to_ascii_lowercase().as_str())
+    })
 }
 
 fn driver(fields: &FieldReader<'_>, findings: &mut Findings) {
@@ -182,14 +201,20 @@ pub(super) fn join(
 ) {
     let mut networks = attachments(service, key, known, findings);
     let is_in = |name: &str| networks.iter().any(|joined| joined.network == name);
-    let is_on_host = is_in(HOST);
-    networks.retain(|joined| ![HOST, BRIDGE].contains(&joined.network.as_str()));
-    spec.task.container.options.host_network = is_on_host;
+    let options = &mut spec.task.container.options;
+    (options.host_network, options.no_network) = (is_in(HOST), is_in(NONE));
+    let instead = match (options.host_network, options.no_network) {
+        (true, _) => {
+            Some("is in the network of its node, where its process opens the ports itself")
+        }
+        (false, true) => Some("has no network"),
+        (false, false) => None,
+    };
+    networks.retain(|joined| ![HOST, BRIDGE, NONE].contains(&joined.network.as_str()));
     spec.task.networks = networks;
-    if is_on_host && !spec.endpoint.ports.is_empty() {
+    if let Some(instead) = instead.filter(|_| !spec.endpoint.ports.is_empty()) {
         let at = service.get("ports").map_or(service.at, |node| node.key);
-        let text = "this has no effect: the service is in the network of its node, where its \
-                    process opens the ports itself";
+        let text = format!("this has no effect: the service {instead}");
         findings.warning(at, &service.path("ports"), text);
         spec.endpoint.ports.clear();
     }
@@ -206,25 +231,30 @@ fn attachments(
         let at = service
             .get("network_mode")
             .map_or(service.at, |node| node.key);
-        let text = match mode {
-            "bridge" | "default" => return vec![attachment(DEFAULT, key, known)],
-            HOST if service.get("networks").is_none() => None,
-            HOST => Some("this has no effect: the service is in its networks"),
-            "none" => Some(
-                "this has no effect: the service is in the network default; use a network with \
-                 internal: true to cut it off from the outside",
-            ),
-            _ => Some(
-                "this has no effect: the service is in the network default; other services reach \
-                 it by its name",
-            ),
-        };
-        match text {
-            Some(text) => findings.warning(at, &service.path("network_mode"), text),
-            None => attachments.push(NetworkAttachment {
-                network: HOST.to_owned(),
+        let path = service.path("network_mode");
+        match mode {
+            BRIDGE | DEFAULT => return vec![attachment(DEFAULT, key, known)],
+            HOST if service.get("networks").is_some() => {
+                let text = "this has no effect: the service is in its networks";
+                findings.warning(at, &path, text);
+            }
+            HOST | NONE => attachments.push(NetworkAttachment {
+                network: mode.to_owned(),
                 aliases: Vec::new(),
             }),
+            _ if mode.contains(':') => {
+                let text = "a service cannot share the network of another container, so its \
+                            traffic would bypass that one; run both programs in one container, or \
+                            remove the key if they may talk through a network";
+                findings.unsupported(at, &path, text);
+            }
+            _ => {
+                let text = format!(
+                    "{} is not a mode; write host or none, or name the network below networks:",
+                    parse::QuotedInput(mode)
+                );
+                findings.unsupported(at, &path, text);
+            }
         }
     }
     let path = service.path("networks");

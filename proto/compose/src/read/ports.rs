@@ -46,19 +46,12 @@ fn one(node: &Node, path: &str, findings: &mut Findings) -> Option<PortConfig> {
     let host_ip = fields
         .parse("host_ip", parse::ip, findings)
         .filter(|ip| !ip.is_unspecified());
-    if let (Some(ip), PublishMode::Ingress) = (host_ip, mode) {
-        let text = format!(
-            "the address {ip} has no effect: the port is open on every address of every node; add \
-             mode: host to the long form, or publish no port and use a network"
-        );
-        findings.warning(node.at, path, text);
-    }
     Some(PortConfig {
         protocol,
         target: target?,
         published: published(&fields, findings)?,
         mode,
-        host_ip: host_ip.filter(|_| mode == PublishMode::Host),
+        host_ip,
     })
 }
 

@@ -1,11 +1,12 @@
-//! Devices, generic resources and privileges. A value that Muster lacks is a warning, so files that Swarm takes deploy.
+//! Devices, generic resources and privileges. A right that Muster lacks is a warning, so files that Swarm takes deploy.
+//! A restriction that it lacks is an error.
 
 use muster_types::{
     parse::{self, ParseError},
     privileges::{self, Device, GPU, Privileges},
 };
 
-use super::fields::FieldReader;
+use super::fields::{FieldReader, unenforced};
 use crate::{Findings, yaml::Node};
 
 fn items<'a>(node: Option<&'a Node>, key: &str) -> impl Iterator<Item = &'a Node> + use<'a> {
@@ -21,12 +22,18 @@ pub(super) fn read(fields: &FieldReader<'_>, findings: &mut Findings) -> Privile
     };
     let devices = fields.list("devices", findings);
     let mut check = |key: &str, node: &Node, result: Result<(), ParseError>| {
-        if let Err(error) = result {
-            findings.warning(
-                node.at,
-                &fields.path(key),
-                format!("this has no effect: {error}"),
-            );
+        let (Err(error), path) = (result, fields.path(key)) else {
+            return;
+        };
+        let text = node.as_text().unwrap_or_default();
+        if key == "ipc" && text == "none" {
+            findings.unsupported(node.at, &path, unenforced("each container has /dev/shm"));
+        } else if key == "security_opt" && text.starts_with("seccomp") && !text.ends_with("builtin")
+        {
+            let instead = "the engine's own seccomp profile applies";
+            findings.unsupported(node.at, &path, unenforced(instead));
+        } else {
+            findings.warning(node.at, &path, format!("this has no effect: {error}"));
         }
     };
     for node in devices {

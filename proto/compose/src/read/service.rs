@@ -27,8 +27,10 @@ use super::{
     routes,
 };
 use crate::{
-    finding::{Findings, Location},
-    stack::{Dependency, DependencyCondition, IMAGE_LABEL, NAMESPACE_LABEL, StackService},
+    finding::{FindingKind, Findings, Location},
+    stack::{
+        Dependency, DependencyCondition, IMAGE_LABEL, NAMESPACE_LABEL, StackService, service_name,
+    },
     yaml::Node,
 };
 
@@ -54,7 +56,7 @@ pub(super) fn read(
         fields
             .text("image", findings)
             .filter(|image| !image.is_empty()),
-        known.scoped(key).to_ascii_lowercase(),
+        service_name(&known.stack, key).to_ascii_lowercase(),
     );
     let build = fields.get("build").map(|node| crate::build::Build {
         node: node.clone(),
@@ -69,7 +71,7 @@ pub(super) fn read(
         return None;
     };
     let mut spec = ServiceSpec {
-        name: known.scoped(key),
+        name: service_name(&known.stack, key),
         task: TaskSpec {
             container: container(&fields, image, findings),
             // Files have no key for these.
@@ -129,6 +131,7 @@ pub(super) fn read(
         at: node.key,
         spec,
         build,
+        never_pulls: never_pulls(&fields, findings),
         depends_on: dependencies(&fields, findings),
         unset: UnsetRolloutKeys {
             failure_action: lacks("update_config", "failure_action"),
@@ -200,7 +203,9 @@ fn engine_options(fields: &FieldReader<'_>, findings: &mut Findings) -> EngineOp
         stdin_open: fields.truth("stdin_open", findings).unwrap_or_default(),
         groups: fields.words("group_add", findings),
         oom_score_adj: score.unwrap_or_default(),
+        // `networks::join` sets these.
         host_network: false,
+        no_network: false,
         privileges: super::privileges::read(fields, findings),
     }
 }
@@ -235,7 +240,7 @@ fn no_new_privileges(fields: &FieldReader<'_>, findings: &mut Findings) -> Optio
         match parse::no_new_privileges(text) {
             Ok(value) => choice = value,
             Err(error) if text.starts_with(parse::NO_NEW_PRIVILEGES) => {
-                findings.warning(at, &path, error.to_string())
+                findings.error(at, &path, error.to_string())
             }
             // `privileges::read` reads the others.
             Err(_) => {}
@@ -254,7 +259,8 @@ fn environment(fields: &FieldReader<'_>, findings: &mut Findings) -> Vec<String>
                     "{name} is not set in your environment, so the containers run without it, \
                      even if the image sets it; write a value, or \"\" for an empty one"
                 );
-                findings.warning(node.key, &fields.path("environment"), text);
+                let kind = FindingKind::UnsetEnvironment(name.to_owned());
+                findings.warning_of(kind, node.key, &fields.path("environment"), text);
                 variables.push(name.to_owned());
             }
             None => {
@@ -327,10 +333,27 @@ fn dns(fields: &FieldReader<'_>, findings: &mut Findings) -> DnsConfig {
     }
 }
 
-/// Returns constraints for `linux/amd64`.
+fn never_pulls(fields: &FieldReader<'_>, findings: &mut Findings) -> bool {
+    match fields.text("pull_policy", findings) {
+        Some("never") => return true,
+        None | Some("missing" | "if_not_present") => {}
+        Some(_) => findings.warning(
+            fields.get("pull_policy").map_or(fields.at, |node| node.key),
+            &fields.path("pull_policy"),
+            "this has no effect: an image is resolved once for all nodes, and pulled where it is \
+             missing",
+        ),
+    }
+    false
+}
+
+/// Returns constraints for `linux/amd64`, `linux` or `amd64`.
 fn platform_constraints(platform: &str) -> impl Iterator<Item = Constraint> {
-    let fields = [NodeField::PlatformOs, NodeField::PlatformArch];
     let parts: Vec<String> = platform.split('/').map(str::to_owned).collect();
+    let fields = match (parts.len(), platform.to_ascii_lowercase().as_str()) {
+        (2.., _) | (_, "linux" | "windows") => vec![NodeField::PlatformOs, NodeField::PlatformArch],
+        (_, _) => vec![NodeField::PlatformArch],
+    };
     fields
         .into_iter()
         .zip(parts)

@@ -29,7 +29,7 @@ services:
     expect![[r#"
         compose.yml:3:3: advice: services.web.image: nginx has no version tag, so deployments may get different images; add a version tag
         compose.yml:3:3: advice: services.web: there is no health check, so connections go to a task as soon as it runs; add healthcheck, unless the image has one
-        compose.yml:3:3: advice: services.web: there is no memory limit, so the cluster's default applies; set deploy.resources.limits.memory
+        compose.yml:3:3: advice: services.web: there is no memory limit, so a task is killed at 1GiB, unless the cluster has another default; set deploy.resources.limits.memory
         compose.yml:3:3: advice: services.web.user: the process runs as root; choose another user, like user: "1000:1000"
         compose.yml:3:3: advice: services.web.environment: everyone who can inspect the service can read DB, DB_PASSWORD; put the values into secrets, and let the application read their files"#]].assert_eq(&shown(&findings));
 }

@@ -79,6 +79,7 @@ fn a_small_service_has_defaults() {
                                     groups: [],
                                     oom_score_adj: 0,
                                     host_network: false,
+                                    no_network: false,
                                     privileges: Privileges {
                                         devices: [],
                                         resources: {},
@@ -167,6 +168,7 @@ fn a_small_service_has_defaults() {
                         rollback_order: true,
                     },
                     build: None,
+                    never_pulls: false,
                 },
             },
             networks: {
@@ -460,6 +462,7 @@ fn every_key_reaches_the_spec() {
                                     ],
                                     oom_score_adj: -5,
                                     host_network: false,
+                                    no_network: false,
                                     privileges: Privileges {
                                         devices: [],
                                         resources: {},
@@ -602,6 +605,7 @@ fn every_key_reaches_the_spec() {
                         rollback_order: false,
                     },
                     build: None,
+                    never_pulls: false,
                 },
             },
             networks: {
@@ -674,7 +678,7 @@ services:
     tty: false
     sysctls: [net.core.somaxconn=1024]
     logging: {driver: json-file}
-    network_mode: none
+    cpu_shares: 512
     expose: [80]
     ports: ['127.0.0.1:8080:80']
     volumes: ['/data', '/srv:/srv:z']
@@ -687,8 +691,7 @@ services:
 ";
     expect![[r#"
         compose.yml:6:5: warning: services.web.container_name: this has no effect: tasks have names of their own; other services reach this one by the name of the service
-        compose.yml:11:5: warning: services.web.network_mode: this has no effect: the service is in the network default; use a network with internal: true to cut it off from the outside
-        compose.yml:13:13: warning: services.web.ports: the address 127.0.0.1 has no effect: the port is open on every address of every node; add mode: host to the long form, or publish no port and use a network
+        compose.yml:11:5: warning: services.web.cpu_shares: this has no effect: set deploy.resources.limits.cpus
         compose.yml:14:24: warning: services.web.volumes.bind.selinux: this has no effect: the labels of the files stay as they are; change them on the node"#]].assert_eq(&FakeInputs::of(text).says());
 }
 
@@ -750,7 +753,7 @@ services:
     command: run
     ports: ['8080:80']
   api: nginx
-  a.b: {image: nginx:1}
+  a..b: {image: nginx:1}
   gpu: {image: app:1, gpus: all}
 networks: {front: {driver: macvlan}}
 volumes: {data: {driver_opts: {type: nfs}}}
@@ -772,7 +775,8 @@ secrets: {password: {}}
         compose.yml:15:35: error: services.web.deploy.restart_policy.condition: invalid restart condition "sometimes": there is no such restart condition; write one of none, on-failure and any
         compose.yml:17:5: error: services.db: the service has no image; name one, like image: nginx:1.29
         compose.yml:19:8: error: services.api: it is a single value, but has to be a mapping; write key: value below it
-        compose.yml:20:3: error: services: a service cannot be called "a.b"; use letters, digits, - and _
+        compose.yml:20:3: error: services: a service cannot be called "a..b"; use letters, digits, -, _ and dots
+        compose.yml:20:9: error: services.a..b: "a..b" cannot be the alias of a service; use letters, digits, -, _ and dots
         compose.yml:22:28: error: networks.front.driver: there is no driver macvlan for networks of a cluster; write overlay, or leave it out
         compose.yml:24:11: error: secrets.password: the secret has no content; give it with file: or environment:, or write external: true"#]].assert_eq(&FakeInputs::of(text).says());
 }

@@ -69,6 +69,7 @@ pub(super) fn engine_options() -> impl Strategy<Value = EngineOptions> {
             groups,
             oom_score_adj,
             host_network,
+            no_network: tty != host_network,
         },
     )
 }

@@ -70,8 +70,11 @@ pub(crate) fn ingress_service() -> impl Strategy<Value = IngressService> {
     );
     (service_id(), vec(port(), 0..4), vec(backend, 0..4)).prop_map(
         |(service_id, mut ports, backends)| {
-            // The message has the ports of each protocol in a list of their own.
-            ports.sort_by_key(|port| port.protocol);
+            // The message has a list for each protocol, and one for the ports with an address.
+            ports.sort_by_key(|port| match port.host_ip {
+                None => (false, Some(port.protocol)),
+                Some(_) => (true, None),
+            });
             IngressService {
                 service_id,
                 ports,

@@ -37,19 +37,29 @@ fn short(text: &str) -> Result<Vec<PortConfig>, ParseError> {
         Some((ports, name)) => (ports, protocol(text, name)?),
         None => (text, Protocol::Tcp),
     };
-    let (published, target) = match ports.rsplit_once(':') {
-        None => (None, ports),
-        Some((before, target)) if before.contains([':', '.']) => {
-            return Err(has_address(text, before, target, protocol));
-        }
-        Some((published, target)) => (Some(published), target),
+    let (before, target) = ports.rsplit_once(':').unzip();
+    let target = target.unwrap_or(ports);
+    let (host_ip, published) = match before.map(|before| before.rsplit_once(':').ok_or(before)) {
+        None => (None, None),
+        Some(Ok((ip, published))) => (
+            Some(address(text, ip)?).filter(|ip| !ip.is_unspecified()),
+            Some(published).filter(|published| !published.is_empty()),
+        ),
+        Some(Err(published)) => (None, Some(published)),
+    };
+    let config = |target, published| PortConfig {
+        protocol,
+        target,
+        published,
+        mode: PublishMode::Ingress,
+        host_ip,
     };
     let targets = range(text, target)?;
     if *targets.start() == 0 {
         return Err(reject(text, "the port in the container is zero"));
     }
     let published = match published {
-        None => return Ok(targets.map(|target| config(protocol, target, 0)).collect()),
+        None => return Ok(targets.map(|target| config(target, 0)).collect()),
         Some(published) => range(text, published)?,
     };
     if *published.start() == 0 && published.len() > 1 {
@@ -57,7 +67,7 @@ fn short(text: &str) -> Result<Vec<PortConfig>, ParseError> {
     }
     if targets.len() == 1 {
         return Ok(published
-            .map(|published| config(protocol, *targets.start(), published))
+            .map(|published| config(*targets.start(), published))
             .collect());
     }
     if published.len() != targets.len() {
@@ -65,44 +75,12 @@ fn short(text: &str) -> Result<Vec<PortConfig>, ParseError> {
     }
     Ok(published
         .zip(targets)
-        .map(|(published, target)| config(protocol, target, published))
+        .map(|(published, target)| config(target, published))
         .collect())
-}
-
-/// Rejects an address in the short form, and shows the long form of the same port.
-fn has_address(text: &str, before: &str, target: &str, protocol: Protocol) -> ParseError {
-    let (ip, published) = match before.rsplit_once(':') {
-        Some((ip, published)) if !published.contains([']', '.']) => (ip, published),
-        Some(_) | None => (before, ""),
-    };
-    let ip = ip.trim_start_matches('[').trim_end_matches(']');
-    let published = match published {
-        "" => String::new(),
-        port => format!("published={port},"),
-    };
-    ParseError::new(
-        WHAT,
-        text,
-        "it has an address, but a port in ingress mode is open on every address of every node",
-        format!(
-            "publish it on the hosts of the tasks with \
-             mode=host,{published}target={target},protocol={protocol},host_ip={ip}"
-        ),
-    )
 }
 
 fn is_list(text: &str) -> bool {
     text.contains(',') || text.contains(' ') && text.split(' ').all(|part| short(part).is_ok())
-}
-
-fn config(protocol: Protocol, target: u16, published: u16) -> PortConfig {
-    PortConfig {
-        protocol,
-        target,
-        published,
-        mode: PublishMode::Ingress,
-        host_ip: None,
-    }
 }
 
 fn range(text: &str, part: &str) -> Result<RangeInclusive<u16>, ParseError> {
@@ -142,7 +120,7 @@ fn protocol(text: &str, name: &str) -> Result<Protocol, ParseError> {
 fn long(text: &str) -> Result<PortConfig, ParseError> {
     let mut options = LongFormFields::read(WHAT, text, ACCEPTED)?;
     let host_ip = match options.take(&["host_ip", "host-ip"])? {
-        Some(ip) => Some(address(&options, &ip)?),
+        Some(ip) => Some(address(text, &ip)?),
         None => None,
     };
     let target = match options.take(&["target"])? {
@@ -162,30 +140,25 @@ fn long(text: &str) -> Result<PortConfig, ParseError> {
         Some(name) => choice::publish_mode(&name).map_err(|error| options.reject(error.wrong))?,
         None => PublishMode::Ingress,
     };
-    if host_ip.is_some() && mode != PublishMode::Host {
-        return Err(options.reject(
-            "it has an address, but a port in ingress mode is open on every address of every \
-             node; add mode=host",
-        ));
-    }
     options.finish()?;
     Ok(PortConfig {
         protocol,
         target,
         published,
         mode,
-        host_ip,
+        // In host mode, 0.0.0.0 leaves out IPv6.
+        host_ip: host_ip.filter(|ip| mode == PublishMode::Host || !ip.is_unspecified()),
     })
 }
 
-fn address(options: &LongFormFields<'_>, text: &str) -> Result<IpAddr, ParseError> {
-    let inner = text
+fn address(text: &str, part: &str) -> Result<IpAddr, ParseError> {
+    let inner = part
         .strip_prefix('[')
-        .and_then(|text| text.strip_suffix(']'));
-    inner
-        .unwrap_or(text)
-        .parse()
-        .map_err(|_| options.reject(format!("{} is not an IP address", super::QuotedInput(text))))
+        .and_then(|part| part.strip_suffix(']'));
+    inner.unwrap_or(part).parse().map_err(|_| {
+        let wrong = format!("{} is not an IP address", super::QuotedInput(part));
+        reject(text, wrong)
+    })
 }
 
 #[cfg(test)]
@@ -211,6 +184,11 @@ mod tests {
             ("8000:80/TCP", "8000:80/tcp ingress"),
             ("53:53/udp", "53:53/udp ingress"),
             ("53/UDP", "0:53/udp ingress"),
+            ("10.0.0.5:53:53/udp", "53:53/udp ingress at 10.0.0.5"),
+            ("127.0.0.1::80", "0:80/tcp ingress at 127.0.0.1"),
+            ("[::1]:1:2", "1:2/tcp ingress at ::1"),
+            ("0.0.0.0:1:2", "1:2/tcp ingress"),
+            ("target=80,host_ip=10.0.0.5", "0:80/tcp ingress at 10.0.0.5"),
             (
                 "mode=host,published=53,target=53,protocol=udp,host_ip=10.0.0.5",
                 "53:53/udp host at 10.0.0.5",
@@ -249,8 +227,9 @@ mod tests {
         check::rejected(
             port,
             &[
-                "127.0.0.1:80:80",
-                "[::1]:80:80",
+                "127.0.0.1:80",
+                "localhost:80:80",
+                "::80",
                 "80:80/sctp",
                 "80:80/",
                 "0-1:80-81",
@@ -272,7 +251,6 @@ mod tests {
             port,
             &[
                 "target=80,,",
-                "target=80,host_ip=127.0.0.1",
                 "target=80,mode=host,host_ip=here",
                 "target=80,mode=host,host_ip=10.0.0.5,host_ip=10.0.0.6",
                 "target=80,protocol=sctp",
@@ -287,11 +265,6 @@ mod tests {
                         published=8000,target=80,mode=host,protocol=tcp";
         for (text, wrong) in [
             ("80:80/sctp", "sctp is not supported, only tcp and udp are"),
-            (
-                "target=80,host_ip=10.0.0.5",
-                "it has an address, but a port in ingress mode is open on every address of every \
-                 node; add mode=host",
-            ),
             (
                 "target=80,mode=host,host_ip=here",
                 "\"here\" is not an IP address",
@@ -313,24 +286,6 @@ mod tests {
                 text,
                 &format!("invalid port {text:?}: {wrong}; {accepted}"),
             );
-        }
-    }
-
-    #[test]
-    fn address_in_short_form_suggests_long_form() {
-        for (text, long) in [
-            (
-                "10.0.0.5:53:53/udp",
-                "published=53,target=53,protocol=udp,host_ip=10.0.0.5",
-            ),
-            ("10.0.0.5::80", "target=80,protocol=tcp,host_ip=10.0.0.5"),
-            ("10.0.0.5:80", "target=80,protocol=tcp,host_ip=10.0.0.5"),
-            ("[::1]:1:2", "published=1,target=2,protocol=tcp,host_ip=::1"),
-        ] {
-            let error = port(text).expect_err(text).to_string();
-            let long = format!("mode=host,{long}");
-            assert!(error.ends_with(&format!(" with {long}")), "{error}");
-            assert!(port(&long).is_ok(), "{long}");
         }
     }
 }

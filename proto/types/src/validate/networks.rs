@@ -4,6 +4,7 @@ use std::{collections::BTreeSet, net::Ipv4Addr};
 
 use super::{LIST_MAX, NAME_BYTES_MAX, Result, ValidationError, count, labels};
 use crate::{
+    health::{HealthPolicy, Probe},
     network::{AddressPool, ForeignContainer, NetworkAttachment, NetworkSpec, Subnet},
     parse::QuotedInput,
     service::ServiceSpec,
@@ -151,6 +152,29 @@ pub(super) fn check_host(spec: &ServiceSpec) -> Result {
     } else {
         Ok(())
     }
+}
+
+/// Checks a service without any network.
+pub(super) fn check_none(spec: &ServiceSpec) -> Result {
+    let (container, endpoint) = (&spec.task.container, &spec.endpoint);
+    let (field, what) = match &container.health {
+        _ if !container.options.no_network => return Ok(()),
+        _ if container.options.host_network || !spec.task.networks.is_empty() => {
+            ("task.networks", "other network")
+        }
+        _ if !endpoint.ports.is_empty() || !endpoint.routes.is_empty() => {
+            ("ports", "published ports and no routes")
+        }
+        HealthPolicy::Check(check) if !matches!(check.probe, Probe::Command { .. }) => {
+            ("task.container.health", "health check by HTTP or TCP")
+        }
+        HealthPolicy::Check(_) | HealthPolicy::FromImage | HealthPolicy::Disabled => return Ok(()),
+    };
+    Err(ValidationError::new(
+        field,
+        format!("a service in the network none can have no {what}"),
+        "leave out one of the two",
+    ))
 }
 
 pub(super) fn check_attachments(networks: &[NetworkAttachment]) -> Result {

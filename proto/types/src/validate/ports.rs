@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::{Result, ValidationError, count};
-use crate::endpoint::{EndpointSpec, PublishMode};
+use crate::endpoint::{EndpointSpec, PortConfig, PublishMode};
 
 /// Every ingress port is a listener on every node.
 const PORTS_MAX: usize = 128;
@@ -19,16 +19,6 @@ pub(super) fn check(endpoint: &EndpointSpec) -> Result {
                 "name the port the container listens on",
             ));
         }
-        if port.host_ip.is_some() && port.mode != PublishMode::Host {
-            return Err(ValidationError::new(
-                "ports",
-                format!(
-                    "port {}/{} of the container is published on one address, but ingress mode uses every address",
-                    port.target, port.protocol
-                ),
-                "publish it in host mode",
-            ));
-        }
         // In one network namespace a port can be bound only once, either by the ingress or by a
         // container.
         let earlier = &endpoint.ports[..index];
@@ -40,6 +30,22 @@ pub(super) fn check(endpoint: &EndpointSpec) -> Result {
                     port.published, port.protocol
                 ),
                 "leave one of them out",
+            ));
+        }
+        // The ingress knows a port by its number, at whichever address a client arrives.
+        let has_other_target = |other: &PortConfig| {
+            [port.mode, other.mode] == [PublishMode::Ingress; 2]
+                && (other.protocol, other.published) == (port.protocol, port.published)
+                && other.target != port.target
+        };
+        if port.published != 0 && earlier.iter().any(has_other_target) {
+            return Err(ValidationError::new(
+                "ports",
+                format!(
+                    "port {}/{} leads to different ports of the container at different addresses",
+                    port.published, port.protocol
+                ),
+                "publish them in host mode, or choose another port for one of them",
             ));
         }
         if port.published == 0 && !unnumbered.insert(port) {

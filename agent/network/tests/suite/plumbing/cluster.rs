@@ -133,6 +133,7 @@ impl Cluster {
             }],
             name_servers: Vec::new(),
             is_leaving: self.leaving.contains(&task.address),
+            checks_own_name: false,
         }
     }
 

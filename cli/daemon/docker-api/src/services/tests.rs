@@ -136,6 +136,40 @@ fn with_own_settings() -> ServiceSpec {
 }
 
 #[test]
+fn a_client_that_cannot_see_the_addresses_of_ports_changes_none() {
+    let ports = |all: &str| -> Vec<PortConfig> {
+        let each = all.split(' ').map(muster_types::parse::port);
+        let mut ports = Vec::from_iter(each.flat_map(|one| one.expect("a port")));
+        ports.sort();
+        ports
+    };
+    for (before, written, after) in [
+        ("127.0.0.1:1:80", vec![(2, 80)], "127.0.0.1:2:80"),
+        ("127.0.0.1:1:80", vec![(1, 81)], "127.0.0.1:1:81"),
+        (
+            "127.0.0.1:1:80",
+            vec![(2, 80), (1, 80)],
+            "127.0.0.1:1:80 2:80",
+        ),
+        (
+            "127.0.0.1:1:80 10.0.0.1:1:80",
+            vec![(1, 80), (2, 80)],
+            "127.0.0.1:1:80 10.0.0.1:1:80 2:80",
+        ),
+    ] {
+        let mut spec = with_own_settings();
+        spec.endpoint.ports = ports(before);
+        let state = state(spec);
+        let mut changed = read_by_client(&state);
+        let port = |&(published, target): &(u16, u16)| json!({"PublishedPort": published, "TargetPort": target});
+        changed["EndpointSpec"]["Ports"] = written.iter().map(port).collect();
+        let mut kept = written_back(&state, changed).expect(before).endpoint.ports;
+        kept.sort();
+        assert_eq!(kept, ports(after));
+    }
+}
+
+#[test]
 fn own_settings_survive_when_a_client_writes_a_service_back() {
     let spec = with_own_settings();
     let state = state(spec.clone());

@@ -16,6 +16,7 @@ pub(super) fn show(lines: &mut Lines, options: &EngineOptions) {
         privileges,
         // It is shown with the networks.
         host_network: _,
+        no_network: _,
     } = options;
     let score = *oom_score_adj;
     let log: Vec<String> = Some(log.name.clone())

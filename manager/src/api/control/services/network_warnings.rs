@@ -1,11 +1,12 @@
 //! Warnings about a service that its networks accept, but that works differently than users expect.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, net::IpAddr};
 
 use muster_core::{assign, state::State};
 use muster_types::{
     endpoint::PublishMode,
     id::ServiceId,
+    node::Node,
     service::{Service, ServiceSpec},
 };
 
@@ -13,7 +14,28 @@ use muster_types::{
 pub(super) fn of(state: &State, id: ServiceId, spec: &ServiceSpec) -> Vec<String> {
     let mut warnings = taken_names(state, id, spec);
     warnings.extend(unreachable_port(state, spec));
+    warnings.extend(unknown_address(state, spec));
     warnings
+}
+
+/// A node opens an ingress port even at an address that it does not have, so none reports a typo.
+fn unknown_address(state: &State, spec: &ServiceSpec) -> Option<String> {
+    spec.endpoint.ingress_ports().find_map(|port| {
+        let Some(IpAddr::V4(address)) = port.host_ip else {
+            return None;
+        };
+        let may_have = |node: &Node| {
+            let subnets = node.description.as_ref().map(|own| &own.networking.subnets);
+            subnets.is_none_or(|all| all.is_empty() || all.iter().any(|one| one.contains(address)))
+        };
+        (!address.is_loopback() && !state.nodes().any(may_have)).then(|| {
+            format!(
+                "port {} of service {} is closed until a node has the address {address}; check \
+                 that address",
+                port.target, spec.name
+            )
+        })
+    })
 }
 
 /// Names the short names of stacks' services that this service takes over. `apply` rejects other

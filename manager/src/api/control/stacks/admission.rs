@@ -440,7 +440,12 @@ impl Preflight for SharedResolutions {
         self.host.check_login(credentials).await
     }
 
-    async fn check_ingress_port(&self, protocol: Protocol, port: u16) -> Result<(), String> {
-        self.host.check_ingress_port(protocol, port).await
+    async fn check_ingress_port(
+        &self,
+        protocol: Protocol,
+        port: u16,
+        ip: Option<std::net::IpAddr>,
+    ) -> Result<(), String> {
+        self.host.check_ingress_port(protocol, port, ip).await
     }
 }

@@ -1,7 +1,7 @@
 //! The keys of a service.
 
 use super::super::fields::{
-    KeySupport::{Harmless, NoEffect, Read, Unsupported},
+    KeySupport::{Harmless, NoEffect, Read, Restricts, Unsupported},
     Keys,
 };
 
@@ -60,15 +60,36 @@ pub(in super::super) const SERVICE: Keys = &[
     ("privileged", Read),
     ("devices", Read),
     ("security_opt", Read),
-    ("userns_mode", NoEffect("the engine's own setting applies")),
+    (
+        "userns_mode",
+        Restricts {
+            except: &["host"],
+            instead: "the engine's own setting for user namespaces applies",
+        },
+    ),
     ("ipc", Read),
     ("pid", Read),
-    ("cgroup_parent", NoEffect("the engine chooses the group")),
+    (
+        "cgroup_parent",
+        Restricts {
+            except: &[],
+            instead: "the engine chooses the cgroup",
+        },
+    ),
     (
         "cgroupns_mode",
-        NoEffect("the engine's own setting applies"),
+        Restricts {
+            except: &["host"],
+            instead: "the engine's own setting applies, which is private with cgroup v2",
+        },
     ),
-    ("cgroup", NoEffect("the engine's own setting applies")),
+    (
+        "cgroup",
+        Restricts {
+            except: &["host"],
+            instead: "the engine's own setting applies, which is private with cgroup v2",
+        },
+    ),
     ("shm_size", Read),
     ("cpus", Read),
     ("mem_limit", Read),
@@ -76,7 +97,7 @@ pub(in super::super) const SERVICE: Keys = &[
     ("pids_limit", Read),
     (
         "memswap_limit",
-        NoEffect("the node's own setting for swap applies"),
+        NoEffect("a task with a memory limit gets no swap"),
     ),
     (
         "mem_swappiness",
@@ -85,8 +106,8 @@ pub(in super::super) const SERVICE: Keys = &[
     ("cpu_count", NoEffect("set deploy.resources.limits.cpus")),
     ("cpu_percent", NoEffect("set deploy.resources.limits.cpus")),
     ("cpu_shares", NoEffect("set deploy.resources.limits.cpus")),
-    ("cpu_quota", NoEffect("set deploy.resources.limits.cpus")),
-    ("cpu_period", NoEffect("set deploy.resources.limits.cpus")),
+    ("cpu_quota", Read),
+    ("cpu_period", Read),
     (
         "cpu_rt_period",
         NoEffect("containers have no real-time CPU time"),
@@ -97,11 +118,17 @@ pub(in super::super) const SERVICE: Keys = &[
     ),
     (
         "cpuset",
-        NoEffect("containers use all cores; set deploy.resources.limits.cpus"),
+        Restricts {
+            except: &[],
+            instead: "containers use all cores, up to the limit in cpus",
+        },
     ),
     (
         "blkio_config",
-        NoEffect("the speed of disks is not limited"),
+        Restricts {
+            except: &[],
+            instead: "the speed of disks is not limited",
+        },
     ),
     (
         "device_cgroup_rules",
@@ -111,7 +138,13 @@ pub(in super::super) const SERVICE: Keys = &[
         "oom_kill_disable",
         NoEffect("a container that exceeds its memory limit is stopped"),
     ),
-    ("storage_opt", NoEffect("the engine's own setting applies")),
+    (
+        "storage_opt",
+        Restricts {
+            except: &[],
+            instead: "the size of a container's own files is not limited",
+        },
+    ),
     ("uts", NoEffect("each container has its own host name")),
     ("annotations", NoEffect("use labels")),
     ("scale", Read),
@@ -122,10 +155,7 @@ pub(in super::super) const SERVICE: Keys = &[
         ),
     ),
     ("platform", Read),
-    (
-        "pull_policy",
-        NoEffect("an image is resolved once for all nodes, and pulled where it is missing"),
-    ),
+    ("pull_policy", Read),
     (
         "pull_refresh_after",
         NoEffect("an image is resolved once for all nodes, and pulled where it is missing"),

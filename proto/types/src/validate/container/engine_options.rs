@@ -33,8 +33,9 @@ pub(super) fn check(options: &EngineOptions) -> Result {
         // Every value is valid.
         tty: _,
         stdin_open: _,
-        // `networks::check_host` checks it.
+        // `networks::check_host` and `networks::check_none` check these.
         host_network: _,
+        no_network: _,
     } = options;
     check_sysctls(sysctls)?;
     check_log(log)?;

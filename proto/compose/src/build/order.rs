@@ -1,0 +1,90 @@
+//! The builds of a stack, each after those of its base images. A build in the wrong order would take the previous base.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::Path,
+};
+
+use muster_types::pin::full_tag;
+
+use super::BuildCommand;
+use crate::{Findings, ProjectInputs, Stack, stack::StackService};
+
+/// The names of the images with their commands, in order.
+pub type Builds = Vec<(String, BuildCommand)>;
+
+struct PendingBuild<'a> {
+    key: &'a str,
+    service: &'a StackService,
+    command: BuildCommand,
+    /// Full tags.
+    bases: BTreeSet<String>,
+}
+
+fn image(service: &StackService) -> &str {
+    &service.spec.task.container.image
+}
+
+/// `depends_on` orders the builds whose Dockerfiles do not show their bases. `dir` is that of the first Compose file.
+pub fn ordered(
+    stack: &Stack,
+    dir: &Path,
+    inputs: &dyn ProjectInputs,
+    findings: &mut Findings,
+) -> Builds {
+    let mut pending: Vec<PendingBuild<'_>> = Vec::new();
+    let mut unbuilt: BTreeMap<String, BuildCommand> = BTreeMap::new();
+    for key in stack.waves().into_iter().flatten() {
+        let service = &stack.services[key];
+        let Some(build) = &service.build else {
+            continue;
+        };
+        let (path, name) = (format!("services.{key}.build"), image(service));
+        let command = build.command(stack, dir, &path, findings);
+        match unbuilt.insert(full_tag(name), command.clone()) {
+            Some(other) if other != command => {
+                let text = format!(
+                    "another service builds {name} differently; give each image its own name"
+                );
+                findings.error(service.at, &path, text);
+            }
+            Some(_) if pending.iter().any(|other| image(other.service) == name) => continue,
+            Some(_) | None => {}
+        }
+        let of_file = build.bases(dir, inputs).unwrap_or_default();
+        let of_contexts = build.context_services();
+        let of_contexts = of_contexts.filter_map(|key| stack.services.get(key).map(image));
+        let bases = of_file.iter().map(String::as_str).chain(of_contexts);
+        // An image may extend the one that a registry has under its name.
+        let bases = bases.map(full_tag).filter(|base| *base != full_tag(name));
+        let bases = bases.collect();
+        pending.push(PendingBuild {
+            key,
+            service,
+            command,
+            bases,
+        });
+    }
+    let mut builds = Builds::new();
+    while let Some(first) = pending.first() {
+        let is_ready =
+            |one: &PendingBuild<'_>| one.bases.iter().all(|base| !unbuilt.contains_key(base));
+        let Some(at) = pending.iter().position(is_ready) else {
+            let keys: Vec<&str> = pending.iter().map(|one| one.key).collect();
+            let text = format!(
+                "the images of {} are bases of each other; change one of their Dockerfiles",
+                keys.join(", ")
+            );
+            findings.error(
+                first.service.at,
+                &format!("services.{}.build", first.key),
+                text,
+            );
+            break;
+        };
+        let next = pending.remove(at);
+        unbuilt.remove(&full_tag(image(next.service)));
+        builds.push((image(next.service).to_owned(), next.command));
+    }
+    builds
+}
