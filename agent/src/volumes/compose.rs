@@ -23,7 +23,7 @@ use ring::digest::{SHA256, digest};
 
 use super::{Volumes, blocking, directory::VolumeDirectory, host_files::Mounts};
 use crate::executor::{
-    ExecutorError, Result,
+    Result,
     docker::{Docker, compose},
     volumes::{NamedVolume, VolumeStore, is_unnamed},
 };
@@ -138,18 +138,35 @@ impl Volumes {
 
     pub(super) async fn find_project(
         &self,
-        FindProject { name, directory }: FindProject,
+        FindProject {
+            name,
+            directory,
+            volumes: mounted,
+        }: FindProject,
     ) -> Result<ComposeProject> {
         let Some(store) = self.executor.volumes() else {
             return Ok(ComposeProject::default());
         };
         let has_other_engine = store.docker_socket().is_none();
         let socket = store.docker_socket().unwrap_or(Docker::SOCKET.as_ref());
-        let (mut present, volumes) =
-            match tokio::try_join!(compose::projects(socket), compose::volumes(socket)) {
-                Err(ExecutorError::Unavailable(_)) if has_other_engine => Default::default(),
-                listed => listed?,
+        let is_offline = has_other_engine && tokio::net::UnixStream::connect(socket).await.is_err();
+        let (mut present, volumes, offline_dir) = if is_offline {
+            // Their labels are in the engine's database.
+            let (dir, names) = blocking(compose::offline_volumes).await?;
+            let with_project = |volume: String| {
+                let project = mounted.contains(&volume).then(|| name.clone());
+                (volume, project.unwrap_or_default())
             };
+            (
+                Projects::new(),
+                names.into_iter().map(with_project).collect(),
+                Some(dir.display().to_string()),
+            )
+        } else {
+            let (present, volumes) =
+                tokio::try_join!(compose::projects(socket), compose::volumes(socket))?;
+            (present, volumes, None)
+        };
         let record = self.compose.clone();
         blocking(move || {
             let mut known = record.update(&present, Some(&name)).projects;
@@ -167,11 +184,9 @@ impl Volumes {
                 });
             }
             project.containers.extend(existing);
-            if has_other_engine {
-                project
-                    .containers
-                    .push(holder_of(volumes.into_iter().filter(|(_, of)| *of == name)));
-            }
+            project
+                .containers
+                .push(holder_of(volumes.into_iter().filter(|(_, of)| *of == name)));
             project
                 .containers
                 .retain(|one| one.state() != State::Removed || !one.mounts.is_empty());
@@ -190,6 +205,7 @@ impl Volumes {
                 project.others = present.into_keys().collect();
             }
             project.has_other_engine = has_other_engine && !project.containers.is_empty();
+            project.offline_volumes_dir = offline_dir.filter(|_| project.has_other_engine);
             project
         })
         .await

@@ -21,6 +21,7 @@ mod listing;
 mod lock;
 pub(crate) mod lookup;
 mod networks;
+mod node_queries;
 mod nodes;
 mod older_clients;
 mod overview;

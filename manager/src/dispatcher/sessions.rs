@@ -112,6 +112,16 @@ impl Sessions {
             .collect()
     }
 
+    /// Returns the same for one node, with the settings that it knows. Returns `None` until it has described itself.
+    pub(crate) fn volumes_of(
+        &self,
+        node: NodeId,
+    ) -> Option<(SettingsLevel, Option<Arc<NodeVolumes>>)> {
+        let table = self.table();
+        let seat = table.seats.get(&node)?;
+        Some((seat.settings?, seat.volumes.clone()))
+    }
+
     /// Returns the containers that are no tasks and write to a volume, by node and volume.
     pub(crate) fn foreign_writers(&self) -> BTreeMap<NodeId, BTreeMap<String, String>> {
         let sessions = self.volumes().into_values().flatten();

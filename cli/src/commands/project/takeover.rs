@@ -1,14 +1,16 @@
 //! The takeover of a project that Docker Compose runs on a node. Named volumes need nothing, because they have the same
 //! names in a stack.
 
+use std::collections::BTreeMap;
+
 use muster_compose::{Findings, Stack};
 use muster_proto::v1::{
-    ComposeProject,
+    ComposeProject, NodeSilence,
     compose_project::{Container, container::State, mount::Source},
 };
 use muster_types::{
     mount::{Mount, MountSource, VolumePart, plain_path},
-    project::unnamed_source,
+    project::{SOURCE_LABEL, unnamed_source},
     service::ServiceSpec,
 };
 
@@ -62,22 +64,100 @@ pub(super) fn check(
                  or start another one with `muster up -p {name}`"
             ));
         }
+    }
+    (obstacles, warnings)
+}
+
+/// Returns the reasons why a service might start empty although Docker Compose has data for it. The user has ruled
+/// that out for the nodes in `assumed_empty`.
+pub(super) fn check_data(
+    stack: &Stack,
+    cluster: &ClusterView,
+    assumed_empty: &[String],
+) -> Vec<String> {
+    let mut services = stack.services.values();
+    let has_new_service = services.any(|one| cluster.service(&one.spec.name).is_none());
+    let mut silent: BTreeMap<NodeSilence, Vec<String>> = BTreeMap::new();
+    for (node, why) in &cluster.found.silent_nodes {
+        if has_new_service && !assumed_empty.contains(node) {
+            silent
+                .entry(NodeSilence::try_from(*why).unwrap_or_default())
+                .or_default()
+                .push(one_line(node));
+        }
+    }
+    let mut obstacles = Vec::from_iter(silent.iter().map(|(why, nodes)| of_silence(*why, nodes)));
+    for (node, project) in cluster
+        .found
+        .nodes
+        .iter()
+        .filter(|(node, _)| !assumed_empty.contains(node))
+    {
+        let sources = unlocated_sources(stack, cluster, project);
+        if !sources.is_empty() {
+            obstacles.push(format!(
+                "Docker Compose has had this project on node {node}, and its path for {} is unknown; run \
+                 `muster up` once in the project's directory on that node, or add `--assume-empty {node}` to start \
+                 without that data",
+                listed(&sources, NAMES_MAX)
+            ));
+        }
         obstacles.extend(unreachable_volumes(stack, cluster, project).map(|(there, here)| {
+            let dir = project.offline_volumes_dir.as_ref().map_or_else(
+                || format!("$(docker volume inspect -f '{{{{.Mountpoint}}}}' {there})"),
+                |dir| one_line(&format!("{dir}/{there}/_data")),
+            );
             format!(
                 "Docker's volume {there} on node {node} has data of this project, and that node runs the embedded \
-                 engine; start its daemon with --engine docker, or copy the data there with `tar -c -C \
-                 \"$(docker volume inspect -f '{{{{.Mountpoint}}}}' {there})\" . | muster volume import {here}`"
+                 engine; start its daemon with --engine docker, or copy the data there with `tar -c -C \"{dir}\" . | \
+                 muster volume import {here}`"
             )
         }));
     }
-    if is_first && !cluster.found.silent_nodes.is_empty() {
-        warnings.push(format!(
-            "it is not known whether Docker Compose has data of this project on {}; if it has, the services start \
-             without it: run `muster down`, and `muster up` again when those nodes respond",
-            listed(&cluster.found.silent_nodes, NAMES_MAX)
-        ));
+    obstacles
+}
+
+fn of_silence(why: NodeSilence, nodes: &[String]) -> String {
+    let (cause, next) = match why {
+        NodeSilence::Unreachable | NodeSilence::Unspecified => {
+            ("the daemon does not respond", "try again when it is back")
+        }
+        NodeSilence::OldVersion => ("muster is too old to check", "upgrade it"),
+        NodeSilence::EngineFailed => ("Docker Engine does not respond", "repair it"),
+    };
+    format!(
+        "Docker Compose may have data of this project on {}, where {cause}; {next}, or add `--assume-empty {}` if \
+         there is none",
+        listed(nodes, NAMES_MAX),
+        nodes.join(",")
+    )
+}
+
+/// Returns the writable sources of a first deployment from elsewhere, if only the project's volumes are left on the
+/// node. Its containers were removed before the node saw their paths.
+fn unlocated_sources(
+    stack: &Stack,
+    cluster: &ClusterView,
+    project: &ComposeProject,
+) -> Vec<String> {
+    let has_only_volumes = matches!(&project.containers[..], [only] if only.service.is_empty());
+    let was_deployed = !cluster.services.is_empty()
+        || cluster
+            .found
+            .volumes
+            .iter()
+            .any(|volume| volume.labels.contains_key(SOURCE_LABEL));
+    if !has_only_volumes || project.has_directory || was_deployed {
+        return Vec::new();
     }
-    (obstacles, warnings)
+    let written = stack
+        .project_mounts
+        .iter()
+        .filter(|one| !one.read_only && stack.services.contains_key(&one.service));
+    let mut sources = Vec::from_iter(written.map(|one| one_line(&one.source)));
+    sources.sort();
+    sources.dedup();
+    sources
 }
 
 /// Returns the volumes that only another engine of the node has, each with its name in the stack.
@@ -95,7 +175,7 @@ fn unreachable_volumes(
             .volume_options()
             .is_some_and(|options| options.is_local())
     }));
-    let mut found = std::collections::BTreeMap::new();
+    let mut found = BTreeMap::new();
     for container in project
         .containers
         .iter()
@@ -234,7 +314,7 @@ fn unnamed_volumes(
     key: &str,
     spec: &ServiceSpec,
     cluster: &ClusterView,
-) -> std::collections::BTreeMap<String, String> {
+) -> BTreeMap<String, String> {
     let projects = cluster
         .found
         .nodes
@@ -268,10 +348,7 @@ fn unnamed_volumes(
         .iter()
         .filter(|_| current.is_none())
         .filter_map(|volume| {
-            let below = volume
-                .labels
-                .get(muster_types::project::SOURCE_LABEL)?
-                .strip_prefix(&sources)?;
+            let below = volume.labels.get(SOURCE_LABEL)?.strip_prefix(&sources)?;
             Some((format!("/{below}"), volume.name.clone()))
         });
     let mounted = current

@@ -9,7 +9,7 @@ use std::{
 use expect_test::expect;
 use muster_compose::{Findings, Stack};
 use muster_proto::v1::{
-    ComposeProject,
+    ComposeProject, NodeSilence,
     compose_project::{self, Container, container::State, mount::Source},
     find_project_response::PinnedVolume,
 };
@@ -50,7 +50,8 @@ impl Checkout {
         self.0.path().join("shop")
     }
 
-    /// Each service is `key: mount mount`. Returns the mounts of the stack with its notes and findings.
+    /// Each service is `key: mount mount`. Returns the mounts of the stack with its notes and findings. The node
+    /// `empty` is assumed to have no data.
     fn up(&self, services: &[&str], cluster: &mut ClusterView) -> String {
         let mut text = "services:\n".to_owned();
         for (key, mounts) in services
@@ -70,7 +71,8 @@ impl Checkout {
         };
         let project = flags.load(&ProcessEnvironment, &mut findings).unwrap();
         let mut stack = project.stack("shop", &mut findings);
-        let (obstacles, warnings) = takeover::check(&stack, cluster, false);
+        let (mut obstacles, warnings) = takeover::check(&stack, cluster, false);
+        obstacles.extend(takeover::check_data(&stack, cluster, &["empty".to_owned()]));
         takeover::adopt_unnamed_volumes(&mut stack, cluster, &mut findings);
         let placed = mounts::place(&mut stack, &project.origin, cluster, &mut findings);
         if !findings.has_errors() {
@@ -356,7 +358,7 @@ fn a_takeover_does_not_start_on_other_data() {
         "db /data <- /mnt/pg\n"
     );
 
-    // The node was silent during the first deployment.
+    // The node was wrongly assumed to be empty during the first deployment.
     let mut cluster = ClusterView::default();
     checkout.up(&["db: ./pg:/data"], &mut cluster);
     let mounts = [("/data", Source::Path("/srv/shop/pg".to_owned()))];
@@ -367,6 +369,53 @@ fn a_takeover_does_not_start_on_other_data() {
         said.contains("`muster volume rm shop_project.pg`"),
         "{said}"
     );
+}
+
+#[test]
+fn a_new_service_needs_the_report_of_every_node() {
+    let (checkout, mut cluster) = (Checkout::with(""), ClusterView::default());
+    let silent = [
+        ("empty", NodeSilence::Unreachable),
+        ("host1", NodeSilence::Unreachable),
+        ("host2", NodeSilence::OldVersion),
+        ("host3", NodeSilence::OldVersion),
+        ("host4", NodeSilence::EngineFailed),
+    ];
+    cluster.found.silent_nodes = silent
+        .map(|(node, why)| (node.to_owned(), why.into()))
+        .into();
+    expect![[""]].assert_eq(&checkout.up(&["db: /a:/a"], &mut cluster));
+    assert_eq!(checkout.up(&["db: /a:/a"], &mut cluster), "db /a <- /a\n");
+    let said = checkout.up(&["db: /a:/a", "search: /b:/b"], &mut cluster);
+    assert!(said.contains("--assume-empty host1"), "{said}");
+}
+
+#[test]
+fn a_project_whose_containers_no_node_saw_is_taken_over_only_on_its_node() {
+    let mut project = of_compose(
+        State::Removed,
+        &[("", Source::Volume("shop_cache".to_owned()))],
+    );
+    project.containers[0].service.clear();
+    for (service, has_directory, is_refused) in [
+        ("db: ./pg:/data", false, true),
+        ("db: ./pg:/data", true, false),
+        ("db: ./pg:/data:ro", false, false),
+    ] {
+        let mut cluster = with_node(ComposeProject {
+            has_directory,
+            ..project.clone()
+        });
+        for is_first in [true, false] {
+            let said = Checkout::with("").up(&[service], &mut cluster);
+            assert_eq!(
+                said.contains("its path for ./pg is unknown"),
+                is_refused && is_first,
+                "{said}"
+            );
+            cluster.services.clear();
+        }
+    }
 }
 
 #[test]

@@ -1,11 +1,11 @@
 //! `muster up`.
 
-use std::os::unix::fs::MetadataExt;
+use std::{os::unix::fs::MetadataExt, path::Path};
 
 use clap::ValueEnum;
-use muster_compose::{Dialect, Findings, Project, build, stack::service_name};
+use muster_compose::{Dialect, Findings, Project, Stack, build, stack::service_name};
 use muster_proto::v1;
-use muster_types::{stack::owner, task::SettingsLevel};
+use muster_types::{mount::Mount, stack::owner, task::SettingsLevel};
 
 use super::{ClusterView, ProjectFlags, addresses, mounts, takeover};
 use crate::{
@@ -59,6 +59,9 @@ pub struct Args {
     /// Remove services, networks, secrets and configs of the stack that the files do not have
     #[arg(long, visible_alias = "prune")]
     pub remove_orphans: bool,
+    /// Start without the data that Docker Compose may have on these nodes, if it cannot be found or used
+    #[arg(long, value_name = "NODES", value_delimiter = ',')]
+    pub assume_empty: Vec<String>,
     /// Show only warnings and errors
     #[arg(short, long)]
     pub quiet: bool,
@@ -92,9 +95,10 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     check_context(&stack, context)?;
     let daemon = context.connect().await?;
     managers::check_settings(&daemon, SettingsLevel::Restrictions).await?;
-    let cluster = survey(&project, &daemon, context).await?;
+    let cluster = survey(&stack, &project.origin.dir, &daemon, context).await?;
     let is_named = args.project.project_name.is_some();
     let (mut obstacles, mut warnings) = takeover::check(&stack, &cluster, is_named);
+    obstacles.extend(takeover::check_data(&stack, &cluster, &args.assume_empty));
     obstacles.extend(of_other_profile(&project, &cluster).filter(|_| args.remove_orphans));
     if args.dry_run {
         warnings.extend(obstacles);
@@ -154,11 +158,16 @@ fn of_other_profile(project: &Project, cluster: &ClusterView) -> Option<String> 
 }
 
 async fn survey(
-    project: &Project,
+    stack: &Stack,
+    dir: &Path,
     daemon: &Daemon,
     context: &Context<'_>,
 ) -> Result<ClusterView, Error> {
-    let (stack, dir) = (&project.compose_name, &project.origin.dir);
+    let mounts = stack
+        .services
+        .values()
+        .flat_map(|one| &one.spec.task.container.mounts);
+    let volumes = mounts.filter(|mount| mount.volume_options().is_some());
     let identity = || {
         context.host.socket()?;
         Some(v1::DirectoryIdentity {
@@ -168,7 +177,11 @@ async fn survey(
         })
     };
     let request = v1::FindProjectRequest {
-        stack: stack.clone(),
+        stack: stack.name.clone(),
+        volumes: volumes
+            .filter_map(Mount::data_source)
+            .map(str::to_owned)
+            .collect(),
         directory: identity(),
     };
     let found = daemon.stacks().find_project(request).await?.into_inner();
@@ -178,7 +191,7 @@ async fn survey(
             .into_iter()
             .map(|service| service.spec),
     );
-    services.retain(|spec| owner(&spec.labels) == Some(stack));
+    services.retain(|spec| owner(&spec.labels) == Some(&stack.name));
     let mut ownerless = Vec::new();
     if services.is_empty()
         || found

@@ -150,6 +150,7 @@ impl Stacks for Control {
     ) -> RpcResult<v1::FindProjectResponse> {
         let request = request.into_inner();
         admission::check_name(&request.stack)?;
+        project::check_size(&request)?;
         self.up_to_date().await?;
         Ok(Response::new(self.project(request).await))
     }

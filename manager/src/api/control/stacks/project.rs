@@ -1,8 +1,5 @@
 //! Finds the data of a project for `muster up`: the stack's pinned volumes, and what Docker Compose has on the nodes.
 
-use std::time::Duration;
-
-use futures_util::future::join_all;
 use muster_core::{state::State, volumes::node_name};
 use muster_proto::v1::{
     self,
@@ -10,45 +7,46 @@ use muster_proto::v1::{
     volume_request::{FindProject, Request},
 };
 use muster_types::{stack::owner, volume::Volume};
-use tokio::time::timeout;
+use prost::Message as _;
+use tonic::Status;
 
 use super::super::Control;
 
-/// Maximum wait for a node. Its engine may hang.
-const RESPONSE_MAX: Duration = Duration::from_secs(10);
+/// Maximum size of a request, which goes to every node. It has room for thousands of volumes.
+const REQUEST_BYTES_MAX: usize = 512 << 10;
+
+pub(super) fn check_size(request: &v1::FindProjectRequest) -> Result<(), Status> {
+    if request.encoded_len() <= REQUEST_BYTES_MAX {
+        return Ok(());
+    }
+    Err(Status::invalid_argument(format!(
+        "the names of the project's volumes take more than {}KiB; split the project",
+        REQUEST_BYTES_MAX >> 10
+    )))
+}
 
 impl Control {
     pub(super) async fn project(&self, request: v1::FindProjectRequest) -> v1::FindProjectResponse {
-        let v1::FindProjectRequest { stack, directory } = request;
-        let (sessions, down) = (
-            self.handle.sessions.volumes(),
-            self.handle.leases.down_now(),
-        );
-        let (nodes, volumes) = self.handle.replica.read(|state| {
-            let nodes = state
-                .nodes()
-                .map(|node| (node.id, node_name(state, node.id)));
-            (Vec::from_iter(nodes), pinned(state, &stack))
-        });
-        let query = FindProject {
-            name: stack,
+        let v1::FindProjectRequest {
+            stack,
             directory,
-        };
-        let queries = nodes.iter().map(async |(id, _)| {
-            let session = sessions.get(id).filter(|_| !down.contains(id))?.as_ref()?;
-            let response = session.exchange(Request::FindProject(query.clone()));
-            timeout(RESPONSE_MAX, response).await.ok()?.ok()?.project
-        });
-        let responses = join_all(Vec::from_iter(queries)).await;
-        let mut found = v1::FindProjectResponse {
             volumes,
+        } = request;
+        let query = FindProject {
+            name: stack.clone(),
+            directory,
+            volumes,
+        };
+        let responses = self.query_nodes(&Request::FindProject(query)).await;
+        let mut found = v1::FindProjectResponse {
+            volumes: self.handle.replica.read(|state| pinned(state, &stack)),
             ..v1::FindProjectResponse::default()
         };
-        for ((_, name), response) in nodes.into_iter().zip(responses) {
-            match response {
-                None => found.silent_nodes.push(name),
-                Some(project) if project == v1::ComposeProject::default() => {}
-                Some(project) => _ = found.nodes.insert(name, project),
+        for (name, response) in responses {
+            match response.map(|response| response.project.unwrap_or_default()) {
+                Err(why) => _ = found.silent_nodes.insert(name, why.into()),
+                Ok(project) if project == v1::ComposeProject::default() => {}
+                Ok(project) => _ = found.nodes.insert(name, project),
             }
         }
         found

@@ -1,0 +1,57 @@
+//! Sends one query about containers or images to the engines of all nodes.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use muster_core::volumes::node_name;
+use muster_proto::v1::{NodeSilence, VolumeResponse, volume_request::Request};
+use muster_types::{id::NodeId, task::SettingsLevel};
+use tokio::time::{sleep, timeout};
+
+use super::Control;
+
+/// Maximum wait for a node. Its engine may hang.
+const RESPONSE_MAX: Duration = Duration::from_secs(10);
+/// Delay between two checks for the session of a node.
+const SESSION_POLL: Duration = Duration::from_millis(200);
+
+type NodeResponse = Result<VolumeResponse, NodeSilence>;
+
+impl Control {
+    /// Returns each node's name and response.
+    pub(super) async fn query_nodes(&self, request: &Request) -> Vec<(String, NodeResponse)> {
+        let nodes = self.handle.replica.read(|state| {
+            Vec::from_iter(
+                state
+                    .nodes()
+                    .map(|node| (node.id, node_name(state, node.id))),
+            )
+        });
+        let queries = nodes.into_iter().map(async |(id, name)| {
+            let response = timeout(RESPONSE_MAX, self.query_node(id, request)).await;
+            (name, response.unwrap_or(Err(NodeSilence::Unreachable)))
+        });
+        join_all(Vec::from_iter(queries)).await
+    }
+
+    /// Waits for a node that is not down. It has no session just after a restart or a change of leader.
+    async fn query_node(&self, id: NodeId, request: &Request) -> NodeResponse {
+        while !self.handle.leases.down_now().contains(&id) {
+            match self.handle.sessions.volumes_of(id) {
+                Some((level, Some(session))) if level >= SettingsLevel::Restrictions => {
+                    match session.exchange(request.clone()).await {
+                        Ok(response) if response.error.is_none() => return Ok(response),
+                        Ok(_) => return Err(NodeSilence::EngineFailed),
+                        Err(_closed) => {}
+                    }
+                }
+                Some((level, _)) if level < SettingsLevel::Restrictions => {
+                    return Err(NodeSilence::OldVersion);
+                }
+                Some(_) | None => {}
+            }
+            sleep(SESSION_POLL).await;
+        }
+        Err(NodeSilence::Unreachable)
+    }
+}
