@@ -31,6 +31,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     // Ordered maps: equal messages have equal bytes, and tables come out the same every time.
     tonic_prost_build::configure()
         .btree_map(".")
+        .boxed(".muster.v1.VolumeRequest.request.inspect_image")
         // Secrets must not get into logs.
         .skip_debug([
             "muster.v1.FileContent",

@@ -267,7 +267,7 @@ impl Volumes {
             Some(Request::Survey(survey)) if survey.with_tasks => self.running_tasks().await,
             _ => Vec::new(),
         };
-        let (mut statuses, mut project) = (Vec::new(), None);
+        let (mut statuses, mut project, mut image) = (Vec::new(), None, None);
         let result = match request.request {
             Some(Request::Jobs(wanted)) => {
                 statuses = jobs.follow(wanted);
@@ -283,6 +283,10 @@ impl Volumes {
                 project = Some(found);
                 Vec::new()
             }),
+            Some(Request::InspectImage(spec)) => self.inspect_image(*spec).await.map(|found| {
+                image = found;
+                Vec::new()
+            }),
             None => Err(ExecutorError::Rejected(
                 "its muster is too old for this; upgrade it".to_owned(),
             )),
@@ -295,6 +299,7 @@ impl Volumes {
             knows_groups: true,
             running_tasks,
             project,
+            image,
             error,
         }
     }

@@ -42,7 +42,8 @@ use tokio::sync::{OnceCell, Semaphore};
 pub use muster_engine::host;
 pub use muster_images::{Config as ImageConfig, check_host_roots};
 
-pub(super) use self::images::remote_volumes;
+pub use self::images::declarations;
+pub(super) use self::images::remote_declarations;
 use self::journal::Journal;
 use super::{
     ContainerId, ContainerState, CredentialSource, EngineDescription, ExecOutput, Executor,

@@ -8,6 +8,7 @@ use std::{
 };
 
 use async_trait::async_trait;
+use muster_proto::v1::ImageDeclarations;
 use muster_types::{
     container::ContainerSpec, pin::ResolveError, placement::Platform, registry::RegistryCredentials,
 };
@@ -115,12 +116,12 @@ pub trait ImageStore: Send + Sync {
     /// Returns the id of the image that the spec is pinned to, if this host has it.
     async fn held(&self, spec: &ContainerSpec) -> Result<Option<String>>;
 
-    /// Returns the directories that the spec's image declares as volumes. Queries the registry if this host lacks it.
-    async fn declared_volumes(
+    /// Returns what the spec's image declares. Queries the registry if this host lacks it.
+    async fn declarations(
         &self,
         spec: &ContainerSpec,
         login: Option<&RegistryCredentials>,
-    ) -> Result<Vec<String>>;
+    ) -> Result<ImageDeclarations>;
 
     /// Returns a directory on each disk that has images.
     async fn directories(&self) -> Result<Vec<PathBuf>>;

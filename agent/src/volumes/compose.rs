@@ -14,16 +14,18 @@ use std::{
 
 use muster_files::{Durability, write_atomically};
 use muster_proto::v1::{
-    ComposeProject, DirectoryIdentity,
+    self, ComposeProject, DirectoryIdentity,
     compose_project::{Container, Mount, container::State, mount::Source},
     volume_request::FindProject,
 };
-use muster_types::{lock::MutexExt, project::FILE_BYTES_MAX, volume::VolumeCopy};
+use muster_types::{
+    container::ContainerSpec, lock::MutexExt, project::FILE_BYTES_MAX, volume::VolumeCopy,
+};
 use ring::digest::{SHA256, digest};
 
 use super::{Volumes, blocking, directory::VolumeDirectory, host_files::Mounts};
 use crate::executor::{
-    Result,
+    ExecutorError, Result,
     docker::{Docker, compose},
     volumes::{NamedVolume, VolumeStore, is_unnamed},
 };
@@ -134,6 +136,21 @@ impl Volumes {
             volumes
         })
         .await
+    }
+
+    /// Returns `None` if this node lacks the image. Compose may have built or pulled it only here.
+    pub(super) async fn inspect_image(
+        &self,
+        spec: v1::ContainerSpec,
+    ) -> Result<Option<v1::ImageDeclarations>> {
+        let spec = ContainerSpec::try_from(spec)
+            .map_err(|error| ExecutorError::Rejected(error.to_string()))?;
+        match self.executor.images() {
+            Some(store) if store.held(&spec).await?.is_some() => {
+                store.declarations(&spec, None).await.map(Some)
+            }
+            Some(_) | None => Ok(None),
+        }
     }
 
     pub(super) async fn find_project(

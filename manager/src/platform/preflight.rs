@@ -36,14 +36,14 @@ pub trait Preflight: std::fmt::Debug + Send + Sync + 'static {
         ip: Option<std::net::IpAddr>,
     ) -> Result<(), String>;
 
-    /// Returns the directories that the image of a container declares as volumes, without a pull. The error says why
-    /// they are unknown.
-    async fn image_volumes(
+    /// Returns what the image of a container declares, without a pull, or `None` if this host's containers are
+    /// simulated. The error says why it is unknown.
+    async fn image_declarations(
         &self,
         _container: &ContainerSpec,
         _credentials: Option<&RegistryCredentials>,
-    ) -> Result<Vec<String>, String> {
-        Ok(Vec::new())
+    ) -> Result<Option<v1::ImageDeclarations>, String> {
+        Ok(None)
     }
 
     /// Has a node store the blobs of an image in its engine.

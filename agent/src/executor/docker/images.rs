@@ -18,6 +18,7 @@ use bollard::{
 };
 use bytes::{Bytes, BytesMut};
 use futures_util::{Stream, StreamExt, stream};
+use muster_proto::v1::ImageDeclarations;
 use muster_types::{container::ContainerSpec, pin::ResolveError, registry::RegistryCredentials};
 use tokio::{
     fs::File,
@@ -65,22 +66,25 @@ impl ImageStore for Docker {
         Ok(held.and_then(|local| local.inspected.id))
     }
 
-    async fn declared_volumes(
+    async fn declarations(
         &self,
         spec: &ContainerSpec,
         login: Option<&RegistryCredentials>,
-    ) -> Result<Vec<String>> {
+    ) -> Result<ImageDeclarations> {
         if let Some(held) = image::held(&self.client().await?, spec).await? {
-            return Ok(held
-                .inspected
-                .config
-                .and_then(|config| config.volumes)
-                .unwrap_or_default());
+            let config = held.inspected.config.unwrap_or_default();
+            return Ok(ImageDeclarations {
+                volumes: config.volumes.unwrap_or_default(),
+                has_health_check: config
+                    .healthcheck
+                    .and_then(super::inspect::health)
+                    .is_some(),
+            });
         }
         // The engine reads no configuration without a pull. This store stays empty.
         let store = embedded::open_images(self.options.dir.join("registry"));
         let store = store.map_err(|error| ExecutorError::Failed(error.to_string()))?;
-        embedded::remote_volumes(&store, spec, login).await
+        embedded::remote_declarations(&store, spec, login).await
     }
 
     async fn directories(&self) -> Result<Vec<PathBuf>> {

@@ -7,6 +7,7 @@ use muster_engine::State;
 use muster_images::{
     ContentError, Credentials, Healthcheck, Image, PullError, RegistryError, Secret, Store,
 };
+use muster_proto::v1::ImageDeclarations;
 use muster_types::{
     cluster_image::engine_tag,
     container::ContainerSpec,
@@ -171,12 +172,20 @@ pub(super) fn held(images: &Store, spec: &ContainerSpec) -> Option<Image> {
     images.find(&wanted(spec)).or_else(copy)
 }
 
-/// Returns the directories that the spec's image in its registry declares as volumes.
-pub(in crate::executor) async fn remote_volumes(
+#[must_use]
+pub fn declarations(config: super::ImageConfig) -> ImageDeclarations {
+    ImageDeclarations {
+        has_health_check: config.healthcheck.as_ref().and_then(health).is_some(),
+        volumes: config.volumes,
+    }
+}
+
+/// Returns what the spec's image in its registry declares.
+pub(in crate::executor) async fn remote_declarations(
     images: &Store,
     spec: &ContainerSpec,
     login: Option<&RegistryCredentials>,
-) -> Result<Vec<String>> {
+) -> Result<ImageDeclarations> {
     if matches!(spec.pin, Some(ImagePin::LocalId(_) | ImagePin::Cluster(_))) {
         return Err(ExecutorError::Failed(
             "the leader does not have it".to_owned(),
@@ -185,7 +194,7 @@ pub(in crate::executor) async fn remote_volumes(
     let (image, login) = (wanted(spec), login.map(credentials));
     let config = images.remote_config(&image, login.as_ref()).await;
     config
-        .map(|config| config.volumes)
+        .map(declarations)
         .map_err(|error| ExecutorError::Failed(error.to_string()))
 }
 
@@ -332,14 +341,14 @@ impl ImageStore for EmbeddedExecutor {
         Ok(held(&self.0.images, spec).map(|image| image.id))
     }
 
-    async fn declared_volumes(
+    async fn declarations(
         &self,
         spec: &ContainerSpec,
         login: Option<&RegistryCredentials>,
-    ) -> Result<Vec<String>> {
+    ) -> Result<ImageDeclarations> {
         match held(&self.0.images, spec) {
-            Some(image) => Ok(image.config.volumes),
-            None => remote_volumes(&self.0.images, spec, login).await,
+            Some(image) => Ok(declarations(image.config)),
+            None => remote_declarations(&self.0.images, spec, login).await,
         }
     }
 

@@ -26,9 +26,9 @@ use crate::member::cluster_images::NodeImageStore;
 const STORE_JOBS_MAX: usize = 3;
 /// Time after which a further one starts all the same. A store that hangs must not block the others.
 const STORE_TURN_MAX: Duration = Duration::from_secs(10);
-/// Maximum wait for the volumes that an image declares.
+/// Maximum wait for what an image declares.
 const DECLARED_MAX: Duration = Duration::from_secs(10);
-/// Number of images whose platforms or volumes are remembered.
+/// Number of images whose platforms or declarations are remembered.
 const DESCRIBED_MAX: usize = 256;
 /// Time for which an image without platforms is remembered. Its registry may be back soon, but Docker Engine 20.10
 /// never lists those of a single OCI manifest.
@@ -43,8 +43,8 @@ pub(crate) struct LocalHost {
     store_jobs: Semaphore,
     /// Images with a digest and the time of their query. Platforms that a registry has listed never change.
     described: Mutex<BTreeMap<String, (Resolution, Instant)>>,
-    /// The volumes of images, by their pins.
-    declared: Mutex<BTreeMap<String, Vec<String>>>,
+    /// By the pins of the images.
+    declared: Mutex<BTreeMap<String, v1::ImageDeclarations>>,
 }
 
 impl LocalHost {
@@ -99,26 +99,24 @@ impl Preflight for LocalHost {
         self.executor.check_login(login).await
     }
 
-    async fn image_volumes(
+    async fn image_declarations(
         &self,
         container: &ContainerSpec,
         login: Option<&RegistryCredentials>,
-    ) -> Result<Vec<String>, String> {
+    ) -> Result<Option<v1::ImageDeclarations>, String> {
         let pin = container.pin.as_ref().map(ToString::to_string);
         let known = pin
             .as_ref()
             .and_then(|pin| self.declared.locked().get(pin).cloned());
         let Some(store) = self.executor.images().filter(|_| known.is_none()) else {
-            return Ok(known.unwrap_or_default());
+            return Ok(known);
         };
         let query = async {
             match (
-                store.declared_volumes(container, login).await,
+                store.declarations(container, login).await,
                 self.images.get().zip(pin.as_ref()),
             ) {
-                (Err(error), Some((images, pin))) => {
-                    images.declared_volumes(pin).await.ok_or(error)
-                }
+                (Err(error), Some((images, pin))) => images.declarations(pin).await.ok_or(error),
                 (found, _) => found,
             }
         };
@@ -133,7 +131,7 @@ impl Preflight for LocalHost {
             }
             declared.insert(pin, found.clone());
         }
-        Ok(found)
+        Ok(Some(found))
     }
 
     async fn copy_engine_image(

@@ -1,6 +1,6 @@
 //! `muster stack deploy`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use clap::ValueEnum;
 use muster_archive::LocalImage;
@@ -172,6 +172,9 @@ fn spec(
     built: &BTreeMap<String, LocalImage>,
 ) -> v1::StackSpec {
     let stack = &args.stack;
+    let all = stack.services.values().flat_map(|one| &one.depends_on);
+    let awaited = all.filter(|on| on.condition == DependencyCondition::Healthy);
+    let awaited = BTreeSet::from_iter(awaited.map(|on| &on.service));
     let services = stack.services.iter().map(|(key, service)| {
         let dependencies = service.depends_on.iter();
         let dependencies = dependencies
@@ -191,6 +194,7 @@ fn spec(
             depends_on: dependencies.map(|(on, _)| on.name.clone()).collect(),
             only_started: started.map(|(on, _)| on.name.clone()).collect(),
             resolves_image: stack.always_pulled.contains(key),
+            needs_health_check: awaited.contains(key),
             keep_scale: !service.has_replicas,
             lacks_failure_action: service.unset.failure_action,
             lacks_order: service.unset.order,

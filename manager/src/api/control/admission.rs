@@ -47,7 +47,16 @@ pub(super) struct Candidate<'a> {
     pub(super) preflight: &'a dyn Preflight,
     /// The admission proposes no command.
     pub(super) is_dry_run: bool,
-    pub(super) is_of_deployment: bool,
+    /// Not set for a single service.
+    pub(super) deployment: Option<DeploymentNeeds>,
+}
+
+/// What the deployment of a stack needs of a service.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct DeploymentNeeds {
+    /// False in a dry run, which has not pushed the client's images.
+    pub(super) image: bool,
+    pub(super) health_check: bool,
 }
 
 /// This host, with what the cluster knows about the image.

@@ -1,7 +1,7 @@
 //! Changes to services: admit, propose, respond.
 
 mod credentials;
-mod image_volumes;
+mod image_declarations;
 mod network_warnings;
 mod settings;
 
@@ -139,7 +139,7 @@ impl Control {
                 resolve: ResolvePolicy::Always,
                 preflight: &*self.handle.config.preflight,
                 is_dry_run,
-                is_of_deployment: false,
+                deployment: None,
             })
             .await?;
         let spec = Box::new(admitted.spec);
@@ -212,7 +212,7 @@ impl Control {
                 resolve,
                 preflight: &*self.handle.config.preflight,
                 is_dry_run,
-                is_of_deployment: false,
+                deployment: None,
             })
             .await?;
         let spec = Box::new(admitted.spec);
@@ -257,7 +257,7 @@ impl Control {
             resolve,
             preflight,
             is_dry_run,
-            is_of_deployment,
+            deployment,
         } = candidate;
         let replica = &self.handle.replica;
         let of_privileges = replica.read(|state| settings::complete(state, &mut spec, current));
@@ -275,12 +275,13 @@ impl Control {
         };
         let mut admitted = admission::admit(host, spec, current, resolve).await?;
         // A single update names its mounts itself.
-        if is_of_deployment && admitted.spec.task.is_lenient {
-            let host = &*self.handle.config.preflight;
+        if let Some(needs) = deployment {
             let named = admitted.spec.task.container.mounts.len();
-            let unknown =
-                image_volumes::keep(host, credentials.first(), &mut admitted.spec, current).await;
-            warnings.extend(unknown.filter(|_| !is_dry_run));
+            let before = current.map(|current| &current.spec);
+            warnings.extend(
+                self.follow_image(&mut admitted.spec, before, &credentials, needs)
+                    .await?,
+            );
             if admitted.spec.task.container.mounts.len() > named {
                 let mut further = self
                     .admit_volumes(id, &admitted.spec, current, is_dry_run)

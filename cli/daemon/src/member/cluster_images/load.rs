@@ -11,7 +11,11 @@ use std::{
 
 use muster_agent::{
     ClusterImageLoader,
-    executor::{ExecutorError, Result, embedded::ImageConfig, images::Progress},
+    executor::{
+        ExecutorError, Result,
+        embedded::{ImageConfig, declarations},
+        images::Progress,
+    },
 };
 use muster_proto::{digest::digest_of, v1};
 use muster_types::{
@@ -36,8 +40,8 @@ impl NodeImageStore {
         }
     }
 
-    /// Returns the directories that an image of the cluster declares as volumes.
-    pub(crate) async fn declared_volumes(&self, digest: &str) -> Option<Vec<String>> {
+    /// Returns what an image of the cluster declares.
+    pub(crate) async fn declarations(&self, digest: &str) -> Option<v1::ImageDeclarations> {
         let mut image = self.managers().find_image(digest).await.ok()?;
         let blob = ImageVariant::from(image.variants.pop()?).config;
         self.fetch(&blob, &mut image.holders).await.ok()?;
@@ -45,7 +49,7 @@ impl NodeImageStore {
             .on_disk(move |blobs| read_config(&blobs, &blob))
             .await
             .ok()?;
-        Some(ImageConfig::parse(&config).ok()?.volumes)
+        ImageConfig::parse(&config).ok().map(declarations)
     }
 }
 

@@ -36,7 +36,7 @@ use tonic::Status;
 
 use super::super::{
     Control,
-    admission::{self, Candidate, ResolvePolicy},
+    admission::{self, Candidate, DeploymentNeeds, ResolvePolicy},
     changes, files,
 };
 use crate::{ca, platform::preflight::Preflight, status};
@@ -239,7 +239,11 @@ impl Control {
             resolve,
             preflight,
             is_dry_run,
-            is_of_deployment: true,
+            deployment: Some(DeploymentNeeds {
+                image: !is_dry_run,
+                // The cluster has only the previous build.
+                health_check: options.needs_health_check && built.is_none(),
+            }),
         };
         let admitted = self.admit(candidate).await;
         let admitted = admitted.map_err(|error| about(&format!("service {name}"), &error))?;
@@ -376,6 +380,7 @@ struct ServiceOptions {
     /// An image that is not pushed yet.
     built: Option<Resolution>,
     resolves_image: bool,
+    needs_health_check: bool,
     unset: UnsetRolloutKeys,
 }
 
@@ -412,6 +417,7 @@ fn read_services(
             login: service.login,
             built: built_image(service.built),
             resolves_image: service.resolves_image,
+            needs_health_check: service.needs_health_check,
             unset: UnsetRolloutKeys {
                 failure_action: service.lacks_failure_action,
                 order: service.lacks_order,
