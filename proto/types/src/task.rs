@@ -226,6 +226,12 @@ impl TaskSpec {
         }
     }
 
+    /// Returns the name of the service whose network a sidecar shares.
+    #[must_use]
+    pub fn network_owner(&self) -> Option<&str> {
+        self.container.options.network_of.as_deref()
+    }
+
     /// Returns the names of the networks, in order.
     pub fn network_names(&self) -> impl Iterator<Item = &str> {
         self.networks

@@ -13,20 +13,22 @@ use crate::{
 const RETRY: Duration = Duration::from_secs(1);
 
 impl Actor {
+    /// Returns the name of the service whose network this task shares.
+    pub(super) fn owner_service(&self) -> Option<String> {
+        self.assignment()
+            .template
+            .spec
+            .network_owner()
+            .map(str::to_owned)
+    }
+
     /// Waits for the owner's container, and puts it in the place of the owner's name. Returns the reason if this node
     /// has no owner.
     pub(super) async fn find_network_owner(
         &self,
         assignment: &mut Cow<'_, Assignment>,
     ) -> Result<Option<String>> {
-        let Some(service) = assignment
-            .template
-            .spec
-            .container
-            .options
-            .network_of
-            .clone()
-        else {
+        let Some(service) = self.owner_service() else {
             return Ok(None);
         };
         self.reporter.waits(format!(
@@ -51,15 +53,7 @@ impl Actor {
 
     /// Returns whether the container was created in the network of one that runs no more.
     pub(super) async fn is_in_former_network(&self, container: &ContainerId) -> bool {
-        let Some(service) = self
-            .assignment()
-            .template
-            .spec
-            .container
-            .options
-            .network_of
-            .clone()
-        else {
+        let Some(service) = self.owner_service() else {
             return false;
         };
         let owner = self.context.executor.network_owner(container).await;

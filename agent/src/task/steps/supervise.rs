@@ -56,14 +56,7 @@ impl Actor {
         }
         let mut stop = self.stop_signal();
         let mut exited = executor.wait(&container);
-        let is_sidecar = self
-            .assignment()
-            .template
-            .spec
-            .container
-            .options
-            .network_of
-            .is_some();
+        let is_sidecar = self.owner_service().is_some();
         let mut owner_exit = std::pin::pin!(super::sidecar::owner_exit(&*executor, &container));
         loop {
             let event = tokio::select! {

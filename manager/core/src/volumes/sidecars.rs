@@ -9,8 +9,7 @@ use crate::state::State;
 
 /// Returns the name of the service whose network namespace this one is in. That may be its own.
 pub(crate) fn owner_name(spec: &ServiceSpec) -> &str {
-    let shared = spec.task.container.options.network_of.as_ref();
-    shared.unwrap_or(&spec.name)
+    spec.task.network_owner().unwrap_or(&spec.name)
 }
 
 /// Returns the sidecars with mounts by the names of their owners, as they will be after the deployments in progress.
