@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use muster_types::{assignment::Assignment, id::TaskId, task::Slot};
+use muster_types::{assignment::Assignment, id::TaskId};
 use tokio::{sync::watch, time::timeout};
 
 use super::machine::{Phase, TaskGoal};
@@ -30,7 +30,7 @@ impl NetworkOwners {
         phase: Phase,
         container: Option<ContainerId>,
     ) {
-        if !matches!(task.slot, Slot::Number(1) | Slot::Node(_)) {
+        if !task.slot.can_have_sidecars() {
             return;
         }
         let is_over =

@@ -107,6 +107,8 @@ pub struct Simulation {
     completed: BTreeMap<(ServiceId, Slot), Task>,
     /// The job of `before_update` for each target that runs one.
     hooks: BTreeMap<ServiceId, ServiceId>,
+    /// Those of the first state. The tasks of later ones are new in any case.
+    sidecars: agents::Sidecars,
     work_left: usize,
     is_partial: bool,
 }
@@ -118,6 +120,7 @@ impl Simulation {
         let mut outage = OutageWatch::default();
         outage.changed(&state, liveness, now);
         Self {
+            sidecars: agents::sidecars(&state),
             first: state.clone(),
             started_at: now,
             state,
@@ -328,7 +331,7 @@ impl Simulation {
     }
 
     fn run_agents(&mut self, planned: &DirtySet) {
-        let reports = agents::reports(&self.state, &self.liveness, planned, self.now);
+        let mut reports = agents::reports(&self.state, &self.liveness, planned, self.now);
         if reports.is_empty() {
             return;
         }
@@ -341,6 +344,7 @@ impl Simulation {
                 self.completed.insert(slot, task.clone());
             }
         }
+        agents::stop_sidecars(&self.state, &self.sidecars, &mut reports);
         self.commit(Command::ReportTasks { reports });
     }
 

@@ -429,6 +429,14 @@ impl Task {
     }
 }
 
+impl Slot {
+    /// Returns whether the sidecars of a service share the network of this slot's task.
+    #[must_use]
+    pub fn can_have_sidecars(self) -> bool {
+        matches!(self, Slot::Number(1) | Slot::Node(_))
+    }
+}
+
 impl fmt::Display for Slot {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

@@ -157,8 +157,12 @@ fn a_sidecar_stays_in_the_network_of_its_owner() {
     );
     laptop.until(is_shared);
     let task = "admin service ps -q --filter desired-state=running shop_app";
+    let before = laptop.ok(task);
+    let said = in_project(&laptop, "VERSION=2 up");
+    assert!(said.contains("affect service shop_app"), "{said}");
+    assert_ne!(laptop.ok(task), before);
+    laptop.until(is_shared);
     for change in [
-        "VERSION=2 up",
         "admin exec shop_vpn killall sleep || true",
         "drain_node_of shop_data",
     ] {
@@ -177,6 +181,27 @@ fn a_sidecar_stays_in_the_network_of_its_owner() {
         "cd shop; muster --context ci up -f wrong.yml",
         "host-network",
     );
+}
+
+/// The sidecar ignores its stop signal, and cannot start beside version 2 of its owner.
+const CHOOSY_SIDECAR: &str = r#"
+services:
+  vpn: {<<: *app, init: true, command: "httpd -f -p 800$VERSION"}
+  app:
+    <<: *app
+    network_mode: service:vpn
+    stop_grace_period: 5s
+    command: sh -c 'until netstat -ltn | grep :800; do usleep 9999; done; exec httpd -f -p 8002'
+"#;
+
+#[muster_lab::test(full(embedded), lease = 15)]
+fn a_change_that_breaks_an_unchanged_sidecar_is_rolled_back() {
+    require!(busybox::present());
+    let laptop = laptop(&engine::real());
+    laptop.write("shop/compose.yml", &format!("{QUICK}{CHOOSY_SIDECAR}"));
+    in_project(&laptop, "VERSION=1 up");
+    laptop.fails("cd shop; VERSION=2 admin up", "Address already in use");
+    laptop.until("[ $(admin exec shop_app netstat -ltn | grep -c ':800[12]') = 2 ]");
 }
 
 const WITH_PATH: &str = "services: {web: {image: 'app:1', volumes: ['$SOURCE:/site.conf:ro'],

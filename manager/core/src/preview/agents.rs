@@ -1,7 +1,7 @@
 //! Ideal agents for a dry run. Each task reaches its desired state at once, and the tasks of jobs
 //! succeed. Nodes that are down or unknown do nothing.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use muster_types::{
     assignment::TaskReport,
@@ -57,6 +57,63 @@ pub(super) fn reports(
         }
     }
     reports
+}
+
+/// The sidecars by the names of their owners.
+pub(super) type Sidecars = BTreeMap<String, Vec<ServiceId>>;
+
+pub(super) fn sidecars(state: &State) -> Sidecars {
+    let mut all = Sidecars::new();
+    for service in state.services() {
+        if let Some(owner) = service.spec.task.network_owner() {
+            all.entry(owner.to_owned()).or_default().push(service.id);
+        }
+    }
+    all
+}
+
+/// Adds the reports of the sidecars that stop with the reported tasks.
+pub(super) fn stop_sidecars(
+    state: &State,
+    sidecars: &Sidecars,
+    reports: &mut Vec<(NodeId, TaskReport)>,
+) {
+    let runs =
+        |task: &&Task| (TaskState::Starting..=TaskState::Running).contains(&task.status.state);
+    let stopped = reports
+        .iter()
+        .filter(|(_, report)| !sidecars.is_empty() && report.status.state.is_final());
+    let mut stopped =
+        Vec::from_iter(stopped.map(|(node, report)| (*node, report.task_id, report.status.at)));
+    let mut reported = BTreeSet::new();
+    while let Some((node, id, at)) = stopped.pop() {
+        let owner = state
+            .task(id)
+            .filter(runs)
+            .filter(|task| task.slot.can_have_sidecars());
+        let services = owner.and_then(|owner| sidecars.get(&owner.service_name));
+        let tasks = services
+            .into_iter()
+            .flatten()
+            .flat_map(|id| state.tasks_of_service(*id));
+        for task in tasks.filter(runs) {
+            if task.node_id == Some(node) && task.is_active() && reported.insert(task.id) {
+                let status = TaskStatus {
+                    running_at: task.status.running_at,
+                    ..TaskStatus::new(TaskState::Shutdown, at, "")
+                };
+                reports.push((
+                    node,
+                    TaskReport {
+                        task_id: task.id,
+                        fence: task.fence,
+                        status,
+                    },
+                ));
+                stopped.push((node, task.id, at));
+            }
+        }
+    }
 }
 
 /// Returns whether the task's next report is its success.

@@ -104,7 +104,8 @@ impl Comparison<'_> {
         }
     }
 
-    /// An unchanged service gets a step only if a changed one has to wait for it, or if it has yet to work.
+    /// An unchanged service gets a step only if a changed one has to wait for it, if it has yet to work, or if it
+    /// is the sidecar of a changed one.
     fn services(&self, difference: &mut Difference, order: &ServiceOrder<'_>) {
         let mut changes = Vec::new();
         for (name, _) in &order.services {
@@ -115,10 +116,21 @@ impl Comparison<'_> {
                     .map(|one| self.service(one, difference)),
             );
         }
-        let mut needed = self.unproven();
-        for ((name, before), change) in order.services.iter().zip(&changes).rev() {
-            if !change.is_kept() || needed.contains(name) {
-                needed.insert(name);
+        let mut needed = BTreeSet::new();
+        for ((name, _), change) in order.services.iter().zip(&changes) {
+            let service = self
+                .target
+                .services
+                .get(*name)
+                .filter(|_| !self.leftovers.contains(name));
+            let owner = service.and_then(|one| one.spec.task.network_owner());
+            if !change.is_kept() || owner.is_some_and(|owner| needed.contains(owner)) {
+                needed.insert(*name);
+            }
+        }
+        needed.extend(self.unproven());
+        for (name, before) in order.services.iter().rev() {
+            if needed.contains(name) {
                 needed.extend(before);
             }
         }

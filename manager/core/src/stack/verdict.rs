@@ -10,6 +10,7 @@ use muster_types::{
     service::Service,
     stack::{DeploymentStep, FailureReason, StepAction, StepFailure, StepState},
     task::Task,
+    task_state::TaskState,
 };
 
 use crate::{
@@ -19,6 +20,9 @@ use crate::{
     progress::{BLOCKED_MAX, Down, ServiceJudge, ServiceView},
     state::State,
 };
+
+/// Time after its grace period within which a sidecar reports that it has stopped with its owner.
+const SIDECAR_REPORT_MAX: Duration = Duration::from_secs(10);
 
 #[derive(Debug)]
 pub(super) struct StepView<'a> {
@@ -97,12 +101,25 @@ impl StepMonitor {
                 "",
             )));
         };
+        let stops_within = service
+            .spec
+            .task
+            .container
+            .stop_grace_period
+            .saturating_add(SIDECAR_REPORT_MAX);
+        if self.judge.is_none()
+            && self.age(view.elapsed) < stops_within
+            && tasks.iter().any(|task| predates_owner(view.state, task))
+        {
+            return None;
+        }
         // A node that this leader has not seen yet may have been lost with the last leader, or may take a task.
         let is_unconfirmed = tasks
             .iter()
             .any(|task| task.is_active() && is_on(task, NodeState::Unknown));
         let is_blocked = self.is_blocked(view, service, &tasks);
-        let is_resumed = self.is_resumed;
+        // A sidecar's task has started before this step, and has proven nothing yet.
+        let is_resumed = self.is_resumed || service.spec.task.network_owner().is_some();
         let judge = self.judge.get_or_insert_with(|| {
             ServiceJudge::new(ServiceChange {
                 is_resumed,
@@ -189,6 +206,27 @@ impl StepMonitor {
         let deadline = service.spec.update.progress_deadline;
         !deadline.is_zero() && self.age(elapsed) >= deadline
     }
+}
+
+/// Returns whether a running sidecar was assigned before the present task of its owner. Its agent is then about to
+/// stop it, unless it has waited for that task to start.
+fn predates_owner(state: &State, sidecar: &Task) -> bool {
+    let owner = sidecar
+        .template
+        .spec
+        .network_owner()
+        .and_then(|name| state.service_named(name));
+    owner.is_some_and(|owner| {
+        let is_shared = |task: &Task| {
+            task.slot.can_have_sidecars()
+                && task.is_active()
+                && task.node_id == sidecar.node_id
+                && task.fence <= sidecar.fence
+        };
+        sidecar.is_active()
+            && sidecar.status.state == TaskState::Running
+            && !state.tasks_of_service(owner.id).any(is_shared)
+    })
 }
 
 /// Returns a task of the new version, or of its `before_update`, that no node takes.

@@ -177,6 +177,9 @@ fn headline(
         (Operation::NewContent, _) => format!("change {object}, whose content differs"),
         (Operation::Restart, _) => format!("retry  {object}, which has failed"),
         (Operation::Restore, _) => format!("change {object} without running it"),
+        (Operation::Keep | Operation::KeepUnsettled, _) if tasks.iter().any(replaces) => {
+            format!("affect {object}, which is unchanged but gets new tasks")
+        }
         (Operation::Keep | Operation::KeepUnsettled, _) => {
             format!("keep   {object}, which is unchanged")
         }
