@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use muster_core::{assign, command::Command, rejection::Rejection, state::State};
 use muster_proto::v1;
 use muster_types::{
-    id::NodeId,
+    id::{NetworkId, NodeId},
     network::{AddressPool, NetworkAttachment, NetworkSpec, Networking, Subnet},
     validate,
 };
@@ -16,6 +16,25 @@ use super::{
     request::{Repetition, RequestContext},
 };
 use crate::status;
+
+/// Names a node that is down if its tasks hold the network. The state does not know which nodes are.
+fn not_removed(state: &State, down: &BTreeSet<NodeId>, id: NetworkId, why: &Rejection) -> Status {
+    let rejected = status::rejected(why);
+    let mut nodes = state
+        .tasks_of_network(id)
+        .filter_map(|(_, task)| task.node_id);
+    let (Rejection::NetworkHasTasks { network, .. }, Some(node)) =
+        (why, nodes.find(|node| down.contains(node)))
+    else {
+        return rejected;
+    };
+    let node = muster_core::volumes::node_name(state, node);
+    let message = format!(
+        "network {network} stays, because node {node} is down and its tasks may still run; they stop when it \
+         returns, so repeat this command then, or after `muster node rm {node}`"
+    );
+    Status::with_metadata(rejected.code(), message, rejected.metadata().clone())
+}
 
 impl Control {
     pub(super) async fn make_network(
@@ -84,11 +103,12 @@ impl Control {
         wanted: &str,
     ) -> Result<v1::RemoveNetworkResponse, Status> {
         self.up_to_date().await?;
+        let down = self.handle.leases.down_now();
         let inspect = |state: &State| {
             let id = lookup::network(state, wanted)?.id;
             let command = Command::RemoveNetwork { id };
             muster_core::apply::check_removal(state, &command)
-                .map_err(|why| status::rejected(&why))?;
+                .map_err(|why| not_removed(state, &down, id, &why))?;
             Ok(command)
         };
         if let Repetition::New(command) = self.inspect(context.first(), inspect)? {
