@@ -44,6 +44,8 @@ fn differences(before: &BTreeMap<String, String>, after: &BTreeMap<String, Strin
 
 /// Suffix of the name of a volume's options.
 const OPTIONS: &str = " options";
+/// Prefix of the name of a project's files. The secrets that carry them mean nothing to the user.
+const FILES: &str = "Files at";
 
 /// Returns whether the values of a field often hold passwords.
 fn is_secret(name: &str) -> bool {
@@ -55,7 +57,7 @@ fn is_secret(name: &str) -> bool {
 }
 
 fn line(name: &str, before: Option<&String>, after: Option<&String>) -> String {
-    if is_secret(name) {
+    if is_secret(name) || name.starts_with(FILES) {
         return match (before, after) {
             (None, _) => format!("{name}: added"),
             (_, None) => format!("{name}: removed"),
@@ -96,6 +98,7 @@ fn leaves(spec: &ServiceSpec) -> BTreeMap<String, String> {
 fn number(name: &str, number: &Number) -> String {
     match (name, number.as_u64()) {
         ("MemoryBytes" | "SizeBytes", Some(bytes)) => show::bytes(bytes),
+        ("Mode", Some(mode)) => format!("{mode:o}"),
         ("NanoCPUs", Some(cpus)) => show::cpus(cpus),
         (
             "Interval" | "Timeout" | "StartPeriod" | "StopGracePeriod" | "Delay" | "Window"
@@ -103,6 +106,17 @@ fn number(name: &str, number: &Number) -> String {
             Some(nanos),
         ) => show::duration(Duration::from_nanos(nanos)),
         _ => number.to_string(),
+    }
+}
+
+/// Formats an option of a mount, unless it is unset.
+fn option((name, value): (&String, &Value)) -> Option<String> {
+    match value {
+        Value::Null | Value::Bool(false) => None,
+        Value::Bool(true) => Some(format!(", {name}")),
+        Value::Number(value) => Some(format!(", {name} {}", number(name, value))),
+        Value::String(text) => (!text.is_empty()).then(|| format!(", {name} {text}")),
+        Value::Array(_) | Value::Object(_) => Some(format!(", {name} {value}")),
     }
 }
 
@@ -139,6 +153,11 @@ fn walk(value: &Value, path: &str, found: &mut BTreeMap<String, String>) {
                 let revision = file["Revision"]
                     .as_u64()
                     .map(|number| format!(", revision {number}"));
+                let kind = if file["Layout"].is_null() {
+                    kind
+                } else {
+                    FILES
+                };
                 let place = format!("{kind} {}", text(&target["Name"]));
                 let access = format!(
                     "{}:{}, mode {:o}",
@@ -161,20 +180,15 @@ fn walk(value: &Value, path: &str, found: &mut BTreeMap<String, String>) {
                 } else {
                     ""
                 };
-                let options = ["TmpfsOptions", "BindOptions"].map(|name| match &mount[name] {
-                    Value::Null => String::new(),
-                    options => format!(" {options}"),
-                });
-                let options = options.concat();
+                let options = ["TmpfsOptions", "BindOptions"].map(|name| mount[name].as_object());
+                let options =
+                    String::from_iter(options.into_iter().flatten().flatten().filter_map(option));
                 if !mount["VolumeOptions"].is_null() {
                     let name = format!("Mount {}{OPTIONS}", text(mount, "Target"));
                     found.insert(name, mount["VolumeOptions"].to_string());
                 }
-                let value = format!(
-                    "{} {}{options}{mode}",
-                    text(mount, "Type"),
-                    text(mount, "Source")
-                );
+                let source = format!("{} {}", text(mount, "Type"), text(mount, "Source"));
+                let value = format!("{}{options}{mode}", source.trim_end());
                 found.insert(format!("Mount {}", text(mount, "Target")), value);
             }
         }
@@ -189,7 +203,11 @@ fn walk(value: &Value, path: &str, found: &mut BTreeMap<String, String>) {
 
 #[cfg(test)]
 mod tests {
-    use muster_types::{mount::MountSource, parse};
+    use muster_types::{
+        file::{FileKind, FileLayout, FileMount},
+        mount::MountSource,
+        parse,
+    };
 
     use super::*;
 
@@ -230,6 +248,30 @@ mod tests {
             services(&before, &after),
             ["Args: added", "Env PASSWORD: added", "Labels.users: added"]
         );
+    }
+
+    #[test]
+    fn files_of_a_project_and_options_of_mounts_are_shown_in_words() {
+        let before = ServiceSpec::new("web", "app:1");
+        let mut after = before.clone();
+        let container = &mut after.task.container;
+        container.files.push(FileMount {
+            target: "/conf".to_owned(),
+            layout: FileLayout::Tree,
+            ..FileMount::new(FileKind::Secret, "shop_files.conf")
+        });
+        let mounts = [
+            "type=bind,src=/a,dst=/a,bind-propagation=rslave",
+            "type=tmpfs,dst=/b,tmpfs-size=1m,tmpfs-mode=700",
+        ];
+        container
+            .mounts
+            .extend(mounts.map(|text| parse::mount(text).expect("a mount")));
+        expect_test::expect![[r#"
+            Files at /conf: added
+            Mount /a: none -> bind /a, Propagation rslave
+            Mount /b: none -> tmpfs, SizeBytes 1MiB, Mode 700"#]]
+        .assert_eq(&services(&before, &after).join("\n"));
     }
 
     #[test]

@@ -128,7 +128,10 @@ impl fmt::Display for OwnedBy<'_> {
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PlanNote {
-    #[error("not in the file any more, and kept: {}; --prune removes them", .0.join(", "))]
+    #[error(
+        "not in the file or its active profiles, and kept: {}; remove them with --prune, or one by one",
+        .0.join(", ")
+    )]
     Leftovers(Vec<String>),
     #[error(
         "service {service} goes on writing to volume {volume} beside the services of the file; \
