@@ -13,11 +13,14 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use muster_types::parse::QuotedInput;
+
 use crate::{
     ProjectInputs,
     canonical::FileContext,
     finding::{Findings, Location},
     merge::{self, MergeContext, merge},
+    similar::nearest,
     variables::Variables,
     yaml::{Map, Node, SizeBudget, Value},
 };
@@ -186,6 +189,9 @@ impl Project {
         empty::remove(&mut root);
         let mut build_only = crate::build::secret_keys(&root, Some("build"));
         let profiles = profiles(request, &scope.variables);
+        if request.dialect == Dialect::Compose {
+            check_profiles(&root, &request.profiles, loader.findings);
+        }
         let inactive = leave_out(&mut root, &profiles);
         let mounted = crate::build::secret_keys(&root, None);
         build_only.retain(|key| !mounted.contains(key));
@@ -247,6 +253,32 @@ fn profiles(request: &LoadRequest, variables: &Variables<'_>) -> Vec<String> {
         .chain(split)
         .filter(|name| !name.is_empty())
         .collect()
+}
+
+/// Warns of a profile that starts nothing.
+fn check_profiles(root: &Node, chosen: &[String], findings: &mut Findings) {
+    let services = root
+        .get("services")
+        .and_then(Node::as_map)
+        .into_iter()
+        .flat_map(Map::values);
+    let lists = services.filter_map(|service| service.get("profiles")?.as_list());
+    let known = BTreeSet::from_iter(lists.flatten().filter_map(Node::as_text));
+    for name in chosen {
+        if name == "*" || name.is_empty() || known.contains(name.as_str()) || findings.has_errors()
+        {
+            continue;
+        }
+        let next = nearest(name, known.iter().copied())
+            .map_or("check its name".to_owned(), |near| {
+                format!("did you mean {}?", QuotedInput(near))
+            });
+        findings.warning(
+            COMMAND_LINE,
+            "",
+            format!("no service has the profile {}; {next}", QuotedInput(name)),
+        );
+    }
 }
 
 /// Removes services that belong to other profiles, and returns them.

@@ -263,3 +263,17 @@ fn a_long_key_stays_the_name_of_its_service_in_networks() {
     assert_ne!(one.name, other.name);
     assert_eq!(one.task.networks[0].aliases, keys[..1]);
 }
+
+#[test]
+fn a_profile_that_no_service_has_gets_a_warning() {
+    let request = LoadRequest {
+        dialect: Dialect::Compose,
+        profiles: ["debug", "debgu", "*"].map(str::to_owned).into(),
+        ..LoadRequest::default()
+    };
+    let inputs = FakeInputs::of("services: {web: {image: 'app:1', profiles: [debug]}}");
+    let mut findings = Findings::default();
+    Project::load(&request, &inputs, &mut findings);
+    expect![[r#"warning: no service has the profile "debgu"; did you mean "debug"?"#]]
+        .assert_eq(&shown(&findings));
+}
