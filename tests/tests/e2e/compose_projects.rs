@@ -1,5 +1,7 @@
 //! `muster up` and `muster down`, from a laptop and on a node.
 
+mod unknowns;
+
 use muster_lab::require;
 use muster_tests::{binary, busybox, daemon::Engine, engine, laptop::Laptop};
 use serde_json::json;
@@ -11,7 +13,10 @@ const QUICK: &str = "x-app: &app {image: 'app:1', restart: always,
     deploy: {update_config: {monitor: 1ms}, rollback_config: {monitor: 1ms}}}";
 
 fn laptop(engine: &Engine) -> Laptop {
-    let laptop = Laptop::new(binary(), engine, 1);
+    with_images_and_token(Laptop::new(binary(), engine, 1))
+}
+
+fn with_images_and_token(laptop: Laptop) -> Laptop {
     laptop.load_busybox(&["app:1"]);
     let image =
         busybox::ImageFiles::default().into_image("store:1", &json!({"Volumes": {"/store": {}}}));
