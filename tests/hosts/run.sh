@@ -3,7 +3,7 @@
 # shellcheck disable=SC2016 # The hosts expand the variables in their commands.
 set -euo pipefail
 
-all_steps=(install upgrade limits reload ufw doctor reboot power routes volumes package swarm)
+all_steps=(install upgrade limits reload ufw doctor reboot power routes project volumes package swarm)
 
 usage() {
     cat <<TEXT
@@ -169,7 +169,7 @@ make_image() {
     local tree=$scratch/image/tree digest tool
     mkdir -p "$tree"/{bin,etc,tmp,data}
     on 1 cat /bin/busybox >"$tree/bin/busybox"
-    for tool in sh httpd sleep sync tail timeout wget; do ln -s busybox "$tree/bin/$tool"; done
+    for tool in sh cat httpd sleep sync tail timeout wget; do ln -s busybox "$tree/bin/$tool"; done
     cp "$here"/image/* "$tree/bin"
     chmod 0755 "$tree"/bin/{busybox,serve,signals}
     tar -C "$tree" --sort=name --mtime=@0 -cf "$scratch/image/layer.tar" .
@@ -398,6 +398,32 @@ step_routes() {
     stop_lossless_load "HTTPS through a reboot of host2"
     url=$published_url
     run 1 muster service update -q --route-rm web.test web
+}
+
+# With Docker Engine, the unit hides /tmp from the daemon and makes the project's directory read-only for it.
+step_project() {
+    local host shell files='/data/a /app.ini /unnamed/a'
+    for host in 1 2; do
+        # Only a directory of the manager can be data in place.
+        printf '%s\n' 'services:' '  web:' '    image: box:1' '    restart: always' "    ports: ['127.0.0.1:820$host:80']" \
+            "    deploy: {placement: {constraints: [node.hostname==host$host]}, update_config: {monitor: 1s}}" \
+            "    volumes: ['./conf:/conf:ro', './app.ini:/app.ini', /unnamed, '$([ $host = 2 ] || echo ./data:)/data']" \
+            '  side: {image: "box:1", init: true, command: sleep 9999, network_mode: "service:web"}' >"$scratch/compose.yml"
+        on 1 "mkdir -p site$host/conf; echo 1 | tee site$host/{conf/a,app.ini}" >/dev/null
+        send 1 "$scratch/compose.yml" "site$host/compose.yml"
+        shell="muster exec site${host}_web sh -c"
+        run 1 "cd site$host && muster up"
+        run 1 "echo kept >kept && for file in $files; do muster cp kept site${host}_web:\$file || exit; done"
+        run 1 "cd site$host && muster down && echo 2 >conf/a && muster up"
+        expect "host$host has the new files and the old data" '2 kept kept kept' "$(on 1 "$shell 'cat /conf/a $files'" | xargs)"
+        expect "cp reads a file" kept "$(on 1 "muster cp site${host}_web:/data/a copy$host >&2 && cat copy$host")"
+        expect "port-forward reaches the task" hello "$(on 1 "muster port-forward site${host}_web 9000:80 &>/dev/null &" \
+            'curl -s --retry 30 --retry-delay 1 --retry-connrefused http://127.0.0.1:9000/; kill $!')"
+        await "the port is open on the loopback" on 2 curl -fs "http://127.0.0.1:820$host/"
+        rejected 2 'connect' curl -sS "http://10.0.0.1:820$host/"
+        run 1 "cd site$host && muster down"
+    done
+    expect "the data stayed in the project's directory" kept "$(on 1 cat site1/data/a)"
 }
 
 # sql STATEMENT
