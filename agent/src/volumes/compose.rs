@@ -19,7 +19,10 @@ use muster_proto::v1::{
     volume_request::FindProject,
 };
 use muster_types::{
-    container::ContainerSpec, lock::MutexExt, project::FILE_BYTES_MAX, volume::VolumeCopy,
+    container::ContainerSpec,
+    lock::MutexExt,
+    project::{FILE_BYTES_MAX, inside_project},
+    volume::VolumeCopy,
 };
 use ring::digest::{SHA256, digest};
 
@@ -153,80 +156,90 @@ impl Volumes {
         }
     }
 
-    pub(super) async fn find_project(
-        &self,
-        FindProject {
-            name,
-            directory,
-            volumes: mounted,
-        }: FindProject,
-    ) -> Result<ComposeProject> {
+    pub(super) async fn find_project(&self, query: FindProject) -> Result<ComposeProject> {
         let Some(store) = self.executor.volumes() else {
             return Ok(ComposeProject::default());
         };
-        let has_other_engine = store.docker_socket().is_none();
+        let is_other = store.docker_socket().is_none();
         let socket = store.docker_socket().unwrap_or(Docker::SOCKET.as_ref());
-        let is_offline = has_other_engine && tokio::net::UnixStream::connect(socket).await.is_err();
-        let (mut present, volumes, offline_dir) = if is_offline {
-            // Their labels are in the engine's database.
-            let (dir, names) = blocking(compose::offline_volumes).await?;
-            let with_project = |volume: String| {
-                let project = mounted.contains(&volume).then(|| name.clone());
-                (volume, project.unwrap_or_default())
-            };
-            (
-                Projects::new(),
-                names.into_iter().map(with_project).collect(),
-                Some(dir.display().to_string()),
-            )
-        } else {
-            let (present, volumes) =
-                tokio::try_join!(compose::projects(socket), compose::volumes(socket))?;
-            (present, volumes, None)
+        let mut engine = EngineContents {
+            is_other,
+            ..EngineContents::default()
         };
+        if is_other && tokio::net::UnixStream::connect(socket).await.is_err() {
+            (engine.offline_dir, engine.volumes) =
+                blocking(compose::offline_volumes).await?.unzip();
+        } else {
+            let (projects, volumes) =
+                tokio::try_join!(compose::projects(socket), compose::volumes(socket))?;
+            (engine.projects, engine.volumes) = (projects, Some(volumes));
+        }
         let record = self.compose.clone();
         blocking(move || {
-            let mut known = record.update(&present, Some(&name)).projects;
-            let mut project = known.remove(&name).unwrap_or_default();
-            let existing = present.remove(&name).unwrap_or_default().containers;
-            project
-                .containers
-                .retain(|old| existing.iter().all(|new| new.service != old.service));
-            for container in &mut project.containers {
-                container.mounts.retain(|mount| match &mount.source {
-                    Some(Source::Path(path)) => {
-                        Mounts::read().is_shared(path.as_ref()) || Path::new(path).exists()
-                    }
-                    _ => volume_of(mount).is_some_and(|volume| volumes.contains_key(volume)),
-                });
-            }
-            project.containers.extend(existing);
-            project
-                .containers
-                .push(holder_of(volumes.into_iter().filter(|(_, of)| *of == name)));
-            project
-                .containers
-                .retain(|one| one.state() != State::Removed || !one.mounts.is_empty());
-            for mount in project
-                .containers
-                .iter_mut()
-                .flat_map(|one| &mut one.mounts)
-            {
-                if let Some(Source::Path(path)) = &mount.source {
-                    mount.digest = digest_of(path.as_ref()).unwrap_or_default();
-                }
-            }
-            if let Some(directory) = directory.filter(is_here) {
-                project.has_directory = true;
-                present.retain(|_, other| other.working_dir == directory.path);
-                project.others = present.into_keys().collect();
-            }
-            project.has_other_engine = has_other_engine && !project.containers.is_empty();
-            project.offline_volumes_dir = offline_dir.filter(|_| project.has_other_engine);
-            project
+            let known = record.update(&engine.projects, Some(&query.name)).projects;
+            describe(&query, known, engine)
         })
         .await
     }
+}
+
+/// What Docker Engine has at present.
+#[derive(Default)]
+struct EngineContents {
+    projects: Projects,
+    /// Each with the name of its project. `None` if they are unknown.
+    volumes: Option<BTreeMap<String, String>>,
+    /// The node runs its tasks on another engine.
+    is_other: bool,
+    offline_dir: Option<String>,
+}
+
+/// `known` has the recorded projects. It blocks.
+fn describe(
+    query: &FindProject,
+    mut known: Projects,
+    mut engine: EngineContents,
+) -> ComposeProject {
+    let mut project = known.remove(&query.name).unwrap_or_default();
+    let existing = engine
+        .projects
+        .remove(&query.name)
+        .unwrap_or_default()
+        .containers;
+    let containers = &mut project.containers;
+    containers.retain(|old| existing.iter().all(|new| new.service != old.service));
+    for container in &mut *containers {
+        container.mounts.retain(|mount| match &mount.source {
+            Some(Source::Path(path)) => {
+                Mounts::read().is_shared(path.as_ref()) || Path::new(path).exists()
+            }
+            _ => volume_of(mount).is_some_and(|name| {
+                engine
+                    .volumes
+                    .as_ref()
+                    .is_none_or(|all| all.contains_key(name))
+            }),
+        });
+    }
+    containers.extend(existing);
+    for mount in containers.iter_mut().flat_map(|one| &mut one.mounts) {
+        if let Some(Source::Path(path)) = &mount.source {
+            mount.digest = digest_of(path.as_ref()).unwrap_or_default();
+        }
+    }
+    // Its files get no digest, because the caller has chosen them.
+    containers.push(holder_of(query, project.working_dir.as_ref(), &engine));
+    containers.retain(|one| one.state() != State::Removed || !one.mounts.is_empty());
+    let directory = query.directory.as_ref().filter(|one| is_here(one));
+    known.retain(|_, other| match directory {
+        Some(directory) if other.working_dir == directory.path => true,
+        _ => containers.is_empty() && Path::new(&other.working_dir).ends_with(&query.name),
+    });
+    project.has_other_engine = engine.is_other && !containers.is_empty();
+    project.offline_volumes_dir = engine.offline_dir.filter(|_| project.has_other_engine);
+    project.has_directory = directory.is_some();
+    project.others = known.into_keys().collect();
+    project
 }
 
 fn volume_of(mount: &Mount) -> Option<&str> {
@@ -236,15 +249,32 @@ fn volume_of(mount: &Mount) -> Option<&str> {
     }
 }
 
-/// Returns a container without a name. The real ones may have been removed before this node saw them.
-fn holder_of(volumes: impl Iterator<Item = (String, String)>) -> Container {
-    let mount = |(name, _)| Mount {
-        source: Some(Source::Volume(name)),
+/// Returns a container without a name that has the project's volumes, and the sources that exist in its directory.
+/// The real ones may have been removed before this node saw them.
+fn holder_of(query: &FindProject, dir: &Path, engine: &EngineContents) -> Container {
+    let volumes = engine.volumes.iter().flatten();
+    let volumes = volumes
+        .filter(|(name, of)| **of == query.name || engine.is_other && query.volumes.contains(name));
+    let inside = query
+        .sources
+        .iter()
+        .filter_map(|source| inside_project(source));
+    let paths = inside
+        .filter(|_| dir.is_absolute())
+        .map(|below| dir.join(below));
+    let paths = paths
+        .filter(|path| path.exists())
+        .map(|path| Source::Path(path.display().to_string()));
+    let sources = volumes
+        .map(|(name, _)| Source::Volume(name.clone()))
+        .chain(paths);
+    let mount = |source| Mount {
+        source: Some(source),
         ..Mount::default()
     };
     Container {
         state: State::Removed.into(),
-        mounts: volumes.map(mount).collect(),
+        mounts: sources.map(mount).collect(),
         ..Container::default()
     }
 }
@@ -265,4 +295,46 @@ fn digest_of(path: &Path) -> io::Result<Vec<u8>> {
         .take(FILE_BYTES_MAX)
         .read_to_end(&mut content)?;
     Ok(digest(&SHA256, &content).as_ref().to_vec())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_recorded_directory_shows_data_without_a_container_and_projects_of_another_name() {
+        let root = tempfile::tempdir().unwrap();
+        let dir = root.path().join("shop");
+        fs::create_dir_all(dir.join("index")).unwrap();
+        let query = FindProject {
+            name: "shop".to_owned(),
+            sources: ["./index", "./new", "./../shop", ".//etc", "/etc"]
+                .map(str::to_owned)
+                .into(),
+            ..FindProject::default()
+        };
+        let [own, other] = ["shop", "prod"].map(|name| {
+            let project = ComposeProject {
+                working_dir: dir.display().to_string(),
+                ..ComposeProject::default()
+            };
+            describe(
+                &query,
+                [(name.to_owned(), project)].into(),
+                EngineContents::default(),
+            )
+        });
+        let sources = own.containers[0]
+            .mounts
+            .iter()
+            .filter_map(|mount| mount.source.clone());
+        assert_eq!(
+            Vec::from_iter(sources),
+            [Source::Path(dir.join("index").display().to_string())]
+        );
+        assert_eq!(
+            (other.containers.len(), other.others),
+            (0, vec!["prod".to_owned()])
+        );
+    }
 }

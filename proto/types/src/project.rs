@@ -28,6 +28,16 @@ pub fn source_label(path: &str) -> String {
     format!("{SOURCE_LABEL}.{path}")
 }
 
+/// Returns the relative path of a source that is below the project's directory.
+#[must_use]
+pub fn inside_project(source: &str) -> Option<&str> {
+    let below = source.strip_prefix("./")?;
+    below
+        .split('/')
+        .all(|part| !["", ".."].contains(&part))
+        .then_some(below)
+}
+
 /// Returns a word of at most `max` bytes for a name. A source that is no such word itself gets a checksum.
 #[must_use]
 pub fn word(source: &str, max: usize) -> String {

@@ -3,7 +3,7 @@
 use std::{
     collections::{BTreeMap, HashMap},
     fs,
-    path::{Path, PathBuf},
+    path::Path,
     time::Duration,
 };
 
@@ -67,16 +67,20 @@ pub(crate) async fn volumes(socket: &Path) -> Result<BTreeMap<String, String>> {
         .collect())
 }
 
-/// Returns the directory with the volumes of an engine that does not run, and their names. It blocks.
-pub(crate) fn offline_volumes() -> (PathBuf, Vec<String>) {
+/// Returns the directory with the volumes of an engine that does not run, and their names as [`volumes`] does. Only
+/// the engine knows their projects. It blocks.
+pub(crate) fn offline_volumes() -> Option<(String, BTreeMap<String, String>)> {
     let settings = fs::read("/etc/docker/daemon.json").unwrap_or_default();
     let settings: serde_json::Value = serde_json::from_slice(&settings).unwrap_or_default();
     let dir =
         Path::new(settings["data-root"].as_str().unwrap_or("/var/lib/docker")).join("volumes");
-    let entries = fs::read_dir(&dir).into_iter().flatten().flatten();
+    let entries = fs::read_dir(&dir).ok()?.flatten();
     let volumes = entries.filter(|entry| entry.path().join("_data").is_dir());
     let names = volumes.filter_map(|entry| entry.file_name().into_string().ok());
-    (dir, names.collect())
+    Some((
+        dir.display().to_string(),
+        names.map(|name| (name, String::new())).collect(),
+    ))
 }
 
 fn label(container: &ContainerSummary, key: &str) -> String {

@@ -515,9 +515,20 @@ impl MountPlacer<'_> {
                     content: VolumeContent::Directory,
                     ..
                 } => ", and gets the files of this machine that no task has changed",
-                Home::InPlace(there) if there == root && cluster.is_with(root) => "",
+                Home::InPlace(there) if there == root && cluster.is_with(root) => {
+                    if local.has_files() {
+                        ""
+                    } else {
+                        ", and is empty"
+                    }
+                }
                 Home::InPlace(_) | Home::Volume { .. } if local.has_files() => {
                     "; the files of this machine are not sent, but `muster cp` copies them"
+                }
+                Home::Volume { name, .. }
+                    if cluster.volume(name).is_none() && !self.finder.is_per_node(root) =>
+                {
+                    ", and starts empty"
                 }
                 Home::InPlace(_) | Home::Volume { .. } => "",
             };

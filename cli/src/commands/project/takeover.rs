@@ -1,20 +1,26 @@
 //! The takeover of a project that Docker Compose runs on a node. Named volumes need nothing, because they have the same
 //! names in a stack.
 
-use std::collections::BTreeMap;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::Path,
+};
 
-use muster_compose::{Findings, Stack};
+use muster_compose::{Findings, Stack, stack::ProjectMount};
 use muster_proto::v1::{
     ComposeProject, NodeSilence,
     compose_project::{Container, container::State, mount::Source},
 };
 use muster_types::{
     mount::{Mount, MountSource, VolumePart, plain_path},
-    project::{SOURCE_LABEL, unnamed_source},
+    project::{SOURCE_LABEL, inside_project, unnamed_source},
     service::ServiceSpec,
 };
 
-use super::{ClusterView, homes::can_be_pinned};
+use super::{
+    ClusterView,
+    homes::{LocalState, can_be_pinned},
+};
 use crate::format::text::{listed, one_line};
 
 const NAMES_MAX: usize = 10;
@@ -60,8 +66,8 @@ pub(super) fn check(
             .map(|other| one_line(other))
         {
             obstacles.push(format!(
-                "Docker Compose has this directory as project {other}; take that one over with `muster up -p {other}`, \
-                 or start another one with `muster up -p {name}`"
+                "Docker Compose has this directory on node {node} as project {other}; take that one over with \
+                 `muster up -p {other}`, or start another one with `muster up -p {name}`"
             ));
         }
     }
@@ -76,10 +82,12 @@ pub(super) fn check_data(
     assumed_empty: &[String],
 ) -> Vec<String> {
     let mut services = stack.services.values();
-    let has_new_service = services.any(|one| cluster.service(&one.spec.name).is_none());
+    if services.all(|one| cluster.service(&one.spec.name).is_some()) {
+        return Vec::new();
+    }
     let mut silent: BTreeMap<NodeSilence, Vec<String>> = BTreeMap::new();
     for (node, why) in &cluster.found.silent_nodes {
-        if has_new_service && !assumed_empty.contains(node) {
+        if !assumed_empty.contains(node) {
             silent
                 .entry(NodeSilence::try_from(*why).unwrap_or_default())
                 .or_default()
@@ -102,6 +110,12 @@ pub(super) fn check_data(
                 listed(&sources, NAMES_MAX)
             ));
         }
+        obstacles.extend(of_several_containers(stack, cluster, project).map(|source| {
+            format!(
+                "several containers of Docker Compose have their own data for {source}, and only that of a single \
+                 one can be taken over; copy it into a named volume, or add `--assume-empty {node}` to leave it behind"
+            )
+        }));
         obstacles.extend(unreachable_volumes(stack, cluster, project).map(|(there, here)| {
             let dir = project.offline_volumes_dir.as_ref().map_or_else(
                 || format!("$(docker volume inspect -f '{{{{.Mountpoint}}}}' {there})"),
@@ -133,31 +147,53 @@ fn of_silence(why: NodeSilence, nodes: &[String]) -> String {
     )
 }
 
-/// Returns the writable sources of a first deployment from elsewhere, if only the project's volumes are left on the
-/// node. Its containers were removed before the node saw their paths.
+/// Returns the writable sources of new services that a node with the project cannot find. Their containers were
+/// removed before it saw them.
 fn unlocated_sources(
     stack: &Stack,
     cluster: &ClusterView,
     project: &ComposeProject,
 ) -> Vec<String> {
-    let has_only_volumes = matches!(&project.containers[..], [only] if only.service.is_empty());
-    let was_deployed = !cluster.services.is_empty()
-        || cluster
-            .found
-            .volumes
-            .iter()
-            .any(|volume| volume.labels.contains_key(SOURCE_LABEL));
-    if !has_only_volumes || project.has_directory || was_deployed {
-        return Vec::new();
-    }
-    let written = stack
-        .project_mounts
-        .iter()
-        .filter(|one| !one.read_only && stack.services.contains_key(&one.service));
-    let mut sources = Vec::from_iter(written.map(|one| one_line(&one.source)));
-    sources.sort();
-    sources.dedup();
-    sources
+    let is_located = |one: &ProjectMount| {
+        let mut above = Path::new(&one.source).ancestors().filter_map(Path::to_str);
+        project.containers.iter().any(|seen| seen.service == one.service)
+            || !project.working_dir.is_empty() && inside_project(&one.source).is_some()
+            // Compose creates each source, so a directory that lacks one is another checkout.
+            || project.has_directory && LocalState::of(&one.path) != LocalState::Missing
+            || above.any(|source| cluster.volume_of(source).is_some())
+    };
+    let unlocated = stack.project_mounts.iter().filter(|one| {
+        let is_new = new_service(stack, cluster, &one.service).is_some();
+        !project.containers.is_empty() && is_new && !one.read_only && !is_located(one)
+    });
+    Vec::from_iter(BTreeSet::from_iter(
+        unlocated.map(|one| one_line(&one.source)),
+    ))
+}
+
+fn new_service<'a>(stack: &'a Stack, cluster: &ClusterView, key: &str) -> Option<&'a ServiceSpec> {
+    let spec = &stack.services.get(key)?.spec;
+    cluster.service(&spec.name).is_none().then_some(spec)
+}
+
+/// Returns the source of a volume without a name, if its service had several containers.
+fn of_several_containers(
+    stack: &Stack,
+    cluster: &ClusterView,
+    project: &ComposeProject,
+) -> Option<String> {
+    project.containers.iter().find_map(|container| {
+        let spec = new_service(stack, cluster, &container.service)?;
+        let all = cluster.found.nodes.values().flat_map(|one| &one.containers);
+        all.filter(|one| one.service == container.service).nth(1)?;
+        let unnamed = container.mounts.iter().filter(|mount| {
+            matches!(mount.source, Some(Source::UnnamedVolume(_))) && can_keep(spec, &mount.target)
+        });
+        let mut sources = unnamed.map(|mount| unnamed_source(&spec.name, &mount.target));
+        sources
+            .find(|source| cluster.volume_of(source).is_none())
+            .map(|source| one_line(&source))
+    })
 }
 
 /// Returns the volumes that only another engine of the node has, each with its name in the stack.
@@ -181,11 +217,7 @@ fn unreachable_volumes(
         .iter()
         .filter(|_| project.has_other_engine)
     {
-        let spec = stack
-            .services
-            .get(&container.service)
-            .map(|service| &service.spec);
-        let spec = spec.filter(|spec| cluster.service(&spec.name).is_none());
+        let spec = new_service(stack, cluster, &container.service);
         for mount in &container.mounts {
             match (&mount.source, spec) {
                 (Some(Source::Volume(name)), _)

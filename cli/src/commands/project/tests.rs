@@ -210,8 +210,8 @@ fn from_a_laptop_files_travel_and_data_gets_volumes_that_any_checkout_finds() {
         web /sites <- Seed shop_files.caddy
         read-only files travel with the stack: ./public and ./site.conf
         ./caddy is data: it becomes volume shop_project.caddy on the node of its first task, and gets the files of this machine that no task has changed
-        ./pg is data: it becomes volume shop_project.pg on the node of its first task
-        ./public/uploads is data: it becomes volume shop_project.public-uploads-c46d9fb2 on the node of its first task
+        ./pg is data: it becomes volume shop_project.pg on the node of its first task, and starts empty
+        ./public/uploads is data: it becomes volume shop_project.public-uploads-c46d9fb2 on the node of its first task, and starts empty
         writable files travel with the stack, and each is kept in a volume that pins its tasks: ./init.sql; add :ro where tasks only read
     "#]].assert_eq(&Checkout::with(SHOP_FILES).up(&SHOP, &mut cluster));
     let first = cluster.services.clone();
@@ -243,7 +243,7 @@ fn on_a_node_data_stays_in_place_also_after_down_and_from_a_laptop() {
         read-only files travel with the stack: ./public and ./site.conf
         ./caddy is data: it stays where it is
         ./pg is data: it stays where it is
-        ./public/uploads is data: it stays where it is
+        ./public/uploads is data: it stays where it is, and is empty
         writable files travel with the stack, and each is kept in a volume that pins its tasks: ./init.sql; add :ro where tasks only read
     "#]].assert_eq(&node.up(&SHOP, &mut cluster));
     let first = std::mem::take(&mut cluster.services);
@@ -258,11 +258,11 @@ fn data_keeps_its_home_when_the_file_mounts_more_or_less_of_it() {
     let steps = ["db: ./a/b:/b", "db: ./a:/a", "db: ./a/b/c:/c ./a/d:/d:ro"];
     expect![[r#"
         db /b <- shop_project.a-b-906f2a18
-        ./a/b is data: it becomes volume shop_project.a-b-906f2a18 on the node of its first task
+        ./a/b is data: it becomes volume shop_project.a-b-906f2a18 on the node of its first task, and starts empty
 
         db /a <- shop_project.a
         db /a/b <- shop_project.a-b-906f2a18
-        ./a is data: it becomes volume shop_project.a on the node of its first task
+        ./a is data: it becomes volume shop_project.a on the node of its first task, and starts empty
         ./a/b is data: it is volume shop_project.a-b-906f2a18 on node host1
 
         db /c <- shop_project.a-b-906f2a18 Below("c")
@@ -310,7 +310,7 @@ fn data_of_stack_deploy_and_restored_data_are_found_or_named() {
         db /conf <- Seed shop_files.conf
         ./conf is data: it becomes volume shop_project.conf on the node of its first task, and gets the files of this machine that no task has changed
         ./media is data: it becomes volume shop_project.media on the node of its first task; the files of this machine are not sent, but `muster cp` copies them
-        ./other is data: it becomes volume shop_project.other on the node of its first task
+        ./other is data: it becomes volume shop_project.other on the node of its first task, and starts empty
         ./pg is data: it stays in /srv/releases/7/pg on its node
 
         the cluster has data in /mnt/minio/other, which may be that of ./other; write that path here, or run `muster volume rm /mnt/minio/other`, which leaves its files alone
@@ -384,7 +384,12 @@ fn a_new_service_needs_the_report_of_every_node() {
     cluster.found.silent_nodes = silent
         .map(|(node, why)| (node.to_owned(), why.into()))
         .into();
-    expect![[""]].assert_eq(&checkout.up(&["db: /a:/a"], &mut cluster));
+    expect![[r#"
+        Docker Compose may have data of this project on host1, where the daemon does not respond; try again when it is back, or add `--assume-empty host1` if there is none
+        Docker Compose may have data of this project on host2 and host3, where muster is too old to check; upgrade it, or add `--assume-empty host2,host3` if there is none
+        Docker Compose may have data of this project on host4, where Docker Engine does not respond; repair it, or add `--assume-empty host4` if there is none
+        db /a <- /a
+    "#]].assert_eq(&checkout.up(&["db: /a:/a"], &mut cluster));
     assert_eq!(checkout.up(&["db: /a:/a"], &mut cluster), "db /a <- /a\n");
     let said = checkout.up(&["db: /a:/a", "search: /b:/b"], &mut cluster);
     assert!(said.contains("--assume-empty host1"), "{said}");
@@ -397,9 +402,11 @@ fn a_project_whose_containers_no_node_saw_is_taken_over_only_on_its_node() {
         &[("", Source::Volume("shop_cache".to_owned()))],
     );
     project.containers[0].service.clear();
+    project.working_dir.clear();
     for (service, has_directory, is_refused) in [
         ("db: ./pg:/data", false, true),
         ("db: ./pg:/data", true, false),
+        ("db: ./missing:/data", true, true),
         ("db: ./pg:/data:ro", false, false),
     ] {
         let mut cluster = with_node(ComposeProject {
@@ -407,15 +414,26 @@ fn a_project_whose_containers_no_node_saw_is_taken_over_only_on_its_node() {
             ..project.clone()
         });
         for is_first in [true, false] {
-            let said = Checkout::with("").up(&[service], &mut cluster);
+            let said = Checkout::with("pg/base").up(&[service], &mut cluster);
             assert_eq!(
-                said.contains("its path for ./pg is unknown"),
+                said.contains("--assume-empty host1"),
                 is_refused && is_first,
                 "{said}"
             );
             cluster.services.clear();
         }
     }
+}
+
+#[test]
+fn the_unnamed_volumes_of_several_containers_are_not_left_behind_unseen() {
+    let mut project = of_compose(
+        State::Removed,
+        &[("/data", Source::UnnamedVolume("0a".repeat(32)))],
+    );
+    project.containers.extend_from_within(..);
+    let said = Checkout::with("").up(&["db: /data"], &mut with_node(project));
+    assert!(said.contains("their own data for shop_db:/data"), "{said}");
 }
 
 #[test]

@@ -59,7 +59,7 @@ pub struct Args {
     /// Remove services, networks, secrets and configs of the stack that the files do not have
     #[arg(long, visible_alias = "prune")]
     pub remove_orphans: bool,
-    /// Start without the data that Docker Compose may have on these nodes, if it cannot be found or used
+    /// Start even if data of Docker Compose on these nodes cannot be found or used; the rest is still taken over
     #[arg(long, value_name = "NODES", value_delimiter = ',')]
     pub assume_empty: Vec<String>,
     /// Show only warnings and errors
@@ -168,6 +168,7 @@ async fn survey(
         .values()
         .flat_map(|one| &one.spec.task.container.mounts);
     let volumes = mounts.filter(|mount| mount.volume_options().is_some());
+    let written = stack.project_mounts.iter().filter(|one| !one.read_only);
     let identity = || {
         context.host.socket()?;
         Some(v1::DirectoryIdentity {
@@ -182,6 +183,7 @@ async fn survey(
             .filter_map(Mount::data_source)
             .map(str::to_owned)
             .collect(),
+        sources: written.map(|one| one.source.clone()).collect(),
         directory: identity(),
     };
     let found = daemon.stacks().find_project(request).await?.into_inner();

@@ -20,7 +20,7 @@ pub(super) fn check_size(request: &v1::FindProjectRequest) -> Result<(), Status>
         return Ok(());
     }
     Err(Status::invalid_argument(format!(
-        "the names of the project's volumes take more than {}KiB; split the project",
+        "the names of the project's volumes and paths take more than {}KiB; split the project",
         REQUEST_BYTES_MAX >> 10
     )))
 }
@@ -31,11 +31,13 @@ impl Control {
             stack,
             directory,
             volumes,
+            sources,
         } = request;
         let query = FindProject {
             name: stack.clone(),
             directory,
             volumes,
+            sources,
         };
         let responses = self.query_nodes(&Request::FindProject(query)).await;
         let mut found = v1::FindProjectResponse {
