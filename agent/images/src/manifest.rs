@@ -97,6 +97,14 @@ impl Index {
         members
     }
 
+    /// Returns the best member for this host, or else one for another architecture.
+    pub(crate) fn nearest(&self) -> Result<&IndexEntry, ContentError> {
+        let has_own_os =
+            |member: &&IndexEntry| member.platform.as_ref().is_some_and(|one| one.os == OS);
+        self.own()
+            .or_else(|error| self.manifests.iter().find(has_own_os).ok_or(error))
+    }
+
     /// Returns the best image for this host's platform.
     pub(crate) fn own(&self) -> Result<&IndexEntry, ContentError> {
         let platforms = || {

@@ -52,20 +52,34 @@ pub(super) async fn pull(
 }
 
 impl Store {
-    /// Returns the settings of `name[:tag]` or `name@digest` from its registry, without a pull.
+    /// Returns the settings of `name[:tag]` or `name@digest` from its registry, without a pull. They are those of
+    /// another architecture if the image lacks this host's.
     ///
     /// # Errors
-    /// If the registry does not provide them for this host's platform.
+    /// If the registry does not provide them.
     pub async fn remote_config(
         &self,
         reference: &str,
         access: Option<&Credentials>,
     ) -> Result<Config, PullError> {
         let name = &Name::parse(reference).map_err(|error| PullError::Name(error.to_string()))?;
-        let read = |repository| async move { Plan::read(&repository, &name.version).await };
-        let plan = Sources::of(self, name, access).first(read).await?;
-        Ok(Config::parse(&plan.config)?)
+        let read = |repository| read_config(repository, name.version.clone());
+        Sources::of(self, name, access).first(read).await
     }
+}
+
+async fn read_config(repository: Repository, mut version: Version) -> Result<Config, PullError> {
+    for _ in 0..Index::DOCUMENTS_MAX {
+        match Plan::document(&repository, &version).await?.1 {
+            Document::Index(index) => version = Version::Digest(index.nearest()?.digest.clone()),
+            Document::Image(manifest) => {
+                return Ok(Config::parse(
+                    &repository.document(&manifest.config.digest).await?,
+                )?);
+            }
+        }
+    }
+    Err(ContentError::Damaged("its index leads to no image".to_owned()).into())
 }
 
 async fn pull_from(

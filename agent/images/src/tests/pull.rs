@@ -244,6 +244,16 @@ async fn an_index_leads_to_the_image_of_this_platform() {
         matches!(error, PullError::Content(ContentError::Platform { .. })),
         "{error:?}"
     );
+    let members = [member("mips", &digest::of(&image.manifest))];
+    let foreign = json!({"schemaVersion": 2, "manifests": members}).to_string();
+    let name = registry.put_manifest("3", foreign.as_bytes());
+    assert_eq!(
+        store
+            .remote_config(&name, None)
+            .await
+            .expect("its settings"),
+        pulled.config
+    );
 }
 
 fn credentials(secret: Secret) -> Credentials {
