@@ -4,6 +4,9 @@
 //! while it is as it was delivered, so nothing that a task wrote is overwritten. The record names the
 //! changes before they are made, so a delivery that was interrupted is completed or undone by the next one.
 //!
+//! The first delivery may have brought data, such as uploads, that another checkout lacks. So its files are removed
+//! only from a directory that looks like configuration: they are text, and no task has written anything there.
+//!
 //! A task can replace any entry by a link at any time, so no link is followed. Everything here blocks.
 
 use std::{
@@ -50,6 +53,32 @@ struct RecordFile {
     entries: Vec<(OsString, (Fingerprint, u32))>,
     /// Changes that may have been made since. `None` stands for a removal.
     pending: Vec<(OsString, Option<(Fingerprint, u32)>)>,
+    /// The entries that came after the first delivery.
+    #[serde(default)]
+    later: Vec<OsString>,
+}
+
+impl RecordFile {
+    /// Returns `later` for a delivery of `new`.
+    fn later_with(&self, new: &Record) -> Vec<PathBuf> {
+        // The first delivery was interrupted.
+        if self.entries.is_empty() {
+            return Vec::new();
+        }
+        let known = BTreeSet::from_iter(self.entries.iter().map(|(path, _)| Path::new(path)));
+        let pending = self.pending.iter().map(|(path, _)| Path::new(path));
+        let added = new
+            .keys()
+            .map(PathBuf::as_path)
+            .chain(pending)
+            .filter(|path| !known.contains(path));
+        let earlier = self
+            .later
+            .iter()
+            .map(Path::new)
+            .filter(|path| known.contains(path));
+        earlier.chain(added).map(Path::to_owned).collect()
+    }
 }
 
 /// Changes of the project that the volume has not taken.
@@ -60,10 +89,17 @@ pub(super) enum SkippedFiles {
     /// Tasks have changed this binary file. It may be part of a database, whose files only fit each other.
     Database(PathBuf),
     Changed(Vec<PathBuf>),
+    /// The project has lost these files of the first delivery, which may be data.
+    Missing(Vec<PathBuf>),
 }
 
 impl SkippedFiles {
     pub(super) fn describe(&self, volume: &str, is_one_file: bool) -> String {
+        let named = |paths: &[PathBuf]| match paths {
+            [only] if !is_one_file => format!("{only:?}"),
+            [first, more @ ..] if !is_one_file => format!("{first:?} and {} more", more.len()),
+            _ => "its file".to_owned(),
+        };
         let what = match self {
             Self::OtherData => "has other data, so it got no files of the project".to_owned(),
             Self::Database(path) => {
@@ -71,18 +107,16 @@ impl SkippedFiles {
                     "got no changes of the project, because a task has written its binary file {path:?}"
                 )
             }
-            Self::Changed(paths) => {
-                let more = (paths.len() > 1).then(|| format!(" and {} more", paths.len() - 1));
-                let first = paths.first().cloned().unwrap_or_default();
-                let first = if is_one_file {
-                    "its file".to_owned()
-                } else {
-                    format!("{first:?}")
-                };
-                format!(
-                    "keeps {first}{}, which both a task and the project have changed",
-                    more.unwrap_or_default()
-                )
+            Self::Changed(paths) => format!(
+                "keeps {}, which both a task and the project have changed",
+                named(paths)
+            ),
+            Self::Missing(paths) => {
+                return format!(
+                    "volume {volume} keeps {}, which the project lacks and which may be data; to remove files there, \
+                     use `muster exec` and then `muster service restart`",
+                    named(paths)
+                );
             }
         };
         format!(
@@ -113,8 +147,9 @@ pub(super) fn has_begun(data: &Path) -> bool {
     fs::symlink_metadata(data.join(RECORD)).is_ok()
 }
 
-pub(super) fn deliver(data: &Path, tree: &Tree) -> io::Result<Option<SkippedFiles>> {
-    let volume = DeliveryTarget {
+pub(super) fn deliver(data: &Path, tree: &Tree) -> io::Result<Vec<SkippedFiles>> {
+    let mut volume = DeliveryTarget {
+        later: BTreeSet::new(),
         root: File::open(data)?,
         staging: data.with_file_name("delivery"),
     };
@@ -134,9 +169,13 @@ pub(super) fn deliver(data: &Path, tree: &Tree) -> io::Result<Option<SkippedFile
     {
         nodes::set_owner_and_mode(&volume.root, (root.uid, root.gid), root.mode)?;
     }
-    let base = volume.record()?;
+    let file = volume.record_file()?;
+    volume
+        .later
+        .extend(file.iter().flat_map(|file| file.later_with(&new)));
+    let base = file.map(|file| volume.settle(file)).transpose()?;
     if base.as_ref().map_or(new.is_empty(), |base| *base == new) {
-        return Ok(None);
+        return Ok(Vec::new());
     }
     if volume.staging.exists() {
         fs::remove_dir_all(&volume.staging)?;
@@ -145,8 +184,10 @@ pub(super) fn deliver(data: &Path, tree: &Tree) -> io::Result<Option<SkippedFile
     let skipped = match base {
         Some(base) => volume.merge(base, &new, tree)?,
         None if is_empty => volume.merge(Record::new(), &new, tree)?,
-        None if volume.has_all(&new)? => volume.write_record(&new, Vec::new()).map(|()| None)?,
-        None => Some(SkippedFiles::OtherData),
+        None if volume.has_all(&new)? => {
+            volume.write_record(&new, Vec::new()).map(|()| Vec::new())?
+        }
+        None => vec![SkippedFiles::OtherData],
     };
     fs::remove_dir_all(&volume.staging)?;
     Ok(skipped)
@@ -156,6 +197,8 @@ struct DeliveryTarget {
     root: File,
     /// No task reaches it.
     staging: PathBuf,
+    /// See [`RecordFile::later`].
+    later: BTreeSet<PathBuf>,
 }
 
 impl DeliveryTarget {
@@ -164,8 +207,9 @@ impl DeliveryTarget {
         mut record: Record,
         new: &Record,
         tree: &Tree,
-    ) -> io::Result<Option<SkippedFiles>> {
+    ) -> io::Result<Vec<SkippedFiles>> {
         let paths: BTreeSet<PathBuf> = record.keys().chain(new.keys()).cloned().collect();
+        let missing = self.missing_data(&record, new)?;
         let (mut changes, mut conflicts) = (Vec::new(), Vec::new());
         for path in paths {
             let (before, after) = (record.get(&path).copied(), new.get(&path).copied());
@@ -179,10 +223,10 @@ impl DeliveryTarget {
             let present = self.fingerprint(&path)?;
             let is_written = present != base && present != wanted;
             if is_written && is_binary && present.is_some() {
-                return Ok(Some(SkippedFiles::Database(path)));
+                return Ok(vec![SkippedFiles::Database(path)]);
             }
             match after {
-                _ if before == after => {}
+                _ if before == after || missing.contains(&path) => {}
                 None if is_written => _ = record.remove(&path),
                 Some(_) if is_written && base != wanted => conflicts.push(path),
                 Some(entry) if is_written => _ = record.insert(path, entry),
@@ -215,7 +259,51 @@ impl DeliveryTarget {
             }
         }
         self.write_record(&record, Vec::new())?;
-        Ok((!conflicts.is_empty()).then_some(SkippedFiles::Changed(conflicts)))
+        let changed = (!conflicts.is_empty()).then_some(SkippedFiles::Changed(conflicts));
+        let missing = (!missing.is_empty()).then(|| SkippedFiles::Missing(Vec::from_iter(missing)));
+        Ok(changed.into_iter().chain(missing).collect())
+    }
+
+    /// Returns the files of the first delivery that stay although `new` lacks them.
+    fn missing_data(&self, record: &Record, new: &Record) -> io::Result<BTreeSet<PathBuf>> {
+        let (mut missing, mut has_binary) = (BTreeSet::new(), false);
+        for (path, (content, _)) in record {
+            let is_lost = !new.contains_key(path) && !self.later.contains(path);
+            if is_lost
+                && *content != Fingerprint::Directory
+                && self.fingerprint(path)? == Some(*content)
+            {
+                has_binary |= matches!(content, Fingerprint::Binary(_));
+                missing.insert(path.clone());
+            }
+        }
+        if !missing.is_empty() && !has_binary && self.has_only(record)? {
+            missing.clear();
+        }
+        Ok(missing)
+    }
+
+    /// Returns whether no task has written anything.
+    fn has_only(&self, record: &Record) -> io::Result<bool> {
+        if !self.has_all(record)? {
+            return Ok(false);
+        }
+        let directories = record
+            .iter()
+            .filter(|(_, (content, _))| *content == Fingerprint::Directory);
+        for path in directories
+            .map(|(path, _)| path.as_path())
+            .chain([Path::new("")])
+        {
+            let directory = handle_below(&self.root, path)?;
+            for entry in fs::read_dir(path_of(&directory))? {
+                let below = path.join(entry?.file_name());
+                if below != Path::new(RECORD) && !record.contains_key(&below) {
+                    return Ok(false);
+                }
+            }
+        }
+        Ok(true)
     }
 
     /// An entry that replaces another one keeps its owner, whom a task may have chosen.
@@ -319,13 +407,20 @@ impl DeliveryTarget {
     }
 
     /// A damaged record counts as none.
-    fn record(&self) -> io::Result<Option<Record>> {
+    fn record_file(&self) -> io::Result<Option<RecordFile>> {
         let Some(Some(NodeContent::File(text))) = self.read(RECORD.as_ref())? else {
             return Ok(None);
         };
-        let Ok(RecordFile { entries, pending }) = serde_json::from_slice(&text) else {
-            return Ok(None);
-        };
+        Ok(serde_json::from_slice(&text).ok())
+    }
+
+    /// Adds the pending changes that were made.
+    fn settle(
+        &self,
+        RecordFile {
+            entries, pending, ..
+        }: RecordFile,
+    ) -> io::Result<Record> {
         let mut record = Record::from_iter(
             entries
                 .into_iter()
@@ -338,7 +433,7 @@ impl DeliveryTarget {
                 record.extend(entry.map(|(content, _)| (path.into(), (content, 0))));
             }
         }
-        Ok(Some(record))
+        Ok(record)
     }
 
     /// Syncs the entries first, also the staged ones.
@@ -351,8 +446,13 @@ impl DeliveryTarget {
             .iter()
             .map(|(path, entry)| (path.into(), *entry))
             .collect();
+        let later = self.later.iter().map(Into::into).collect();
         let node = TreeNode {
-            content: NodeContent::File(serde_json::to_vec(&RecordFile { entries, pending })?),
+            content: NodeContent::File(serde_json::to_vec(&RecordFile {
+                entries,
+                pending,
+                later,
+            })?),
             mode: 0o644,
             ..TreeNode::empty_directory()
         };
@@ -438,15 +538,14 @@ mod tests {
     #[test]
     fn a_delivery_never_overwrites_what_a_task_wrote() {
         let changed = |path: &str| Some(SkippedFiles::Changed(vec![path.into()]));
+        let missing = |path: &str| Some(SkippedFiles::Missing(vec![path.into()]));
         // The first delivery, the changes of a task and of the project, and the result of the second delivery.
         for (first, task, project, expected, skipped) in [
-            (
-                "a=1 b=1",
-                "c=t",
-                "a=2 -b d/ d/e=2",
-                "a=2 c=t d/ d/e=2",
-                None,
-            ),
+            ("a=1 b=1", "", "a=2 -b d/ d/e=2", "a=2 d/ d/e=2", None),
+            ("a=1 b=1", "c=t", "a=2 -b", "a=2 b=1 c=t", missing("b")),
+            ("a=1 b=1", "a=t", "-b", "a=t b=1", missing("b")),
+            ("a=1 b=#1", "", "-b", "a=1 b=#1", missing("b")),
+            ("a=1 b=#1", "-b", "-b", "a=1", None),
             ("a=1 b=1", "a=t", "b=2", "a=t b=2", None),
             ("a=1 b=1", "a=t", "a=2 b=2", "a=t b=2", changed("a")),
             ("a=1", "a=2", "a=2", "a=2", None),
@@ -454,9 +553,21 @@ mod tests {
             ("a=1 b=1", "-a", "b=2", "b=2", None),
             ("a=1", "-a", "a=2", "", changed("a")),
             ("a=1", "b=t", "b=2", "a=1 b=t", changed("b")),
-            ("d/ d/a=1 z=1", "d/b=t", "-d", "d/ d/b=t z=1", None),
+            (
+                "d/ d/a=1 z=1",
+                "d/b=t",
+                "-d",
+                "d/ d/a=1 d/b=t z=1",
+                missing("d/a"),
+            ),
             ("d/ d/a=1", "", "-d d=2", "d=2", None),
-            ("d/ d/a=1", "d/b=t", "-d d=2", "d/ d/b=t", changed("d")),
+            (
+                "d/ d/a=1",
+                "d/b=t",
+                "-d d=2",
+                "d/ d/a=1 d/b=t",
+                changed("d"),
+            ),
             ("a=1", "", "-a a/ a/b=2", "a/ a/b=2", None),
             (
                 "d/",
@@ -489,20 +600,33 @@ mod tests {
             edit(&outside, "");
             edit(&data, "");
             edit(&source, first);
-            assert_eq!(deliver(&data, &read(&source)).unwrap(), None);
+            assert_eq!(deliver(&data, &read(&source)).unwrap(), []);
             assert_eq!(has_begun(&data), !first.is_empty());
             edit(&data, task);
             edit(&source, project);
             for _again in 0..2 {
                 let found = deliver(&data, &read(&source)).unwrap();
                 assert_eq!(
-                    (show(&data).as_str(), &found),
-                    (expected, &skipped),
+                    (show(&data).as_str(), found.first()),
+                    (expected, skipped.as_ref()),
                     "{first} | {task} | {project}"
                 );
             }
             assert_eq!(show(&outside), "");
         }
+    }
+
+    #[test]
+    fn a_file_of_a_later_delivery_is_removed_also_from_data() {
+        let dir = tempfile::tempdir().unwrap();
+        let [source, data] = ["project", "data"].map(|name| dir.path().join(name));
+        edit(&data, "");
+        for change in ["a=1", "plugin=#2", "a=2", "-plugin"] {
+            edit(&source, change);
+            assert_eq!(deliver(&data, &read(&source)).unwrap(), []);
+            edit(&data, "own=t");
+        }
+        assert_eq!(show(&data), "a=2 own=t");
     }
 
     #[test]
@@ -518,7 +642,15 @@ mod tests {
 
             let (root, staging) = (File::open(&data).unwrap(), dir.path().join("delivery"));
             edit(&staging, "3=");
-            let (volume, tree) = (DeliveryTarget { root, staging }, read(&new));
+            let later = BTreeSet::new();
+            let (volume, tree) = (
+                DeliveryTarget {
+                    root,
+                    staging,
+                    later,
+                },
+                read(&new),
+            );
             let pending = ["a", "b", "d", "d/run", "gone"].map(|path| {
                 let node = tree.0.get(Path::new(path));
                 (
@@ -527,12 +659,17 @@ mod tests {
                 )
             });
             volume
-                .write_record(&volume.record().unwrap().unwrap(), pending.into())
+                .write_record(
+                    &volume
+                        .settle(volume.record_file().unwrap().unwrap())
+                        .unwrap(),
+                    pending.into(),
+                )
                 .unwrap();
             edit(&data, "-gone a=2 d/");
 
             let wanted = read(&dir.path().join(next));
-            assert_eq!(deliver(&data, &wanted).unwrap(), None);
+            assert_eq!(deliver(&data, &wanted).unwrap(), []);
             let mut found = read(&data);
             found.0.remove(Path::new(RECORD));
             assert_eq!(found, wanted);

@@ -77,11 +77,10 @@ impl Volumes {
                     of_disk(&error)
                 ))
             })?;
-            warnings.extend(
-                skipped
-                    .map(|skipped| skipped.describe(name, options.part == Some(VolumePart::File)))
-                    .filter(|new| !warnings.contains(new)),
-            );
+            for one in skipped {
+                let new = one.describe(name, options.part == Some(VolumePart::File));
+                warnings.extend((!warnings.contains(&new)).then_some(new));
+            }
             let Some(source) = source else { continue };
             let mounts = &mut Arc::make_mut(&mut assignment.to_mut().template)
                 .spec
@@ -107,8 +106,8 @@ fn prepare(
     seed: Option<PathBuf>,
     part: Option<VolumePart>,
     moment: Moment,
-) -> io::Result<(Option<delivery::SkippedFiles>, Option<PathBuf>)> {
-    let mut skipped = None;
+) -> io::Result<(Vec<delivery::SkippedFiles>, Option<PathBuf>)> {
+    let mut skipped = Vec::new();
     let below = part.as_ref().map(|part| match part {
         VolumePart::File => VolumePart::FILE,
         VolumePart::Below(path) => path,
