@@ -174,10 +174,15 @@ impl Volumes {
                 tokio::try_join!(compose::projects(socket), compose::volumes(socket))?;
             (engine.projects, engine.volumes) = (projects, Some(volumes));
         }
+        let own = store.list().await?.into_iter().map(|one| one.name);
+        let volumes = own.filter(|name| query.volumes.contains(name)).collect();
         let record = self.compose.clone();
         blocking(move || {
             let known = record.update(&engine.projects, Some(&query.name)).projects;
-            describe(&query, known, engine)
+            ComposeProject {
+                volumes,
+                ..describe(&query, known, engine)
+            }
         })
         .await
     }

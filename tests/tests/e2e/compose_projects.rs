@@ -134,6 +134,23 @@ fn each_up_retries_a_failed_service_and_leaves_other_profiles_alone() {
     );
 }
 
+const EXTERNAL: &str = "
+services: {db: {<<: *app, volumes: ['old:/data']}}
+volumes: {old: {external: true}}";
+
+#[muster_lab::test(full(embedded, docker), lease = 15)]
+fn an_external_volume_must_exist() {
+    require!(busybox::present());
+    let laptop = laptop(&engine::real());
+    laptop.write("shop/compose.yml", &format!("{QUICK}{EXTERNAL}"));
+    laptop.fails("cd shop; admin up", "`muster volume create old`");
+    in_project(
+        &laptop,
+        "if [ $DOCKER2 ]; then docker -H $DOCKER2 volume create old; else admin volume create old; fi
+        admin stack allow shop --volume old; up",
+    );
+}
+
 const SIDECAR: &str = r#"
 services:
   vpn:

@@ -99,6 +99,7 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     let is_named = args.project.project_name.is_some();
     let (mut obstacles, mut warnings) = takeover::check(&stack, &cluster, is_named);
     obstacles.extend(takeover::check_data(&stack, &cluster, &args.assume_empty));
+    obstacles.extend(of_external_volumes(&stack, &cluster));
     obstacles.extend(of_other_profile(&project, &cluster).filter(|_| args.remove_orphans));
     if args.dry_run {
         warnings.extend(obstacles);
@@ -142,6 +143,21 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
         return Ok(());
     }
     addresses::print(&project.compose_name, args.quiet, &daemon, context).await
+}
+
+/// Compose creates no external volume, so a typo in its name starts no empty database.
+fn of_external_volumes(stack: &Stack, cluster: &ClusterView) -> Option<String> {
+    let external = stack
+        .volumes
+        .values()
+        .filter(|one| one.is_external && !one.name.contains("{{"));
+    let missing = external.filter(|one| cluster.found.missing_volumes.contains(&one.name));
+    let missing = Vec::from_iter(missing.map(|one| one.name.as_str()));
+    Some(format!(
+        "no node has these external volumes: {}; check the names, or create each as in `muster volume create {}`",
+        missing.join(", "),
+        missing.first()?
+    ))
 }
 
 /// Returns the obstacle to --remove-orphans: Compose counts no service of the file as an orphan.

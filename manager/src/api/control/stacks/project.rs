@@ -1,5 +1,7 @@
 //! Finds the data of a project for `muster up`: the stack's pinned volumes, and what Docker Compose has on the nodes.
 
+use std::collections::BTreeSet;
+
 use muster_core::{state::State, volumes::node_name};
 use muster_proto::v1::{
     self,
@@ -33,6 +35,11 @@ impl Control {
             volumes,
             sources,
         } = request;
+        let mut missing = BTreeSet::from_iter(volumes.clone());
+        self.handle.replica.read(|state| {
+            let known = state.volumes();
+            missing.retain(|name| known.get(name).is_none() && known.copies(name).next().is_none());
+        });
         let query = FindProject {
             name: stack.clone(),
             directory,
@@ -51,6 +58,10 @@ impl Control {
                 Ok(project) => _ = found.nodes.insert(name, project),
             }
         }
+        for name in found.nodes.values().flat_map(|project| &project.volumes) {
+            missing.remove(name);
+        }
+        found.missing_volumes.extend(missing);
         found
     }
 }
