@@ -7,6 +7,7 @@
 use std::{
     collections::BTreeMap,
     fs,
+    os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
 };
 
@@ -214,6 +215,37 @@ impl HomeFinder<'_> {
         nearest(&self.known(), path)
             .map(|(root, known)| (root.clone(), known.clone()))
             .or_else(of_compose)
+    }
+
+    /// Fails if the project may have been copied or moved on its node while it was down. `there` is the data's home.
+    pub(super) fn check_is_no_copy(
+        &self,
+        source: &str,
+        path: &Path,
+        there: &Path,
+    ) -> Result<(), String> {
+        let identity = |path: &Path| {
+            fs::metadata(path)
+                .ok()
+                .map(|found| (found.dev(), found.ino()))
+        };
+        let is_pinned = self.cluster.is_pinned(&there.to_string_lossy());
+        let is_copy = self.cluster.services.is_empty()
+            && self.cluster.is_with(there)
+            && (is_pinned || there.exists())
+            && LocalState::of(path).has_files()
+            && identity(path) != identity(there);
+        if !is_copy {
+            return Ok(());
+        }
+        let there = there.display();
+        let unpin = is_pinned
+            .then(|| format!("run `muster volume rm {there}`, which deletes no file, and "));
+        Err(format!(
+            "{source} has files here, but the project's data was in {there} on this node; to continue there, rename \
+             {source}; to continue here, {}rename that path",
+            unpin.unwrap_or_default()
+        ))
     }
 
     /// Returns whether a service of the stack reads the source on its node, and none writes to it.

@@ -95,6 +95,18 @@ pub(super) fn place(
             placer.rewrite(mount, &mut service.spec);
         }
     }
+    for mount in active.iter().filter(|one| placer.is_split_off(one)) {
+        let text = format!(
+            "{} is outside of the project, and becomes a volume of this stack alone; to share it with other projects, \
+             write its absolute path on a node",
+            mount.source
+        );
+        findings.warning(
+            mount.at,
+            &format!("services.{}.volumes", mount.service),
+            one_line(&text),
+        );
+    }
     let placed = placer.describe(&done);
     stack.files.append(&mut placer.archives.files);
     placed
@@ -112,6 +124,14 @@ struct MountPlacer<'a> {
 }
 
 impl MountPlacer<'_> {
+    /// Returns whether a source outside of the project gets a new volume.
+    fn is_split_off(&self, mount: &ProjectMount) -> bool {
+        let home = self.homes.get(&mount.path).map(|homed| &homed.home);
+        !mount.path.starts_with(&self.finder.origin.dir)
+            && matches!(home, Some(Home::Volume { name, content })
+                if *content != VolumeContent::File && self.finder.cluster.volume(name).is_none())
+    }
+
     /// Packs the files of a source, if it sends any. `mount` is at or below it.
     fn prepare(&mut self, root: &Path, mount: &ProjectMount) -> Result<(), String> {
         let local = LocalState::of(root);
@@ -122,7 +142,7 @@ impl MountPlacer<'_> {
             Home::InPlace(there) if there == root && self.finder.cluster.is_with(root) => {
                 return self.check_exists(mount);
             }
-            Home::InPlace(_) => return Ok(()),
+            Home::InPlace(there) => return self.finder.check_is_no_copy(&source, root, &there),
             Home::Volume { name, content } => (name, content),
         };
         let deployed = self.deployed_parts(&source, FileLayout::Seed);

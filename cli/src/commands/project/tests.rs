@@ -247,6 +247,8 @@ fn on_a_node_data_stays_in_place_also_after_down_and_from_a_laptop() {
         writable files travel with the stack, and each is kept in a volume that pins its tasks: ./init.sql; add :ro where tasks only read
     "#]].assert_eq(&node.up(&SHOP, &mut cluster));
     let first = std::mem::take(&mut cluster.services);
+    let said = Checkout::with("pg/base").up(&["db: ./pg:/data"], &mut cluster);
+    assert!(said.starts_with("./pg has files here, but"), "{said}");
     cluster.found.nodes.clear();
     Checkout::with(SHOP_FILES).up(&SHOP, &mut cluster);
     assert_eq!(cluster.services, first);
@@ -434,6 +436,19 @@ fn the_unnamed_volumes_of_several_containers_are_not_left_behind_unseen() {
     project.containers.extend_from_within(..);
     let said = Checkout::with("").up(&["db: /data"], &mut with_node(project));
     assert!(said.contains("their own data for shop_db:/data"), "{said}");
+}
+
+#[test]
+fn a_directory_that_other_projects_may_share_gets_one_warning() {
+    let (checkout, mut cluster) = (Checkout::with(""), ClusterView::default());
+    for warnings in [1, 0] {
+        let said = checkout.up(&["db: ../media:/media ./own:/own"], &mut cluster);
+        assert_eq!(
+            said.matches("of this stack alone").count(),
+            warnings,
+            "{said}"
+        );
+    }
 }
 
 #[test]
