@@ -104,6 +104,7 @@ fn files_travel_from_a_laptop_and_data_outlives_changes_moves_and_down() {
         "does not fit into the 16MiB",
     );
     laptop.fails("cd shop; muster --context ci down -v", "keeps all data");
+    laptop.fails("cd shop; admin up web", "leave the names out");
     laptop.fails(
         "admin stack deploy -c shop/compose.yml shop",
         "comes from `muster up`, and would lose its data",

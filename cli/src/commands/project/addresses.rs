@@ -72,7 +72,7 @@ pub(super) async fn print(
             lines.extend(
                 addresses
                     .iter()
-                    .map(|address| format!("{name} answers at {address}")),
+                    .map(|address| format!("{name} is published at {address}")),
             );
         } else if !addresses.is_empty() {
             is_any_silent = true;

@@ -50,7 +50,7 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     )?;
     let (stack, daemon) = (project.compose_name, context.connect().await?);
     let objects = rm::describe(&stack, &daemon).await?;
-    if args.dry_run {
+    if args.dry_run && !objects.is_empty() {
         return objects
             .iter()
             .try_for_each(|object| context.out.line(format_args!("remove {object}")));

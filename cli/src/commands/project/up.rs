@@ -37,7 +37,7 @@ pub enum PullPolicy {
 ///
 /// The files mean what they mean to `docker compose up`. Images with build: are built, and the files that the project
 /// mounts travel with the stack. The command waits until the services run, and prints their addresses. If a service
-/// fails, the stack returns to its last working revision.
+/// fails to start, the stack returns to its last working revision.
 #[derive(clap::Args, Clone, Debug)]
 #[command(after_help = "Examples:
   muster up
@@ -76,10 +76,19 @@ pub struct Args {
     /// Build images, which is the default
     #[arg(long, hide = true)]
     pub build: bool,
+    /// This command deploys all services
+    #[arg(hide = true)]
+    pub services: Vec<String>,
 }
 
 pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     crate::flags::apart(("--no-build", args.no_build), &[("--build", args.build)])?;
+    if !args.services.is_empty() {
+        return Err(Error::Usage(
+            "`muster up` deploys the whole project, and unchanged services keep running; leave the names out, or \
+             choose services with --profile".to_owned(),
+        ));
+    }
     let (mut findings, inputs) = (Findings::default(), ComposeEnvironment(context.environment));
     let project = args.project.load(context.environment, &mut findings)?;
     let mut stack = project.stack(&project.compose_name, &mut findings);

@@ -35,6 +35,11 @@ pub(super) fn lines(
             .map(|number| format!("return stack {stack} to revision {number}")),
     );
     for change in &plan.changes {
+        // A rollback, or a machine without the source, has only the name of the archive.
+        let is_archive = change.name.starts_with(&format!("{stack}_files."));
+        if is_archive && change.kind() == Kind::Secret && change.operation() == Operation::Keep {
+            continue;
+        }
         if let Some(source) = archives
             .get(change.name.as_str())
             .filter(|_| change.kind() == Kind::Secret)
@@ -170,6 +175,9 @@ fn headline(
         (Operation::Update, Some(_)) if tasks.iter().any(replaces) => {
             format!("change {object} and replace its tasks")
         }
+        (Operation::Update, Some(spec)) if runs_again(spec, tasks) => {
+            format!("change {object} and run it")
+        }
         (Operation::Update, Some(_)) if !is_partial => {
             format!("change {object} without replacing its tasks")
         }
@@ -188,6 +196,15 @@ fn headline(
         }
         (Operation::Remove, _) => format!("remove {object}"),
     }
+}
+
+/// Returns whether all tasks of a project's service start anew, as after a run that has exited.
+fn runs_again(spec: &ServiceSpec, tasks: &[&v1::TaskChange]) -> bool {
+    let started = tasks
+        .iter()
+        .filter(|task| task.effect() == TaskEffect::Start)
+        .count();
+    spec.task.is_lenient && started > 0 && spec.mode.replicas() == started.try_into().ok()
 }
 
 /// Groups the tasks by what happens to them. The nodes of new tasks are left out, because they depend on the
