@@ -215,11 +215,12 @@ impl Mount {
     #[must_use]
     pub fn looks_like_file(&self) -> bool {
         let target = std::path::Path::new(&self.target);
-        // Not `php8.2`, `.s.PGSQL.5432`, `conf.d` or `app.sock`.
+        // Not `php8.2`, `.s.PGSQL.5432`, `conf.d`, `app.sock`, `example.com`, `repo.git` or
+        // Meilisearch's `data.ms`.
         let ending = target.extension().and_then(|ending| ending.to_str());
         let has_ending = ending.is_some_and(|ending| {
             !ending.starts_with(|first: char| first.is_ascii_digit())
-                && !["d", "sock", "socket"].contains(&ending)
+                && !["d", "sock", "socket", "com", "net", "org", "git", "ms"].contains(&ending)
         });
         // `Caddyfile`, but not `profile`.
         let name = target.file_name().and_then(|name| name.to_str());

@@ -455,7 +455,7 @@ fn a_directory_that_other_projects_may_share_gets_one_warning() {
 fn what_cannot_travel_is_refused_with_the_next_step() {
     let checkout = Checkout::with("+large/file +data/file");
     let said = checkout.up(
-        &["db: ./large:/a:ro ./data:/b ./site.conf:/etc/site.conf ./conf.d:/etc/conf.d"],
+        &["db: ./large:/a:ro ./data:/b ./site.conf:/etc/site.conf ./conf.d:/etc/conf.d ./data.ms:/data.ms"],
         &mut ClusterView::default(),
     );
     expect![[r#"
