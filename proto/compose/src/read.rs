@@ -63,6 +63,7 @@ impl Project {
     pub fn stack(&self, name: &str, findings: &mut Findings) -> Stack {
         let mut stack = Stack {
             name: name.to_owned(),
+            dialect: self.dialect,
             ..Stack::default()
         };
         let Some(root) = FieldReader::open(&self.root, String::new(), keys::ROOT, findings) else {
@@ -359,7 +360,7 @@ impl Stack {
             {
                 file.content = ContentSource::Bytes(bytes);
             }
-            files::check(file, findings);
+            files::check(file, self.dialect, findings);
         }
     }
 }

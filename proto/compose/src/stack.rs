@@ -9,7 +9,7 @@ use muster_types::{
     file::FileSpec, network::NetworkSpec, runs::UnsetRolloutKeys, service::ServiceSpec,
 };
 
-use crate::finding::Location;
+use crate::{Dialect, finding::Location};
 
 /// Label of all objects of a stack, as `docker stack` sets it.
 pub const NAMESPACE_LABEL: &str = muster_types::service::STACK_LABEL;
@@ -19,6 +19,7 @@ pub const IMAGE_LABEL: &str = "com.docker.stack.image";
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Stack {
     pub name: String,
+    pub dialect: Dialect,
     /// Services by their key in the file.
     pub services: BTreeMap<String, StackService>,
     /// Networks that a service uses, by their key in the file.

@@ -136,19 +136,22 @@ fn each_up_retries_a_failed_service_and_leaves_other_profiles_alone() {
 }
 
 const EXTERNAL: &str = "
-services: {db: {<<: *app, volumes: ['old:/data']}}
+services: {db: {<<: *app, volumes: ['old:/data'], secrets: [smtp]}}
+secrets: {smtp: {file: smtp.txt}}
 volumes: {old: {external: true}}";
 
 #[muster_lab::test(full(embedded, docker), lease = 15)]
-fn an_external_volume_must_exist() {
+fn an_external_volume_must_exist_and_a_secret_may_be_empty() {
     require!(busybox::present());
     let laptop = laptop(&engine::real());
     laptop.write("shop/compose.yml", &format!("{QUICK}{EXTERNAL}"));
+    laptop.write("shop/smtp.txt", "");
     laptop.fails("cd shop; admin up", "`muster volume create old`");
     in_project(
         &laptop,
         "if [ $DOCKER2 ]; then docker -H $DOCKER2 volume create old; else admin volume create old; fi
-        admin stack allow shop --volume old; up",
+        admin stack allow shop --volume old; up; has db 'wc -c </run/secrets/smtp' 0
+        up | grep 'revision 1 is unchanged'",
     );
 }
 

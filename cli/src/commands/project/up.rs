@@ -3,7 +3,7 @@
 use std::{os::unix::fs::MetadataExt, path::Path};
 
 use clap::ValueEnum;
-use muster_compose::{Dialect, Findings, Project, Stack, build, stack::service_name};
+use muster_compose::{Findings, Project, Stack, build, stack::service_name};
 use muster_proto::v1;
 use muster_types::{mount::Mount, stack::owner, task::SettingsLevel};
 
@@ -133,7 +133,6 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     let deployment = StackDeployment {
         stack,
         builds,
-        dialect: Dialect::Compose,
         flags: DeploymentFlags {
             dry_run: args.dry_run,
             detach: false,

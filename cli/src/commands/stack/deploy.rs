@@ -92,7 +92,6 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     let deployment = StackDeployment {
         stack,
         builds,
-        dialect: Dialect::Swarm,
         flags: args.flags,
         prunes: args.prune,
         resolve_image: args.resolve_image,
@@ -107,7 +106,6 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
 pub(in crate::commands) struct StackDeployment {
     pub stack: Stack,
     pub builds: Builds,
-    pub dialect: Dialect,
     pub flags: DeploymentFlags,
     pub prunes: bool,
     pub resolve_image: ResolveImage,
@@ -182,7 +180,7 @@ fn spec(
         let owner = service.spec.task.container.options.network_of.as_ref();
         let started = dependencies.clone().filter(|(on, condition)| {
             *condition == DependencyCondition::Started
-                && (args.dialect == Dialect::Compose || owner == Some(&on.name))
+                && (stack.dialect == Dialect::Compose || owner == Some(&on.name))
         });
         let built = built.get(&service.spec.task.container.image).into_iter();
         v1::StackService {

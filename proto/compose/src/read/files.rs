@@ -9,6 +9,7 @@ use muster_types::{
 
 use super::{DeclaredObjects, fields::FieldReader, keys};
 use crate::{
+    Dialect,
     finding::Findings,
     similar::nearest,
     stack::{ContentSource, NAMESPACE_LABEL, StackFile},
@@ -160,11 +161,14 @@ fn content(
 }
 
 /// Checks the size of a content that was read.
-pub(super) fn check(file: &StackFile, findings: &mut Findings) {
+pub(super) fn check(file: &StackFile, dialect: Dialect, findings: &mut Findings) {
     let FileSpec { kind, name, .. } = &file.spec;
     let ContentSource::Bytes(bytes) = &file.content else {
         return;
     };
+    if bytes.is_empty() && dialect == Dialect::Compose {
+        return;
+    }
     if let Err(invalid) = validate::file_content(*kind, name, bytes.len()) {
         findings.error(file.at, key(*kind), invalid.to_string());
     }

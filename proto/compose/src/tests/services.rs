@@ -13,6 +13,7 @@ fn a_small_service_has_defaults() {
     expect![[r#"
         Stack {
             name: "shop",
+            dialect: Swarm,
             services: {
                 "web": StackService {
                     at: Location {
@@ -285,6 +286,7 @@ fn every_key_reaches_the_spec() {
     expect![[r#"
         Stack {
             name: "shop",
+            dialect: Swarm,
             services: {
                 "web": StackService {
                     at: Location {

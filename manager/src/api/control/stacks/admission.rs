@@ -120,6 +120,7 @@ impl Control {
             }
             request.networks.push(network);
         }
+        let is_project = services.iter().any(|(one, _)| one.spec.task.is_lenient);
         for file in spec.files {
             if let (Some(named), Some(content)) = (&file.spec, &file.content)
                 && named.kind() == v1::FileKind::Secret
@@ -130,7 +131,7 @@ impl Control {
                     &content.bytes,
                 )?;
             }
-            self.admit_file(file, &mut request)?;
+            self.admit_file(file, is_project, &mut request)?;
         }
         self.handle.replica.read(|state| {
             let routes = services
@@ -258,7 +259,12 @@ impl Control {
     }
 
     /// Content that equals the newest revision keeps that revision.
-    fn admit_file(&self, file: v1::StackFile, request: &mut DeployRequest) -> Result<(), Status> {
+    fn admit_file(
+        &self,
+        file: v1::StackFile,
+        is_project: bool,
+        request: &mut DeployRequest,
+    ) -> Result<(), Status> {
         let spec = file
             .spec
             .ok_or_else(|| invalid("a secret or config has no spec; send one"))?;
@@ -270,7 +276,9 @@ impl Control {
         spec.labels
             .insert(STACK_LABEL.to_owned(), request.stack.clone());
         let object = format!("{} {}", spec.kind, spec.name);
-        files::checked(&spec, Some(&content)).map_err(|error| about(&object, &error))?;
+        // Docker Compose mounts an empty file, as for a password that is not in use.
+        let checked = Some(&content).filter(|content| !(is_project && content.bytes.is_empty()));
+        files::checked(&spec, checked).map_err(|error| about(&object, &error))?;
         if request
             .files
             .iter()
