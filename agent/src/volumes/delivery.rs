@@ -53,32 +53,12 @@ struct RecordFile {
     entries: Vec<(OsString, (Fingerprint, u32))>,
     /// Changes that may have been made since. `None` stands for a removal.
     pending: Vec<(OsString, Option<(Fingerprint, u32)>)>,
-    /// The entries that came after the first delivery.
+    /// The entries that a delivery after the first has created.
     #[serde(default)]
     later: Vec<OsString>,
-}
-
-impl RecordFile {
-    /// Returns `later` for a delivery of `new`.
-    fn later_with(&self, new: &Record) -> Vec<PathBuf> {
-        // The first delivery was interrupted.
-        if self.entries.is_empty() {
-            return Vec::new();
-        }
-        let known = BTreeSet::from_iter(self.entries.iter().map(|(path, _)| Path::new(path)));
-        let pending = self.pending.iter().map(|(path, _)| Path::new(path));
-        let added = new
-            .keys()
-            .map(PathBuf::as_path)
-            .chain(pending)
-            .filter(|path| !known.contains(path));
-        let earlier = self
-            .later
-            .iter()
-            .map(Path::new)
-            .filter(|path| known.contains(path));
-        earlier.chain(added).map(Path::to_owned).collect()
-    }
+    /// The project has got a file that a task had written before.
+    #[serde(default)]
+    was_written: bool,
 }
 
 /// Changes of the project that the volume has not taken.
@@ -150,6 +130,7 @@ pub(super) fn has_begun(data: &Path) -> bool {
 pub(super) fn deliver(data: &Path, tree: &Tree) -> io::Result<Vec<SkippedFiles>> {
     let mut volume = DeliveryTarget {
         later: BTreeSet::new(),
+        was_written: false,
         root: File::open(data)?,
         staging: data.with_file_name("delivery"),
     };
@@ -170,9 +151,10 @@ pub(super) fn deliver(data: &Path, tree: &Tree) -> io::Result<Vec<SkippedFiles>>
         nodes::set_owner_and_mode(&volume.root, (root.uid, root.gid), root.mode)?;
     }
     let file = volume.record_file()?;
-    volume
-        .later
-        .extend(file.iter().flat_map(|file| file.later_with(&new)));
+    // An interrupted first delivery has no entries.
+    if let Some(file) = file.as_ref().filter(|file| !file.entries.is_empty()) {
+        volume.trace_origins(file, &new)?;
+    }
     let base = file.map(|file| volume.settle(file)).transpose()?;
     if base.as_ref().map_or(new.is_empty(), |base| *base == new) {
         return Ok(Vec::new());
@@ -197,8 +179,9 @@ struct DeliveryTarget {
     root: File,
     /// No task reaches it.
     staging: PathBuf,
-    /// See [`RecordFile::later`].
+    /// Both are as in [`RecordFile`].
     later: BTreeSet<PathBuf>,
+    was_written: bool,
 }
 
 impl DeliveryTarget {
@@ -264,7 +247,24 @@ impl DeliveryTarget {
         Ok(changed.into_iter().chain(missing).collect())
     }
 
-    /// Returns the files of the first delivery that stay although `new` lacks them.
+    /// Sets `later` and `was_written` for a delivery of `new`.
+    fn trace_origins(&mut self, file: &RecordFile, new: &Record) -> io::Result<()> {
+        self.was_written = file.was_written;
+        let known = BTreeSet::from_iter(file.entries.iter().map(|(path, _)| Path::new(path)));
+        let pending = BTreeSet::from_iter(file.pending.iter().map(|(path, _)| Path::new(path)));
+        let mut later = BTreeSet::from_iter(file.later.iter().map(PathBuf::from));
+        later.retain(|path| known.contains(&**path) || pending.contains(&**path));
+        for path in new.keys().filter(|path| !known.contains(path.as_path())) {
+            if self.fingerprint(path)?.is_none() {
+                later.insert(path.clone());
+            }
+            self.was_written |= !later.contains(path);
+        }
+        self.later = later;
+        Ok(())
+    }
+
+    /// Returns the files that stay although `new` lacks them.
     fn missing_data(&self, record: &Record, new: &Record) -> io::Result<BTreeSet<PathBuf>> {
         let (mut missing, mut has_binary) = (BTreeSet::new(), false);
         for (path, (content, _)) in record {
@@ -277,7 +277,7 @@ impl DeliveryTarget {
                 missing.insert(path.clone());
             }
         }
-        if !missing.is_empty() && !has_binary && self.has_only(record)? {
+        if !missing.is_empty() && !has_binary && !self.was_written && self.has_only(record)? {
             missing.clear();
         }
         Ok(missing)
@@ -452,6 +452,7 @@ impl DeliveryTarget {
                 entries,
                 pending,
                 later,
+                was_written: self.was_written,
             })?),
             mode: 0o644,
             ..TreeNode::empty_directory()
@@ -621,11 +622,13 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let [source, data] = ["project", "data"].map(|name| dir.path().join(name));
         edit(&data, "");
-        for change in ["a=1", "plugin=#2", "a=2", "-plugin"] {
+        for change in ["a=1", "plugin=#2", "a=2 own=t", "-plugin"] {
             edit(&source, change);
             assert_eq!(deliver(&data, &read(&source)).unwrap(), []);
             edit(&data, "own=t");
         }
+        edit(&source, "-own");
+        deliver(&data, &read(&source)).unwrap();
         assert_eq!(show(&data), "a=2 own=t");
     }
 
@@ -648,6 +651,7 @@ mod tests {
                     root,
                     staging,
                     later,
+                    was_written: false,
                 },
                 read(&new),
             );
