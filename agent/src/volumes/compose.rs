@@ -213,7 +213,11 @@ fn describe(
         .containers;
     let containers = &mut project.containers;
     containers.retain(|old| existing.iter().all(|new| new.service != old.service));
-    for container in &mut *containers {
+    containers.extend(existing);
+    for container in containers
+        .iter_mut()
+        .filter(|one| one.state() != State::Running)
+    {
         container.mounts.retain(|mount| match &mount.source {
             Some(Source::Path(path)) => {
                 Mounts::read().is_shared(path.as_ref()) || Path::new(path).exists()
@@ -226,7 +230,6 @@ fn describe(
             }),
         });
     }
-    containers.extend(existing);
     for mount in containers.iter_mut().flat_map(|one| &mut one.mounts) {
         if let Some(Source::Path(path)) = &mount.source {
             mount.digest = digest_of(path.as_ref()).unwrap_or_default();
@@ -243,7 +246,10 @@ fn describe(
     project.has_other_engine = engine.is_other && !containers.is_empty();
     project.offline_volumes_dir = engine.offline_dir.filter(|_| project.has_other_engine);
     project.has_directory = directory.is_some();
-    project.others = known.into_keys().collect();
+    project.others = known
+        .into_iter()
+        .map(|(name, other)| (name, other.working_dir))
+        .collect();
     project
 }
 
@@ -338,7 +344,10 @@ mod tests {
             [Source::Path(dir.join("index").display().to_string())]
         );
         assert_eq!(
-            (other.containers.len(), other.others),
+            (
+                other.containers.len(),
+                Vec::from_iter(other.others.into_keys())
+            ),
             (0, vec!["prod".to_owned()])
         );
     }

@@ -153,8 +153,8 @@ impl HomeFinder<'_> {
                     continue;
                 }
                 (None, Some(home), _) => home,
-                (None, None, Some((_, mount)))
-                    if above.is_none() && is_same_text(path, &mount.digest) =>
+                (None, None, Some((there, mount)))
+                    if above.is_none() && self.is_same_text(path, &there, mount) =>
                 {
                     self.new_volume(source, local)
                 }
@@ -238,13 +238,19 @@ impl HomeFinder<'_> {
         if !is_copy {
             return Ok(());
         }
-        let there = there.display();
-        let unpin = is_pinned
-            .then(|| format!("run `muster volume rm {there}`, which deletes no file, and "));
+        let unpin = format!(
+            "run `muster volume rm {}`, which deletes no file",
+            there.display()
+        );
+        let choose = format!("to continue there, rename {source}; to continue here,");
+        let next = match (there.exists(), is_pinned) {
+            (true, true) => format!("{choose} {unpin}, and rename that path"),
+            (true, false) => format!("{choose} rename that path"),
+            (false, _) => format!("if you have moved it here, {unpin}"),
+        };
         Err(format!(
-            "{source} has files here, but the project's data was in {there} on this node; to continue there, rename \
-             {source}; to continue here, {}rename that path",
-            unpin.unwrap_or_default()
+            "{source} has files here, but the project's data was in {} on this node; {next}",
+            there.display()
         ))
     }
 
@@ -283,6 +289,15 @@ impl HomeFinder<'_> {
             && can_be_pinned(path)
             && !self.is_per_node(path)
             && small_text(path).is_none()
+    }
+
+    /// Returns whether a file of text equals the node's file at `there`. A source without a container has no target
+    /// and no digest.
+    fn is_same_text(&self, path: &Path, there: &Path, mount: &compose_project::Mount) -> bool {
+        small_text(path).is_some_and(|content| {
+            there == path && mount.target.is_empty() && self.cluster.is_with(path)
+                || digest(&SHA256, &content).as_ref() == mount.digest
+        })
     }
 
     fn volume_name(&self, source: &str) -> String {
@@ -471,8 +486,4 @@ fn small_text(path: &Path) -> Option<Vec<u8>> {
         .ok()
         .filter(|found| found.is_file() && (1..=FILE_BYTES_MAX).contains(&found.len()))?;
     fs::read(path).ok().filter(|content| !is_binary(content))
-}
-
-fn is_same_text(path: &Path, other_digest: &[u8]) -> bool {
-    small_text(path).is_some_and(|content| digest(&SHA256, &content).as_ref() == other_digest)
 }

@@ -59,15 +59,15 @@ pub(super) fn check(
                  them there with `docker compose -p {name} down`, without -v"
             ));
         }
-        if let Some(other) = project
+        if let Some((other, dir)) = project
             .others
-            .first()
+            .first_key_value()
             .filter(|_| is_first && !is_named)
-            .map(|other| one_line(other))
         {
+            let (other, dir) = (one_line(other), one_line(dir));
             obstacles.push(format!(
-                "Docker Compose has this directory on node {node} as project {other}; take that one over with \
-                 `muster up -p {other}`, or start another one with `muster up -p {name}`"
+                "Docker Compose has {dir} on node {node} as project {other}; if that is this one, take it over with \
+                 `muster up -p {other}`, and otherwise run `muster up -p {name}`"
             ));
         }
     }
@@ -105,8 +105,8 @@ pub(super) fn check_data(
         if !sources.is_empty() {
             obstacles.push(format!(
                 "Docker Compose has had this project on node {node}, and its path for {} is unknown; run \
-                 `muster up` once in the project's directory on that node, or add `--assume-empty {node}` to start \
-                 without that data",
+                 `muster up` once on that node, in the directory with that data, or add `--assume-empty {node}` if \
+                 there is none",
                 listed(&sources, NAMES_MAX)
             ));
         }
@@ -155,11 +155,16 @@ fn unlocated_sources(
     project: &ComposeProject,
 ) -> Vec<String> {
     let is_located = |one: &ProjectMount| {
+        // Compose has created each source that the project had before its first deployment.
+        let is_its_checkout =
+            !cluster.services.is_empty() || LocalState::of(&one.path) != LocalState::Missing;
         let mut above = Path::new(&one.source).ancestors().filter_map(Path::to_str);
-        project.containers.iter().any(|seen| seen.service == one.service)
+        project
+            .containers
+            .iter()
+            .any(|seen| seen.service == one.service)
             || !project.working_dir.is_empty() && inside_project(&one.source).is_some()
-            // Compose creates each source, so a directory that lacks one is another checkout.
-            || project.has_directory && LocalState::of(&one.path) != LocalState::Missing
+            || project.has_directory && is_its_checkout
             || above.any(|source| cluster.volume_of(source).is_some())
     };
     let unlocated = stack.project_mounts.iter().filter(|one| {
