@@ -2,6 +2,7 @@
 //! loop does the rest.
 
 mod admission;
+mod descriptions;
 mod project;
 pub(super) mod show;
 
@@ -286,6 +287,7 @@ impl Control {
         self.begin_volumes().await?;
         if self.try_provenance().await? {
             begin.author = current_call::author();
+            self.await_descriptions(&begin.source).await;
         } else {
             begin.known_services = None;
         }
