@@ -153,7 +153,7 @@ fn a_build_gets_the_variables_of_the_project_and_its_new_base() {
     ));
     laptop.write(
         "never.yml",
-        "services: {a: {image: 'stranger:1', pull_policy: never}}",
+        "services: {a: {image: 'other:1', pull_policy: never}, b: {image: 'stranger:1', pull_policy: never}}",
     );
     laptop.fails(
         "admin stack deploy -c never.yml other",

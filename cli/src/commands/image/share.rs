@@ -119,13 +119,20 @@ pub(crate) async fn require(
         }
     }
     let located = locate(daemon, names).await?;
-    let missing = located.iter().find(|(_, known)| known.configs.is_empty());
-    missing.map_or(Ok(()), |(name, _)| {
-        Err(Error::Failed(format!(
-            "nothing was deployed: image {name} has pull_policy: never, and is not among the \
-             cluster's images; build it here, or run `muster image push {name}`"
-        )))
-    })
+    let missing = located.iter().filter(|(_, known)| known.configs.is_empty());
+    let lines = Vec::from_iter(missing.map(|(name, _)| {
+        format!(
+            "image {name} has pull_policy: never, and is not among the cluster's images; build it here, or run \
+             `muster image push {name}`"
+        )
+    }));
+    if lines.is_empty() {
+        return Ok(());
+    }
+    Err(Error::Failed(format!(
+        "nothing was deployed: {}",
+        lines.join("\n")
+    )))
 }
 
 /// Pushes the builder's image if it differs from the cluster's, was built here, and is the newer one.
