@@ -4,6 +4,8 @@
 mod builtin;
 mod exec;
 
+pub use builtin::copy_process;
+
 use crate::volumes::{VolumeData, Volumes};
 use std::{
     collections::BTreeMap,

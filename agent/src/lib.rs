@@ -38,7 +38,7 @@ pub use agent::{
     pass_to_network_process,
 };
 pub use api_sockets::ApiSockets;
-pub use containers::{Caller, Containers, ExecStream, run_command, usage};
+pub use containers::{Caller, Containers, ExecStream, copy_process, run_command, usage};
 pub use files::dir as files_dir;
 pub use muster_engine::detach;
 pub use muster_ingress as ingress;

@@ -64,12 +64,33 @@ impl KernelPaths {
                 "cgroup.freeze",
             ),
         };
-        // The process may be in a cgroup below that of its container.
-        let above = Path::new(path.unwrap_or_default().trim_start_matches('/')).ancestors();
-        let own = above
-            .filter(|path| path.to_string_lossy().contains(&container.0))
-            .last();
+        let own = of_container(
+            Path::new(path.unwrap_or_default().trim_start_matches('/')),
+            container,
+        );
         Ok(root.join(own.ok_or(io::ErrorKind::NotFound)?).join(file))
+    }
+
+    pub(crate) fn memory_cgroup(
+        &self,
+        container: &ContainerId,
+        process: u32,
+    ) -> io::Result<MemoryCgroup> {
+        Ok(self.memory_among(&self.groups(container, process)?))
+    }
+
+    fn memory_among(&self, groups: &str) -> MemoryCgroup {
+        match groups.lines().find_map(|line| path_of(line, "memory")) {
+            Some(path) => MemoryCgroup::V1(
+                self.cgroup
+                    .join("memory")
+                    .join(path.trim_start_matches('/')),
+            ),
+            None => {
+                let path = groups.lines().find_map(|line| line.strip_prefix("0::/"));
+                MemoryCgroup::V2(self.cgroup.join(path.unwrap_or_default()))
+            }
+        }
     }
 
     /// Reads the use of the container that the process belongs to. Fails if the process has exited.
@@ -85,12 +106,9 @@ impl KernelPaths {
                     .join(path.trim_start_matches('/'))
             })
         };
-        let usage = match controlled("memory") {
-            Some(memory) => first(&memory, controlled),
-            None => {
-                let path = groups.lines().find_map(|line| line.strip_prefix("0::/"));
-                second(&self.cgroup.join(path.unwrap_or_default()))
-            }
+        let usage = match self.memory_among(&groups) {
+            MemoryCgroup::V1(memory) => first(&memory, controlled),
+            MemoryCgroup::V2(dir) => second(&dir),
         };
         let host = field(&self.proc.join("meminfo"), "MemTotal:").unwrap_or(0) << 10;
         let (received_bytes, sent_bytes) = traffic(&process.join("net/dev"));
@@ -100,6 +118,50 @@ impl KernelPaths {
             sent_bytes,
             ..usage
         })
+    }
+}
+
+/// A process may be in a cgroup below that of its container.
+fn of_container<'a>(cgroup: &'a Path, container: &ContainerId) -> Option<&'a Path> {
+    cgroup
+        .ancestors()
+        .filter(|path| path.to_string_lossy().contains(&container.0))
+        .last()
+}
+
+/// The directory of a process's memory cgroup.
+#[derive(Debug)]
+pub(crate) enum MemoryCgroup {
+    V1(PathBuf),
+    V2(PathBuf),
+}
+
+impl MemoryCgroup {
+    /// Returns the bytes below the container's limit, with the page cache that the kernel can reclaim.
+    pub(crate) fn available(&self, container: &ContainerId) -> u64 {
+        let (dir, [limit, used], prefix) = match self {
+            Self::V1(dir) => (
+                dir,
+                ["memory.limit_in_bytes", "memory.usage_in_bytes"],
+                "total_",
+            ),
+            Self::V2(dir) => (dir, ["memory.max", "memory.current"], ""),
+        };
+        let dir = of_container(dir, container).unwrap_or(dir);
+        let cache = ["active_file", "inactive_file"]
+            .map(|list| field(&dir.join("memory.stat"), &format!("{prefix}{list}")));
+        let used = number(&dir.join(used))
+            .unwrap_or(0)
+            .saturating_sub(cache.into_iter().flatten().sum());
+        number(&dir.join(limit))
+            .unwrap_or(u64::MAX)
+            .saturating_sub(used)
+    }
+
+    /// Moves this process into the cgroup.
+    pub(crate) fn join(&self) -> io::Result<()> {
+        let (Self::V1(dir) | Self::V2(dir)) = self;
+        fs::write(dir.join("cgroup.procs"), "0")
     }
 }
 

@@ -408,6 +408,7 @@ step_project() {
         printf '%s\n' 'services:' '  web:' '    image: box:1' '    restart: always' "    ports: ['127.0.0.1:820$host:80']" \
             "    deploy: {placement: {constraints: [node.hostname==host$host]}, update_config: {monitor: 1s}}" \
             "    volumes: ['./conf:/conf:ro', './app.ini:/app.ini', /unnamed, '$([ $host = 2 ] || echo ./data:)/data']" \
+            '    tmpfs: [/memory]' '    mem_limit: 32m' \
             '  side: {image: "box:1", init: true, command: sleep 9999, network_mode: "service:web"}' >"$scratch/compose.yml"
         on 1 "mkdir -p site$host/conf; echo 1 | tee site$host/{conf/a,app.ini}" >/dev/null
         send 1 "$scratch/compose.yml" "site$host/compose.yml"
@@ -417,6 +418,8 @@ step_project() {
         run 1 "cd site$host && muster down && echo 2 >conf/a && muster up"
         expect "host$host has the new files and the old data" '2 kept kept kept' "$(on 1 "$shell 'cat /conf/a $files'" | xargs)"
         expect "cp reads a file" kept "$(on 1 "muster cp site${host}_web:/data/a copy$host >&2 && cat copy$host")"
+        run 1 "truncate -s 16M half && muster cp half site${host}_web:/memory/a"
+        rejected 1 'count as memory' muster cp half "site${host}_web:/memory/b"
         expect "port-forward reaches the task" hello "$(on 1 "muster port-forward site${host}_web 9000:80 &>/dev/null &" \
             'curl -s --retry 30 --retry-delay 1 --retry-connrefused http://127.0.0.1:9000/; kill $!')"
         await "the port is open on the loopback" on 2 curl -fs "http://127.0.0.1:820$host/"

@@ -4,9 +4,11 @@
 //! The caller has the right to `exec`, and must not get the daemon's rights: paths resolve inside the container, and no
 //! device or file of the kernel is opened.
 
+pub mod copy_process;
+
 use std::{
-    fs::{self, File},
-    io::{self, BufReader, BufWriter, ErrorKind, Write},
+    fs::File,
+    io::{self, BufWriter},
     net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream},
     os::{fd::OwnedFd, unix::net::UnixStream},
     path::Path,
@@ -17,7 +19,7 @@ use std::{
 use async_trait::async_trait;
 use bytes::BytesMut;
 use futures_util::{StreamExt, stream};
-use muster_archive::copy::{self, CopyTarget, Owner};
+use muster_archive::copy;
 use muster_proto::v1::exec_input::begin::Builtin;
 use rustix::{
     fs::{Mode, OFlags, ResolveFlags, openat2},
@@ -50,7 +52,12 @@ pub(super) async fn start(
     let process = executor.process(container).await?;
     let started = match work {
         Builtin::ReadFiles(path) => read(container, process, path),
-        Builtin::WriteFiles(files) => write(container, process, files.path, files.name),
+        Builtin::WriteFiles(files) => {
+            let container = container.clone();
+            in_thread(move |socket| {
+                copy_process::run(&container, process, &files.path, &files.name, socket)
+            })
+        }
         Builtin::Connect(port) => connect(container, process, port).await,
     };
     started.map_err(|error| ExecutorError::Failed(error.to_string()))
@@ -97,36 +104,6 @@ fn read(container: &ContainerId, process: u32, path: String) -> io::Result<Attac
         let output = BufWriter::with_capacity(BUFFER_BYTES, socket);
         muster_images::directory::export_handle(&source.into(), output)
     })
-}
-
-fn write(
-    container: &ContainerId,
-    process: u32,
-    path: String,
-    name: String,
-) -> io::Result<AttachedCommand> {
-    let owner = owner_of(process).map_err(unreachable)?;
-    let root = root_of(container, process)?;
-    in_thread(move |mut socket| {
-        let open = |path: &Path| open_inside(&root, path, OFlags::DIRECTORY);
-        let target = CopyTarget::find(&path, &name, Some(owner), open)?;
-        let left_out = target.unpack(BufReader::with_capacity(BUFFER_BYTES, socket))?;
-        left_out
-            .iter()
-            .try_for_each(|path| writeln!(socket, "{path:?}"))
-    })
-}
-
-/// Returns the effective user and group of a process.
-fn owner_of(process: u32) -> io::Result<Owner> {
-    let status = fs::read_to_string(format!("/proc/{process}/status"))?;
-    let id = |key: &str| {
-        let ids = status.lines().find_map(|line| line.strip_prefix(key))?;
-        ids.split_whitespace().nth(1)?.parse().ok()
-    };
-    id("Uid:")
-        .zip(id("Gid:"))
-        .ok_or(ErrorKind::InvalidData.into())
 }
 
 /// The work exits by itself once the caller has gone, because its socket closes.

@@ -4,3 +4,5 @@ pub mod guard;
 pub mod ingress;
 pub mod network;
 pub mod shutdown;
+
+pub use muster_agent::copy_process as copy;

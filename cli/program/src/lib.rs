@@ -19,7 +19,7 @@ use muster_cli::{
 };
 use muster_daemon::{
     doctor,
-    processes::{guard, ingress, network, shutdown},
+    processes::{copy, guard, ingress, network, shutdown},
     settings::{Engine, LogFormat, Settings},
 };
 use muster_proto::v1;
@@ -37,6 +37,7 @@ pub fn main(commit: Option<&'static str>) -> ExitCode {
         Some(muster_images::PROCESS) => return muster_images::main(args),
         Some(muster_volumes::PROCESS) => return muster_volumes::main(),
         Some(ingress::PROCESS) => return ingress::main(args),
+        Some(copy::PROCESS) => return copy::main(args),
         Some(_) | None => {}
     }
     let built = BuiltinProcesses { commit };

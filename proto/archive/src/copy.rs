@@ -146,12 +146,21 @@ impl CopyTarget {
 
     /// Returns the first paths that are left out, because they are neither files, directories nor links.
     pub fn unpack(&self, input: impl Read) -> io::Result<Vec<PathBuf>> {
+        self.unpack_checked(input, |_, _| Ok(()))
+    }
+
+    /// Like [`Self::unpack`]. `admit` gets the directory and the size of each entry before it is written.
+    pub fn unpack_checked(
+        &self,
+        input: impl Read,
+        mut admit: impl FnMut(&OwnedFd, u64) -> io::Result<()>,
+    ) -> io::Result<Vec<PathBuf>> {
         let (mut entries, mut left_out, mut has_root) = (TarEntries::new(input), Vec::new(), false);
         while let Some(entry) = entries.next_entry()? {
             let below = relative(&entry.path);
             let shown: PathBuf = self.path.components().chain(below.components()).collect();
             let is_written = self
-                .write(&entry, &below, &mut entries)
+                .write(&entry, &below, &mut entries, &mut admit)
                 .map_err(at(&shown))?;
             has_root |= is_written && below.as_os_str().is_empty();
             if !is_written && left_out.len() < LEFT_OUT_MAX {
@@ -176,8 +185,15 @@ impl CopyTarget {
         Ok((directory, name))
     }
 
-    fn write(&self, entry: &TarEntry, below: &Path, content: &mut dyn Read) -> io::Result<bool> {
+    fn write(
+        &self,
+        entry: &TarEntry,
+        below: &Path,
+        content: &mut dyn Read,
+        admit: &mut dyn FnMut(&OwnedFd, u64) -> io::Result<()>,
+    ) -> io::Result<bool> {
         let (directory, name) = self.locate(below)?;
+        admit(&directory, entry.size)?;
         let former = match sys::statat(&directory, name, AtFlags::SYMLINK_NOFOLLOW) {
             Err(Errno::NOENT) => None,
             found => Some(found?),

@@ -16,6 +16,7 @@ services:
     user: "1000:1000"
     command: [sh, -c, "httpd -p 127.0.0.1:8081 -h /tmp; exec serve"]
     tmpfs: [/memory]
+    mem_limit: 64m
     configs: [site]
     deploy: {placement: {constraints: [node.role==worker]}, update_config: {monitor: 1ms}}
 configs: {site: {content: "as deployed"}}
@@ -41,7 +42,8 @@ fn cp_carries_trees_both_ways_and_stays_inside_the_container() {
 
         muster exec shop_db ln -s ../../../../../etc /tmp/up; muster cp shop_db:/tmp/up/passwd .; grep ^app: passwd
         muster cp shop_db:/ root; [ -f root/bin/busybox ] && [ -z "$(ls root/proc)$(ls root/sys)" ]
-        muster cp site shop_db:/tmp/up/copied; muster exec shop_db cat /etc/copied; [ ! -e /etc/copied ]"#,
+        muster cp site shop_db:/tmp/up/copied; muster exec shop_db cat /etc/copied; [ ! -e /etc/copied ]
+        truncate -s 50M more; muster cp more shop_db:/tmp"#,
     );
     for (line, said) in [
         ("cp shop_db:/missing .", "No such file"),
@@ -50,6 +52,8 @@ fn cp_carries_trees_both_ways_and_stays_inside_the_container() {
         ("cp tree shop_db:/etc/passwd", "no directory"),
         ("cp site shop_db:/site", "it is mounted"),
         ("cp shop_db:/proc/1/environ .", "belongs to the kernel"),
+        // It would fit if the first copy were not charged to the task.
+        ("cp more shop_db:/memory", "count as memory"),
         ("cp site back", "must be in a container"),
         ("--context olga cp shop_db:/site .", "role deployer"),
     ] {
