@@ -33,8 +33,8 @@ pub(super) struct StatusReporter {
     pub(super) image_health: Option<HealthCheck>,
     /// Warning about the directories whose data is deleted with the task.
     unkept_volumes: Option<String>,
-    /// Warnings about changes of the project that its volumes have not taken.
-    pub(super) skipped_files: Vec<String>,
+    /// Warnings about the files of the project in its volumes.
+    pub(super) delivery_warnings: Vec<String>,
     /// Time of the last report in which only the message changed.
     chatted: Mutex<Option<Instant>>,
 }
@@ -56,7 +56,7 @@ impl StatusReporter {
             status,
             image_health,
             unkept_volumes: None,
-            skipped_files: Vec::new(),
+            delivery_warnings: Vec::new(),
             chatted: Mutex::new(None),
         };
         reporter.report(reporter.status.clone());
@@ -105,7 +105,7 @@ impl StatusReporter {
             return;
         }
         self.status.running_at = Some(self.context.clock.now());
-        let warnings = [&self.skipped_files, self.unkept_volumes.as_slice()].concat();
+        let warnings = [&self.delivery_warnings, self.unkept_volumes.as_slice()].concat();
         self.advance(
             TaskState::Running,
             warning(&warnings).as_deref().unwrap_or("running"),
@@ -196,7 +196,7 @@ impl StatusReporter {
             }));
         }
         info!(task = %self.assignment.task_id, %state, error = self.status.error.as_deref(), "task finished");
-        let warning = warning(&self.skipped_files).filter(|_| state == TaskState::Complete);
+        let warning = warning(&self.delivery_warnings).filter(|_| state == TaskState::Complete);
         self.advance(state, warning.as_deref().unwrap_or(outcome.message));
         self.keep().await;
     }

@@ -344,7 +344,7 @@ impl Actor {
         let (assignment, volumes) = (self.assignment(), &self.context.volumes);
         volumes.claim_all(&assignment).await?;
         let mut mounted = Cow::Borrowed(&*assignment);
-        self.reporter.skipped_files = volumes
+        self.reporter.delivery_warnings = volumes
             .provide(&mut mounted, &self.context.files, Moment::Start)
             .await?;
         executor.start(container).await

@@ -5,7 +5,8 @@
 //! changes before they are made, so a delivery that was interrupted is completed or undone by the next one.
 //!
 //! The first delivery may have brought data, such as uploads, that another checkout lacks. So its files are removed
-//! only from a directory that looks like configuration: they are text, and no task has written anything there.
+//! only from a directory that looks like configuration: they are text, and no task has written anything there. Later
+//! files always go, because a rollback has to undo them. Outside such a directory, a warning names them.
 //!
 //! A task can replace any entry by a link at any time, so no link is followed. Everything here blocks.
 
@@ -59,11 +60,13 @@ struct RecordFile {
     /// The project has got a file that a task had written before.
     #[serde(default)]
     was_written: bool,
+    /// The files that the last change has removed, if they may be data.
+    #[serde(default)]
+    removed: Vec<OsString>,
 }
 
-/// Changes of the project that the volume has not taken.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum SkippedFiles {
+pub(super) enum DeliveryWarning {
     /// The volume has data that did not come from the project.
     OtherData,
     /// Tasks have changed this binary file. It may be part of a database, whose files only fit each other.
@@ -71,9 +74,10 @@ pub(super) enum SkippedFiles {
     Changed(Vec<PathBuf>),
     /// The project has lost these files of the first delivery, which may be data.
     Missing(Vec<PathBuf>),
+    Removed(Vec<PathBuf>),
 }
 
-impl SkippedFiles {
+impl DeliveryWarning {
     pub(super) fn describe(&self, volume: &str, is_one_file: bool) -> String {
         let named = |paths: &[PathBuf]| match paths {
             [only] if !is_one_file => format!("{only:?}"),
@@ -91,6 +95,13 @@ impl SkippedFiles {
                 "keeps {}, which both a task and the project have changed",
                 named(paths)
             ),
+            Self::Removed(paths) => {
+                return format!(
+                    "volume {volume} no longer has {}, which an earlier deployment added and this one lacks; if \
+                     that is a mistake, deploy from a checkout with all files",
+                    named(paths)
+                );
+            }
             Self::Missing(paths) => {
                 return format!(
                     "volume {volume} keeps {}, which the project lacks and which may be data; to remove files there, \
@@ -127,10 +138,11 @@ pub(super) fn has_begun(data: &Path) -> bool {
     fs::symlink_metadata(data.join(RECORD)).is_ok()
 }
 
-pub(super) fn deliver(data: &Path, tree: &Tree) -> io::Result<Vec<SkippedFiles>> {
+pub(super) fn deliver(data: &Path, tree: &Tree) -> io::Result<Vec<DeliveryWarning>> {
     let mut volume = DeliveryTarget {
         later: BTreeSet::new(),
         was_written: false,
+        removed: Vec::new(),
         root: File::open(data)?,
         staging: data.with_file_name("delivery"),
     };
@@ -151,48 +163,65 @@ pub(super) fn deliver(data: &Path, tree: &Tree) -> io::Result<Vec<SkippedFiles>>
         nodes::set_owner_and_mode(&volume.root, (root.uid, root.gid), root.mode)?;
     }
     let file = volume.record_file()?;
+    for path in file
+        .iter()
+        .flat_map(|file| &file.removed)
+        .map(PathBuf::from)
+    {
+        if !new.contains_key(&path) && volume.fingerprint(&path)?.is_none() {
+            volume.removed.push(path);
+        }
+    }
     // An interrupted first delivery has no entries.
     if let Some(file) = file.as_ref().filter(|file| !file.entries.is_empty()) {
         volume.trace_origins(file, &new)?;
     }
     let base = file.map(|file| volume.settle(file)).transpose()?;
     if base.as_ref().map_or(new.is_empty(), |base| *base == new) {
-        return Ok(Vec::new());
+        return Ok(Vec::from_iter(volume.removals()));
     }
     if volume.staging.exists() {
         fs::remove_dir_all(&volume.staging)?;
     }
     fs::create_dir(&volume.staging)?;
-    let skipped = match base {
+    let mut warnings = match base {
         Some(base) => volume.merge(base, &new, tree)?,
         None if is_empty => volume.merge(Record::new(), &new, tree)?,
         None if volume.has_all(&new)? => {
             volume.write_record(&new, Vec::new()).map(|()| Vec::new())?
         }
-        None => vec![SkippedFiles::OtherData],
+        None => vec![DeliveryWarning::OtherData],
     };
     fs::remove_dir_all(&volume.staging)?;
-    Ok(skipped)
+    warnings.extend(volume.removals());
+    Ok(warnings)
 }
 
 struct DeliveryTarget {
     root: File,
     /// No task reaches it.
     staging: PathBuf,
-    /// Both are as in [`RecordFile`].
+    /// The remaining fields are as in [`RecordFile`].
     later: BTreeSet<PathBuf>,
     was_written: bool,
+    removed: Vec<PathBuf>,
 }
 
 impl DeliveryTarget {
+    fn removals(self) -> Option<DeliveryWarning> {
+        (!self.removed.is_empty()).then_some(DeliveryWarning::Removed(self.removed))
+    }
+
     fn merge(
-        &self,
+        &mut self,
         mut record: Record,
         new: &Record,
         tree: &Tree,
-    ) -> io::Result<Vec<SkippedFiles>> {
+    ) -> io::Result<Vec<DeliveryWarning>> {
         let paths: BTreeSet<PathBuf> = record.keys().chain(new.keys()).cloned().collect();
-        let missing = self.missing_data(&record, new)?;
+        let missing = self.missing_data(&record, |path| {
+            !new.contains_key(path) && !self.later.contains(path)
+        })?;
         let (mut changes, mut conflicts) = (Vec::new(), Vec::new());
         for path in paths {
             let (before, after) = (record.get(&path).copied(), new.get(&path).copied());
@@ -206,7 +235,7 @@ impl DeliveryTarget {
             let present = self.fingerprint(&path)?;
             let is_written = present != base && present != wanted;
             if is_written && is_binary && present.is_some() {
-                return Ok(vec![SkippedFiles::Database(path)]);
+                return Ok(vec![DeliveryWarning::Database(path)]);
             }
             match after {
                 _ if before == after || missing.contains(&path) => {}
@@ -215,6 +244,10 @@ impl DeliveryTarget {
                 Some(entry) if is_written => _ = record.insert(path, entry),
                 _ => changes.push((path, present)),
             }
+        }
+        if !changes.is_empty() {
+            let is_removed = |path: &Path| !new.contains_key(path) && self.later.contains(path);
+            self.removed = Vec::from_iter(self.missing_data(&record, is_removed)?);
         }
         for (number, (path, present)) in changes.iter().enumerate() {
             if let Some(node) = tree.0.get(path) {
@@ -242,8 +275,9 @@ impl DeliveryTarget {
             }
         }
         self.write_record(&record, Vec::new())?;
-        let changed = (!conflicts.is_empty()).then_some(SkippedFiles::Changed(conflicts));
-        let missing = (!missing.is_empty()).then(|| SkippedFiles::Missing(Vec::from_iter(missing)));
+        let changed = (!conflicts.is_empty()).then_some(DeliveryWarning::Changed(conflicts));
+        let missing =
+            (!missing.is_empty()).then(|| DeliveryWarning::Missing(Vec::from_iter(missing)));
         Ok(changed.into_iter().chain(missing).collect())
     }
 
@@ -264,12 +298,15 @@ impl DeliveryTarget {
         Ok(())
     }
 
-    /// Returns the files that stay although `new` lacks them.
-    fn missing_data(&self, record: &Record, new: &Record) -> io::Result<BTreeSet<PathBuf>> {
+    /// Returns the unchanged files that the project has lost, unless they look like configuration.
+    fn missing_data(
+        &self,
+        record: &Record,
+        is_lost: impl Fn(&Path) -> bool,
+    ) -> io::Result<BTreeSet<PathBuf>> {
         let (mut missing, mut has_binary) = (BTreeSet::new(), false);
         for (path, (content, _)) in record {
-            let is_lost = !new.contains_key(path) && !self.later.contains(path);
-            if is_lost
+            if is_lost(path)
                 && *content != Fingerprint::Directory
                 && self.fingerprint(path)? == Some(*content)
             {
@@ -453,6 +490,7 @@ impl DeliveryTarget {
                 pending,
                 later,
                 was_written: self.was_written,
+                removed: self.removed.iter().map(Into::into).collect(),
             })?),
             mode: 0o644,
             ..TreeNode::empty_directory()
@@ -538,8 +576,8 @@ mod tests {
 
     #[test]
     fn a_delivery_never_overwrites_what_a_task_wrote() {
-        let changed = |path: &str| Some(SkippedFiles::Changed(vec![path.into()]));
-        let missing = |path: &str| Some(SkippedFiles::Missing(vec![path.into()]));
+        let changed = |path: &str| Some(DeliveryWarning::Changed(vec![path.into()]));
+        let missing = |path: &str| Some(DeliveryWarning::Missing(vec![path.into()]));
         // The first delivery, the changes of a task and of the project, and the result of the second delivery.
         for (first, task, project, expected, skipped) in [
             ("a=1 b=1", "", "a=2 -b d/ d/e=2", "a=2 d/ d/e=2", None),
@@ -582,17 +620,23 @@ mod tests {
                 "db=#t",
                 "wal=#2 a=2",
                 "a=1 db=#t",
-                Some(SkippedFiles::Database("db".into())),
+                Some(DeliveryWarning::Database("db".into())),
             ),
             ("db=#1", "db=#t", "", "db=#t", None),
             ("logo=#1", "", "logo=#2", "logo=#2", None),
-            ("", "a=t", "a=2 b=2", "a=t", Some(SkippedFiles::OtherData)),
+            (
+                "",
+                "a=t",
+                "a=2 b=2",
+                "a=t",
+                Some(DeliveryWarning::OtherData),
+            ),
             (
                 "a=1",
                 "-.muster.delivered",
                 "a=2",
                 "a=1",
-                Some(SkippedFiles::OtherData),
+                Some(DeliveryWarning::OtherData),
             ),
         ] {
             let dir = tempfile::tempdir().unwrap();
@@ -618,14 +662,29 @@ mod tests {
     }
 
     #[test]
-    fn a_file_of_a_later_delivery_is_removed_also_from_data() {
+    fn a_file_of_a_later_delivery_is_removed_also_from_data_and_named() {
         let dir = tempfile::tempdir().unwrap();
         let [source, data] = ["project", "data"].map(|name| dir.path().join(name));
         edit(&data, "");
-        for change in ["a=1", "plugin=#2", "a=2 own=t", "-plugin"] {
+        for change in ["a=1", "plugin=#2", "a=2 own=t"] {
             edit(&source, change);
             assert_eq!(deliver(&data, &read(&source)).unwrap(), []);
             edit(&data, "own=t");
+        }
+        let removed = || vec![DeliveryWarning::Removed(vec!["plugin".into()])];
+        for (change, warnings) in [
+            ("-plugin", removed()),
+            ("", removed()),
+            ("plugin=#2", Vec::new()),
+            ("-plugin a=3", removed()),
+            ("a=2", Vec::new()),
+        ] {
+            edit(&source, change);
+            assert_eq!(
+                deliver(&data, &read(&source)).unwrap(),
+                warnings,
+                "{change}"
+            );
         }
         edit(&source, "-own");
         deliver(&data, &read(&source)).unwrap();
@@ -652,6 +711,7 @@ mod tests {
                     staging,
                     later,
                     was_written: false,
+                    removed: Vec::new(),
                 },
                 read(&new),
             );

@@ -36,7 +36,7 @@ pub(crate) enum Moment {
 }
 
 impl Volumes {
-    /// Must follow the claims. Returns a warning for each volume that lacks a change of the project.
+    /// Must follow the claims. Returns the warnings of the deliveries.
     pub(crate) async fn provide(
         &self,
         assignment: &mut Cow<'_, Assignment>,
@@ -71,13 +71,13 @@ impl Volumes {
                 let _claiming = claiming;
                 prepare(&data, seed, part, moment)
             });
-            let (skipped, source) = prepared.await?.map_err(|error| {
+            let (found, source) = prepared.await?.map_err(|error| {
                 ExecutorError::Failed(format!(
                     "volume {name} cannot be prepared: {}",
                     of_disk(&error)
                 ))
             })?;
-            for one in skipped {
+            for one in found {
                 let new = one.describe(name, options.part == Some(VolumePart::File));
                 warnings.extend((!warnings.contains(&new)).then_some(new));
             }
@@ -100,14 +100,14 @@ impl Volumes {
     }
 }
 
-/// Returns the changes that were not delivered, and the path of the part.
+/// Returns the warnings of the delivery, and the path of the part.
 fn prepare(
     data: &Path,
     seed: Option<PathBuf>,
     part: Option<VolumePart>,
     moment: Moment,
-) -> io::Result<(Vec<delivery::SkippedFiles>, Option<PathBuf>)> {
-    let mut skipped = Vec::new();
+) -> io::Result<(Vec<delivery::DeliveryWarning>, Option<PathBuf>)> {
+    let mut warnings = Vec::new();
     let below = part.as_ref().map(|part| match part {
         VolumePart::File => VolumePart::FILE,
         VolumePart::Below(path) => path,
@@ -129,7 +129,7 @@ fn prepare(
                     .collect(),
             );
         }
-        skipped = delivery::deliver(data, &tree)?;
+        warnings = delivery::deliver(data, &tree)?;
     }
     if part == Some(VolumePart::File) {
         // This fails if anything has the name.
@@ -142,7 +142,7 @@ fn prepare(
         }
         _ => Ok(data.join(path)),
     });
-    Ok((skipped, source.transpose()?))
+    Ok((warnings, source.transpose()?))
 }
 
 /// Returns a hard link beside the data. A container that mounts the whole volume could replace the file itself with
