@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use muster_types::{
+    access::AccessToken,
     backup::{BackupSettings, SettingsSource},
     host_storage::is_path,
     service::{Service, ServiceSpec},
@@ -10,7 +11,9 @@ use muster_types::{
     volume::{ExpectedContent, Pinning, VolumeCopy},
 };
 
-use super::{MountedVolume, drafted, is_of_a_slot, is_remote, node_name, of_service, of_task};
+use super::{
+    MountedVolume, drafted, is_of_a_slot, is_remote, node_name, of_service, of_task, owners,
+};
 use crate::{state::State, volumes::backup_settings};
 
 /// Maximum number of effects of one change.
@@ -24,7 +27,7 @@ pub enum DataEffect {
     )]
     StartsEmptyBeside { volume: String, former: String },
     #[error(
-        "volume {volume} starts empty; if this project was called {stack} before, `-p {stack}` continues on its data"
+        "volume {volume} is new; if this project was called {stack} before, `-p {stack}` continues on its data"
     )]
     ProjectStartsEmpty { volume: String, stack: String },
     #[error(
@@ -78,6 +81,34 @@ pub enum DataEffect {
     KeepsFewerBackups { volume: String, keep: String },
     #[error("volume {volume} is not backed up, because store {store} is read-only")]
     ReadOnlyStore { volume: String, store: String },
+}
+
+impl DataEffect {
+    /// Returns false if the effect names data that the token cannot list.
+    #[must_use]
+    pub fn is_visible(&self, state: &State, token: Option<&AccessToken>) -> bool {
+        let Some(token) = token else { return true };
+        match self {
+            Self::ProjectStartsEmpty { stack, .. } => token.covers(Some(stack)),
+            Self::StartsEmptyBeside { former, .. } | Self::PathStartsEmpty { former, .. } => {
+                let mounts_it = |service: &Service| {
+                    token.covers(owner(&service.spec.labels))
+                        && of_service(state, service).any(|one| one.name == *former)
+                };
+                token.covers(owners::of(state, former)) || state.services().any(mounts_it)
+            }
+            Self::StartsEmptyAgain(_)
+            | Self::LeavesData(_)
+            | Self::LeavesTarget { .. }
+            | Self::PathLeavesData { .. }
+            | Self::Unpinned(_)
+            | Self::KeepsOneNode(_)
+            | Self::LosesBackups(_)
+            | Self::LacksBackupsOf { .. }
+            | Self::KeepsFewerBackups { .. }
+            | Self::ReadOnlyStore { .. } => true,
+        }
+    }
 }
 
 /// The volumes that some services mount, with their targets.

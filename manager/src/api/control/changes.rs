@@ -6,6 +6,7 @@ use muster_core::{
     command::Command,
     formats::PROVENANCE,
     state::State,
+    volumes::effects::DataEffect,
 };
 use tonic::{Code, Status};
 
@@ -38,11 +39,16 @@ pub(super) fn admit_command(state: &State, command: &Command) -> Result<Vec<Stri
              replaced; repeat that update if the content has leaked"
         ))
     });
-    Ok(effects
+    Ok(data_warnings(state, &effects).chain(replaced).collect())
+}
+
+/// Describes the effects that the current caller may see.
+pub(super) fn data_warnings(state: &State, effects: &[DataEffect]) -> impl Iterator<Item = String> {
+    let token = current_call::token();
+    let visible = effects
         .iter()
-        .map(ToString::to_string)
-        .chain(replaced)
-        .collect())
+        .filter(move |effect| effect.is_visible(state, token.as_ref()));
+    visible.map(ToString::to_string)
 }
 
 /// Applies the rules for everybody to a spec without its pins, so a denial does not wait for a registry.

@@ -26,16 +26,15 @@ use muster_types::{
     task::Task,
 };
 
+use crate::api::control::changes::data_warnings;
+
 pub(super) fn plan(state: &State, plan: &StackPlan, warnings: Vec<String>) -> v1::StackPlan {
     let objects = plan.change.objects.iter();
     v1::StackPlan {
         changes: objects.map(|one| change(state, one)).collect(),
         tasks: Some((&plan.tasks).into()),
         notes: plan.notes.iter().map(ToString::to_string).collect(),
-        warnings: plan
-            .data_effects
-            .iter()
-            .map(ToString::to_string)
+        warnings: data_warnings(state, &plan.data_effects)
             .chain(warnings)
             .collect(),
         skipped_jobs: plan.skipped_jobs.clone(),
