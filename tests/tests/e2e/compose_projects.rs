@@ -135,6 +135,49 @@ fn each_up_retries_a_failed_service_and_leaves_other_profiles_alone() {
     );
 }
 
+/// `early` has started long before it fails, and `late` becomes healthy only after that.
+const LATE_FAILURE: &str = "services:
+  early:
+    image: app:1
+    command: sh -c 'httpd; until [ -e /data/late ]; do usleep 9999; done; exit 3'
+    volumes: ['data:/data']
+  late:
+    image: app:1
+    depends_on: [early]
+    volumes: ['data:/data']
+    healthcheck: {test: 'touch /data/late; ! nc -w 1 early 80 </dev/null', interval: 1s, start_period: 60s}
+  last: {image: 'app:1', depends_on: {late: {condition: service_healthy}}}
+volumes: {data: }";
+
+#[muster_lab::test(full(embedded), lease = 15)]
+fn a_service_that_fails_after_its_start_fails_the_deployment() {
+    require!(busybox::present());
+    let laptop = laptop(&engine::real());
+    laptop.write("shop/compose.yml", LATE_FAILURE);
+    let said = laptop.fails("cd shop; admin up", "service shop_early does not stay up");
+    assert!(said.contains("exit code 3"), "{said}");
+}
+
+#[muster_lab::test(full(embedded), lease = 15)]
+fn a_token_gets_no_hint_at_the_data_of_another_stack() {
+    require!(busybox::present());
+    let laptop = laptop(&engine::real());
+    let file = "services: {db: {<<: *app, volumes: ['db:/db', './data:/data']}}\nvolumes: {db: }";
+    laptop.write("shop/compose.yml", &format!("{QUICK}\n{file}"));
+    laptop.add_token("both", "--role deployer --stack shop --stack payroll");
+    let said = in_project(
+        &laptop,
+        "both() { muster --context both \"$@\" 2>&1; }
+        both up -p payroll; admin exec payroll_db touch /db/a /data/a; both down -p payroll; both up --dry-run",
+    );
+    assert!(
+        said.contains("`-p payroll`") && said.contains("`name: payroll_db`"),
+        "{said}"
+    );
+    let said = in_project(&laptop, "up --dry-run; up");
+    assert!(!said.contains("payroll"), "{said}");
+}
+
 const EXTERNAL: &str = "
 services: {db: {<<: *app, volumes: ['old:/data'], secrets: [smtp]}}
 secrets: {smtp: {file: smtp.txt}}

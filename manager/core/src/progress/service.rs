@@ -59,6 +59,7 @@ pub struct ServiceJudge {
     /// Time at which the change was first seen.
     seen_at: Option<Duration>,
     full_since: Option<Duration>,
+    first_full_at: Option<Duration>,
     blocked_since: Option<Duration>,
     given_up_since: Option<Duration>,
     empty_since: Option<Duration>,
@@ -131,6 +132,7 @@ impl ServiceJudge {
             change,
             seen_at: None,
             full_since: None,
+            first_full_at: None,
             blocked_since: None,
             given_up_since: None,
             empty_since: None,
@@ -265,8 +267,16 @@ impl ServiceJudge {
             return (empty >= GLOBAL_EMPTY_MAX).then_some(ServiceOutcome::NoNode);
         }
         let full = held(&mut self.full_since, true, elapsed)?;
-        (full >= settle && !is_stopping_old_task(view) && self.has_port_reports(view, elapsed))
-            .then_some(ServiceOutcome::Served)
+        // Tasks of `muster up` that have to settle are watched for as long as in an update. That time does not begin
+        // again after a failure, or tasks that fail rarely would be watched for ever.
+        let spec = &view.service.spec;
+        let watched = elapsed.saturating_sub(*self.first_full_at.get_or_insert(elapsed));
+        let is_watched = spec.task.is_lenient && !settle.is_zero() && watched < spec.update.monitor;
+        (full >= settle
+            && !is_watched
+            && !is_stopping_old_task(view)
+            && self.has_port_reports(view, elapsed))
+        .then_some(ServiceOutcome::Served)
     }
 
     /// Returns false while a node may still have to report that it cannot open a new port.

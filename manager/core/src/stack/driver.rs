@@ -70,21 +70,60 @@ impl DeploymentDriver {
         let mut active = BTreeSet::new();
         for stack in state.stacks().filter(|stack| stack.is_active()) {
             active.insert(stack.deployment.id);
-            if let Some(finish) = finish(state, &down, stack, ids) {
-                commands.push(finish);
-                continue;
-            }
             let view = StepView {
                 state,
                 liveness: input.liveness,
                 down: &down,
                 elapsed,
             };
-            self.steps(&view, stack, ids, &mut commands);
+            let finished = match self.confirm(&view, stack) {
+                None => continue,
+                Some(Ok(())) => finish(state, &down, stack, ids),
+                Some(Err(failure)) => Some(conclude(state, &down, stack, Some(&failure), ids)),
+            };
+            match finished {
+                Some(finish) => commands.push(finish),
+                None => self.steps(&view, stack, ids, &mut commands),
+            }
         }
         self.monitors
             .retain(|(deployment, _), _| active.contains(deployment));
         commands
+    }
+
+    /// Checks that the changed services are still up, after the last of them has started and before anything is pruned.
+    /// Returns `None` while that is open.
+    fn confirm(&mut self, view: &StepView<'_>, stack: &Stack) -> Option<Result<(), StepFailure>> {
+        let steps = &stack.deployment.steps;
+        let is_due = steps.iter().all(|step| {
+            let prunes = step.action.stage() >= DeploymentStage::PruneServices;
+            step.state
+                == if prunes {
+                    StepState::Pending
+                } else {
+                    StepState::Done
+                }
+        });
+        let mut result = Some(Ok(()));
+        let Some(revision) = stack
+            .latest()
+            .filter(|_| is_due && !stack.is_rolling_back())
+        else {
+            return result;
+        };
+        for (position, step) in (0..)
+            .zip(steps)
+            .filter(|(_, step)| step.state == StepState::Done)
+        {
+            let monitor = self.monitors.entry((stack.deployment.id, position));
+            let monitor = monitor.or_insert_with(|| StepMonitor::new(step, view.elapsed));
+            match monitor.confirm(view, step, revision.created_at) {
+                Some(Ok(())) => {}
+                None => result = None,
+                failed @ Some(Err(_)) => return failed,
+            }
+        }
+        result
     }
 
     fn steps(
@@ -199,13 +238,23 @@ fn finish(
         return None;
     }
     let failure = failed.and_then(|step| step.state.failure());
-    let stops = failure.filter(|_| !is_rollback);
-    Some(StackCommand::Finish {
+    Some(conclude(state, down, stack, failure, ids))
+}
+
+fn conclude(
+    state: &State,
+    down: &Down,
+    stack: &Stack,
+    failure: Option<&StepFailure>,
+    ids: &mut dyn IdSource,
+) -> StackCommand {
+    let stops = failure.filter(|_| !stack.is_rolling_back());
+    StackCommand::Finish {
         stack: stack.name.clone(),
         deployment: stack.deployment.id,
         failure: failure.cloned().map(Box::new),
         rollback: stops.and_then(|failure| rollback(state, down, stack, failure, ids)),
-    })
+    }
 }
 
 /// Returns the steps back to the stack before the deployment. There are none if the stack or the failed

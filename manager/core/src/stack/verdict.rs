@@ -1,28 +1,32 @@
 //! Decides whether a running step has finished. A service is judged as for a user who waits for it.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use muster_types::{
-    id::ServiceId,
+    id::{ServiceId, TaskId},
     node::NodeState,
-    progress::{ServiceChange, ServiceOutcome, ServiceProgress, SlotPhase},
+    progress::{EarlierRollout, ServiceChange, ServiceOutcome, ServiceProgress, SlotPhase},
     rollout::{PauseReason, RolloutFailure, RolloutState, UpdateConfig},
     service::Service,
     stack::{DeploymentStep, FailureReason, StepAction, StepFailure, StepState},
     task::Task,
     task_state::TaskState,
+    time::Timestamp,
 };
 
 use crate::{
     command::StepEvent,
     liveness::Liveness,
     plan::{unplaceable, words},
-    progress::{BLOCKED_MAX, Down, ServiceJudge, ServiceView},
+    progress::{BLOCKED_MAX, Down, ServiceJudge, ServiceView, summary},
     state::State,
 };
 
 /// Time after its grace period within which a sidecar reports that it has stopped with its owner.
 const SIDECAR_REPORT_MAX: Duration = Duration::from_secs(10);
+/// Time after which a service that is judged again passes as soon as all its tasks run. Among many tasks, one may
+/// always have just started.
+const RECHECK_MAX: Duration = Duration::from_secs(60);
 
 #[derive(Debug)]
 pub(super) struct StepView<'a> {
@@ -43,6 +47,11 @@ pub(super) struct StepMonitor {
     progressed_at: Duration,
     /// Since when no node takes the new version.
     blocked_since: Option<Duration>,
+    /// The tasks that had failed when the step succeeded.
+    known_failures: BTreeSet<TaskId>,
+    /// Judges the service again after a later failure, since this time.
+    recheck: Option<(Duration, Box<Self>)>,
+    is_confirmed: bool,
 }
 
 impl StepMonitor {
@@ -53,6 +62,9 @@ impl StepMonitor {
             ready_max: 0,
             progressed_at: elapsed,
             blocked_since: None,
+            known_failures: BTreeSet::new(),
+            recheck: None,
+            is_confirmed: false,
         }
     }
 
@@ -145,7 +157,12 @@ impl StepMonitor {
             .or(is_blocked.then_some(ServiceOutcome::Blocked))
         {
             _ if is_unconfirmed => None,
-            Some(outcome) if outcome.is_success() => Some(StepEvent::Done),
+            Some(outcome) if outcome.is_success() => {
+                self.known_failures = failed_tasks(view.state, service)
+                    .map(|task| task.id)
+                    .collect();
+                Some(StepEvent::Done)
+            }
             Some(outcome) => Some(failed(failure(
                 view.state,
                 service,
@@ -155,6 +172,53 @@ impl StepMonitor {
             None => self
                 .is_overdue(service, &progress, view.elapsed)
                 .then(|| failed(failure(view.state, service, &progress, None))),
+        }
+    }
+
+    /// Judges a step that is done once more if a task of its service has failed since. Returns `None` until the
+    /// service is stable again, or has failed for good. Tasks that have lost their node are no failure here.
+    ///
+    /// A new leader does not know when the step was done, and counts the failures since the deployment `began`.
+    pub(super) fn confirm(
+        &mut self,
+        view: &StepView<'_>,
+        step: &DeploymentStep,
+        began: Timestamp,
+    ) -> Option<Result<(), StepFailure>> {
+        let is_new =
+            |task: &Task| task.status.at >= began && !self.known_failures.contains(&task.id);
+        let is_in_doubt = |service: &&Service| {
+            !self.is_confirmed
+                && is_rolled_out_by(step, service)
+                && (self.recheck.is_some() || failed_tasks(view.state, service).any(is_new))
+        };
+        let Some(service) = view.state.service_named(&step.name).filter(is_in_doubt) else {
+            return Some(Ok(()));
+        };
+        let change = ServiceChange {
+            version: service.version,
+            rollout_before: service.rollout.as_ref().map(|rollout| EarlierRollout {
+                started_at: rollout.started_at,
+                was_held: false,
+            }),
+            ports_before: service.ports.clone(),
+            ..ServiceChange::default()
+        };
+        let (since, recheck) = self
+            .recheck
+            .get_or_insert_with(|| (view.elapsed, Box::new(Self::new(step, view.elapsed))));
+        let is_enough = view.elapsed >= *since + RECHECK_MAX
+            && summary(view.state, service, view.down).is_ready();
+        match recheck.verdict(view, step, service.id, &change) {
+            Some(StepEvent::Failed(failure)) if failure.reason != FailureReason::NoNode => {
+                Some(Err(*failure))
+            }
+            None if !is_enough => None,
+            // Services that fail now and then must not hold the deployment in turns.
+            Some(_) | None => {
+                self.is_confirmed = true;
+                Some(Ok(()))
+            }
         }
     }
 
@@ -206,6 +270,28 @@ impl StepMonitor {
         let deadline = service.spec.update.progress_deadline;
         !deadline.is_zero() && self.age(elapsed) >= deadline
     }
+}
+
+/// Returns whether the step has brought the service to a version whose tasks are all to keep running.
+fn is_rolled_out_by(step: &DeploymentStep, service: &Service) -> bool {
+    let is_changed = matches!(
+        step.action,
+        StepAction::PutService | StepAction::RestartService
+    ) || step.action == StepAction::AwaitService
+        && service.spec.task.network_owner().is_some();
+    is_changed
+        && service.run.is_none()
+        && service.rollout.as_deref().is_none_or(crate::rows::is_over)
+}
+
+/// Returns the failed tasks of the service's present version. An exit with 0 before a chosen delay is a periodic run.
+fn failed_tasks<'a>(state: &'a State, service: &Service) -> impl Iterator<Item = &'a Task> {
+    state.tasks_of_service(service.id).filter(|task| {
+        let (state, restart) = (task.status.state, &task.template.spec.restart);
+        task.template_version == service.template_version
+            && state.failed_by_itself(restart.condition)
+            && (state != TaskState::Complete || restart.delay.is_none())
+    })
 }
 
 /// Returns whether a running sidecar was assigned before the present task of its owner. Its agent is then about to

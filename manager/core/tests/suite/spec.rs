@@ -239,6 +239,7 @@ pub(crate) fn set(spec: &mut ServiceSpec, word: &str) {
             }
         }
         "grace" => spec.task.container.stop_grace_period = duration(value),
+        "lenient" => spec.task.is_lenient = true,
         "restart-delay" => spec.task.restart.delay = Some(duration(value)),
         "attempts" => spec.task.restart.max_attempts = Some(number(value)),
         "window" => spec.task.restart.window = duration(value),

@@ -67,6 +67,68 @@ fn image_and_secret_change_in_one_rollout() {
     );
 }
 
+/// The image `late` exits with `code` after so many seconds, and `slow` takes 20 s to start.
+fn with_late_exit(seconds: u64, code: i32) -> StackWorld {
+    let mut world = StackWorld::new();
+    let images = &mut world.world.agents.images;
+    images.entry("late".to_owned()).or_default().exit = Some((Duration::from_secs(seconds), code));
+    images.entry("slow".to_owned()).or_default().start = Some(Duration::from_secs(20));
+    world
+}
+
+#[test]
+fn a_new_service_of_a_project_is_watched_for_its_monitor() {
+    for (seconds, settings, status) in [
+        (4, "", RevisionStatus::Deployed),
+        (4, "lenient=1", RevisionStatus::Failed),
+        (8, "lenient=1", RevisionStatus::Deployed),
+        (8, "lenient=1 monitor=10s", RevisionStatus::Failed),
+        (
+            90,
+            "lenient=1 monitor=120s restart=any",
+            RevisionStatus::Deployed,
+        ),
+    ] {
+        let file = StackFile::new(&[&format!("db image=late restart=none {settings}")]);
+        assert_eq!(
+            with_late_exit(seconds, 3).deploy(&file),
+            status,
+            "{seconds} {settings}"
+        );
+    }
+}
+
+#[test]
+fn a_service_that_fails_during_later_steps_fails_the_deployment_before_it_prunes() {
+    for (seconds, code, settings, status) in [
+        (8, 3, "restart=none", RevisionStatus::RolledBack),
+        (8, 3, "", RevisionStatus::RolledBack),
+        (8, 0, "restart=none", RevisionStatus::Deployed),
+        // Its second task runs for long enough.
+        (22, 3, "", RevisionStatus::Deployed),
+    ] {
+        for (name, leader_changes_after) in [("db", 0), ("new", 0), ("db", 2), ("new", 4)] {
+            let mut world = with_late_exit(seconds, code);
+            world.deploy(&StackFile::new(&["db", "old"]));
+            let old = world.service("old").id;
+            world.leader_changes_at = Some(world.commands + leader_changes_after);
+            let file = StackFile::new(&[
+                &format!("{name} image=late {settings}"),
+                &format!("web image=slow after={name}"),
+            ]);
+            assert_eq!(
+                world.deploy(&file.pruning()),
+                status,
+                "{name} {seconds} {code} {settings}"
+            );
+            assert_eq!(
+                world.world.state.service(old).is_some(),
+                status == RevisionStatus::RolledBack
+            );
+        }
+    }
+}
+
 /// Fault P11.
 #[test]
 fn the_plan_names_exactly_the_tasks_that_are_replaced() {
