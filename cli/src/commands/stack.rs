@@ -62,7 +62,7 @@ pub async fn run(command: Command, context: &mut Context<'_>) -> Result<(), Erro
 }
 
 /// Returns whether the leader or this host's daemon is older than the service for stacks.
-fn is_unsupported(status: &Status) -> bool {
+pub(super) fn is_unsupported(status: &Status) -> bool {
     status.code() == Code::Unimplemented
 }
 

@@ -159,7 +159,7 @@ fn a_service_that_fails_after_its_start_fails_the_deployment() {
 }
 
 #[muster_lab::test(full(embedded), lease = 15)]
-fn a_token_gets_no_hint_at_the_data_of_another_stack() {
+fn a_token_gets_no_hint_at_another_stack_and_no_success_for_it() {
     require!(busybox::present());
     let laptop = laptop(&engine::real());
     let file = "services: {db: {<<: *app, volumes: ['db:/db', './data:/data']}}\nvolumes: {db: }";
@@ -176,6 +176,10 @@ fn a_token_gets_no_hint_at_the_data_of_another_stack() {
     );
     let said = in_project(&laptop, "up --dry-run; up");
     assert!(!said.contains("payroll"), "{said}");
+    laptop.fails(
+        "cd shop; admin up -p payroll; muster --context ci down -p payroll",
+        "applies only to",
+    );
 }
 
 const EXTERNAL: &str = "

@@ -1,10 +1,11 @@
 //! `muster down`.
 
 use muster_compose::Findings;
+use muster_proto::v1;
 
 use super::ProjectFlags;
 use crate::{
-    commands::stack::{deploy::check_context, files::usable, rm},
+    commands::stack::{deploy::check_context, files::usable, is_unsupported, rm},
     context::Context,
     error::Error,
 };
@@ -56,6 +57,16 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
             .try_for_each(|object| context.out.line(format_args!("remove {object}")));
     }
     if objects.is_empty() {
+        // Lists leave out the stacks that a token does not apply to. This call is denied for them.
+        let request = v1::FindProjectRequest {
+            stack: stack.clone(),
+            ..Default::default()
+        };
+        if let Err(status) = daemon.stacks().find_project(request).await
+            && !is_unsupported(&status)
+        {
+            return Err(status.into());
+        }
         context.out.note(format_args!(
             "stack {stack} is not deployed, so there is nothing to remove"
         ));
