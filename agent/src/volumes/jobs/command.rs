@@ -33,12 +33,27 @@ struct PauseWatch {
 }
 
 impl PauseWatch {
-    fn note(&mut self, running: &StopOnDrop, bytes: usize) {
+    fn note(&mut self, has_exited: impl FnOnce() -> bool, bytes: usize) {
         let pause = std::mem::replace(&mut self.read_at, Instant::now()).elapsed();
-        if pause > PAUSE_MAX && running.has_exited() {
-            self.bytes_since = Some(0);
+        if pause > PAUSE_MAX && has_exited() {
+            // A second pause must not hide the first.
+            self.bytes_since = Some(if self.may_lack_output() {
+                BUFFERED_BYTES_MIN
+            } else {
+                0
+            });
         }
         self.bytes_since = self.bytes_since.map(|since| since.saturating_add(bytes));
+    }
+
+    /// Returns whether the command still runs, and so has lost no output yet. The daemon can stall during the check.
+    fn confirm_running(&mut self, has_exited: impl FnOnce() -> bool) -> bool {
+        let checked_at = Instant::now();
+        let runs = !has_exited();
+        if runs {
+            self.read_at = checked_at;
+        }
+        runs
     }
 
     /// More than the buffers hold shows that the command outlived the pause.
@@ -179,23 +194,21 @@ pub(super) async fn feed(
         let part = tokio::select! {
             part = output.next() => part,
             _ = checks.tick() => {
-                pauses.note(&running, 0);
+                pauses.note(|| running.has_exited(), 0);
                 continue;
             }
         };
         let Some(part) = part else { break };
         match part.map_err(of_engine)? {
             CommandOutput::Stdout(bytes) => {
-                pauses.note(&running, bytes.len());
+                pauses.note(|| running.has_exited(), bytes.len());
                 is_empty &= bytes.is_empty();
                 backlog.extend_from_slice(&bytes);
                 while backlog.len() > backlog_max {
                     tokio::select! {
                         () = pass_on(&mut backlog, &mut data) => {}
-                        _ = checks.tick() => if running.has_exited() {
+                        _ = checks.tick() => if !pauses.confirm_running(|| running.has_exited()) {
                             backlog_max = TAIL_BYTES_MAX;
-                        } else {
-                            pauses.read_at = Instant::now();
                         },
                     }
                 }
@@ -230,5 +243,31 @@ pub(super) async fn feed(
 async fn pass_on(backlog: &mut BytesMut, data: &mut UnixStream) {
     if data.write_all_buf(backlog).await.is_err() {
         std::future::pending::<()>().await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn neither_a_stall_during_a_check_nor_a_second_pause_hides_a_pause() {
+        // The clock has advanced after the first poll.
+        let stall = || _ = tokio::time::advance(2 * PAUSE_MAX).now_or_never();
+        let mut pauses = PauseWatch {
+            read_at: Instant::now(),
+            bytes_since: None,
+        };
+        assert!(pauses.confirm_running(|| {
+            stall();
+            false
+        }));
+        pauses.note(|| true, 1 << 20);
+        assert!(pauses.may_lack_output());
+        stall();
+        pauses.note(|| true, 1);
+        assert!(pauses.may_lack_output());
     }
 }
