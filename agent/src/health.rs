@@ -2,11 +2,13 @@
 //!
 //! [`probe`] gets one result, [`judge`] decides what a series of results means, and [`checkup`]
 //! runs the probes of one container. The task's actor acts on the findings of the checkup.
+//! [`traffic`] runs the checks that stop no task.
 
 pub(crate) mod checkup;
 mod http;
 mod judge;
-mod probe;
+pub(crate) mod probe;
+pub(crate) mod traffic;
 
 use std::time::Duration;
 

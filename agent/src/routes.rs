@@ -78,6 +78,7 @@ mod tests {
             service_id: ServiceId::from_bits(number),
             ports: Vec::new(),
             backends: Vec::new(),
+            is_primary: false,
         }
     }
 

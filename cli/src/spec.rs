@@ -13,6 +13,7 @@ pub mod health;
 mod job;
 pub mod keyed;
 pub mod managers;
+pub mod members;
 pub mod mounts;
 pub mod name;
 pub mod networks;

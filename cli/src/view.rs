@@ -8,5 +8,6 @@ pub mod cluster;
 pub mod file;
 pub mod network;
 pub mod node;
+pub mod primary;
 pub mod service;
 pub mod spec;

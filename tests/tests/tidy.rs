@@ -272,6 +272,7 @@ const CORE_LAYERS: &[&str] = &[
     "notifications",
     "effect",
     "volumes",
+    "members",
     "images",
     "access",
     "routing",

@@ -54,7 +54,10 @@ pub(super) async fn serve(peer: NodeId, mut stream: Stream, shared: &ProxyState)
         Ok((container, lease)) => {
             if say(&mut stream, HopResult::Connected).await {
                 let finished = match container {
-                    ContainerSocket::Stream(container) => relay(stream, container).await,
+                    ContainerSocket::Stream(container) => {
+                        let relayed = lease.deposed.run_until_cancelled(relay(stream, container));
+                        relayed.await.unwrap_or(Ok(()))
+                    }
                     ContainerSocket::Datagrams(container, _place) => {
                         udp::serve_relayed(stream, &container, &lease).await
                     }

@@ -237,8 +237,9 @@ impl Relay {
                 }
             }
             ExchangeState::Busy { .. } | ExchangeState::Last | ExchangeState::Opaque => {
-                if self.backend.is_none() {
-                    return Err(RelayAction::DialNode);
+                let backend = self.backend.as_mut().ok_or(RelayAction::DialNode)?;
+                if leaving && backend.deposed.as_mut().poll(cx).is_ready() {
+                    return Err(RelayAction::Abort);
                 }
             }
         }

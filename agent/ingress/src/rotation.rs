@@ -79,6 +79,9 @@ struct Member {
     /// connection finishes only on a closed tracker.
     connections: TaskTracker,
     leaving: CancellationToken,
+    /// Known from the first connection on.
+    service: Option<ServiceId>,
+    deposed: CancellationToken,
 }
 
 impl Member {
@@ -91,6 +94,8 @@ impl Member {
             avoid_until: None,
             connections: TaskTracker::new(),
             leaving: CancellationToken::new(),
+            service: None,
+            deposed: CancellationToken::new(),
         }
     }
 
@@ -100,10 +105,12 @@ impl Member {
         self.connections.close();
     }
 
-    fn lease(&self, unpublished: CancellationToken) -> BackendClaim {
+    fn lease(&mut self, route: &Route) -> BackendClaim {
+        self.service = Some(route.service_id);
         BackendClaim {
             leaving: self.leaving.clone(),
-            unpublished,
+            unpublished: route.unpublished.clone(),
+            deposed: self.deposed.clone(),
             _connection: self.connections.token(),
         }
     }
@@ -135,6 +142,8 @@ struct Route {
 pub(super) struct BackendClaim {
     pub(super) leaving: CancellationToken,
     pub(super) unpublished: CancellationToken,
+    /// Another task has become the primary, so the connection is to be reset.
+    pub(super) deposed: CancellationToken,
     _connection: TaskTrackerToken,
 }
 
@@ -238,6 +247,8 @@ impl Rotation {
     pub(super) fn set(&mut self, services: Vec<IngressService>) {
         let (mut routes, mut before) = (BTreeMap::new(), std::mem::take(&mut self.routes));
         let (mut listed, mut nodes) = (BTreeSet::new(), BTreeSet::new());
+        let with_primary = services.iter().filter(|service| service.is_primary);
+        let with_primary = BTreeSet::from_iter(with_primary.map(|service| service.service_id));
         for service in services {
             listed.extend(service.backends.iter().map(|backend| backend.task_id));
             nodes.extend(service.backends.iter().map(|backend| backend.node_id));
@@ -279,6 +290,13 @@ impl Rotation {
         for (id, member) in &mut self.members {
             if member.listing == Listing::Listed && !listed.contains(id) {
                 member.leave(Listing::Unlisted);
+            }
+            if !listed.contains(id)
+                && member
+                    .service
+                    .is_some_and(|service| with_primary.contains(&service))
+            {
+                std::mem::take(&mut member.deposed).cancel();
             }
         }
         self.members
@@ -395,7 +413,7 @@ impl Rotation {
             .or_insert_with(|| Member::new(Listing::Unlisted));
         Admission::Granted {
             address: SocketAddr::new(own.address, target),
-            lease: member.lease(route.unpublished.clone()),
+            lease: member.lease(route),
         }
     }
 
@@ -451,7 +469,7 @@ impl Rotation {
             return PickResult::NoBackend;
         };
         route.cursor = (at + 1) % count;
-        let (task_id, unpublished) = (route.backends[at].task_id, route.unpublished.clone());
+        let task_id = route.backends[at].task_id;
         if let Some(until) = way.node().and_then(|node| self.suspects.get_mut(&node)) {
             *until = now + AVOID_AFTER_FAILURE;
         }
@@ -464,7 +482,7 @@ impl Rotation {
         PickResult::Backend(BackendChoice {
             task_id,
             way,
-            lease: member.lease(unpublished),
+            lease: member.lease(route),
         })
     }
 }
@@ -539,6 +557,7 @@ mod tests {
             service_id: SERVICE,
             ports: vec![port],
             backends: backends.collect(),
+            is_primary: false,
         }]);
     }
 
@@ -740,6 +759,7 @@ mod tests {
             service_id: SERVICE,
             ports: vec![changed],
             backends: backends.clone(),
+            is_primary: false,
         }]);
         assert!(lease.unpublished.is_cancelled());
         let (_, lease) = pick(&mut rotation, &[]).expect("the same task, at its other port");
@@ -747,6 +767,7 @@ mod tests {
             service_id: SERVICE,
             ports: Vec::new(),
             backends,
+            is_primary: false,
         }]);
         assert!(lease.unpublished.is_cancelled());
     }

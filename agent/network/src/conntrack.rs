@@ -176,6 +176,30 @@ pub(crate) async fn forget_established(address: Ipv4Addr) -> io::Result<Vec<Endp
     Ok(flows.iter().filter_map(other_end).collect())
 }
 
+/// Forgets the established TCP connections to the virtual address that lead to another task. Returns their clients.
+pub(crate) async fn forget_other_than(wanted: Translation) -> io::Result<Vec<Endpoint>> {
+    let mut socket = Netfilter::open()?;
+    let messages = socket
+        .request(GET, DUMP, &destination_filter(wanted.virtual_address))
+        .await?;
+    let mut flows = Vec::from_iter(messages.iter().map(|message| Flow::parse(message)));
+    flows.retain(|flow| {
+        let ends = flow.destination.zip(flow.server);
+        flow.is_open()
+            && ends.is_some_and(|(to, at)| {
+                *to.ip() == wanted.virtual_address && *at.ip() != wanted.task
+            })
+    });
+    socket.forget(&flows).await?;
+    let client = |flow: &Flow| {
+        Some(Endpoint {
+            local: flow.client?,
+            peer: flow.destination?,
+        })
+    };
+    Ok(flows.iter().filter_map(client).collect())
+}
+
 /// Forgets UDP flows to published ports of this host that reach none of the port's containers. The
 /// kernel applies new nftables rules to new flows only, and a client that keeps sending keeps its flow.
 pub(crate) async fn forget_misled_udp(

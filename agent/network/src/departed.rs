@@ -12,6 +12,7 @@ use std::{
 
 use muster_types::{
     id::{NetworkId, NodeId, ServiceId},
+    members::MemberRole,
     network::{NetworkService, NetworkTask, Presence},
 };
 use tokio::time::Instant;
@@ -74,6 +75,7 @@ impl DepartedTasks {
                     virtual_address: None,
                     stack: String::new(),
                     tasks: Vec::new(),
+                    member_names: Vec::new(),
                 });
             let mut task = task.clone();
             mark_gone(&mut task);
@@ -90,6 +92,7 @@ impl DepartedTasks {
 
 fn mark_gone(task: &mut NetworkTask) {
     (task.is_ready, task.presence) = (false, Presence::Gone);
+    task.role = task.role.map(|_| MemberRole::Unready);
 }
 
 /// Returns the addresses that have a holder. No two networks have the same address.

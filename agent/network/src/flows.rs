@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use muster_types::network::Presence;
+use muster_types::{members::MemberRole, network::Presence};
 use tokio::time::{Instant, sleep_until};
 use tracing::debug;
 
@@ -38,6 +38,8 @@ pub struct Flows {
     /// Translations that new flows do not get, with the time at which old UDP flows lose them. `None`
     /// once that has happened.
     outdated: BTreeMap<Translation, Option<Instant>>,
+    /// The primaries whose services have no connections to other tasks.
+    primaries: BTreeSet<Translation>,
 }
 
 impl Flows {
@@ -59,6 +61,7 @@ impl Flows {
                 debug!(%error, address = %gone, "cannot forget the datagram flows of a task that is gone");
             }
         }
+        self.follow_primaries(view).await;
         let outdated: BTreeSet<Translation> = outdated(view).collect();
         self.lost.retain(|address, _| !ready.contains(address));
         self.outdated.retain(|one, _| outdated.contains(one));
@@ -73,6 +76,34 @@ impl Flows {
             self.outdated.entry(one).or_insert(Some(now + REPLY_TIME));
         }
         (self.tasks, self.ready) = (tasks, ready);
+    }
+
+    /// A pool would otherwise stay with a server that has become read-only.
+    async fn follow_primaries(&mut self, view: &View) {
+        let known = std::mem::take(&mut self.primaries);
+        for service in &view.services {
+            let primary = service
+                .tasks
+                .iter()
+                .find(|task| task.role == Some(MemberRole::Primary));
+            let Some((virtual_address, task)) = service
+                .virtual_address
+                .zip(primary.map(|task| task.address))
+            else {
+                continue;
+            };
+            let primary = Translation {
+                virtual_address,
+                task,
+            };
+            if !known.contains(&primary)
+                && let Err(error) = reset::former_primaries(primary).await
+            {
+                debug!(%error, %virtual_address, "cannot reset the connections to a former primary");
+            } else {
+                self.primaries.insert(primary);
+            }
+        }
     }
 
     /// Moves the clients of tasks that are not ready, each at its time. The next call continues the work

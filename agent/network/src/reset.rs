@@ -1,4 +1,5 @@
-//! Resets the TCP connections that containers of this host have with an address that is gone.
+//! Resets the TCP connections that containers of this host have with an address that is gone, or with a former
+//! primary.
 //!
 //! A client that waits for a response sends nothing, so no rule could reset its connection. A reset must also
 //! have the exact sequence number, which only the container knows. The container therefore gets a SYN in the
@@ -12,7 +13,7 @@ use std::{
 
 use socket2::{Domain, Protocol, Socket, Type};
 
-use crate::conntrack::{self, Endpoint};
+use crate::conntrack::{self, Endpoint, Translation};
 
 /// The protocol of a socket that takes packets with their IP header.
 const RAW: i32 = 255;
@@ -23,6 +24,15 @@ pub(crate) async fn connections_of(gone: Ipv4Addr, local: &BTreeSet<Ipv4Addr>) -
     let mut endpoints = conntrack::forget_established(gone).await?;
     endpoints
         .retain(|endpoint| local.contains(endpoint.local.ip()) && *endpoint.local.ip() != gone);
+    provoke(endpoints)
+}
+
+/// Resets the connections to a service that do not lead to its primary. Must follow the change of the rules.
+pub(crate) async fn former_primaries(primary: Translation) -> io::Result<()> {
+    provoke(conntrack::forget_other_than(primary).await?)
+}
+
+fn provoke(endpoints: Vec<Endpoint>) -> io::Result<()> {
     if endpoints.is_empty() {
         return Ok(());
     }

@@ -37,6 +37,7 @@ fn service(network: u128, id: u128) -> NetworkService {
         virtual_address: None,
         tasks: Vec::new(),
         stack: String::new(),
+        member_names: Vec::new(),
     }
 }
 
@@ -78,6 +79,7 @@ fn listing(tasks: &[TaskId]) -> NetworkDelta {
         names: Vec::new(),
         presence: muster_types::network::Presence::default(),
         is_member: false,
+        role: None,
     };
     let service = NetworkService {
         tasks: tasks.iter().map(task).collect(),

@@ -14,7 +14,8 @@ use std::{
 use loops::CrashLoops;
 pub(crate) use loops::SlotKey;
 use muster_types::{
-    assignment::TaskReport, id::TaskId, lock::MutexExt, task::TaskStatus, task_state::TaskState,
+    assignment::TaskReport, id::TaskId, lock::MutexExt, members::CheckResults, task::TaskStatus,
+    task_state::TaskState,
 };
 use tokio::{sync::Notify, time::Instant};
 
@@ -40,6 +41,7 @@ struct SentReport {
     at: Instant,
     state: TaskState,
     removed: bool,
+    checks: CheckResults,
 }
 
 #[derive(Debug, Default)]
@@ -91,6 +93,12 @@ impl UnackedReports {
         } = self;
         let waits_until = |entry: &OutboxEntry, sent: Option<&SentReport>, loops: &CrashLoops| {
             let status = &entry.report.status;
+            // Traffic follows these results. The intervals of the checks limit their rate.
+            if sent.map_or(!status.checks.is_empty(), |sent| {
+                sent.checks != status.checks
+            }) {
+                return None;
+            }
             due(status, sent)
                 .max(loops.due(entry.place, status, sent, now))
                 .filter(|due| *due > now)
@@ -131,13 +139,19 @@ impl UnackedReports {
         }
         let mut taken = Vec::new();
         for (task, entry) in entries.iter_mut().filter(|(task, _)| chosen.contains(task)) {
-            let TaskStatus { state, removed, .. } = entry.report.status;
+            let TaskStatus {
+                state,
+                removed,
+                checks,
+                ..
+            } = entry.report.status;
             sent.insert(
                 *task,
                 SentReport {
                     at: now,
                     state,
                     removed,
+                    checks,
                 },
             );
             entry.sent = Some(sequence);

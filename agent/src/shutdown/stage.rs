@@ -49,6 +49,7 @@ mod tests {
             service_id: assignment.service_id,
             ports: Vec::new(),
             backends: Vec::new(),
+            is_primary: false,
         });
         ShutdownStage::of(&assignment, published.as_slice())
     }

@@ -1,4 +1,4 @@
-//! The reported status of a task, which only moves forward. Only this module changes the status,
+//! The reported status of a task, whose state only moves forward. Only this module changes the status,
 //! reports it and has it stored.
 
 use std::{
@@ -11,6 +11,7 @@ use muster_types::{
     assignment::{Assignment, TaskReport},
     health::HealthCheck,
     lock::MutexExt,
+    members::CheckResults,
     restart::RestartPolicy,
     task::{Evidence, TaskStatus},
     task_state::TaskState,
@@ -100,8 +101,22 @@ impl StatusReporter {
         self.report(self.status.clone());
     }
 
-    pub(super) async fn running(&mut self) {
+    pub(super) async fn running(&mut self, is_ready: bool, is_primary: bool) {
+        let before = self.status.checks;
+        self.status.checks = CheckResults {
+            is_unready: !is_ready,
+            is_superseded: false,
+            primary_since: is_primary.then(|| {
+                before
+                    .primary_since
+                    .unwrap_or_else(|| self.context.clock.now())
+            }),
+        };
         if !self.status.state.may_become(TaskState::Running) {
+            if self.status.checks != before {
+                self.report(self.status.clone());
+                self.keep().await;
+            }
             return;
         }
         self.status.running_at = Some(self.context.clock.now());

@@ -373,6 +373,10 @@ impl Actor {
         let (task, context) = (self.task(), self.context.clone());
         let is_last = !context.has_other_ready_task(task, self.assignment().service_id);
         let closed = context.drain(task);
+        // No other task can take the clients before this one has handed over.
+        if self.reporter.status.checks.primary_since.is_some() {
+            return;
+        }
         self.reporter
             .hindered("waits for its connections to close before it is stopped".to_owned());
         let idle = async {

@@ -74,6 +74,7 @@ fn published(port: u16, backends: &[(u8, NodeId)]) -> Vec<IngressService> {
             host_ip: None,
         }],
         backends: backends.iter().map(backend).collect(),
+        is_primary: false,
     }]
 }
 

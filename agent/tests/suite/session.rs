@@ -434,6 +434,7 @@ fn published(port: u16) -> IngressService {
         service_id: ServiceId::from_bits(1),
         ports: vec![port],
         backends: Vec::new(),
+        is_primary: false,
     }
 }
 

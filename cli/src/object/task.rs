@@ -42,6 +42,8 @@ pub struct Task {
     /// The lease of its node has expired.
     pub node_is_down: bool,
     pub is_of_job: bool,
+    /// The name, ports and routes of its service lead to it.
+    pub is_primary: bool,
     /// Hostname of its node, if that node has left the cluster.
     pub node_hostname: Option<String>,
 }
@@ -92,6 +94,20 @@ impl Task {
     #[must_use]
     pub fn failures_in_a_row(&self) -> u32 {
         self.failures.saturating_add(u32::from(self.is_followed()))
+    }
+
+    /// Returns what the checks of a running task add to its state.
+    #[must_use]
+    pub fn mark(&self) -> Option<&'static str> {
+        match (
+            self.is_primary,
+            self.status.checks.is_unready && self.is_active(),
+        ) {
+            (true, true) => Some("primary, not ready"),
+            (true, false) => Some("primary"),
+            (false, true) => Some("not ready"),
+            (false, false) => None,
+        }
     }
 
     /// Describes how a task finished.
@@ -190,6 +206,7 @@ impl TryFrom<v1::Task> for Task {
             moves_to: task.moves_to,
             node_is_down: task.node_down,
             is_of_job: task.of_job,
+            is_primary: task.is_primary,
             node_hostname: task.node_hostname.as_deref().map(one_line),
         })
     }

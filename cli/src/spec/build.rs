@@ -233,6 +233,7 @@ fn container(
         stop_grace_period: ContainerSpec::STOP_GRACE_PERIOD,
         health: HealthPolicy::default(),
         health_timing: HealthTiming::default(),
+        checks: Default::default(),
         hosts: Vec::new(),
         dns: DnsConfig::default(),
         files: Vec::new(),

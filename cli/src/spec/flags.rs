@@ -19,6 +19,7 @@ use super::{
     engine::EngineFlags,
     health::HealthFlags,
     job,
+    members::MemberFlags,
     networks::endpoint_modes,
     rollout::{AnalysisFlags, RollbackFlags, UpdateFlags},
     words,
@@ -44,6 +45,8 @@ pub struct CommonFlags {
     pub resources: ResourceFlags,
     #[command(flatten)]
     pub health: HealthFlags,
+    #[command(flatten)]
+    pub members: MemberFlags,
     #[command(flatten)]
     pub restart: RestartFlags,
     #[command(flatten)]
@@ -317,6 +320,7 @@ impl CommonFlags {
         self.engine.apply(&mut spec.task.container.options);
         self.resources.apply(&mut spec.task.resources);
         self.health.apply(&mut spec.task.container)?;
+        self.members.apply(spec)?;
         let warnings = self.restart.apply(&mut spec.task.restart)?;
         self.update.apply(&mut spec.update);
         set(&mut spec.update.canary, self.canary.as_ref());
@@ -361,6 +365,7 @@ impl ContainerFlags {
             ulimits: _,
             health: _,
             health_timing: _,
+            checks: _,
             hosts: _,
             dns: _,
             files: _,

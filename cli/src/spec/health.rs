@@ -24,7 +24,7 @@ pub enum Command {
 
 /// Parses the value. Also accepts the text after HEALTHCHECK in a Dockerfile, and a `test` from a
 /// Compose file.
-fn command(text: &str) -> Result<Command, String> {
+pub(super) fn command(text: &str) -> Result<Command, String> {
     let text = text.trim();
     match text.strip_prefix("CMD ").unwrap_or(text).trim_start() {
         "" => Ok(Command::ImagesOwn),

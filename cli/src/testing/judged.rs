@@ -221,5 +221,6 @@ fn read_rollout(rollout: &v1::Rollout) -> Rollout {
         trust: muster_types::rollout::RolloutConfidence::default(),
         canaries: BTreeSet::new(),
         unfit: BTreeSet::new(),
+        is_over_budget: false,
     }
 }

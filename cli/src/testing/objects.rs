@@ -99,6 +99,7 @@ pub(crate) fn service(line: &str) -> v1::Service {
 pub(crate) fn task(service: &v1::Service, slot: u32, name: &str, state: v1::TaskState) -> v1::Task {
     let spec = service.spec.clone().expect("set above");
     v1::Task {
+        is_primary: false,
         id: id(name),
         version: 11,
         created_at: NOW.millis() - 60_000,

@@ -193,6 +193,32 @@ fn adapt_container(shown: &mut Value, container: &ContainerSpec) {
         }
     }
     adapt_health(&mut shown["Healthcheck"], container);
+    for (name, check) in [
+        ("ReadyCheck", &container.checks.ready),
+        ("PrimaryCheck", &container.checks.primary),
+    ] {
+        let Some(check) = check else { continue };
+        shown[name] = json!({
+            "Test": test(&check.probe),
+            "Interval": nanos(check.interval),
+            "Timeout": nanos(check.timeout),
+            "Retries": check.retries,
+        });
+    }
+}
+
+fn test(probe: &Probe) -> Value {
+    match probe {
+        Probe::Command { argv, shell } => {
+            let kind = if *shell { "CMD-SHELL" } else { "CMD" };
+            [kind]
+                .into_iter()
+                .chain(argv.iter().map(String::as_str))
+                .collect()
+        }
+        Probe::Http { port, path } => json!(["HTTP", format!("{port}{path}")]),
+        Probe::Tcp { port } => json!(["TCP", port.to_string()]),
+    }
 }
 
 /// Writes the probes of the agent as flags accept them, and a timing in which zero differs from unset.
@@ -201,13 +227,7 @@ fn adapt_health(shown: &mut Value, container: &ContainerSpec) {
         HealthPolicy::Disabled => return,
         HealthPolicy::FromImage => container.health_timing,
         HealthPolicy::Check(check) => {
-            match &check.probe {
-                Probe::Command { .. } => {}
-                Probe::Http { port, path } => {
-                    shown["Test"] = json!(["HTTP", format!("{port}{path}")])
-                }
-                Probe::Tcp { port } => shown["Test"] = json!(["TCP", port.to_string()]),
-            }
+            shown["Test"] = test(&check.probe);
             HealthTiming {
                 interval: Some(check.interval),
                 timeout: Some(check.timeout),
@@ -237,6 +257,9 @@ fn rollout(config: &UpdateConfig) -> Value {
     shown["Monitor"] = json!(written.monitor);
     shown["ProgressDeadline"] = json!(nanos(config.progress_deadline));
     shown["Canary"] = json!(set(config.canary));
+    if let Some(max) = config.max_unavailable {
+        shown["MaxUnavailable"] = json!(max);
+    }
     if let Some(analysis) = config.analysis {
         shown["CanaryAnalysis"] = json!({
             "Weight": analysis.weight.to_string(),

@@ -3,7 +3,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use muster_types::{progress::SlotPhase, rollout::RolloutState, task::Slot, task_state::TaskState};
+use muster_types::{
+    progress::SlotPhase, rollout::RolloutState, task::Slot, task_state::TaskState,
+    waiting::WaitingReason,
+};
 
 use super::{
     snapshot::{self, SlotTasks, Snapshot},
@@ -254,7 +257,14 @@ fn word(view: &SlotTasks<'_>) -> String {
 
 /// Returns the error or pending reason of a slot that makes no normal progress.
 fn problem(name: &str, view: &SlotTasks<'_>) -> Option<TaskProblem> {
+    let is_held_up = |task: &Task| {
+        task.waiting_reason == Some(WaitingReason::Budget)
+            || task.spec.container.checks.ready.is_some() && task.status.error.is_some()
+    };
     let (detail, text) = match view.phase {
+        SlotPhase::Underway if view.task.is_some_and(is_held_up) => {
+            (String::new(), view.task?.problem()?.to_owned())
+        }
         SlotPhase::Missing | SlotPhase::Running | SlotPhase::Complete => return None,
         SlotPhase::Blocked => (String::new(), view.task?.pending_reason().to_owned()),
         SlotPhase::Underway | SlotPhase::Restarting | SlotPhase::GivenUp => {

@@ -14,7 +14,7 @@ use crate::{
     connect::{Daemon, Host},
     error::Error,
     out::Out,
-    view::closed_ports,
+    view::{closed_ports, primary},
 };
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -46,6 +46,10 @@ pub async fn until_converged(wait: ServiceWait<'_>, out: &mut Out) -> Result<(),
         _ = tokio::signal::ctrl_c() => Ok(WaitOutcome::Interrupted),
     };
     progress.end(out);
+    let converged = latest
+        .as_ref()
+        .filter(|_| matches!(outcome, Ok(WaitOutcome::Converged(_))));
+    let of_primary = converged.and_then(|snapshot| primary::warning(&snapshot.tasks));
     let closed = latest
         .and_then(|snapshot| snapshot.service)
         .map_or_else(Vec::new, |service| service.closed_ports);
@@ -59,6 +63,7 @@ pub async fn until_converged(wait: ServiceWait<'_>, out: &mut Out) -> Result<(),
         )),
     }
     out.warn(&closed_ports::warnings(&closed));
+    out.warn(of_primary.as_slice());
     outcome.map(drop)
 }
 

@@ -69,6 +69,7 @@ pub(crate) fn backends(state: &State) -> Option<IngressService> {
         service_id: MANAGERS_SERVICE,
         ports: Vec::new(),
         backends: backends.collect(),
+        is_primary: false,
     })
 }
 

@@ -124,6 +124,12 @@ pub enum Action {
     OrphanTask { id: TaskId, version: Version },
     /// Cancels the task's move. The move has become impossible, or the replacement task failed.
     KeepTask { id: TaskId, version: Version },
+    /// Supersedes the task's claim to be the primary, or lets it count again from `since` on.
+    SetClaim {
+        id: TaskId,
+        version: Version,
+        since: Option<Timestamp>,
+    },
     /// Deletes the task's row. The agent has confirmed the removal, the task never had a node, or
     /// its node is gone.
     ForgetTask { id: TaskId, version: Version },
@@ -159,6 +165,8 @@ impl Action {
             {
                 crate::formats::PROVENANCE
             }
+            Action::SetClaim { .. } => PROVENANCE,
+            Action::SetRollout { rollout, .. } if rollout.is_over_budget => PROVENANCE,
             Action::BindVolumes { .. } => VOLUMES,
             Action::CreateTask { volumes, .. } | Action::AssignTask { volumes, .. }
                 if !volumes.is_empty() =>
@@ -218,6 +226,7 @@ fn format_of_reason(waiting: &WaitingOn) -> u16 {
         {
             return PROVENANCE;
         }
+        WaitingOn::Budget(_) => return PROVENANCE,
         WaitingOn::Volume { .. } => return VOLUMES,
         WaitingOn::NoAddress { .. } => true,
         WaitingOn::NoSuitableNode { rejections, .. } => rejections.iter().any(|(_, rejection)| {

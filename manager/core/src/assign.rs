@@ -7,7 +7,7 @@
 pub mod networks;
 
 use crate::rows::{serving, with_values};
-use crate::volumes;
+use crate::{members, volumes};
 use muster_types::volume::Pinning;
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -152,8 +152,9 @@ fn managers_of(state: &State) -> impl Iterator<Item = &Node> {
 }
 
 fn ingress_of(state: &State, service: &Service) -> IngressService {
+    let primary = members::primary(state, service.id);
     let backend = |task: &Task| {
-        let (node_id, address) = serving(task)?;
+        let (node_id, address) = serving(task).filter(|_| members::gets_traffic(task, primary))?;
         let node_address = state.node(node_id)?.address.clone();
         Some(Backend {
             task_id: task.id,
@@ -176,6 +177,7 @@ fn ingress_of(state: &State, service: &Service) -> IngressService {
     IngressService {
         service_id: service.id,
         ports,
+        is_primary: primary.is_some() && !backends.is_empty(),
         backends,
     }
 }
@@ -297,6 +299,7 @@ mod tests {
                 service_id: ServiceId::from_bits(1),
                 ports: Vec::new(),
                 backends,
+                is_primary: false,
             };
             avoiding(service, &down)
                 .backends

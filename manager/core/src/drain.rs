@@ -14,10 +14,11 @@ use muster_types::{
 use crate::progress::task::replacement_is;
 use crate::progress::{
     BLOCKED_MAX, Down, FAILURES_MAX, held,
-    task::{failure, is_blocked, is_serving, waits_to_restart},
+    task::{failure, is_blocked, is_serving, of_budget, waits_to_restart},
 };
 use crate::{
     liveness::{ClusterView, Liveness},
+    members,
     operations::moves,
     rows,
     state::State,
@@ -168,6 +169,12 @@ fn leaving(
 ) -> (ProgressState, String) {
     if !task.is_active() {
         return (ProgressState::Underway, "stopping".to_owned());
+    }
+    if let Some(exceeded) = state
+        .tasks_of_slot(task.service_id, task.slot)
+        .find_map(members::exceeded_budget)
+    {
+        return of_budget(state, down, exceeded);
     }
     let later = state
         .tasks_of_slot(task.service_id, task.slot)

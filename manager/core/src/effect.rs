@@ -106,6 +106,13 @@ pub(crate) fn desire(task: &mut Task, desired: DesiredState) {
     }
 }
 
+pub(crate) fn set_claim(task: &mut Task, since: Option<Timestamp>) {
+    let checks = &mut task.status.checks;
+    if let Some(claim) = &mut checks.primary_since {
+        (*claim, checks.is_superseded) = (since.unwrap_or(*claim), since.is_none());
+    }
+}
+
 /// Returns why a task that has a node may not start yet.
 fn held_back(task: &Task) -> Option<WaitingOn> {
     match task.desired {
@@ -172,6 +179,7 @@ pub(crate) fn begin_rollout(
         trust: RolloutConfidence::default(),
         canaries: BTreeSet::new(),
         unfit: BTreeSet::new(),
+        is_over_budget: false,
         analysis: None,
         hook: None,
     }

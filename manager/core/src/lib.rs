@@ -27,6 +27,7 @@ pub mod formats;
 pub mod images;
 pub mod lease_timing;
 pub mod liveness;
+pub mod members;
 pub mod notifications;
 pub mod operations;
 pub mod plan;

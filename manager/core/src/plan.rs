@@ -1,6 +1,6 @@
 //! Decides what should happen next, in one pure pass over the state.
 //!
-//! Stages for each service: `moves` (cancels moves that have become impossible), `orchestrate`
+//! Stages for each service: `primary` (claims of lost nodes), `moves` (cancels impossible moves), `orchestrate`
 //! (slots that it should have), `update` (progress of the rollout), `keep` (containers that stay
 //! under the new template), `in_flight` (slots that may get another task now), `slot` (restart,
 //! replacement, migration or release in each slot) and `reap`. `slot_state` classifies each slot.
@@ -36,6 +36,7 @@ mod pass;
 pub mod pins;
 mod placement;
 mod predecessor;
+mod primary;
 mod reap;
 pub mod rebalance;
 mod restart;
@@ -120,6 +121,10 @@ fn plan_service(pass: &mut PlanPass<'_, '_>, id: ServiceId, part: &PlanScope) {
     if let Some(service) = service {
         if is_joint && service.rollout.is_some() {
             pass.rollouts.insert(id);
+        }
+        if is_joint && primary::follow_claims(pass, service) {
+            pass.again.insert(id);
+            return;
         }
         moves::review(pass, service);
         let (service, wanted) = update::advance(pass, Cow::Borrowed(service), &rows, part);

@@ -25,7 +25,7 @@ pub(crate) fn has_started(task: &Task) -> bool {
 /// Returns where a task takes traffic if it is ready. A task leaves the rotation as soon as it is
 /// marked for shutdown.
 pub(crate) fn serving(task: &Task) -> Option<(NodeId, IpAddr)> {
-    let serves = task.status.state == TaskState::Running && task.desired == DesiredState::Running;
+    let serves = task.status.is_ready() && task.desired == DesiredState::Running;
     task.node_id.zip(task.status.address).filter(|_| serves)
 }
 

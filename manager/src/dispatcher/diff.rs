@@ -172,6 +172,7 @@ mod tests {
             service_id: ServiceId::from_bits(service),
             ports: Vec::new(),
             backends: (0..backends).map(backend).collect(),
+            is_primary: false,
         }
     }
 
@@ -200,6 +201,7 @@ mod tests {
             virtual_address: None,
             tasks: Vec::new(),
             stack: String::new(),
+            member_names: Vec::new(),
         }
     }
 

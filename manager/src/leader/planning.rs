@@ -192,6 +192,7 @@ fn placed_on(action: &Action) -> Option<NodeId> {
         | Action::SetWaiting { .. }
         | Action::OrphanTask { .. }
         | Action::KeepTask { .. }
+        | Action::SetClaim { .. }
         | Action::BindVolumes { .. }
         | Action::ChangeTemplate { .. }
         | Action::ForgetTask { .. }

@@ -53,7 +53,9 @@ pub fn add(stack: &Stack, findings: &mut Findings) {
                 continue;
             }
             // The file says that there is none, or another service waits for the tasks to finish.
-            let is_off = service.spec.task.container.health == HealthPolicy::Disabled;
+            let container = &service.spec.task.container;
+            let is_off =
+                container.health == HealthPolicy::Disabled && container.checks.ready.is_none();
             if breach == PracticeViolation::NoHealthCheck
                 && (is_off || completing.contains(name.as_str()))
             {

@@ -7,6 +7,7 @@ mod fields;
 mod files;
 mod health;
 mod keys;
+mod members;
 mod mounts;
 mod networks;
 mod ports;
@@ -280,7 +281,8 @@ fn unreachable(stack: &Stack, findings: &mut Findings) {
             let Some(spec) = stack.services.get(&on.service).map(|on| &on.spec) else {
                 continue;
             };
-            let has_no_check = spec.task.container.health == HealthPolicy::Disabled;
+            let has_no_check = spec.task.container.health == HealthPolicy::Disabled
+                && spec.task.container.checks.ready.is_none();
             let has_no_tasks = matches!(
                 spec.mode,
                 Mode::Replicated { replicas: 0 } | Mode::ReplicatedJob { completions: 0, .. }

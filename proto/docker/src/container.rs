@@ -90,6 +90,8 @@ pub(crate) fn write(spec: &domain::container::ContainerSpec, ids: &dyn ObjectIds
         stop_grace_period,
         health,
         health_timing,
+        // Docker's API has no place for them.
+        checks: _,
         hosts,
         dns,
         files,
@@ -240,6 +242,7 @@ pub(crate) fn read(
         stop_grace_period,
         health,
         health_timing,
+        checks: Default::default(),
         hosts,
         dns,
         files,

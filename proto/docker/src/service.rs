@@ -278,6 +278,7 @@ fn keep_own(spec: &mut domain::service::ServiceSpec, base: &domain::service::Ser
         (&mut spec.rollback, &base.rollback),
     ] {
         config.canary = own.canary;
+        config.max_unavailable = own.max_unavailable;
         config.analysis = own.analysis;
         config.progress_deadline = own.progress_deadline;
     }

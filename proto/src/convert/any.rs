@@ -175,6 +175,13 @@ fn container() -> impl Strategy<Value = ContainerSpec> {
                     ulimits,
                     stop_signal,
                     stop_grace_period,
+                    checks: match &health {
+                        HealthPolicy::Check(check) => muster_types::members::TrafficChecks {
+                            ready: Some(Box::new(check.clone())).filter(|_| init),
+                            primary: Some(Box::new(check.clone())).filter(|_| read_only),
+                        },
+                        HealthPolicy::FromImage | HealthPolicy::Disabled => Default::default(),
+                    },
                     health,
                     health_timing,
                     hosts,
@@ -362,6 +369,7 @@ fn update() -> impl Strategy<Value = UpdateConfig> {
                     order,
                     progress_deadline,
                     canary,
+                    max_unavailable: canary.checked_sub(1),
                 }
             },
         )

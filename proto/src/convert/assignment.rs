@@ -107,6 +107,7 @@ impl From<&IngressService> for v1::IngressService {
         Self {
             service_id: domain.service_id.to_string(),
             ports: ports(Protocol::Tcp),
+            is_primary: domain.is_primary,
             udp_ports: ports(Protocol::Udp),
             ports_at_addresses: at_addresses.into_iter().map(Into::into).collect(),
             backends: domain.backends.iter().map(Into::into).collect(),
@@ -127,6 +128,7 @@ impl TryFrom<v1::IngressService> for IngressService {
             service_id: field::id("service_id", &wire.service_id)?,
             ports,
             backends: field::list("backends", wire.backends)?,
+            is_primary: wire.is_primary,
         })
     }
 }

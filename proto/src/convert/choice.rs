@@ -70,7 +70,9 @@ same_variants! {
     node::NodeState => NodeState { Unknown, Ready, Down }
     waiting::WaitingReason => WaitingReason {
         NoSuitableNode, NoNodes, RestartDelay, Predecessor, RestartsUsedUp, Isolation, Turn, Outage, NoAddress, Volume,
+        Budget,
     }
+    muster_types::members::MemberRole => MemberRole { Primary, Standby, Unready }
     progress::ProgressState => ProgressState { Underway, Waiting, Converged, Stuck }
     progress::SlotPhase => SlotPhase { Missing, Underway, Restarting, Blocked, Running, Complete, GivenUp }
 }

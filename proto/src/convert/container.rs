@@ -4,6 +4,7 @@ use muster_types::{
     container::{ContainerSpec, DnsConfig, Ulimit},
     engine_options::{EngineOptions, LogDriver},
     health::{HealthCheck, HealthPolicy, HealthTiming, Probe},
+    members::TrafficChecks,
     pin::ImagePin,
 };
 
@@ -32,6 +33,7 @@ impl From<&ContainerSpec> for v1::ContainerSpec {
             stop_grace_period,
             health,
             health_timing,
+            checks,
             hosts,
             dns,
             files,
@@ -56,6 +58,8 @@ impl From<&ContainerSpec> for v1::ContainerSpec {
             ulimits: ulimits.iter().map(Into::into).collect(),
             stop_signal: stop_signal.clone(),
             stop_grace_period_ms: field::to_millis(*stop_grace_period),
+            ready_check: checks.ready.as_deref().map(Into::into),
+            primary_check: checks.primary.as_deref().map(Into::into),
             health: Some(v1::HealthPolicy {
                 policy: Some(policy(health, *health_timing)),
             }),
@@ -72,6 +76,11 @@ impl TryFrom<v1::ContainerSpec> for ContainerSpec {
     type Error = ConvertError;
     fn try_from(wire: v1::ContainerSpec) -> Result<Self> {
         let HealthSettings(health, health_timing) = field::required("health", wire.health)?;
+        let check = |name, check: Option<v1::HealthCheck>| {
+            check
+                .map(|check| field::required(name, Some(check)).map(Box::new))
+                .transpose()
+        };
         Ok(Self {
             image: wire.image,
             pin: field::optional("pin", wire.pin)?,
@@ -92,6 +101,10 @@ impl TryFrom<v1::ContainerSpec> for ContainerSpec {
             stop_grace_period: field::duration("stop_grace_period_ms", wire.stop_grace_period_ms)?,
             health,
             health_timing,
+            checks: TrafficChecks {
+                ready: check("ready_check", wire.ready_check)?,
+                primary: check("primary_check", wire.primary_check)?,
+            },
             hosts: wire.hosts,
             dns: field::optional("dns", wire.dns)?.unwrap_or_default(),
             files: field::list("files", wire.files)?,

@@ -286,6 +286,7 @@ impl From<&NetworkService> for v1::NetworkService {
             service_id: domain.service_id.to_string(),
             names: domain.names.clone(),
             stack: domain.stack.clone(),
+            member_names: domain.member_names.clone(),
             virtual_address: domain.virtual_address.map(|address| address.to_string()),
             tasks: domain.tasks.iter().map(Into::into).collect(),
         }
@@ -303,6 +304,7 @@ impl TryFrom<v1::NetworkService> for NetworkService {
             service_id: field::id("service_id", &wire.service_id)?,
             names: wire.names,
             stack: wire.stack,
+            member_names: wire.member_names,
             virtual_address: virtual_address.transpose()?,
             tasks: field::list("tasks", wire.tasks)?,
         })
@@ -319,6 +321,10 @@ impl From<&NetworkTask> for v1::NetworkTask {
             names: domain.names.clone(),
             is_stopping: domain.presence == Presence::Stopping,
             is_member: domain.is_member,
+            role: domain
+                .role
+                .map_or(v1::MemberRole::Unspecified, Into::into)
+                .into(),
             is_node_down: domain.presence == Presence::NodeDown,
         }
     }
@@ -332,6 +338,7 @@ impl TryFrom<v1::NetworkTask> for NetworkTask {
             node_id: field::id("node_id", &wire.node_id)?,
             address: field::address("address", &wire.address)?,
             is_ready: wire.is_ready,
+            role: wire.role().try_into().ok(),
             presence: match (wire.is_node_down, wire.is_stopping) {
                 (true, _) => Presence::NodeDown,
                 (false, true) => Presence::Stopping,

@@ -89,6 +89,9 @@ causes! {
     TasksGivenUp { tasks, detail }
     JobFailed { tasks, detail }
     ReplicasMissing { tasks, detail }
+    TasksUnready { tasks, detail }
+    NoPrimary {}
+    TwoPrimaries { tasks }
     RolloutFailed { detail }
     RolloutPaused {}
     CanaryWaiting {}

@@ -185,6 +185,7 @@ fn unparsable_strings_are_rejected() {
         ports: Vec::new(),
         backends: vec![backend.clone()],
         udp_ports: Vec::new(),
+        is_primary: false,
     };
     check::<_, muster_types::assignment::IngressService>(
         service,

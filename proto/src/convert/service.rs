@@ -148,6 +148,7 @@ impl From<&UpdateConfig> for v1::UpdateConfig {
             order: v1::UpdateOrder::from(domain.order).into(),
             progress_deadline_ms: field::to_millis(domain.progress_deadline),
             canary: domain.canary,
+            max_unavailable: domain.max_unavailable,
         }
     }
 }
@@ -172,6 +173,7 @@ impl TryFrom<v1::UpdateConfig> for UpdateConfig {
             order: field::choice::<v1::UpdateOrder, _>("order", wire.order)?,
             progress_deadline: field::duration("progress_deadline_ms", wire.progress_deadline_ms)?,
             canary: wire.canary,
+            max_unavailable: wire.max_unavailable,
             // The spec has it beside the routes.
             analysis: None,
         })

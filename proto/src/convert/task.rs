@@ -1,6 +1,7 @@
 //! Tasks: spec, slot and status in both directions, and the task object to the wire.
 
 use muster_types::{
+    members::CheckResults,
     resources::ResourceRequirements,
     restart::RestartPolicy,
     task::{Evidence, Slot, Task, TaskSpec, TaskStatus},
@@ -134,6 +135,8 @@ impl From<&TaskStatus> for v1::TaskStatus {
             address: domain.address.map(|address| address.to_string()),
             evidence: domain.evidence.as_deref().map(Into::into),
             removed: domain.removed,
+            is_unready: domain.checks.is_unready,
+            primary_since: domain.checks.primary_since.map(|at| at.millis()),
         }
     }
 }
@@ -159,6 +162,14 @@ impl TryFrom<v1::TaskStatus> for TaskStatus {
             address,
             evidence: wire.evidence.map(|evidence| Box::new(evidence.into())),
             removed: wire.removed,
+            checks: CheckResults {
+                is_unready: wire.is_unready,
+                is_superseded: false,
+                primary_since: wire
+                    .primary_since
+                    .map(|at| field::timestamp("primary_since", at))
+                    .transpose()?,
+            },
         })
     }
 }
@@ -190,6 +201,7 @@ impl From<&Task> for v1::Task {
                 .into(),
             node_down: false,
             of_job: false,
+            is_primary: false,
             node_hostname: domain.node_hostname.clone(),
             waiting_until: domain
                 .waiting
@@ -215,6 +227,7 @@ fn waiting_text(waiting: &WaitingOn) -> String {
         | WaitingReason::Isolation
         | WaitingReason::Outage
         | WaitingReason::Volume
+        | WaitingReason::Budget
         | WaitingReason::NoAddress => waiting.to_string(),
     }
 }

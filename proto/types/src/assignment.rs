@@ -74,6 +74,9 @@ pub struct IngressService {
     pub ports: Vec<PortConfig>,
     /// Ordered by task id. Tasks that are to stop are left out.
     pub backends: Vec<Backend>,
+    /// The only backend is the service's primary, and connections to its other tasks are reset.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_primary: bool,
 }
 
 /// An agent's report on one of its tasks. `fence` is the fence of the assignment that the agent

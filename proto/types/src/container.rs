@@ -9,6 +9,7 @@ use crate::{
     file::{FileLayout, FileMount},
     health::{HealthPolicy, HealthTiming},
     id::TaskId,
+    members::TrafficChecks,
     mount::{Mount, plain_path},
     pin::ImagePin,
 };
@@ -83,6 +84,8 @@ pub struct ContainerSpec {
     /// [`HealthPolicy::FromImage`].
     #[serde(default, skip_serializing_if = "HealthTiming::is_empty")]
     pub health_timing: HealthTiming,
+    #[serde(default, skip_serializing_if = "TrafficChecks::is_empty")]
+    pub checks: TrafficChecks,
     /// Additional names in the container's hosts file, as `name:address`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub hosts: Vec<String>,
@@ -163,6 +166,7 @@ impl ContainerSpec {
             stop_grace_period: Self::STOP_GRACE_PERIOD,
             health: HealthPolicy::default(),
             health_timing: HealthTiming::default(),
+            checks: Default::default(),
             hosts: Vec::new(),
             dns: DnsConfig::default(),
             files: Vec::new(),

@@ -24,6 +24,7 @@ pub mod host_storage;
 pub mod id;
 pub mod isolation;
 pub mod lock;
+pub mod members;
 pub mod mount;
 pub mod network;
 pub mod node;

@@ -376,6 +376,9 @@ pub struct NetworkService {
     pub stack: String,
     /// All tasks that have an address in the network, in order of id.
     pub tasks: Vec<NetworkTask>,
+    /// The host names of its members, also of those without an address. No other DNS server is queried for them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub member_names: Vec<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -391,6 +394,9 @@ pub struct NetworkTask {
     /// same host name can take its connections.
     #[serde(default)]
     pub is_member: bool,
+    /// `None` without a primary check.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub role: Option<crate::members::MemberRole>,
     /// The name of the task's container, then its host names, in lower case.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub names: Vec<String>,

@@ -127,6 +127,17 @@ pub enum ProblemCause {
         tasks: Vec<String>,
         detail: String,
     },
+    /// Running tasks fail their readiness check.
+    TasksUnready {
+        tasks: Vec<String>,
+        detail: String,
+    },
+    /// Tasks run, and none of them passes its primary check.
+    NoPrimary,
+    /// The first task gets the traffic.
+    TwoPrimaries {
+        tasks: Vec<String>,
+    },
     /// A failure has paused the update or the rollback.
     RolloutFailed {
         detail: String,
@@ -281,6 +292,9 @@ impl ProblemCause {
             Self::TasksGivenUp { .. } => "tasks-given-up",
             Self::JobFailed { .. } => "job-failed",
             Self::ReplicasMissing { .. } => "replicas-missing",
+            Self::TasksUnready { .. } => "tasks-unready",
+            Self::NoPrimary => "no-primary",
+            Self::TwoPrimaries { .. } => "two-primaries",
             Self::RolloutFailed { .. } => "rollout-failed",
             Self::RolloutPaused => "rollout-paused",
             Self::CanaryWaiting => "canary-waiting",
@@ -322,6 +336,8 @@ impl ProblemCause {
             | Self::TasksUnhealthy { tasks, .. }
             | Self::TasksGivenUp { tasks, .. }
             | Self::JobFailed { tasks, .. }
+            | Self::TasksUnready { tasks, .. }
+            | Self::TwoPrimaries { tasks }
             | Self::ReplicasMissing { tasks, .. } => tasks,
             Self::RootRotationBlocked { nodes }
             | Self::PortClosed { nodes, .. }
@@ -351,6 +367,7 @@ impl ProblemCause {
             | Self::NoEligibleNode { .. }
             | Self::RolloutFailed { .. }
             | Self::RolloutPaused
+            | Self::NoPrimary
             | Self::CanaryWaiting
             | Self::RolledBack { .. }
             | Self::BackupFailed { .. }

@@ -54,6 +54,10 @@ pub struct UpdateConfig {
     /// Without it, a user promotes the canaries.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub analysis: Option<CanaryAnalysis>,
+    /// The disruption budget: no ready task is stopped on purpose while this many other slots have none. It also binds
+    /// rollbacks, drains, moves and backups. `None` means 1 with a volume for each slot, and otherwise no limit.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max_unavailable: Option<u32>,
 }
 
 impl UpdateConfig {
@@ -72,6 +76,7 @@ impl Default for UpdateConfig {
             order: UpdateOrder::default(),
             progress_deadline: Self::PROGRESS_DEADLINE,
             canary: 0,
+            max_unavailable: None,
             analysis: None,
         }
     }
@@ -219,6 +224,9 @@ pub struct Rollout {
     /// Slots whose container fits the new template, but whose node does not.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub unfit: BTreeSet<Slot>,
+    /// Only the disruption budget holds the rollout up, through no fault of its version.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_over_budget: bool,
     /// A rollback keeps that of the update which has failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub analysis: Option<AnalysisState>,

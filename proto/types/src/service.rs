@@ -149,13 +149,13 @@ impl ServiceSpec {
             role,
             labels: _,
             name: _,
-            update: _,
+            update,
             rollback: _,
             endpoint,
             as_written: _,
             credentials: _,
         } = self;
-        if endpoint.has_ingress_address() || task.is_lenient {
+        if endpoint.has_ingress_address() || task.is_lenient || update.max_unavailable.is_some() {
             return SettingsLevel::Restrictions;
         }
         let of_mode = if *runs != RunSettings::default() || *role != ServiceRole::Ordinary {

@@ -11,6 +11,7 @@ use crate::{
     engine_options::EngineOptions,
     id::{NodeId, ServiceId, TaskId},
     isolation::OnIsolation,
+    members::CheckResults,
     mount::{Mount, MountSource},
     network::{NetworkAddress, NetworkAttachment},
     placeholder,
@@ -41,7 +42,7 @@ pub enum SettingsLevel {
     /// Devices and privileges, images of the cluster, schedules and single runs.
     #[serde(rename = "Delivery")]
     Privileges,
-    /// Tasks without a network, ingress ports at one address, and what `muster up` needs.
+    /// Tasks without a network, ingress ports at one address, services with members, and what `muster up` needs.
     Restrictions,
 }
 
@@ -155,6 +156,7 @@ impl TaskSpec {
             stop_grace_period: _,
             health: _,
             health_timing: _,
+            checks,
             hosts: _,
             dns: _,
         } = container;
@@ -172,6 +174,7 @@ impl TaskSpec {
             privileges,
         } = options;
         if *no_network
+            || !checks.is_empty()
             || network_of.is_some()
             || files.iter().any(|file| !file.layout.is_file())
             || mounts.iter().any(|mount| mount.volume_part().is_some())
@@ -206,6 +209,7 @@ impl TaskSpec {
     pub fn keep_restrictions(&mut self, before: &TaskSpec) {
         self.is_lenient = before.is_lenient;
         let (new, old) = (&mut self.container, &before.container);
+        new.checks.clone_from(&old.checks);
         new.options.no_network = old.options.no_network;
         new.options.network_of.clone_from(&old.options.network_of);
         for file in &mut new.files {
@@ -352,6 +356,8 @@ pub struct TaskStatus {
     pub evidence: Option<Box<Evidence>>,
     /// The agent has removed the container, or has never created one.
     pub removed: bool,
+    #[serde(default, skip_serializing_if = "CheckResults::is_empty")]
+    pub checks: CheckResults,
 }
 
 impl TaskStatus {
@@ -373,7 +379,14 @@ impl TaskStatus {
             address: None,
             evidence: None,
             removed: false,
+            checks: CheckResults::default(),
         }
+    }
+
+    /// Returns whether the task runs, and passes its readiness check if it has one.
+    #[must_use]
+    pub fn is_ready(&self) -> bool {
+        self.state == TaskState::Running && !self.checks.is_unready
     }
 }
 

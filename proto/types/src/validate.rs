@@ -15,6 +15,7 @@ mod files;
 mod health;
 mod job;
 mod labels;
+mod members;
 mod mounts;
 mod networks;
 mod placeholders;
@@ -141,6 +142,7 @@ fn rules(spec: &ServiceSpec) -> Result {
     networks::check_host(spec)?;
     networks::check_none(spec)?;
     networks::check_sidecar(spec)?;
+    members::check(spec)?;
     routes::check(spec)?;
     ports::check(endpoint)
 }

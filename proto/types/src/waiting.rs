@@ -9,6 +9,7 @@ use std::{fmt, time::Duration};
 use serde::{Deserialize, Serialize};
 
 use crate::{
+    members::BudgetExceeded,
     network::Subnet,
     placement::{Constraint, Platform},
     show,
@@ -89,6 +90,8 @@ pub enum WaitingOn {
         name: String,
         obstacle: Box<VolumeObstacle>,
     },
+    /// The ready task of this slot has to stop, and may not yet.
+    Budget(Box<BudgetExceeded>),
 }
 
 /// A [`WaitingOn`] without its details, for code that decides by the reason.
@@ -104,6 +107,7 @@ pub enum WaitingReason {
     Outage,
     NoAddress,
     Volume,
+    Budget,
 }
 
 impl WaitingOn {
@@ -117,6 +121,7 @@ impl WaitingOn {
             WaitingOn::RestartsUsedUp { .. } => WaitingReason::RestartsUsedUp,
             WaitingOn::Isolation { .. } => WaitingReason::Isolation,
             WaitingOn::Turn => WaitingReason::Turn,
+            WaitingOn::Budget(_) => WaitingReason::Budget,
             WaitingOn::Outage { .. } => WaitingReason::Outage,
             WaitingOn::NoAddress { .. } => WaitingReason::NoAddress,
             WaitingOn::Volume { .. } => WaitingReason::Volume,
@@ -131,7 +136,7 @@ impl WaitingOn {
                 **obstacle,
                 VolumeObstacle::Writer { .. } | VolumeObstacle::Unconfirmed | VolumeObstacle::Held
             ),
-            other => *other == WaitingOn::Predecessor,
+            other => matches!(other, WaitingOn::Predecessor | WaitingOn::Budget(_)),
         }
     }
 
@@ -145,6 +150,7 @@ impl WaitingOn {
             | WaitingOn::NoNodes
             | WaitingOn::Predecessor
             | WaitingOn::RestartsUsedUp { .. }
+            | WaitingOn::Budget(_)
             | WaitingOn::Turn
             | WaitingOn::Volume { .. }
             | WaitingOn::NoAddress { .. } => None,
@@ -175,6 +181,7 @@ impl WaitingReason {
             | WaitingReason::Predecessor
             | WaitingReason::RestartsUsedUp
             | WaitingReason::Turn
+            | WaitingReason::Budget
             | WaitingReason::Volume
             | WaitingReason::NoAddress => None,
         }
@@ -301,6 +308,7 @@ impl fmt::Display for WaitingOn {
                      {until}"
                 )
             }
+            WaitingOn::Budget(exceeded) => exceeded.fmt(out),
             WaitingOn::Turn => out.write_str("other tasks of this service move first"),
             WaitingOn::Outage { until: Some(until) } => {
                 write!(

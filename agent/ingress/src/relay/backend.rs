@@ -21,6 +21,7 @@ pub(super) struct Backend {
     pub(super) link: Link,
     leaving: Pin<Box<WaitForCancellationFutureOwned>>,
     unpublished: Pin<Box<WaitForCancellationFutureOwned>>,
+    pub(super) deposed: Pin<Box<WaitForCancellationFutureOwned>>,
     _lease: BackendClaim,
     /// The backend has responded at least once. From then on it may close between requests, as
     /// servers do with idle connections.
@@ -40,6 +41,7 @@ impl Backend {
             link,
             leaving,
             unpublished,
+            deposed: Box::pin(lease.deposed.clone().cancelled_owned()),
             _lease: lease,
             has_responded: false,
             replay: None,

@@ -1,6 +1,7 @@
 //! The record of one request, from its head to the end of its response. The response's body carries it.
 
 use std::{
+    io,
     pin::Pin,
     sync::{Arc, atomic::Ordering::Relaxed},
     task::{Context, Poll, ready},
@@ -14,6 +15,7 @@ use hyper::{
 };
 use muster_types::id::TaskId;
 use tokio::time::{Duration, Instant, timeout};
+use tokio_util::sync::WaitForCancellationFutureOwned;
 
 use super::{
     access_log::AccessEntry, backend::BackendConnection, client::ClientInfo,
@@ -51,6 +53,8 @@ pub(super) enum ResponseContent {
 pub(super) struct ResponseBody {
     content: ResponseContent,
     is_complete: bool,
+    /// Set once the body has to wait, which a stream does.
+    deposed: Option<Pin<Box<WaitForCancellationFutureOwned>>>,
     exchange: Exchange,
 }
 
@@ -119,6 +123,7 @@ impl Exchange {
         response.map(|content| ResponseBody {
             content,
             is_complete: false,
+            deposed: None,
             exchange: self,
         })
     }
@@ -154,21 +159,30 @@ impl Drop for Exchange {
 
 impl Body for ResponseBody {
     type Data = Bytes;
-    type Error = hyper::Error;
+    type Error = io::Error;
 
     fn poll_frame(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
-    ) -> Poll<Option<hyper::Result<Frame<Bytes>>>> {
-        let next = match &mut self.content {
+    ) -> Poll<Option<io::Result<Frame<Bytes>>>> {
+        let Self {
+            content, deposed, ..
+        } = &mut *self;
+        let next = match content {
             ResponseContent::Own(text) => {
                 (!text.is_empty()).then(|| Ok(Frame::data(std::mem::take(text))))
             }
-            ResponseContent::Forwarded(body, upstream) => ready!(
-                upstream
-                    .link
-                    .drive(cx, |cx| Pin::new(&mut *body).poll_frame(cx))
-            ),
+            ResponseContent::Forwarded(body, Upstream { link, lease }) => {
+                if let Poll::Ready(next) = link.drive(cx, |cx| Pin::new(&mut *body).poll_frame(cx))
+                {
+                    next.map(|frame| frame.map_err(io::Error::other))
+                } else {
+                    let deposed = deposed
+                        .get_or_insert_with(|| Box::pin(lease.deposed.clone().cancelled_owned()));
+                    ready!(deposed.as_mut().poll(cx));
+                    Some(Err(io::Error::other("another task has become the primary")))
+                }
+            }
         };
         match &next {
             None => self.is_complete = true,

@@ -281,12 +281,11 @@ fn switch_protocols(
     shared
         .connections
         .spawn(shared.abort.clone().run_until_cancelled_owned(async move {
-            let Upstream {
-                mut link,
-                lease: _lease,
-            } = upstream;
+            let Upstream { mut link, lease } = upstream;
             if let (Ok(task), Ok(client)) = (link.wait(task).await, client.await) {
-                drop(copy_bidirectional(&mut TokioIo::new(client), &mut TokioIo::new(task)).await);
+                let (mut client, mut task) = (TokioIo::new(client), TokioIo::new(task));
+                let copy = copy_bidirectional(&mut client, &mut task);
+                drop(lease.deposed.run_until_cancelled(copy).await);
             }
         }));
     response.map(|_| ResponseContent::Own(Bytes::new()))

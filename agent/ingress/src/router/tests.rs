@@ -152,6 +152,7 @@ impl TestRouter {
             service_id: SERVICE,
             ports: Vec::new(),
             backends,
+            is_primary: false,
         }]
         .into();
         let sockets = Arc::new(

@@ -117,6 +117,7 @@ impl TestIngress {
             service_id: SERVICE,
             ports: [Protocol::Tcp, Protocol::Udp].map(port).into(),
             backends: backends.collect(),
+            is_primary: false,
         }]);
     }
 

@@ -64,6 +64,7 @@ pub(crate) fn service(
         names: Vec::new(),
         presence: Presence::default(),
         is_member: false,
+        role: None,
     };
     NetworkService {
         network_id: NetworkId::from_bits(network),
@@ -72,6 +73,7 @@ pub(crate) fn service(
         virtual_address: virtual_address.map(ip),
         tasks: tasks.iter().map(task).collect(),
         stack: String::new(),
+        member_names: Vec::new(),
     }
 }
 

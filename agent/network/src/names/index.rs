@@ -9,6 +9,7 @@ use std::{
 use hickory_proto::rr::Name;
 use muster_types::{
     id::{NetworkId, TaskId},
+    members::MemberRole,
     network::{NetworkAddress, NetworkService, NetworkTask, NodeNetwork, Presence, Subnet},
 };
 
@@ -221,6 +222,7 @@ impl Zone {
         let claim = |task: &NetworkTask| match (task.is_ready, task.presence) {
             _ if leaving.contains(&task.task_id) => NamePriority::Leaving,
             (true, _) => NamePriority::Ready,
+            _ if task.role == Some(MemberRole::Standby) => NamePriority::Ready,
             (false, Presence::Active) => NamePriority::Starting,
             (false, Presence::Stopping | Presence::NodeDown | Presence::Gone) => {
                 NamePriority::Leaving
@@ -257,10 +259,15 @@ impl Zone {
         {
             self.add_task(task, claim(task), own);
         }
+        for name in &service.member_names {
+            self.tasks
+                .entry(name.clone())
+                .or_insert((NamePriority::Leaving, Vec::new()));
+        }
         // As in the nftables rules, a leaving task is better than none.
         let any = service.tasks.iter().find(|task| task.is_ready);
         if let Some((address, any)) = service.virtual_address.zip(any) {
-            let tasks = if ready.is_empty() {
+            let tasks = if ready.is_empty() || any.role.is_some() {
                 vec![any.address]
             } else {
                 ready
@@ -379,7 +386,8 @@ fn own_names(view: &View) -> HashMap<TaskId, HashMap<Name, Ipv4Addr>> {
             let checks_own_name = checks.get(&task.task_id);
             !task.is_ready
                 && task.presence == Presence::Active
-                && checks_own_name.is_some_and(|checks| *checks || !has_ready)
+                && checks_own_name
+                    .is_some_and(|checks| *checks || !has_ready && task.role.is_none())
         });
         for task in starting {
             let names = service.names.iter().map(String::as_str);

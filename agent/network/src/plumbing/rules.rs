@@ -146,8 +146,10 @@ impl Rules {
                 || matches!(task.presence, Presence::Stopping | Presence::Gone)
         };
         for task in service.tasks.iter().filter(is_late) {
-            // Clients of the virtual address arrive only at the leaving task's own host.
-            let next = if task.is_member && !leaving.contains(&task.task_id) {
+            // Clients of the virtual address arrive only at the leaving task's own host. Those of a standby must
+            // not get the primary.
+            let next = if task.role.is_some() || task.is_member && !leaving.contains(&task.task_id)
+            {
                 staying
                     .iter()
                     .find(|other| other.names.last() == task.names.last())
@@ -452,6 +454,7 @@ mod tests {
             names: Vec::new(),
             presence: Presence::default(),
             is_member: false,
+            role: None,
         };
         NetworkService {
             network_id: NetworkId::from_bits(network.into()),
@@ -460,6 +463,7 @@ mod tests {
             virtual_address: Some(Ipv4Addr::new(10, network, 254, number)),
             tasks: (1..=tasks).map(task).collect(),
             stack: String::new(),
+            member_names: Vec::new(),
         }
     }
 

@@ -133,6 +133,7 @@ mod tests {
             names: Vec::new(),
             presence: muster_types::network::Presence::default(),
             is_member: false,
+            role: None,
         };
         let id = NetworkId::from_bits(1);
         let mut view = View::empty(HERE);
@@ -160,6 +161,7 @@ mod tests {
             virtual_address: Some(address(100)),
             tasks: vec![task(HERE), task(PEER), task(SIBLING), task(OTHER)],
             stack: String::new(),
+            member_names: Vec::new(),
         });
         view
     }

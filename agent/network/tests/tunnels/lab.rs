@@ -91,6 +91,7 @@ impl Lab {
             names: Vec::new(),
             presence: muster_types::network::Presence::default(),
             is_member: false,
+            role: None,
         };
         let mut view = View::empty(node(host));
         view.networks.push(NodeNetwork {
@@ -117,6 +118,7 @@ impl Lab {
             virtual_address: None,
             tasks: vec![task(0), task(1)],
             stack: String::new(),
+            member_names: Vec::new(),
         });
         view
     }

@@ -102,6 +102,7 @@ pub(super) fn body(
         // The agent runs the checks.
         health: _,
         health_timing: _,
+        checks: _,
         // `host_config` handles these.
         mounts: _,
         read_only: _,

@@ -92,6 +92,7 @@ pub(super) fn definition(
         // The agent checks and stops the container.
         health: _,
         health_timing: _,
+        checks: _,
         stop_grace_period: _,
         // The assignment has the value in force.
         no_new_privileges: _,

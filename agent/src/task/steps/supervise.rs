@@ -3,12 +3,18 @@
 
 use std::sync::Arc;
 
+use futures_util::{StreamExt, stream};
+use muster_types::members::CheckKind;
 use tokio::time::Instant;
 use tracing::warn;
 
 use crate::{
     executor::{ContainerId, ContainerState, Executor, ExecutorError, Exit},
-    health::checkup::{HealthFinding, HealthMonitor, PriorHealth},
+    health::{
+        checkup::{HealthFinding, HealthMonitor, PriorHealth},
+        probe::ProbeTarget,
+        traffic,
+    },
     ingress,
     task::{actor::Actor, after_error::TaskOperation, machine::Phase, outcome::TaskOutcome},
 };
@@ -18,7 +24,17 @@ enum ContainerEvent {
     StopOrdered,
     Exited(Result<Exit, ExecutorError>),
     Examined(HealthFinding),
+    Checked(CheckKind, Result<(), String>),
     NetworkLost,
+}
+
+/// The last verdicts of a container's checks. A check that the task does not have passes, except for the primary check.
+struct CheckVerdicts {
+    is_healthy: bool,
+    is_ready: bool,
+    is_primary: bool,
+    /// The output of the readiness check while it fails.
+    why_unready: Option<String>,
 }
 
 /// The state that is found once an unavailable engine responds again.
@@ -51,8 +67,25 @@ impl Actor {
         if self.phase == Phase::Running {
             self.offer();
         }
+        let (checks, freezes) = (self.spec().checks, self.context.volumes.freezes.clone());
+        let status = &self.reporter.status;
+        let mut verdicts = CheckVerdicts {
+            is_healthy: checkup.is_none() || self.phase == Phase::Running,
+            is_ready: checks.ready.is_none() || status.is_ready(),
+            is_primary: status.checks.primary_since.is_some(),
+            why_unready: None,
+        };
+        let target = ProbeTarget {
+            container: &container,
+            address: status.address,
+        };
+        let mut changes = stream::select_all(checks.iter().map(|(kind, check)| {
+            let own = traffic::verdicts(&*executor, &freezes, target, check);
+            own.map(move |verdict| ContainerEvent::Checked(kind, verdict))
+                .boxed()
+        }));
         if checkup.is_none() {
-            self.ready().await;
+            self.follow(&verdicts).await;
         }
         let mut stop = self.stop_signal();
         let mut exited = executor.wait(&container);
@@ -65,6 +98,7 @@ impl Actor {
                 result = &mut exited => ContainerEvent::Exited(result),
                 () = &mut owner_exit, if is_sidecar => ContainerEvent::NetworkLost,
                 finding = examined(&mut checkup) => ContainerEvent::Examined(finding),
+                Some(checked) = changes.next() => checked,
             };
             match event {
                 ContainerEvent::StopOrdered => return,
@@ -82,7 +116,17 @@ impl Actor {
                 },
                 ContainerEvent::Examined(finding) => {
                     let retries = checkup.as_ref().map_or(0, HealthMonitor::retries);
-                    self.handle_finding(finding, retries).await;
+                    self.handle_finding(finding, retries, &mut verdicts).await;
+                }
+                ContainerEvent::Checked(kind, verdict) => {
+                    match kind {
+                        CheckKind::Ready => {
+                            (verdicts.is_ready, verdicts.why_unready) =
+                                (verdict.is_ok(), verdict.err())
+                        }
+                        CheckKind::Primary => verdicts.is_primary = verdict.is_ok(),
+                    }
+                    self.follow(&verdicts).await;
                 }
             }
             if self.phase == Phase::Leaving {
@@ -124,9 +168,34 @@ impl Actor {
         }
     }
 
-    async fn ready(&mut self) {
+    /// Reports what the checks have found. The task becomes Running once it is both healthy and ready.
+    async fn follow(&mut self, verdicts: &CheckVerdicts) {
+        let passes = verdicts.is_healthy && verdicts.is_ready;
+        if let Some(why) = verdicts
+            .why_unready
+            .as_ref()
+            .filter(|_| verdicts.is_healthy)
+        {
+            self.reporter
+                .hindered(format!("readiness check failed: {why}"));
+        }
+        if !passes && self.phase != Phase::Running {
+            return;
+        }
+        // This node's ingress avoids the task also while the managers are away.
+        let health = if passes {
+            ingress::Health::Healthy
+        } else {
+            ingress::Health::Unhealthy
+        };
+        self.context.ingress.set_health(self.task(), health);
+        if passes {
+            self.recovered();
+        }
         self.offer();
-        self.reporter.running().await;
+        self.reporter
+            .running(verdicts.is_ready, verdicts.is_primary)
+            .await;
         self.phase = Phase::Running;
     }
 
@@ -158,20 +227,20 @@ impl Actor {
         }
     }
 
-    async fn handle_finding(&mut self, finding: HealthFinding, retries: u32) {
+    async fn handle_finding(
+        &mut self,
+        finding: HealthFinding,
+        retries: u32,
+        verdicts: &mut CheckVerdicts,
+    ) {
+        verdicts.is_healthy = finding == HealthFinding::Healthy;
         let task = self.task();
         match finding {
             HealthFinding::Starting(None) => {}
             HealthFinding::Starting(Some(why)) => {
                 self.reporter.hindered(format!("not ready yet: {why}"))
             }
-            HealthFinding::Healthy => {
-                self.context
-                    .ingress
-                    .set_health(task, ingress::Health::Healthy);
-                self.ready().await;
-                self.recovered();
-            }
+            HealthFinding::Healthy => self.follow(verdicts).await,
             HealthFinding::Failing(failures, output) => {
                 self.context
                     .ingress

@@ -252,10 +252,13 @@ fn tasks(view: &View<'_>, all: &[Task]) -> Markup {
             task.status.state,
             nodes::all(view).find(|(_, node)| Some(&node.id) == task.node_id.as_ref()),
         );
-        let word = state.to_string().to_lowercase();
+        let word = task
+            .mark()
+            .map_or_else(|| state.to_string().to_lowercase(), str::to_owned);
         let status = match (task.is_active(), state == TaskState::Running) {
             _ if task.is_lost() => (Tone::Bad, "lost".to_owned()),
             _ if state.is_failure() => (Tone::Bad, word),
+            (true, true) if !task.status.is_ready() => (Tone::Bad, word),
             (true, true) => (Tone::Good, word),
             (true, false) => (Tone::Busy, word),
             (false, true) => (Tone::Idle, "stopping".to_owned()),

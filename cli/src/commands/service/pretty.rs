@@ -7,7 +7,7 @@ use std::{collections::BTreeMap, time::Duration};
 use muster_types::{
     container::ContainerSpec,
     file::{FileKind, FileMount},
-    health::{HealthPolicy, HealthTiming, Probe},
+    health::{HealthCheck, HealthPolicy, HealthTiming, Probe},
     mount::{Mount, MountSource},
     network::NetworkAttachment,
     resources::{Limits, ResourceRequirements},
@@ -278,6 +278,9 @@ fn rollout_config(lines: &mut Lines, config: &UpdateConfig) {
             config.canary.to_string()
         },
     );
+    if let Some(max) = config.max_unavailable {
+        lines.under("Max unavailable", max);
+    }
     if let Some(analysis) = config.analysis {
         lines.under("Canaries get", analysis);
     }
@@ -310,6 +313,7 @@ fn show_container(lines: &mut Lines, container: &ContainerSpec) {
         // `health` shows these.
         health: _,
         health_timing: _,
+        checks,
     } = container;
     let text = |text: &Option<String>| text.clone().unwrap_or_default();
     lines.under("Image", image);
@@ -356,6 +360,12 @@ fn show_container(lines: &mut Lines, container: &ContainerSpec) {
     lines.under("Stop signal", text(stop_signal));
     lines.under("Stop grace", show::duration(*stop_grace_period));
     lines.under("Health check", health(container));
+    for (name, check) in [
+        ("Readiness check", &checks.ready),
+        ("Primary check", &checks.primary),
+    ] {
+        lines.under(name, check.as_deref().map(own_check).unwrap_or_default());
+    }
 }
 
 fn pairs(pairs: &BTreeMap<String, String>) -> impl Iterator<Item = String> {
@@ -407,21 +417,23 @@ fn health(container: &ContainerSpec) -> String {
         }
         HealthPolicy::FromImage => format!("the image's own ({})", timing(container.health_timing)),
         HealthPolicy::Disabled => "none".to_owned(),
-        HealthPolicy::Check(check) => {
-            let probe = match &check.probe {
-                Probe::Command { argv, shell: true } => argv.join(" "),
-                Probe::Command { argv, shell: false } => words::join(argv),
-                Probe::Http { port, path } => format!("http {port}{path}"),
-                Probe::Tcp { port } => format!("tcp {port}"),
-            };
-            let each = show::duration(check.interval);
-            format!(
-                "{probe} (every {each}, timeout {}, retries {})",
-                show::duration(check.timeout),
-                check.retries
-            )
-        }
+        HealthPolicy::Check(check) => own_check(check),
     }
+}
+
+fn own_check(check: &HealthCheck) -> String {
+    let probe = match &check.probe {
+        Probe::Command { argv, shell: true } => argv.join(" "),
+        Probe::Command { argv, shell: false } => words::join(argv),
+        Probe::Http { port, path } => format!("http {port}{path}"),
+        Probe::Tcp { port } => format!("tcp {port}"),
+    };
+    let each = show::duration(check.interval);
+    format!(
+        "{probe} (every {each}, timeout {}, retries {})",
+        show::duration(check.timeout),
+        check.retries
+    )
 }
 
 fn timing(timing: HealthTiming) -> String {

@@ -202,6 +202,10 @@ impl TableOptions {
     ) -> Vec<String> {
         let node = task.node_id.as_deref().unwrap_or_default();
         let evidence = task.status.evidence.as_deref();
+        let mark = task
+            .mark()
+            .map(|mark| format!(" ({mark})"))
+            .unwrap_or_default();
         vec![
             self.truncate.id(&task.id),
             format!("{indent}{}", task.name()),
@@ -217,7 +221,11 @@ impl TableOptions {
                 DesiredState::Running if task.is_of_job => "Complete".to_owned(),
                 desired => desired.to_string(),
             },
-            format!("{} {}", task.status.state, ago(task.status.at, self.now)),
+            format!(
+                "{} {}{mark}",
+                task.status.state,
+                ago(task.status.at, self.now)
+            ),
             error,
             show::ports(&task.host_ports),
             task.status

@@ -22,7 +22,7 @@ use crate::{
     connect::{Daemon, retry},
     context::Context,
     error::Error,
-    view::closed_ports,
+    view::{closed_ports, primary},
     wait::follow::{ResumingStream, StreamEvent},
 };
 
@@ -182,7 +182,8 @@ impl Deployment {
         .await
     }
 
-    /// Reports closed ports of the changed services, and waits for unchanged services that are not ready.
+    /// Reports closed ports and missing primaries of the changed services, and waits for unchanged ones
+    /// that are not ready.
     async fn check_services(
         &self,
         plan: &v1::StackPlan,
@@ -222,9 +223,20 @@ impl Deployment {
                         )
                         .await?;
                 }
-                Some(_) => context
-                    .out
-                    .warn(&closed_ports::warnings(&service.closed_ports)),
+                Some(_) => {
+                    context
+                        .out
+                        .warn(&closed_ports::warnings(&service.closed_ports));
+                    if service.spec.task.container.checks.primary.is_some() {
+                        let request = v1::ListTasksRequest {
+                            service_id: service.id,
+                            node_id: String::new(),
+                        };
+                        context
+                            .out
+                            .warn(primary::warning(&daemon.tasks(request).await?).as_slice());
+                    }
+                }
                 None => {}
             }
         }

@@ -104,6 +104,7 @@ pub(super) fn describe(operation: &v1::VolumeOperation) -> String {
         operation.awaited_tasks.first(),
         operation.killed_tasks.first(),
     ) {
+        _ if !operation.awaited_budget.is_empty() => format!("; {}", operation.awaited_budget),
         (Some(task), _) => format!("; task {task} has to finish first"),
         (None, Some(task)) => format!("; task {task} was killed"),
         (None, None) => String::new(),

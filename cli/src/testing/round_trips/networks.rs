@@ -46,6 +46,7 @@ fn with_networks() -> DaemonState {
         is_stopping: false,
         is_member: false,
         names: Vec::new(),
+        role: 0,
     };
     let mut world = world();
     world.services.push(db);
@@ -63,6 +64,7 @@ fn with_networks() -> DaemonState {
             task("t6", "10.64.0.4", false),
         ],
         stack: String::new(),
+        member_names: Vec::new(),
     }];
     world
 }

@@ -369,6 +369,7 @@ impl<'a> PolicyCheck<'a> {
             stop_grace_period: _,
             health: _,
             health_timing: _,
+            checks: _,
             hosts: _,
         } = container;
         for mount in mounts {

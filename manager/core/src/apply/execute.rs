@@ -134,6 +134,12 @@ fn apply_one(
             row(state, stamp, *id, *version)?;
             edit(state, stamp, *id, touched, |task| task.moves_to = None)
         }
+        Action::SetClaim { id, version, since } => {
+            row(state, stamp, *id, *version)?;
+            edit(state, stamp, *id, touched, |task| {
+                effect::set_claim(task, *since)
+            })
+        }
         Action::ForgetTask { id, version } => forget(state, stamp, *id, *version, touched),
         Action::SetRollout {
             service_id,

@@ -205,7 +205,9 @@ fn advance(
     let has_job = state.uses_provenance()
         && !row.spec.is_restore()
         && row.jobs_to_finish(state).next().is_some();
-    if row.step != step || !row.is_current(state) || has_writer || lacks_target || has_job {
+    // The leader may have decided this beside another stop.
+    let must_wait = has_job || crate::members::check_next_step(state, None, &row).is_err();
+    if row.step != step || !row.is_current(state) || has_writer || lacks_target || must_wait {
         return Err(OperationError::Stale);
     }
     row.output = StepOutput {

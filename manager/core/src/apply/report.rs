@@ -5,6 +5,7 @@
 use muster_types::{
     assignment::TaskReport,
     id::NodeId,
+    members::CheckResults,
     task::{Evidence, Task, TaskStatus},
     task_state::{StateOwner, TaskState},
     time::Timestamp,
@@ -97,6 +98,11 @@ fn merge(task: &Task, reported: &TaskStatus, now: Timestamp) -> Result<TaskStatu
         }
         Some(_) | None => entered_at(stored, reported, now),
     };
+    let checks = &task.template.spec.container.checks;
+    // A claim from before the task was ready must not outrank the primary of that time.
+    let claims = reported.checks.primary_since.is_some()
+        && checks.primary.is_some()
+        && reported.state >= TaskState::Running;
     let became_running = reported.state == TaskState::Running || reported.running_at.is_some();
     Ok(TaskStatus {
         state: reported.state,
@@ -118,6 +124,11 @@ fn merge(task: &Task, reported: &TaskStatus, now: Timestamp) -> Result<TaskStatu
             .as_deref()
             .map(|evidence| Box::new(clamped_evidence(evidence))),
         removed: stored.removed || (reported.removed && reported.state.is_final()),
+        checks: CheckResults {
+            is_unready: reported.checks.is_unready && checks.ready.is_some(),
+            is_superseded: claims && stored.checks.is_superseded,
+            primary_since: claims.then(|| stored.checks.primary_since.unwrap_or(now)),
+        },
     })
 }
 

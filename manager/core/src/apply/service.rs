@@ -320,8 +320,12 @@ fn rollout_after(
     if resumed(rollout.state) == rollout.state {
         return Some(rollout);
     }
-    let rolls_out_otherwise =
-        before.spec.update != spec.update || before.spec.rollback != spec.rollback;
+    // A user may raise the disruption budget for a drain, which says nothing about a failed version.
+    let mut update = spec.update.clone();
+    if !rollout.is_over_budget || rollout.hold != Some(PauseReason::Failure) {
+        update.max_unavailable = before.spec.update.max_unavailable;
+    }
+    let rolls_out_otherwise = before.spec.update != update || before.spec.rollback != spec.rollback;
     // Canaries have to be promoted. An update that changes nothing does not release them.
     let unchanged = does_the_same(&before.spec, spec) && rollout.hold != Some(PauseReason::Canary);
     let corrects_hook = matches!(rollout.hook, Some(HookState::Failed(_)))

@@ -141,7 +141,13 @@ impl TouchedObjects {
                     .map(|(node, ..)| node),
             );
         }
-        if before.and_then(crate::rows::serving) != after.and_then(crate::rows::serving) {
+        let backend = |task: Option<&Task>| {
+            (
+                task.and_then(crate::rows::serving),
+                task.and_then(crate::members::claim),
+            )
+        };
+        if backend(before) != backend(after) {
             self.ingress |= state
                 .service(service_id)
                 .is_some_and(|service| assign::has_ingress(state, service));
@@ -173,6 +179,7 @@ fn is_same_to_planner(before: &Task, after: &Task) -> bool {
             milestone(task),
             task.status.running_at,
             task.status.removed,
+            task.status.checks,
             task.node_id,
             task.desired,
             task.template_version,

@@ -9,16 +9,18 @@ use std::{
 use muster_types::{
     container::ContainerSpec,
     id::{NetworkId, NodeId, ServiceId},
+    members::MemberRole,
     network::{
         AssignedNetwork, AttachedContainer, MTU, Network, NetworkAddress, NetworkAttachment,
         NetworkPeer, NetworkService, NetworkTask, NodeNetwork, Presence,
     },
     service::{STACK_LABEL, Service},
     task::Task,
-    task_state::TaskState,
+    task_state::{DesiredState, TaskState},
 };
 
 use super::serving;
+use crate::members;
 use crate::state::{
     State,
     addresses::{AddressHolder, attachment_of, reserved_names},
@@ -105,6 +107,7 @@ pub fn services(state: &State, network: NetworkId, down: &BTreeSet<NodeId>) -> V
                     .map_or_else(String::new, |(stack, _)| stack.to_ascii_lowercase()),
                 virtual_address: None,
                 tasks: Vec::new(),
+                member_names: member_names(state, id),
             }
         });
         match holder {
@@ -120,7 +123,9 @@ pub fn services(state: &State, network: NetworkId, down: &BTreeSet<NodeId>) -> V
     }
     for service in services.values_mut() {
         service.tasks.sort_by_key(|task| task.task_id);
-        if !service.tasks.iter().any(|task| task.is_ready) {
+        if service.tasks.iter().any(|task| task.role.is_some()) {
+            follow_primary(state, service);
+        } else if !service.tasks.iter().any(|task| task.is_ready) {
             for task in &mut service.tasks {
                 task.is_ready = state.task(task.task_id).is_some_and(stands_in);
             }
@@ -130,9 +135,41 @@ pub fn services(state: &State, network: NetworkId, down: &BTreeSet<NodeId>) -> V
     services.map(|service| avoiding(service, down)).collect()
 }
 
+fn follow_primary(state: &State, service: &mut NetworkService) {
+    let primary = members::primary(state, service.service_id);
+    for sent in service.tasks.iter_mut().filter(|sent| sent.is_ready) {
+        sent.is_ready = state
+            .task(sent.task_id)
+            .is_some_and(|task| members::gets_traffic(task, primary));
+        if sent.is_ready {
+            sent.role = primary.map(|_| MemberRole::Primary);
+        } else if sent.presence == Presence::Active {
+            sent.role = Some(MemberRole::Standby);
+        }
+    }
+}
+
+fn member_names(state: &State, service: ServiceId) -> Vec<String> {
+    if !state
+        .service(service)
+        .is_some_and(|service| is_member(&service.spec.task.container))
+    {
+        return Vec::new();
+    }
+    let wanted = state
+        .tasks_of_service(service)
+        .filter(|task| task.desired <= DesiredState::Running);
+    let names = wanted.filter_map(|task| task_names(state, task).pop());
+    BTreeSet::from_iter(names).into_iter().collect()
+}
+
 /// Returns whether the task takes connections while no task of its service is ready.
 fn stands_in(task: &Task) -> bool {
-    task.template.spec.is_lenient && task.is_active() && task.status.state == TaskState::Starting
+    let spec = &task.template.spec;
+    spec.is_lenient
+        && spec.container.checks.is_empty()
+        && task.is_active()
+        && task.status.state == TaskState::Starting
 }
 
 /// Sends no new connections to the tasks on these nodes, unless the service has no other ready task.
@@ -180,7 +217,9 @@ fn container_view(
             presence: Presence::Active,
             names: Vec::new(),
             is_member: false,
+            role: None,
         }],
+        member_names: Vec::new(),
     }
 }
 
@@ -206,6 +245,7 @@ fn task_view(
         presence,
         names: task_names(state, task),
         is_member: is_member(&task.template.spec.container),
+        role: members::has_primary_check(task).then_some(MemberRole::Unready),
     })
 }
 
@@ -321,6 +361,7 @@ pub(crate) fn task_network_part(task: &Task) -> Option<impl PartialEq> {
             serving(task).is_some(),
             task.is_active(),
             stands_in(task),
+            members::claim(task),
             docker_hostname(task),
         )
     })

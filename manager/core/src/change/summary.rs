@@ -105,7 +105,7 @@ fn fields(before: &ServiceSpec, after: &ServiceSpec) -> Vec<String> {
         "extra_hosts": task.container.hosts,
         "stop_signal": task.container.stop_signal,
         "stop_grace_period": task.container.stop_grace_period,
-        "healthcheck": task.container.health | task.container.health_timing,
+        "healthcheck": task.container.health | task.container.health_timing | task.container.checks,
         "privileges": task.container.options.privileges | task.container.no_new_privileges,
         "sysctls": task.container.options.sysctls,
         "logging": task.container.options.log,

@@ -69,6 +69,7 @@ fn blocked(task: &Task) -> Option<&WaitingOn> {
         | WaitingReason::NoNodes
         | WaitingReason::NoAddress
         | WaitingReason::Volume
+        | WaitingReason::Budget
         | WaitingReason::RestartsUsedUp
         | WaitingReason::Outage => Some(waiting),
         WaitingReason::RestartDelay

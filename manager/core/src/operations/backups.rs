@@ -358,7 +358,12 @@ pub fn due(view: ClusterView<'_>, ids: &mut dyn IdSource) -> Vec<OperationComman
         now,
     } = view;
     let (operations, policies) = (state.operations(), policies(state));
-    let mut busy: BTreeSet<NodeId> = operations.active.iter().filter_map(node_of).collect();
+    // An operation that waits for a disruption budget must not hold up the backups of other services.
+    let working = operations
+        .active
+        .iter()
+        .filter(|row| crate::members::check_next_step(state, Some(liveness), row).is_ok());
+    let mut busy: BTreeSet<NodeId> = working.filter_map(node_of).collect();
     let all: BTreeSet<_> = operations
         .records()
         .map(|(subject, _)| subject)

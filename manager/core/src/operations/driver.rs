@@ -10,6 +10,7 @@ use crate::{
     command::OperationCommand,
     formats::PROVENANCE,
     liveness::ClusterView,
+    members,
     state::{BackupSubject, LeftCopy, State},
     volumes::{self, node_name},
 };
@@ -19,8 +20,8 @@ const DOWN_MAX: Duration = Duration::from_secs(30);
 /// Bounds of the interval between two notes of progress in the log. It grows with the age of the step.
 const PROGRESS_INTERVAL_MIN: Duration = Duration::from_secs(1);
 const PROGRESS_INTERVAL_MAX: Duration = Duration::from_secs(30);
-/// Maximum wait for a job that writes to the volume, after the copy has made its last progress.
-const JOB_WAIT_MAX: Duration = Duration::from_hours(1);
+/// Maximum wait for a job that writes to the volume or for a disruption budget, after the last progress of the copy.
+const STOP_WAIT_MAX: Duration = Duration::from_hours(1);
 /// Exit code of a task that was killed: 128 + SIGKILL.
 const EXIT_SIGKILL: i32 = 137;
 /// Maximum number of killed tasks that an operation names.
@@ -79,8 +80,12 @@ pub fn next(
             task.node_id
                 .is_some_and(|node| view.liveness.of(node) != NodeState::Down)
         };
+        let is_late = row.step_at.max(row.progress_at) + STOP_WAIT_MAX <= view.now;
+        if let Err(exceeded) = members::check_next_step(view.state, Some(view.liveness), row) {
+            let gives_up = is_late || exceeded.unavailable.is_none();
+            return fail(OperationFailure::Job(exceeded.to_string())).filter(|_| gives_up);
+        }
         if let Some(task) = row.jobs_to_finish(view.state).find(is_up) {
-            let is_late = row.step_at.max(row.progress_at) + JOB_WAIT_MAX <= view.now;
             return is_late.then(|| OperationCommand::Fail {
                 id,
                 failure: OperationFailure::Job(format!(
@@ -183,6 +188,15 @@ fn failure(view: ClusterView<'_>, row: &VolumeOperation) -> Option<OperationFail
         Some(OperationFailure::Cancelled)
     } else if !row.is_current(state) {
         Some(OperationFailure::Changed)
+    } else if row.holds_volumes()
+        && !row.spec.is_restore()
+        && let Some(exceeded) = row
+            .tasks(state)
+            .filter(|task| task.status.is_ready())
+            .find_map(members::exceeded_budget)
+    {
+        // A member has failed since this step began, and other tasks may have stopped already.
+        Some(OperationFailure::Job(exceeded.to_string()))
     } else {
         verification::failure(view, row)
             .or((row.deadline <= now).then_some(OperationFailure::DeadlineExceeded))

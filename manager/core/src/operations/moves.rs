@@ -22,10 +22,12 @@ use super::backups;
 use crate::volumes::operation_tasks::tasks_with;
 use crate::{
     liveness::ClusterView,
+    members,
     plan::{
         IdSource,
         schedule::{self, Placer},
     },
+    progress,
     state::State,
     volumes::{self, node_name},
 };
@@ -503,6 +505,11 @@ fn drain_move(
             return Err((ProgressState::Stuck, format!("its move failed: {failure}")));
         }
     }
+    let stopped = Vec::from_iter(tasks_with(state, node, &group.names));
+    members::check_stop(state, Some(view.liveness), &stopped).map_err(|exceeded| {
+        let down = view.liveness.all_down().map(|(node, _)| node).collect();
+        progress::task::of_budget(state, &down, &exceeded)
+    })?;
     let mut tasks = group
         .services
         .iter()
@@ -550,6 +557,9 @@ pub fn drain_progress(view: ClusterView<'_>, node: NodeId, name: &str) -> (Progr
             format!("waits for its {}", running.spec.noun()),
         );
     };
+    if let Err(exceeded) = members::check_next_step(view.state, Some(view.liveness), running) {
+        return (ProgressState::Waiting, exceeded.to_string());
+    }
     let copied = match running.total_bytes {
         0 => String::new(),
         total => format!(

@@ -147,8 +147,8 @@ fn awaits_successor(state: &State, terminated: &Task) -> bool {
 }
 
 /// Returns whether the slots of the service are independent of each other at present so that a
-/// change of one cannot matter to another. They share the number of replicas and a rollout. Slots
-/// that migrate also share the turns of the service ([`migrating`]).
+/// change of one cannot matter to another. They share the number of replicas, a rollout, a primary and a
+/// disruption budget. Slots that migrate also share the turns of the service ([`migrating`]).
 pub(super) fn has_independent_slots(state: &State, service: &Service) -> bool {
     let Some(counts) = state.counts_of_service(service.id) else {
         return false;
@@ -163,6 +163,8 @@ pub(super) fn has_independent_slots(state: &State, service: &Service) -> bool {
         Mode::Global | Mode::GlobalJob => true,
     };
     is_complete
+        && service.spec.task.container.checks.primary.is_none()
+        && crate::members::max_unavailable(state, service).is_none()
         && service.rollout.as_deref().is_none_or(crate::rows::is_over)
         && counts
             .versions

@@ -362,6 +362,11 @@ impl<'a> Draft<'a> {
         }
     }
 
+    pub(crate) fn set_claim(&mut self, id: TaskId, since: Option<Timestamp>) {
+        let action = |version| Action::SetClaim { id, version, since };
+        self.edit(id, action, |task| effect::set_claim(task, since));
+    }
+
     /// Does nothing if the service does not know the template.
     pub(crate) fn change_template(&mut self, id: TaskId, template_version: TemplateVersion) {
         let service = self.task(id).and_then(|task| self.service(task.service_id));

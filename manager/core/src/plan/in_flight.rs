@@ -18,6 +18,7 @@ use super::{
     unplaceable,
     view::{SlotView, serves},
 };
+use crate::members;
 
 /// Slots that are between two tasks, and the turns that are left.
 #[derive(Clone, Debug)]
@@ -141,7 +142,17 @@ fn next_slots(
     let taken = slots.iter().filter(|slot| {
         slot.takes_turn(pass, service) || slot.leaves(service) || slot.view.has_unseen_node(pass)
     });
-    let taken = taken.count();
+    // Slots that wait for the disruption budget lend their turns to those that use it up.
+    let is_waiting = slots
+        .iter()
+        .any(|slot| slot.view.exceeded_budget().is_some());
+    // So does a slot without any task that runs or could, because the budget protects the others.
+    let has_budget = members::max_unavailable(pass.draft.state(), service).is_some();
+    let lends_turn = |slot: &ClassifiedSlot<'_, '_>| {
+        slot.view.exceeded_budget().is_some()
+            || has_budget && slot.state == SlotState::Unplaceable && !slot.has_serving(pass)
+    };
+    let taken = taken.filter(|slot| !lends_turn(slot)).count();
     let mut outdated: Vec<(ReplacementPriority, Slot)> = slots
         .iter()
         .filter(|slot| is_outdated(slot) && !slot.view.has_unseen_node(pass))
@@ -150,6 +161,16 @@ fn next_slots(
         .filter_map(|slot| Some((slot.priority(pass, service)?, slot.view.slot)))
         .collect();
     outdated.sort_unstable();
+    let is_first =
+        |(priority, _): &(ReplacementPriority, Slot)| *priority == ReplacementPriority::Primary;
+    let is_primary_due = taken == 0 && outdated.first().is_some_and(is_first);
+    outdated.retain(|(priority, _)| match priority {
+        ReplacementPriority::HasTurn
+        | ReplacementPriority::Idle
+        | ReplacementPriority::WithoutNode => true,
+        ReplacementPriority::Serving | ReplacementPriority::Leaving => !is_waiting,
+        ReplacementPriority::Primary => !is_waiting && is_primary_due,
+    });
     let canaries = service
         .rollout
         .as_deref()
@@ -159,8 +180,17 @@ fn next_slots(
         .iter()
         .filter(|(priority, _)| *priority == ReplacementPriority::HasTurn)
         .count();
-    let limit = limit(service).unwrap_or(usize::MAX);
-    let most = (held + limit.saturating_sub(taken)).min(canaries.unwrap_or(usize::MAX));
+    // Members may need each other to become ready, and none of them has anything to lose.
+    let is_ready = |slot: &ClassifiedSlot<'_, '_>| {
+        slot.view
+            .current()
+            .any(|task| serves(pass, &task) && task.status.is_ready())
+    };
+    let is_down = service.spec.task.container.checks.ready.is_some() && !slots.iter().any(is_ready);
+    let limit = limit(service).filter(|_| !is_down).unwrap_or(usize::MAX);
+    let most = held
+        .saturating_add(limit.saturating_sub(taken))
+        .min(canaries.unwrap_or(usize::MAX));
     outdated
         .into_iter()
         .take(most)
@@ -178,6 +208,8 @@ enum ReplacementPriority {
     HasTurn,
     Idle,
     Serving,
+    /// It begins when the slots before it are done, so the service fails over only once.
+    Primary,
     /// The serving task has to leave its node and may find no other.
     Leaving,
     WithoutNode,
@@ -209,11 +241,17 @@ impl ClassifiedSlot<'_, '_> {
             let terminated = last.is_some_and(|task| task.status.state.is_final());
             return (terminated || !serving).then_some(ReplacementPriority::HasTurn);
         }
-        Some(if serving {
-            if unplaceable::has_place(pass, service, self.view) {
-                ReplacementPriority::Serving
-            } else {
+        let ready = self
+            .view
+            .current()
+            .find(|task| serves(pass, task) && task.status.is_ready());
+        Some(if let Some(task) = ready {
+            if !unplaceable::has_place(pass, service, self.view) {
                 ReplacementPriority::Leaving
+            } else if members::is_primary(pass.draft.state(), &task) {
+                ReplacementPriority::Primary
+            } else {
+                ReplacementPriority::Serving
             }
         } else if self.view.current().any(|task| task.node_id.is_some())
             || was_given_up(pass, self.view)

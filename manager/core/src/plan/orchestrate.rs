@@ -227,7 +227,7 @@ fn fresh<'a>(slots: Slots<'a>, closed: &BTreeSet<Slot>, missing: usize) -> (Slot
 }
 
 /// Returns the slots to remove: first those that do not serve, then those on the nodes with the
-/// most tasks of the service. Among equals, the highest slot goes first.
+/// most tasks of the service. Among equals, the highest slot goes first. A primary goes last.
 fn surplus(pass: &PlanPass<'_, '_>, slots: &Slots<'_>, count: usize) -> Vec<Slot> {
     if count == 0 {
         return Vec::new();
@@ -235,12 +235,18 @@ fn surplus(pass: &PlanPass<'_, '_>, slots: &Slots<'_>, count: usize) -> Vec<Slot
 
     let mut idle: Vec<Slot> = Vec::new();
     let mut by_node: BTreeMap<NodeId, BTreeSet<Slot>> = BTreeMap::new();
+    let mut primary = None;
     for view in slots.values().filter(|view| view.exists()) {
-        match view
+        let ready = view
             .current()
-            .find(|task| serves(pass, task))
-            .and_then(|task| task.node_id)
-        {
+            .find(|task| serves(pass, task) && task.status.is_ready());
+        match ready.and_then(|task| task.node_id) {
+            Some(_)
+                if ready
+                    .is_some_and(|task| crate::members::is_primary(pass.draft.state(), &task)) =>
+            {
+                primary = Some(view.slot)
+            }
             Some(node) => {
                 by_node.entry(node).or_default().insert(view.slot);
             }
@@ -257,6 +263,7 @@ fn surplus(pass: &PlanPass<'_, '_>, slots: &Slots<'_>, count: usize) -> Vec<Slot
             None => break,
         }
     }
+    chosen.extend(primary.filter(|_| chosen.len() < count));
     chosen
 }
 

@@ -25,7 +25,7 @@ use super::{
     output::Plan,
     schedule::{Placer, StartCondition},
 };
-use crate::{effect::NewTask, liveness::Liveness};
+use crate::{effect::NewTask, liveness::Liveness, members::DisruptionBudget};
 
 pub(super) struct PlanPass<'a, 'i> {
     pub(super) draft: Draft<'a>,
@@ -48,6 +48,8 @@ pub(super) struct PlanPass<'a, 'i> {
     /// node.
     pub(super) put_off: BTreeSet<ServiceId>,
     pub(super) placer: Placer<'a>,
+    /// The disruption budgets that this pass has needed.
+    budgets: BTreeMap<ServiceId, Option<DisruptionBudget<'a>>>,
     wake: BTreeMap<ServiceId, Timestamp>,
     ids: &'i mut dyn IdSource,
 }
@@ -76,6 +78,7 @@ impl<'a, 'i> PlanPass<'a, 'i> {
             leaving: Vec::new(),
             put_off: BTreeSet::new(),
             placer: Placer::new(input.state, input.liveness, input.now),
+            budgets: BTreeMap::new(),
             wake: BTreeMap::new(),
             ids,
         }
@@ -111,6 +114,23 @@ impl<'a, 'i> PlanPass<'a, 'i> {
                 .and_modify(|earlier| *earlier = at.min(*earlier))
                 .or_insert(at);
         }
+    }
+
+    /// Must precede each stop that leaves a slot without a running task.
+    pub(super) fn spend_budget<'t>(
+        &mut self,
+        service: &Service,
+        tasks: impl Iterator<Item = &'t Task>,
+    ) -> Result<(), WaitingOn> {
+        let (draft, state) = (&self.draft, self.draft.state());
+        let budget = self.budgets.entry(service.id).or_insert_with(|| {
+            let rows = state
+                .tasks_of_service(service.id)
+                .filter_map(|task| draft.task(task.id));
+            DisruptionBudget::of(state, Some(self.liveness), service, rows)
+        });
+        let spent = budget.as_mut().map_or(Ok(()), |budget| budget.spend(tasks));
+        spent.map_err(|exceeded| WaitingOn::Budget(Box::new(exceeded)))
     }
 
     pub(super) fn is_down(&self, node: Option<NodeId>) -> bool {

@@ -1,7 +1,7 @@
 //! Queries the scheduler for every task that waits for a node, across all services, because one
 //! service may take room that another gives back.
 
-use std::cmp::Reverse;
+use std::{cmp::Reverse, collections::BTreeMap};
 
 use muster_types::{
     id::{NodeId, TaskId},
@@ -65,21 +65,27 @@ pub(super) fn place_waiting(pass: &mut PlanPass<'_, '_>) {
     }
     // The scheduler is fast if it is queried for one service after the other.
     left_over.sort_by_key(|id| (pass.draft.task(*id).map(|task| task.service_id), *id));
+    let mut over_budget = BTreeMap::new();
     for id in &left_over {
         let waiting = match query_scheduler(pass, &mut placer, *id) {
             Some(Err(waiting)) => Some(waiting),
             Some(Ok(_)) => lacks_address(pass, *id),
             None => None,
         };
-        if let Some(waiting) = waiting {
-            room::make_room(pass, &mut placer, *id, &waiting);
+        if let Some(waiting) = waiting
+            && let Err(budget) = room::make_room(pass, &mut placer, *id, &waiting)
+        {
+            over_budget.insert(*id, budget);
         }
     }
     for id in left_over {
         if fits(pass, id)
             && let Some(decision) = query_scheduler(pass, &mut placer, id)
         {
-            pass.draft.place(id, decision);
+            pass.draft.place(
+                id,
+                decision.map_err(|why| over_budget.remove(&id).unwrap_or(why)),
+            );
         }
     }
     // A task with a node is assumed to wait for a predecessor that stops. Any other reason is
@@ -106,6 +112,7 @@ fn lacks_address(pass: &PlanPass<'_, '_>, id: TaskId) -> Option<WaitingOn> {
         | WaitingOn::Predecessor
         | WaitingOn::RestartsUsedUp { .. }
         | WaitingOn::Isolation { .. }
+        | WaitingOn::Budget(_)
         | WaitingOn::Turn
         | WaitingOn::Volume { .. }
         | WaitingOn::Outage { .. } => None,

@@ -279,6 +279,12 @@ impl<'a> RebalanceCandidate<'a> {
             .iter()
             .map(|(node, tasks)| (*node, tasks.len()))
             .collect();
+        // Its move would be a failover.
+        if let Some(primary) = crate::members::primary(state, service.id) {
+            tasks
+                .values_mut()
+                .for_each(|tasks| tasks.retain(|task| task.id != primary.id));
+        }
         Some(Self {
             service,
             bar,
@@ -307,8 +313,7 @@ fn bar<'a>(service: &Service, current: impl Iterator<Item = &'a Task>) -> Option
     let mut seen = BTreeSet::new();
     let mut bar = None;
     for task in current {
-        let is_ready = task.status.state == TaskState::Running
-            && task.template_version == service.template_version;
+        let is_ready = task.status.is_ready() && task.template_version == service.template_version;
         if task.moves_to.is_some() {
             return Some(StayReason::Moving);
         }

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use muster_types::{
     canary::AnalysisState,
+    members::BudgetExceeded,
     rollout::{FailureAction, Rollout, RolloutFailure, UpdateConfig},
     service::Service,
     task::Task,
@@ -26,6 +27,8 @@ use crate::rows::waits_for_canaries;
 
 /// Time that a task usually needs to become ready, including the image pull.
 const SEEN_MIN: Duration = Duration::from_secs(60);
+/// Time for the election of a primary after an update. The lock of a former one may have to expire first.
+const FAILOVER_MAX: Duration = Duration::from_secs(60);
 
 /// Indicates whether a moving rollout continues. The names follow the conditions of a Deployment in
 /// Kubernetes.
@@ -38,6 +41,8 @@ pub(super) enum RolloutCondition {
     DeadlineExceeded,
     /// The canaries have passed the monitor window and can be promoted.
     CanariesReady,
+    /// All slots are replaced, and no task has become the primary.
+    PrimaryLost,
 }
 
 /// Returns the rollout, updated with what has happened since.
@@ -73,7 +78,19 @@ pub(super) fn record(
             keep_evidence(&mut next, failure_of(task, words::cause(task)));
         }
     }
+    // After a wait for the disruption budget, the next slot gets its whole time.
+    let is_busy = |slot: &ClassifiedSlot<'_, '_>| {
+        slot.state == SlotState::Starting && slot.view.exceeded_budget().is_none()
+    };
+    next.is_over_budget = exceeded_budget(slots).is_some() && !slots.iter().any(is_busy);
+    if rollout.is_over_budget && !next.is_over_budget && next.failed.is_empty() {
+        next.progressed_at = pass.now;
+    }
     next
+}
+
+pub(super) fn exceeded_budget<'a>(slots: &[ClassifiedSlot<'_, 'a>]) -> Option<&'a BudgetExceeded> {
+    slots.iter().find_map(|slot| slot.view.exceeded_budget())
 }
 
 /// Returns whether the rollout made this task and it failed unready or in the monitor window.
@@ -130,6 +147,14 @@ pub(super) fn condition(
     }
     let canaries_are_all = canary::are_all(service, rollout, slots);
     let is_done = !canaries_are_all && slots.iter().all(|slot| is_settled(rollout, slot));
+    if is_done && super::primary::is_lost_by(pass, service, rollout) {
+        let since = (rollout.progressed_at + config.monitor).max(pass.liveness.lived_since());
+        if since + FAILOVER_MAX <= pass.now {
+            return RolloutCondition::PrimaryLost;
+        }
+        pass.wake_at(service.id, since + FAILOVER_MAX);
+        return RolloutCondition::Progressing;
+    }
     let is_short = slots
         .iter()
         .any(|slot| slot.state == SlotState::Unplaceable);

@@ -11,25 +11,26 @@ use super::{disruption::disruption, pass::PlanPass, rollout, schedule::Placer};
 
 /// Stops the slot's old tasks if the new one could take their place. Otherwise they continue to
 /// serve. This is necessary because updates start the new task first by default, and full nodes
-/// have no room for it. Called once it is known that `id` gets no node in this pass.
+/// have no room for it. Called once it is known that `id` gets no node in this pass. Fails if the
+/// disruption budget keeps the old tasks.
 pub(super) fn make_room(
     pass: &mut PlanPass<'_, '_>,
     placer: &mut Placer<'_>,
     id: TaskId,
     waiting: &WaitingOn,
-) {
+) -> Result<(), WaitingOn> {
     let Some(task) = pass.draft.task(id).filter(|_| lacks_room(waiting)).cloned() else {
-        return;
+        return Ok(());
     };
     let Some(service) = pass.draft.service(task.service_id).cloned() else {
-        return;
+        return Ok(());
     };
     let may_stop_first = match rollout::config(&service).order {
         UpdateOrder::Auto | UpdateOrder::StopFirst => true,
         UpdateOrder::StartFirst => false,
     };
     if !may_stop_first || pass.draft.is_full() {
-        return;
+        return Ok(());
     }
     let pinned = pass
         .draft
@@ -45,9 +46,12 @@ pub(super) fn make_room(
         .filter(|row| placer.would_do_without(&pass.draft, &service, &task.template, row))
         .map(|row| row.id)
         .collect();
+    let state = pass.draft.state();
+    pass.spend_budget(&service, in_the_way.iter().filter_map(|id| state.task(*id)))?;
     for id in in_the_way {
         pass.draft.retire(id);
     }
+    Ok(())
 }
 
 /// Returns false if the next task waits for an address that the old one does not have.
@@ -72,6 +76,7 @@ fn lacks_room(waiting: &WaitingOn) -> bool {
         | WaitingOn::RestartDelay { .. }
         | WaitingOn::Predecessor
         | WaitingOn::Isolation { .. }
+        | WaitingOn::Budget(_)
         | WaitingOn::Turn
         | WaitingOn::Outage { .. }
         | WaitingOn::RestartsUsedUp { .. } => false,

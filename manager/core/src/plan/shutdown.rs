@@ -50,6 +50,7 @@ fn is_blocked(waiting: &WaitingOn) -> bool {
         WaitingOn::RestartDelay { .. }
         | WaitingOn::Predecessor
         | WaitingOn::Isolation { .. }
+        | WaitingOn::Budget(_)
         | WaitingOn::Turn => false,
     }
 }

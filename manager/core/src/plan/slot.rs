@@ -50,6 +50,7 @@ pub(super) fn fill(
     let keeper = view.current().filter(stays).min_by_key(|task| {
         (
             task.status.state != TaskState::Running,
+            task.status.checks.is_unready,
             !is_node_seen(pass, task),
             task.created_at,
             task.id,
@@ -65,7 +66,8 @@ pub(super) fn fill(
                 |task: &ClassifiedTask<'_>| stays(task) || pass.destination(task).is_some();
             let others = view
                 .current()
-                .filter(|task| task.id != keeper.id && (known || !may_be_needed(task)));
+                .filter(|task| task.id != keeper.id && (known || !may_be_needed(task)))
+                .filter(|task| keeper.status.is_ready() || !task.status.is_ready());
             let others: Vec<_> = others.collect();
             retire(pass, others.into_iter());
         }
@@ -95,6 +97,16 @@ pub(super) fn release_volumes(
     let Some(last) = view.current().filter(must_stop).last() else {
         return false;
     };
+    // None of them returns before the others have stopped.
+    let together = state
+        .tasks_of_service(service.id)
+        .filter(|task| task.node_id == last.node_id && volumes::must_release(state, task));
+    if !volumes::operation_tasks::is_being_restored(state, &last)
+        && let Err(waiting) = pass.spend_budget(service, together)
+    {
+        pass.draft.explain(last.id, Some(waiting));
+        return true;
+    }
     if view.current().all(|task| task.node_id.is_some()) {
         let next = NextTask {
             template: goal::goal(pass, service, view),
@@ -402,6 +414,9 @@ fn release(pass: &mut PlanPass<'_, '_>, service: &Service, view: &SlotView<'_>, 
             pass.wake_at(service.id, until);
         }
         return;
+    }
+    if let Err(waiting) = pass.spend_budget(service, first.iter().map(|old| old.task)) {
+        return pass.draft.explain(keeper.id, Some(waiting));
     }
     let others = view
         .current()

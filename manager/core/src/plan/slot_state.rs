@@ -118,8 +118,18 @@ fn state_of(pass: &PlanPass<'_, '_>, service: &Service, view: &SlotView<'_>) -> 
         view.current()
             .filter(|task| task.template_version == service.template_version)
     };
+    // A rollout goes on only while its tasks stay ready.
+    let rollout = service
+        .rollout
+        .as_deref()
+        .filter(|rollout| rollout.state.is_moving());
+    let holds_up = |task: &Task| {
+        task.status.checks.is_unready
+            && rollout.is_some_and(|rollout| task.created_at >= rollout.started_at)
+    };
     let running = |wanted: Option<Disruption>| {
         let running = of_target()
+            .filter(|task| !holds_up(task))
             .filter(|task| task.status.state == TaskState::Running && task.disruption == wanted);
         running
             .map(|task| (task.status.running_at.unwrap_or(task.status.at), task))

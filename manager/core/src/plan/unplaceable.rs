@@ -148,6 +148,7 @@ fn is_no_fault(service: &Service, waiting: &WaitingOn) -> bool {
         | WaitingOn::Predecessor
         | WaitingOn::RestartsUsedUp { .. }
         | WaitingOn::Isolation { .. }
+        | WaitingOn::Budget(_)
         | WaitingOn::Turn
         | WaitingOn::Outage { .. } => false,
     }

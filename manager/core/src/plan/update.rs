@@ -101,6 +101,16 @@ fn advance_once(pass: &mut PlanPass<'_, '_>, service: Service, slots: &Slots<'_>
         }
     }
     let mut condition = rollout_condition::condition(pass, &service, &record, &slots);
+    // A rollback would have to wait for the same budget.
+    if condition == RolloutCondition::DeadlineExceeded
+        && record.is_over_budget
+        && let Some(exceeded) = rollout_condition::exceeded_budget(&slots)
+    {
+        let name = &service.spec.name;
+        record.message = format!("paused: {exceeded}; `muster service resume {name}` goes on");
+        (record.state, record.hold) = (rollout::paused(&record), Some(PauseReason::Failure));
+        return AdvanceResult::Kept(store(pass, service, record));
+    }
     if condition == RolloutCondition::DeadlineExceeded
         && goes_on_without_the_stuck(pass.now, &service, &mut record, &slots)
     {
@@ -121,6 +131,14 @@ fn advance_once(pass: &mut PlanPass<'_, '_>, service: Service, slots: &Slots<'_>
             }
         }
         RolloutCondition::Complete => complete(pass, &service, &mut record, &slots),
+        RolloutCondition::PrimaryLost => {
+            return fail(
+                pass,
+                service,
+                record,
+                "no new task passes its primary check",
+            );
+        }
         RolloutCondition::TooManyFailures => {
             let failed = rollout_condition::failed_count(&record, &slots);
             let reason = format!(
@@ -247,7 +265,7 @@ fn goes_on_without_the_stuck(
 ) -> bool {
     let config = rollout::config(service);
     let is_stuck = |slot: &&ClassifiedSlot<'_, '_>| match slot.state {
-        SlotState::Starting => true,
+        SlotState::Starting => slot.view.exceeded_budget().is_none(),
         // The other slots wait until a node takes the canary.
         SlotState::Unplaceable => crate::rows::waits_for_canaries(service),
         SlotState::Outdated
@@ -294,6 +312,7 @@ fn fail(
     reason: &str,
 ) -> AdvanceResult {
     let name = &service.spec.name;
+    record.is_over_budget = false;
     let wants_rollback = match rollout::config(&service).failure_action {
         FailureAction::Rollback => !record.state.is_rollback(),
         FailureAction::Pause | FailureAction::Continue => false,

@@ -4,6 +4,7 @@ use std::{collections::BTreeMap, ops::Deref};
 
 use muster_types::{
     id::ServiceId,
+    members::BudgetExceeded,
     node::NodeState,
     service::Service,
     task::{Slot, Task},
@@ -18,7 +19,7 @@ use super::{
     disruption::{Disruption, disruption},
     pass::PlanPass,
 };
-use crate::state::State;
+use crate::{members, state::State};
 
 /// A task, classified. It can be used like the task itself.
 #[derive(Clone, Copy, Debug)]
@@ -89,6 +90,12 @@ impl<'a> SlotView<'a> {
         }
     }
 
+    /// Returns the reason if the slot's ready task has to stop, and may not.
+    pub(super) fn exceeded_budget(&self) -> Option<&'a BudgetExceeded> {
+        self.current()
+            .find_map(|row| members::exceeded_budget(row.task))
+    }
+
     pub(super) fn has(&self, version: TemplateVersion) -> bool {
         self.current().any(|task| task.template_version == version)
     }
@@ -133,7 +140,7 @@ pub(super) fn serves(pass: &PlanPass<'_, '_>, task: &Task) -> bool {
 /// Returns whether the task waited for a decision that is being made now.
 pub(super) fn waited_for_the_planner(task: &Task) -> bool {
     match &task.waiting {
-        Some(WaitingOn::Turn | WaitingOn::Outage { .. }) => true,
+        Some(WaitingOn::Turn | WaitingOn::Budget(_) | WaitingOn::Outage { .. }) => true,
         None
         | Some(
             WaitingOn::NoSuitableNode { .. }

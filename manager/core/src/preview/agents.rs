@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use muster_types::{
     assignment::TaskReport,
     id::{NodeId, ServiceId},
+    members::CheckResults,
     node::NodeState,
     task::{Task, TaskStatus},
     task_state::{DesiredState, TaskState},
@@ -141,6 +142,10 @@ fn next_status(state: &State, task: &Task, now: Timestamp) -> Option<TaskStatus>
             .exit_code
             .or((next == TaskState::Complete).then_some(0)),
         removed,
+        checks: CheckResults {
+            primary_since: has_run.then_some(now),
+            ..CheckResults::default()
+        },
         ..TaskStatus::new(next, now, "")
     })
 }

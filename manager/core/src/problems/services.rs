@@ -17,11 +17,12 @@ use muster_types::{
 
 use super::LeaderFacts;
 use crate::{
+    members,
     plan::{schedule, words},
     progress::{
         BLOCKED_MAX, Down, FAILURES_MAX, GIVEN_UP_AFTER,
         slots::{self, SlotTasks, VersionFilter},
-        task::failures_in_a_row,
+        task::{failures_in_a_row, is_serving},
     },
     state::State,
 };
@@ -29,6 +30,8 @@ use crate::{
 /// Time for which a task may stay in one step of its start. Most images are pulled, and most health
 /// checks pass, within it.
 pub const START_MAX: Duration = Duration::from_secs(120);
+/// Time for which the check of a former primary may still pass beside that of the next one.
+const HANDOVER_MAX: Duration = Duration::from_secs(3);
 
 /// A cause, and its start if that is known.
 type Finding = (ProblemCause, Option<Timestamp>);
@@ -41,6 +44,7 @@ enum SlotFault {
     Unplaced,
     Crashing,
     Unhealthy,
+    Unready,
     GivenUp,
     Late,
 }
@@ -55,6 +59,7 @@ pub(super) fn problems(state: &State, facts: &LeaderFacts<'_>, down: &Down) -> V
         if slots.is_empty() {
             findings.extend(without_node(state, facts, service));
         }
+        findings.extend(primary(state, &tasks, down, facts.now));
         findings.extend(rollout(service));
         findings.extend(closed_ports(service, &ports));
         let problems = findings.into_iter().map(|(cause, since)| Problem {
@@ -88,7 +93,9 @@ fn of_slots(service: &Service, slots: &[SlotTasks<'_>], now: Timestamp) -> Vec<F
         let tasks = slots.iter().map(name).collect();
         let evidence = slots.iter().filter_map(|slot| match fault {
             SlotFault::Crashing | SlotFault::Unhealthy => slot.last_failure,
-            SlotFault::Unplaced | SlotFault::GivenUp | SlotFault::Late => slot.task,
+            SlotFault::Unplaced | SlotFault::Unready | SlotFault::GivenUp | SlotFault::Late => {
+                slot.task
+            }
         });
         let newest = evidence
             .clone()
@@ -106,6 +113,7 @@ fn of_slots(service: &Service, slots: &[SlotTasks<'_>], now: Timestamp) -> Vec<F
             // The first failures of a loop may have left the history.
             SlotFault::Crashing => (ProblemCause::CrashLoop { tasks, detail }, None),
             SlotFault::Unhealthy => (ProblemCause::TasksUnhealthy { tasks, detail }, None),
+            SlotFault::Unready => (ProblemCause::TasksUnready { tasks, detail }, None),
             SlotFault::GivenUp if service.run.is_some() => {
                 (ProblemCause::JobFailed { tasks, detail }, since)
             }
@@ -127,6 +135,9 @@ fn fault(service: &Service, slot: &SlotTasks<'_>, now: Timestamp) -> Option<Slot
     let late = |lasted: Duration| (!is_busy && lasted >= START_MAX).then_some(SlotFault::Late);
     match slot.phase {
         SlotPhase::Complete => None,
+        SlotPhase::Underway if slot.task.is_some_and(|task| task.status.checks.is_unready) => {
+            Some(SlotFault::Unready)
+        }
         SlotPhase::Blocked => (lasted >= BLOCKED_MAX).then_some(SlotFault::Unplaced),
         SlotPhase::GivenUp if lasted >= GIVEN_UP_AFTER => Some(SlotFault::GivenUp),
         SlotPhase::Running | SlotPhase::Restarting if is_periodic(slot) => None,
@@ -173,6 +184,24 @@ fn crash_loop(slot: &SlotTasks<'_>, now: Timestamp) -> Option<SlotFault> {
             SlotFault::Crashing
         },
     )
+}
+
+/// `tasks` are those of one service. Without a ready one, its slots have the problem.
+fn primary(state: &State, tasks: &[&Task], down: &Down, now: Timestamp) -> Option<Finding> {
+    let mut ready = tasks.iter().filter(|task| is_serving(task, down));
+    let checked = ready
+        .clone()
+        .find(|task| members::has_primary_check(task))?;
+    let mut claimants = members::claimants(state, checked.service_id);
+    claimants.retain(|task| task.node_id.is_some_and(|node| !down.contains(&node)));
+    if claimants.is_empty() {
+        return ready
+            .all(|task| members::has_primary_check(task))
+            .then_some((ProblemCause::NoPrimary, None));
+    }
+    let since = members::claim(claimants.get(1)?).filter(|since| *since + HANDOVER_MAX <= now)?;
+    let tasks = claimants.into_iter().map(Task::name).collect();
+    Some((ProblemCause::TwoPrimaries { tasks }, Some(since)))
 }
 
 fn without_node(state: &State, facts: &LeaderFacts<'_>, service: &Service) -> Option<Finding> {

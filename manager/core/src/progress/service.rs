@@ -31,6 +31,9 @@ const RESTART_DELAY_MAX: Duration = Duration::from_secs(60);
 const SETTLE: Duration = Duration::from_secs(2);
 /// Time for which a new task has to run if earlier attempts failed.
 const SETTLE_AFTER_FAILURE: Duration = Duration::from_secs(10);
+/// Time that ready tasks get to elect a primary. A service without one is no failure, because a job that depends on
+/// it may have to begin the election.
+const ELECTION_MAX: Duration = Duration::from_secs(10);
 /// Maximum time until nodes report that they cannot open a port. They try as soon as they learn
 /// about the port.
 const PORTS_REPORTED_WITHIN: Duration = Duration::from_secs(1);
@@ -244,7 +247,9 @@ impl ServiceJudge {
         // rollout is paused.
         let is_checked = |task: &&Task| match task.template.spec.container.health {
             HealthPolicy::Check(_) => true,
-            HealthPolicy::FromImage | HealthPolicy::Disabled => false,
+            HealthPolicy::FromImage | HealthPolicy::Disabled => {
+                task.template.spec.container.checks.ready.is_some()
+            }
         };
         if new.iter().all(is_checked) {
             Duration::ZERO
@@ -272,7 +277,15 @@ impl ServiceJudge {
         let spec = &view.service.spec;
         let watched = elapsed.saturating_sub(*self.first_full_at.get_or_insert(elapsed));
         let is_watched = spec.task.is_lenient && !settle.is_zero() && watched < spec.update.monitor;
+        let awaits_primary = spec.task.container.checks.primary.is_some()
+            && !slots.is_empty()
+            && watched < ELECTION_MAX
+            && !view
+                .tasks
+                .iter()
+                .any(|task| crate::members::claim(task).is_some());
         (full >= settle
+            && !awaits_primary
             && !is_watched
             && !is_stopping_old_task(view)
             && self.has_port_reports(view, elapsed))

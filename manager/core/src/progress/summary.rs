@@ -7,7 +7,7 @@ use super::{
     slots::{self, SlotTasks, VersionFilter},
     task::{failures_in_a_row, waits_to_restart},
 };
-use crate::state::State;
+use crate::{members, state::State};
 
 #[derive(Clone, Copy, Debug)]
 pub struct ServiceSummary<'a> {
@@ -17,7 +17,7 @@ pub struct ServiceSummary<'a> {
     /// Only another update would start the missing tasks soon: a slot is given up, or none is ready and they
     /// keep failing.
     pub has_given_up: bool,
-    /// The task that explains a slot that is not ready: the one that failed last, or one that no node takes.
+    /// The task that explains a slot that is not ready: the one that failed last, or one that waits.
     pub obstacle: Option<&'a Task>,
 }
 
@@ -45,10 +45,19 @@ pub fn summary<'a>(state: &'a State, service: &Service, down: &Down) -> ServiceS
         slots: slots.len(),
         ready,
         has_given_up: is_stuck || slots::count(&slots, SlotPhase::GivenUp) > 0,
-        obstacle: open().find_map(|slot| {
-            slot.task
-                .filter(|_| slot.phase == SlotPhase::Blocked)
-                .or(slot.last_failure)
-        }),
+        obstacle: open()
+            .filter_map(|slot| slot.task)
+            .find(|task| members::exceeded_budget(task).is_some())
+            .or_else(|| {
+                open().find_map(|slot| {
+                    let is_unready = |task: &Task| {
+                        task.template.spec.container.checks.ready.is_some()
+                            && task.status.error.is_some()
+                    };
+                    slot.task
+                        .filter(|task| slot.phase == SlotPhase::Blocked || is_unready(task))
+                        .or(slot.last_failure)
+                })
+            }),
     }
 }

@@ -1,19 +1,19 @@
 //! Judges what the state of one task means for a change.
 
 use muster_types::{
-    task::Task,
-    task_state::{DesiredState, TaskState},
+    members::BudgetExceeded, progress::ProgressState, task::Task, task_state::DesiredState,
     waiting::WaitingReason,
 };
 
-use super::Down;
+use super::{Down, FAILURES_MAX};
+use crate::state::State;
 
 pub(super) fn is_node_down(task: &Task, down: &Down) -> bool {
     task.node_id.is_some_and(|node| down.contains(&node))
 }
 
 pub(crate) fn is_serving(task: &Task, down: &Down) -> bool {
-    task.status.state == TaskState::Running && task.is_active() && !is_node_down(task, down)
+    task.status.is_ready() && task.is_active() && !is_node_down(task, down)
 }
 
 /// Returns whether the node is down and the task had not terminated when the node was last seen.
@@ -69,4 +69,28 @@ pub(crate) fn replacement_is(next: &Task) -> String {
         "its replacement is {}",
         next.status.state.to_string().to_lowercase()
     )
+}
+
+/// Returns the state of a change that waits for a disruption budget. It is stuck unless a task is on its way in the
+/// slot that uses up the budget.
+pub(crate) fn of_budget(
+    state: &State,
+    down: &Down,
+    exceeded: &BudgetExceeded,
+) -> (ProgressState, String) {
+    let slot = state
+        .service_named(&exceeded.service)
+        .zip(exceeded.unavailable);
+    let mut tasks = slot
+        .into_iter()
+        .flat_map(|(service, slot)| state.tasks_of_slot(service.id, slot));
+    let is_underway = |task: &Task| {
+        task.is_active() && !is_blocked(task, down) && failures_in_a_row(task) < FAILURES_MAX
+    };
+    let state = if tasks.any(is_underway) {
+        ProgressState::Waiting
+    } else {
+        ProgressState::Stuck
+    };
+    (state, exceeded.to_string())
 }

@@ -23,14 +23,21 @@ impl VolumeOperation {
             .flat_map(|node| tasks_with(state, node, &self.spec.volumes))
     }
 
-    /// Returns the tasks of jobs and single runs that have to finish before the next step, which stops the tasks.
-    pub fn jobs_to_finish<'a>(&'a self, state: &'a State) -> impl Iterator<Item = &'a Task> {
-        let stops_next = self
-            .spec
+    /// Returns whether the next step stops the tasks.
+    pub(crate) fn stops_next(&self) -> bool {
+        self.spec
             .steps()
             .windows(2)
-            .any(|pair| pair == [self.step, OperationStep::Stop]);
-        let tasks = stops_next.then(|| self.tasks(state)).into_iter().flatten();
+            .any(|pair| pair == [self.step, OperationStep::Stop])
+    }
+
+    /// Returns the tasks of jobs and single runs that have to finish before the next step, which stops the tasks.
+    pub fn jobs_to_finish<'a>(&'a self, state: &'a State) -> impl Iterator<Item = &'a Task> {
+        let tasks = self
+            .stops_next()
+            .then(|| self.tasks(state))
+            .into_iter()
+            .flatten();
         let is_move = matches!(self.spec.kind, OperationKind::Move { .. });
         tasks.filter(move |task| {
             let service = state.service(task.service_id);
@@ -117,4 +124,14 @@ pub(crate) fn may_stay(state: &State, service: &Service, slot: Slot, node: NodeI
     there
         .filter_map(|one| one.stopped.as_ref())
         .any(|(version, services)| services.contains(&service.id) && last < Some(version.0))
+}
+
+/// Returns whether a restore waits for the task to stop.
+pub(crate) fn is_being_restored(state: &State, task: &Task) -> bool {
+    let mut active = state.operations().active.iter();
+    active.any(|one| {
+        one.spec.is_restore()
+            && one.holds_volumes()
+            && one.tasks(state).any(|own| own.id == task.id)
+    })
 }

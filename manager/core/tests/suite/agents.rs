@@ -8,6 +8,7 @@ use muster_types::{
     assignment::{Assignment, TaskReport},
     id::{NodeId, ServiceId, TaskId},
     isolation::OnIsolation,
+    members::CheckResults,
     task::{Slot, TaskStatus},
     task_state::{DesiredState, TaskState},
     time::Timestamp,
@@ -210,6 +211,22 @@ impl Agents {
             container.desired = DesiredState::Remove;
             let image = images.get(&container.image).cloned().unwrap_or_default();
             container.set_out(&image, now);
+        }
+    }
+
+    /// Changes the results of the checks of the running containers in this slot of any service.
+    pub(crate) fn set_checks(
+        &mut self,
+        slot: u32,
+        now: Timestamp,
+        change: impl Fn(&mut CheckResults),
+    ) {
+        for container in self.containers.values_mut().flat_map(BTreeMap::values_mut) {
+            if container.slot == Slot::Number(slot) && container.status.state == TaskState::Running
+            {
+                change(&mut container.status.checks);
+                container.report_at = Some(now);
+            }
         }
     }
 

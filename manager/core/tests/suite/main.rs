@@ -4,6 +4,7 @@
 mod agents;
 mod erring_operator;
 mod events;
+mod members;
 mod nonsense;
 mod operations;
 mod preview;

@@ -183,6 +183,7 @@ fn rollout() -> impl Strategy<Value = Rollout> {
         trust: RolloutConfidence::default(),
         canaries: [slot].into(),
         unfit: [slot].into(),
+        is_over_budget: false,
     })
 }
 
@@ -338,6 +339,7 @@ fn action() -> impl Strategy<Value = Action> {
         2 => (task(), desired()).prop_map(|((id, version), desired)| Action::SetDesired { id, version, desired }),
         1 => task().prop_map(|(id, version)| Action::SetWaiting { id, version, waiting: None }),
         1 => task().prop_map(|(id, version)| Action::KeepTask { id, version }),
+        1 => task().prop_map(|(id, version)| Action::SetClaim { id, version, since: None }),
         1 => (task(), index()).prop_map(|((id, version), template)| Action::ChangeTemplate {
             id, version, template_version: TemplateVersion(template)
         }),
@@ -625,6 +627,7 @@ pub(crate) fn informed(state: &State, mut command: Command) -> Command {
                     | Action::SetWaiting { id, version, .. }
                     | Action::BindVolumes { id, version, .. }
                     | Action::KeepTask { id, version }
+                    | Action::SetClaim { id, version, .. }
                     | Action::ChangeTemplate { id, version, .. }
                     | Action::OrphanTask { id, version }
                     | Action::ForgetTask { id, version } => {

@@ -40,7 +40,7 @@ use crate::{
 const TICK: Duration = Duration::from_millis(500);
 
 #[derive(Debug)]
-struct OperationIds(u128);
+pub(crate) struct OperationIds(pub(crate) u128);
 
 impl IdSource for OperationIds {
     fn task_id(&mut self) -> TaskId {
@@ -57,7 +57,7 @@ struct Lab {
     fails_at: Option<OperationStep>,
 }
 
-fn view(world: &World) -> ClusterView<'_> {
+pub(crate) fn view(world: &World) -> ClusterView<'_> {
     ClusterView {
         state: &world.state,
         liveness: world.liveness(),

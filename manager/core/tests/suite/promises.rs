@@ -201,13 +201,21 @@ impl Promises {
                 let last = ran.max_by_key(|task| (task.created_at, task.id));
                 last.is_some_and(|task| {
                     lost.contains(&task.id)
+                        || task.status.checks.is_unready
                         || matches!(task.status.state, TaskState::Failed | TaskState::Complete)
                 })
             };
             let is_excused =
                 |slot: &Slot| failed(slot) || out_of_reach(slot) || exited_by_itself(slot);
             slots.retain(|slot| wanted(slot) && !serves(slot) && !is_excused(slot));
-            let allowed = self.parallelism.get(id).copied().unwrap_or_default();
+            // Within a disruption budget, an update goes past a member that a drain has stopped.
+            let budget = service.spec.update.max_unavailable.unwrap_or(0) as usize;
+            let allowed = self
+                .parallelism
+                .get(id)
+                .copied()
+                .unwrap_or_default()
+                .max(budget);
             assert!(
                 slots.len() <= allowed,
                 "{slots:?} of {} were given up\n{}",

@@ -1,6 +1,8 @@
 //! Service specs from `key=value` words.
 
 use muster_types::{
+    health::Probe,
+    members::CheckKind,
     mount::VolumeOptions,
     runs::labels,
     volume::{SCOPE_LABEL, SCOPE_NODE},
@@ -239,6 +241,15 @@ pub(crate) fn set(spec: &mut ServiceSpec, word: &str) {
             }
         }
         "grace" => spec.task.container.stop_grace_period = duration(value),
+        "checks" => {
+            for kind in CheckKind::ALL
+                .into_iter()
+                .filter(|kind| value.contains(kind.key()))
+            {
+                *spec.task.container.checks.get_mut(kind) =
+                    Some(kind.check(Probe::Tcp { port: 80 }));
+            }
+        }
         "lenient" => spec.task.is_lenient = true,
         "restart-delay" => spec.task.restart.delay = Some(duration(value)),
         "attempts" => spec.task.restart.max_attempts = Some(number(value)),
@@ -253,6 +264,7 @@ pub(crate) fn set(spec: &mut ServiceSpec, word: &str) {
 fn set_update(config: &mut UpdateConfig, key: &str, value: &str) {
     match key {
         "canary" => config.canary = number(value),
+        "max-unavailable" => config.max_unavailable = Some(number(value)),
         "parallelism" => config.parallelism = number(value),
         "delay" => config.delay = duration(value),
         "monitor" => config.monitor = duration(value),

@@ -180,6 +180,7 @@ fn shown(world: &World, action: &Action) -> String {
             format!("{} waits: {why}", named(*id))
         }
         Action::BindVolumes { id, .. } => format!("pin the volumes of {}", named(*id)),
+        Action::SetClaim { id, .. } => format!("set the claim of {}", named(*id)),
         Action::KeepTask { id, .. } => format!("keep {}", named(*id)),
         Action::ChangeTemplate { id, .. } => {
             format!("{} runs on with the new template", named(*id))

@@ -17,7 +17,6 @@ use muster_types::{
     node::{Node, Role},
     service::{Mode, Service},
     task::{SettingsLevel, Slot, Task},
-    task_state::TaskState,
     version::RaftId,
 };
 use tonic::Status;
@@ -102,9 +101,7 @@ fn with_failures(state: &State, down: &Down, service: &Service) -> v1::Service {
 /// Counts slots. While a rollout starts a new task before it stops the old one, the slot counts
 /// once.
 pub(super) fn running(state: &State, down: &Down, service: &Service) -> u32 {
-    let runs = |task: &&Task| {
-        task.is_active() && task.status.state == TaskState::Running && !is_lost(task, down)
-    };
+    let runs = |task: &&Task| task.is_active() && task.status.is_ready() && !is_lost(task, down);
     let slots: BTreeSet<Slot> = state
         .tasks_of_service(service.id)
         .filter(runs)
@@ -122,6 +119,7 @@ pub(super) fn task(state: &State, task: &Task, down: &Down) -> v1::Task {
     let service = state.service(task.service_id);
     v1::Task {
         node_down: is_lost(task, down),
+        is_primary: muster_core::members::is_primary(state, task),
         of_job: service.is_some_and(|service| service.run.is_some()),
         ..task.into()
     }
@@ -283,7 +281,11 @@ mod tests {
             volumes: Vec::new(),
         };
         let running = |number: u128| {
-            let status = TaskStatus::new(TaskState::Running, Timestamp::EPOCH, "running");
+            let status = TaskStatus::new(
+                muster_types::task_state::TaskState::Running,
+                Timestamp::EPOCH,
+                "running",
+            );
             (
                 node(number),
                 TaskReport {

@@ -109,6 +109,7 @@ pub(super) fn complete(
         return Ok(spec);
     }
     spec.task.keep_restrictions(&current.task);
+    spec.update.max_unavailable = current.update.max_unavailable;
     if knows == KnownFields::UpToPrivileges {
         return Ok(spec);
     }

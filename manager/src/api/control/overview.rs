@@ -140,7 +140,7 @@ fn of_service(
     let has_failed = state
         .tasks_of_service(service.id)
         .any(|task| matches!(task.status.state, TaskState::Failed | TaskState::Rejected));
-    let phase = |task: &Task| match (task.is_active(), task.status.state == TaskState::Running) {
+    let phase = |task: &Task| match (task.is_active(), task.status.is_ready()) {
         _ if listing::is_lost(task, down) => Phase::Lost,
         (false, _) => Phase::Stopping,
         (true, true) if task.template_version == service.template_version => Phase::Running,

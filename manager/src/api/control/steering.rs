@@ -78,6 +78,7 @@ mod tests {
             trust,
             canaries: BTreeSet::new(),
             unfit: BTreeSet::new(),
+            is_over_budget: false,
         };
         Service {
             id: ServiceId::from_bits(1),

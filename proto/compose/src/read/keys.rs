@@ -30,6 +30,18 @@ pub(super) const SERVICE_MUSTER: Keys = &[
     ("canary", Read),
     ("schedule", Read),
     ("before_update", Read),
+    ("ready", Read),
+    ("primary", Read),
+    ("max_unavailable", Read),
+];
+
+pub(super) const TRAFFIC_CHECK: Keys = &[
+    ("cmd", Read),
+    ("http", Read),
+    ("tcp", Read),
+    ("interval", Read),
+    ("timeout", Read),
+    ("retries", Read),
 ];
 
 pub(super) const SCHEDULE: Keys = &[

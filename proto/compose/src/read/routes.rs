@@ -22,6 +22,7 @@ pub(super) fn read(
         return;
     };
     super::runs::read(service, &own, spec, findings);
+    super::members::read(&own, spec, findings);
     let path = own.path("routes");
     for node in own.list("routes", findings) {
         let Some(text) = node

@@ -180,6 +180,7 @@ fn container(fields: &FieldReader<'_>, image: &str, findings: &mut Findings) -> 
         // `health::read` sets these.
         health: HealthPolicy::default(),
         health_timing: HealthTiming::default(),
+        checks: Default::default(),
         // The caller sets these, because they refer to other objects of the file.
         mounts: Vec::new(),
         files: Vec::new(),

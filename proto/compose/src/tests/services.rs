@@ -62,6 +62,10 @@ fn a_small_service_has_defaults() {
                                     retries: None,
                                     start_period: None,
                                 },
+                                checks: TrafficChecks {
+                                    ready: None,
+                                    primary: None,
+                                },
                                 hosts: [],
                                 dns: DnsConfig {
                                     servers: [],
@@ -141,6 +145,7 @@ fn a_small_service_has_defaults() {
                             progress_deadline: 600s,
                             canary: 0,
                             analysis: None,
+                            max_unavailable: None,
                         },
                         rollback: UpdateConfig {
                             parallelism: 1,
@@ -152,6 +157,7 @@ fn a_small_service_has_defaults() {
                             progress_deadline: 600s,
                             canary: 0,
                             analysis: None,
+                            max_unavailable: None,
                         },
                         endpoint: EndpointSpec {
                             ports: [],
@@ -441,6 +447,10 @@ fn every_key_reaches_the_spec() {
                                     retries: None,
                                     start_period: None,
                                 },
+                                checks: TrafficChecks {
+                                    ready: None,
+                                    primary: None,
+                                },
                                 hosts: [
                                     "db:10.0.0.5",
                                 ],
@@ -567,6 +577,7 @@ fn every_key_reaches_the_spec() {
                             progress_deadline: 600s,
                             canary: 0,
                             analysis: None,
+                            max_unavailable: None,
                         },
                         rollback: UpdateConfig {
                             parallelism: 0,
@@ -578,6 +589,7 @@ fn every_key_reaches_the_spec() {
                             progress_deadline: 600s,
                             canary: 0,
                             analysis: None,
+                            max_unavailable: None,
                         },
                         endpoint: EndpointSpec {
                             ports: [

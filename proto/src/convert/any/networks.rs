@@ -188,6 +188,7 @@ pub(crate) fn network_service() -> impl Strategy<Value = NetworkService> {
                 names,
                 presence,
                 is_member: false,
+                role: None,
             },
         );
     let virtual_address = any::<Option<Ipv4Addr>>();
@@ -206,6 +207,7 @@ pub(crate) fn network_service() -> impl Strategy<Value = NetworkService> {
                 virtual_address,
                 tasks,
                 stack: "shop".to_owned(),
+                member_names: Vec::new(),
             },
         )
 }

@@ -79,6 +79,7 @@ pub(crate) fn ingress_service() -> impl Strategy<Value = IngressService> {
                 service_id,
                 ports,
                 backends,
+                is_primary: false,
             }
         },
     )
@@ -116,6 +117,7 @@ fn status() -> impl Strategy<Value = TaskStatus> {
                 address,
                 evidence,
                 removed,
+                checks: Default::default(),
             }
         },
     )

@@ -189,6 +189,22 @@ impl Problem {
                 ),
                 format!("read `muster service ps --no-trunc {name}`"),
             ),
+            Cause::TasksUnready { detail, .. } => (
+                with(
+                    &format!("{affected} {} no traffic", verb("gets", "get")),
+                    detail,
+                ),
+                logs.to_string(),
+            ),
+            Cause::NoPrimary => (
+                "no task passes its primary check, so its name, ports and routes lead nowhere"
+                    .to_owned(),
+                format!("{logs}, and promote a task with the application's own tool"),
+            ),
+            Cause::TwoPrimaries { .. } => (
+                format!("{affected} claim to be the primary, and only the first gets the traffic"),
+                "demote all but one with the application's own tool".to_owned(),
+            ),
             Cause::RolloutFailed { detail } => (
                 with("its rollout is paused after a failure", detail),
                 format!(

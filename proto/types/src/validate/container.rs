@@ -45,6 +45,7 @@ pub(super) fn check(container: &ContainerSpec, example: &PlaceholderValues<'_>) 
         hostname: _,
         health: _,
         health_timing: _,
+        checks: _,
         hosts: _,
         dns: _,
         files: _,

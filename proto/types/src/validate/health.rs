@@ -3,7 +3,7 @@
 use super::{LIST_MAX, Result, TASK_WAIT_MAX, ValidationError, at_most, count, no_zero_byte};
 use crate::{
     container::ContainerSpec,
-    health::{HealthPolicy, HealthTiming, Probe},
+    health::{HealthCheck, HealthPolicy, HealthTiming, Probe},
     parse::QuotedInput,
 };
 
@@ -11,45 +11,61 @@ const PATH_BYTES_MAX: usize = 2048;
 
 pub(super) fn check(container: &ContainerSpec) -> Result {
     match &container.health {
-        HealthPolicy::FromImage => timing("tuned", container.health_timing),
+        HealthPolicy::FromImage => timing("health.tuned", "health", container.health_timing),
         HealthPolicy::Disabled => Ok(()),
-        HealthPolicy::Check(check) => {
-            probe(&check.probe)?;
-            let all = HealthTiming {
-                interval: Some(check.interval),
-                timeout: Some(check.timeout),
-                retries: Some(check.retries),
-                start_period: Some(check.start_period),
-            };
-            timing("check", all)
-        }
+        HealthPolicy::Check(check) => own("health.check", "health", "--no-healthcheck", check),
     }
 }
 
-fn probe(probe: &Probe) -> Result {
-    let field = "task.container.health.check.probe";
+/// `path` leads from the container to the check, `noun` is its kind, and the flag `off` removes it.
+pub(super) fn own(path: &str, noun: &str, off: &str, check: &HealthCheck) -> Result {
+    probe(
+        &format!("task.container.{path}.probe"),
+        noun,
+        off,
+        &check.probe,
+    )?;
+    let all = HealthTiming {
+        interval: Some(check.interval),
+        timeout: Some(check.timeout),
+        retries: Some(check.retries),
+        start_period: Some(check.start_period),
+    };
+    timing(path, noun, all)
+}
+
+fn probe(field: &str, noun: &str, off: &str, probe: &Probe) -> Result {
     match probe {
         Probe::Command { argv, shell } => {
-            count(field, "words in the health check", argv.len(), LIST_MAX)?;
-            no_zero_byte(field, "health check", argv.iter().map(String::as_str))?;
+            count(
+                field,
+                &format!("words in the {noun} check"),
+                argv.len(),
+                LIST_MAX,
+            )?;
+            no_zero_byte(
+                field,
+                &format!("{noun} check"),
+                argv.iter().map(String::as_str),
+            )?;
             if argv.first().is_none_or(String::is_empty) {
                 return Err(ValidationError::new(
                     field,
-                    "the health check has no command",
-                    "name one, or use --no-healthcheck",
+                    format!("the {noun} check has no command"),
+                    format!("name one, or use {off}"),
                 ));
             }
             if *shell && argv.len() > 1 {
                 return Err(ValidationError::new(
                     field,
-                    "the health check has more than one argument for the shell",
+                    format!("the {noun} check has more than one argument for the shell"),
                     "write the command line as one argument",
                 ));
             }
             Ok(())
         }
         Probe::Http { port, path } => {
-            port_is_set(field, *port)?;
+            port_is_set(field, noun, *port)?;
             if path.starts_with('/')
                 && path.len() <= PATH_BYTES_MAX
                 && path.bytes().all(|b| b.is_ascii_graphic())
@@ -58,33 +74,32 @@ fn probe(probe: &Probe) -> Result {
             }
             Err(ValidationError::new(
                 field,
-                format!("the health check cannot request {}", QuotedInput(path)),
+                format!("the {noun} check cannot request {}", QuotedInput(path)),
                 format!(
                     "use a path that starts with /, without spaces, of up to {PATH_BYTES_MAX} characters"
                 ),
             ))
         }
-        Probe::Tcp { port } => port_is_set(field, *port),
+        Probe::Tcp { port } => port_is_set(field, noun, *port),
     }
 }
 
-fn port_is_set(field: &str, port: u16) -> Result {
+fn port_is_set(field: &str, noun: &str, port: u16) -> Result {
     match port {
         0 => Err(ValidationError::new(
             field,
-            "the health check has port 0",
+            format!("the {noun} check has port 0"),
             "name the port the container listens on",
         )),
         _ => Ok(()),
     }
 }
 
-/// `policy` is the field of the policy's message that holds the timing.
-fn timing(policy: &str, timing: HealthTiming) -> Result {
-    let path = |field: &str| format!("task.container.health.{policy}.{field}");
+fn timing(path: &str, noun: &str, timing: HealthTiming) -> Result {
+    let path = |field: &str| format!("task.container.{path}.{field}");
     for (field, what, duration) in [
-        ("interval_ms", "health interval", timing.interval),
-        ("timeout_ms", "health timeout", timing.timeout),
+        ("interval_ms", &format!("{noun} interval"), timing.interval),
+        ("timeout_ms", &format!("{noun} timeout"), timing.timeout),
     ] {
         let Some(duration) = duration else { continue };
         if duration.is_zero() {
@@ -99,14 +114,14 @@ fn timing(policy: &str, timing: HealthTiming) -> Result {
     let start_period = timing.start_period.unwrap_or_default();
     at_most(
         &path("start_period_ms"),
-        "health start period",
+        &format!("{noun} start period"),
         start_period,
         TASK_WAIT_MAX,
     )?;
     match timing.retries {
         Some(0) => Err(ValidationError::new(
             path("retries"),
-            "the health retries are 0",
+            format!("the {noun} retries are 0"),
             "use 1 or more",
         )),
         Some(_) | None => Ok(()),

@@ -90,9 +90,11 @@ impl Cluster {
                     names: Vec::new(),
                     presence: Presence::default(),
                     is_member: false,
+                    role: None,
                 })
                 .collect(),
             stack: String::new(),
+            member_names: Vec::new(),
         });
         address
     }

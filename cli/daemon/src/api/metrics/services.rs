@@ -55,7 +55,7 @@ pub(super) fn count(state: &State, down: &Down, service: &Service) -> TaskCounts
     let runs = |task: &&Task| {
         is_there(task) && matches!(task.status.state, TaskState::Starting | TaskState::Running)
     };
-    let serves = |task: &&Task| is_there(task) && task.status.state == TaskState::Running;
+    let serves = |task: &&Task| is_there(task) && task.status.is_ready();
     let job = || job_counts(service, &tasks, down).open;
     let desired = match service.spec.mode {
         Mode::Replicated { replicas } => {

@@ -22,7 +22,9 @@ impl Control {
         needs: DeploymentNeeds,
     ) -> Result<Option<String>, Status> {
         let container = &spec.task.container;
-        let needs_check = needs.health_check && container.health == HealthPolicy::FromImage;
+        let needs_check = needs.health_check
+            && container.health == HealthPolicy::FromImage
+            && container.checks.ready.is_none();
         let (image, is_pinned) = (&container.image, container.pin.is_some());
         let with_same_image = before.filter(|before| {
             let old = &before.task.container;

@@ -159,7 +159,7 @@ impl Listing<'_> {
                 .operations()
                 .newest_first()
                 .find(|row| row.spec.has_volume(name))
-                .map(|row| super::operations::show(self.state, row)),
+                .map(|row| super::operations::show(self.state, None, row)),
             ..v1::Volume::default()
         };
         if let Some(volume) = pinned {

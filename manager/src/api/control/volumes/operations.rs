@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 
 use muster_core::{
     command::{Command, OperationCommand},
-    liveness::ClusterView,
+    liveness::{ClusterView, Liveness},
+    members,
     operations::moves::{self, VolumeGroup},
     rejection::OperationError,
     state::{OperationFailure, OperationKind, OperationSpec, State, VolumeOperation},
@@ -130,7 +131,7 @@ impl Control {
                 .finished
                 .iter()
                 .rfind(|row| row.spec.has_volume(&name));
-            cancelled.map(|row| show(state, row)).ok_or_else(idle)
+            cancelled.map(|row| show(state, None, row)).ok_or_else(idle)
         })
     }
 
@@ -147,10 +148,11 @@ impl Control {
     }
 
     pub(super) fn show_operation(&self, id: OperationId) -> Result<v1::VolumeOperation, Status> {
+        let liveness = self.handle.leases.liveness();
         let shown = self
             .handle
             .replica
-            .read(|state| Some(show(state, state.operations().get(id)?)));
+            .read(|state| Some(show(state, Some(&liveness), state.operations().get(id)?)));
         shown.ok_or_else(|| {
             Status::not_found(
                 "the managers do not know the operation any more; `muster events` shows its result",
@@ -195,7 +197,11 @@ pub(super) fn target(
     .map_err(rejected)
 }
 
-pub(super) fn show(state: &State, row: &VolumeOperation) -> v1::VolumeOperation {
+pub(super) fn show(
+    state: &State,
+    liveness: Option<&Liveness>,
+    row: &VolumeOperation,
+) -> v1::VolumeOperation {
     let (kind, backup) = match &row.spec.kind {
         OperationKind::Move { .. } => (Kind::Move, None),
         OperationKind::Backup { .. } => (Kind::Backup, row.output.backup.as_ref()),
@@ -248,6 +254,10 @@ pub(super) fn show(state: &State, row: &VolumeOperation) -> v1::VolumeOperation 
         frozen_ms: row.output.frozen_ms,
         starting_services: starting.into_iter().collect(),
         awaited_tasks: row.jobs_to_finish(state).map(Task::name).collect(),
+        awaited_budget: members::check_next_step(state, liveness, row)
+            .err()
+            .map(|why| why.to_string())
+            .unwrap_or_default(),
         killed_tasks: row.output.killed_tasks.clone(),
         is_direct: row.output.is_direct,
         verified_in_ms: super::verification::duration_ms(state, row),

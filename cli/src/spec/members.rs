@@ -1,0 +1,119 @@
+//! Flags of the readiness check, the primary check and the disruption budget.
+
+use std::time::Duration;
+
+use muster_types::{
+    health::{HealthTiming, Probe},
+    members::CheckKind,
+    parse,
+    service::{REPLICAS_MAX, ServiceSpec},
+};
+
+use super::health;
+use crate::{error::Error, flags::whole};
+
+fn command(text: &str) -> Result<Probe, String> {
+    match health::command(text)? {
+        health::Command::Own(probe) => Ok(probe),
+        health::Command::Disabled | health::Command::ImagesOwn => Err(
+            "it names no command; --no-ready-check and --no-primary-check remove a check"
+                .to_owned(),
+        ),
+    }
+}
+
+#[derive(clap::Args, Clone, Debug, Default, PartialEq, Eq)]
+#[command(next_help_heading = "Readiness and members")]
+pub struct MemberFlags {
+    /// Command that exits with 0 while the task is ready for traffic; written like --health-cmd
+    #[arg(long, value_name = "COMMAND", value_parser = command, group = "ready")]
+    pub ready_cmd: Option<Probe>,
+    /// The same as an HTTP check, like 8008/readiness
+    #[arg(long, value_name = "PORT[/PATH]", value_parser = parse::health_http, group = "ready")]
+    pub ready_http: Option<Probe>,
+    /// The same as a TCP check
+    #[arg(long, value_name = "PORT", value_parser = parse::health_tcp, group = "ready")]
+    pub ready_tcp: Option<Probe>,
+    /// Time between readiness checks (default 1s)
+    #[arg(long, value_name = "DURATION", value_parser = parse::duration)]
+    pub ready_interval: Option<Duration>,
+    /// Maximum time for one readiness check (default 3s)
+    #[arg(long, value_name = "DURATION", value_parser = parse::duration)]
+    pub ready_timeout: Option<Duration>,
+    /// Failures in a row after which the task is no longer ready for traffic (default 3)
+    #[arg(long, value_name = "N", value_parser = whole(0..=u32::MAX))]
+    pub ready_retries: Option<u32>,
+    /// Remove the readiness check
+    #[arg(long, group = "ready")]
+    pub no_ready_check: bool,
+    /// Command that exits with 0 while the task is the primary; written like --health-cmd
+    #[arg(long, value_name = "COMMAND", value_parser = command, group = "primary")]
+    pub primary_cmd: Option<Probe>,
+    /// The same as an HTTP check, like 8008/primary
+    #[arg(long, value_name = "PORT[/PATH]", value_parser = parse::health_http, group = "primary")]
+    pub primary_http: Option<Probe>,
+    /// The same as a TCP check
+    #[arg(long, value_name = "PORT", value_parser = parse::health_tcp, group = "primary")]
+    pub primary_tcp: Option<Probe>,
+    /// Time between primary checks (default 500ms)
+    #[arg(long, value_name = "DURATION", value_parser = parse::duration)]
+    pub primary_interval: Option<Duration>,
+    /// Maximum time for one primary check (default 3s)
+    #[arg(long, value_name = "DURATION", value_parser = parse::duration)]
+    pub primary_timeout: Option<Duration>,
+    /// Failures in a row after which the task is no longer the primary (default 2)
+    #[arg(long, value_name = "N", value_parser = whole(0..=u32::MAX))]
+    pub primary_retries: Option<u32>,
+    /// Remove the primary check
+    #[arg(long, group = "primary")]
+    pub no_primary_check: bool,
+    /// Stop no ready task while this many others are not ready (default 1 with a volume for each replica)
+    ///
+    /// Updates, rollbacks, drains, moves and backups wait for it.
+    #[arg(long, value_name = "N", value_parser = whole(0..=REPLICAS_MAX))]
+    pub max_unavailable: Option<u32>,
+}
+
+impl MemberFlags {
+    pub fn apply(&self, spec: &mut ServiceSpec) -> Result<(), Error> {
+        spec.update.max_unavailable = self.max_unavailable.or(spec.update.max_unavailable);
+        for kind in CheckKind::ALL {
+            let (probes, (interval, timeout, retries), removes) = match kind {
+                CheckKind::Ready => (
+                    [&self.ready_cmd, &self.ready_http, &self.ready_tcp],
+                    (self.ready_interval, self.ready_timeout, self.ready_retries),
+                    self.no_ready_check,
+                ),
+                CheckKind::Primary => (
+                    [&self.primary_cmd, &self.primary_http, &self.primary_tcp],
+                    (
+                        self.primary_interval,
+                        self.primary_timeout,
+                        self.primary_retries,
+                    ),
+                    self.no_primary_check,
+                ),
+            };
+            let check = spec.task.container.checks.get_mut(kind);
+            check.take_if(|_| removes);
+            if let Some(probe) = probes.into_iter().flatten().next() {
+                check.get_or_insert_with(|| kind.check(probe.clone())).probe = probe.clone();
+            }
+            let timing = HealthTiming {
+                interval,
+                timeout,
+                retries,
+                start_period: None,
+            };
+            if let Some(check) = check {
+                timing.apply(check);
+            } else if !timing.is_empty() {
+                let (noun, key) = (kind.noun(), kind.key());
+                return Err(Error::Usage(format!(
+                    "the service has no {noun} check to time; give --{key}-cmd, --{key}-http or --{key}-tcp too"
+                )));
+            }
+        }
+        Ok(())
+    }
+}

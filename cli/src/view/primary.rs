@@ -1,0 +1,33 @@
+//! The warning about a service whose tasks have not agreed on one primary.
+
+use muster_types::problem::{Problem, ProblemCause, SubjectKind};
+
+use crate::object::Task;
+
+/// `tasks` are those of one service.
+#[must_use]
+pub fn warning(tasks: &[Task]) -> Option<String> {
+    let mut running = Vec::from_iter(
+        tasks
+            .iter()
+            .filter(|task| task.is_active() && !task.is_lost()),
+    );
+    let name = &running.first()?.service_name;
+    if running
+        .iter()
+        .any(|task| task.spec.container.checks.primary.is_none())
+    {
+        return None;
+    }
+    running.retain(|task| task.status.checks.primary_since.is_some());
+    running.sort_by_key(|task| !task.is_primary);
+    let cause = match running[..] {
+        [] => ProblemCause::NoPrimary,
+        [_] => return None,
+        _ => ProblemCause::TwoPrimaries {
+            tasks: running.into_iter().map(Task::name).collect(),
+        },
+    };
+    let (reason, next) = Problem::new(SubjectKind::Service, name, cause).reason_and_next_step();
+    Some(format!("service {name}: {reason}; {next}"))
+}
