@@ -57,6 +57,7 @@ fn key(problem: &Problem) -> String {
             | ProblemCause::CrashLoop { .. }
             | ProblemCause::TasksUnhealthy { .. }
             | ProblemCause::TasksGivenUp { .. }
+            | ProblemCause::TasksUnready { .. }
             | ProblemCause::ReplicasMissing { .. }
     );
     let key = format!(
@@ -87,7 +88,7 @@ fn key(problem: &Problem) -> String {
 impl ProblemTracker {
     pub fn observe(&mut self, problems: &[Problem], knows_all_nodes: bool, now: Timestamp) {
         self.now = now;
-        self.informed_at = self.informed_at.or(knows_all_nodes.then_some(now));
+        self.informed_at = self.informed_at.or(Some(now)).filter(|_| knows_all_nodes);
         for problem in problems {
             let (key, (reason, next_step)) = (key(problem), problem.reason_and_next_step());
             let [reason, next_step] =
@@ -168,7 +169,8 @@ mod tests {
 
     use super::*;
 
-    /// Returns the seconds of the messages about one problem. A new leader knows nothing for 30 s.
+    /// Returns the seconds of the messages about one problem. A new leader knows nothing for 30 s, and so does
+    /// one that regains its majority at 200 s.
     fn messages(holds: impl Fn(u64) -> bool, election_at: u64) -> Vec<u64> {
         let mut webhook = Webhook {
             format: WebhookFormat::Json,
@@ -182,7 +184,9 @@ mod tests {
             if *second == election_at {
                 tracker = ProblemTracker::default();
             }
-            let knows = !(election_at..election_at + 30).contains(second);
+            let knows = [election_at, 200]
+                .into_iter()
+                .all(|at| !(at..at + 30).contains(second));
             let problem = (knows && holds(*second)).then(|| {
                 Problem::new(
                     SubjectKind::Node,

@@ -13,7 +13,7 @@ use std::{collections::BTreeMap, time::Duration};
 use muster_types::{
     endpoint::ClosedPort,
     id::NodeId,
-    node::Availability,
+    node::{Availability, Node, NodeState},
     problem::{Problem, ProblemCause, SubjectKind},
     service::STACK_LABEL,
     stack::{RevisionStatus, Stack},
@@ -62,7 +62,13 @@ pub enum ManagerHealth {
 /// Returns all problems in order of their subjects, one for each cause.
 #[must_use]
 pub fn list(state: &State, facts: &LeaderFacts<'_>) -> Vec<Problem> {
-    let down: Down = facts.liveness.all_down().map(|(node, _)| node).collect();
+    // A leader forgets all leases when it takes over or regains its majority. The state knows which nodes were down.
+    let is_down = |node: &&Node| match facts.liveness.of(node.id) {
+        NodeState::Down => true,
+        NodeState::Unknown => node.last_seen.is_some(),
+        NodeState::Ready => false,
+    };
+    let down: Down = state.nodes().filter(is_down).map(|node| node.id).collect();
     let mut problems = nodes::problems(state, facts, &down);
     problems.extend(services::problems(state, facts, &down));
     problems.retain(|problem| !is_part_of_deployment(state, problem));

@@ -480,3 +480,35 @@ fn a_volume_needs_one_copy_of_its_data() {
     }
     cluster.has(&["volume-missing data"]);
 }
+
+/// Fault A5.
+#[test]
+fn a_node_that_was_down_stays_a_problem_until_a_new_leader_sees_it() {
+    let mut cluster = TestCluster::after("node 3 down");
+    let nodes = vec![(node_id(3), Some(cluster.world().now))];
+    cluster.world().commit(Command::NoteLastSeen { nodes });
+    cluster.world().new_leader();
+    cluster.has(&["node-down n3"]).world().reconnect(node_id(3));
+    cluster.has(&[]);
+}
+
+#[test]
+fn a_service_needs_one_primary_and_ready_tasks() {
+    let mut cluster =
+        TestCluster::after("service create db replicas=3 checks=ready,primary; run 5s");
+    cluster.has(&["no-primary db"]);
+    for (slot, is_unready, claims, expected) in [
+        (2, false, true, &[][..]),
+        (3, true, false, &["tasks-unready db"]),
+        (3, false, false, &[]),
+        (1, false, true, &["two-primaries db"]),
+    ] {
+        let world = cluster.world();
+        let primary_since = claims.then_some(world.now);
+        world.agents.set_checks(slot, world.now, |checks| {
+            (checks.is_unready, checks.primary_since) = (is_unready, primary_since)
+        });
+        cluster.play("run 5s").has(expected);
+    }
+    cluster.says("db.2 and db.1 claim");
+}
