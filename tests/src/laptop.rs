@@ -199,6 +199,21 @@ impl Laptop {
         self.ok(&format!("cat {name}"))
     }
 
+    /// Cuts the power of a node, and starts it again after `meanwhile`.
+    pub fn while_powered_off(&mut self, host: usize, meanwhile: impl FnOnce(&Self)) {
+        self.hosts.power_off(host);
+        self.cluster[host].kill();
+        self.cluster[host].kill_containers();
+        let had_engine = (host < self.engines.len()).then(|| drop(self.engines.remove(host)));
+        meanwhile(self);
+        self.hosts.heal(host);
+        if had_engine.is_some() {
+            self.engines
+                .insert(host, DockerEngine::start_with(&self.hosts, host, "{}"));
+        }
+        self.cluster[host].restart();
+    }
+
     /// Loads an image with busybox under each of these names.
     pub fn load_busybox(&self, names: &[&str]) {
         for name in names {

@@ -68,7 +68,10 @@ pub fn archive(image: &str) -> PathBuf {
 pub fn present() -> Result<(), String> {
     site::present()?;
     muster_lab::require::command(&["openssl", "version"])?;
-    let has_images = IMAGES.iter().all(|image| archive(image).exists());
+    let has_images = IMAGES
+        .iter()
+        .chain(&["patroni"])
+        .all(|image| archive(image).exists());
     has_images.then_some(()).ok_or_else(|| {
         "it needs the images of `deploy/examples/shop/images.sh target/shop`".to_owned()
     })

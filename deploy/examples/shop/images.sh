@@ -15,7 +15,7 @@ shift
 sources=$(cd "$(dirname "$0")/images" && pwd)
 prefix=${PREFIX:-shop}
 traefik=${TRAEFIK:-$(command -v traefik || true)}
-[ $# -gt 0 ] || set -- postgres redis nginx api worker ${traefik:+traefik}
+[ $# -gt 0 ] || set -- postgres patroni redis nginx api worker ${traefik:+traefik}
 
 b() { buildah --root "$out/store" --runroot "$out/run" --storage-driver overlay "$@"; }
 
@@ -46,6 +46,7 @@ for name; do
         for version in 1.0.0 2.0.0 3.0.0; do
             build "$sources/api" "api:$version" "api-$version" --build-arg VERSION=$version
         done ;;
+    patroni) build "$sources/../../postgres" patroni:1.0.0 patroni --build-arg BASE=localhost/base ;;
     traefik)
         mkdir -p "$out/traefik" && cp "$traefik" "$out/traefik/traefik"
         build "$out/traefik" traefik:1.0.0 traefik --file "$sources/traefik/Dockerfile" ;;

@@ -49,6 +49,7 @@ mod interrupted_operations;
 mod jobs;
 mod locked;
 mod logs;
+mod members;
 mod membership;
 mod names;
 mod network_faults;
