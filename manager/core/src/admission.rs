@@ -47,10 +47,10 @@ pub enum Denial {
         forbidden: ForbiddenPrivileges,
     },
     #[error(
-        "service {service} would write to {volume} beside {holder}, which seems to run the same \
-         program, and two databases would corrupt it; check the stack's name, or remove {holder} \
-         first, or give one of them the service label {SHARES_DATA_LABEL}=true if both can use \
-         the data at once"
+        "service {service} would write to {volume} beside service {holder}, which seems to run the \
+         same program, and two databases would corrupt it; check the stack's name, or remove that \
+         service first, or give one of them the service label {SHARES_DATA_LABEL}=true if both can \
+         use the data at once"
     )]
     SecondServer {
         service: String,

@@ -8,6 +8,7 @@ mod frames;
 mod objects;
 mod requests;
 mod responses;
+mod sentences;
 
 use std::{
     convert::Infallible,
@@ -142,7 +143,9 @@ impl Auditor {
                     })
                     .await;
                 }
-                return Ok(response);
+                return Ok(token.map_or(response, |token| {
+                    responses::filter_error(&failure, &token, &self.handle.replica).into_http()
+                }));
             }
             if right.effect == CallEffect::Change && !has_proposed {
                 self.record(call).await;

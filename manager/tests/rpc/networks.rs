@@ -150,7 +150,7 @@ async fn a_service_is_warned_of_a_name_that_it_takes_and_a_port_that_nobody_reac
     let mut other = publish(in_network("other", "back", &["DB"]), 8_001);
     other.endpoint.ports[0].mode = PublishMode::Host;
     expect_test::expect![[r#"
-        the name DB in network back now stands for service other instead of shop_db, except in the stack of shop_db; choose another name if other clients of shop_db use it
+        the name DB in network back now stands for service other instead of service shop_db, except in the latter's stack; choose another name if its other clients use it
         port 8000 of service other cannot be reached in host mode, because all its networks are internal; publish it without mode=host, or add a network that is not internal"#]]
     .assert_eq(&warnings(other).await.join("\n"));
     bench.stop().await;

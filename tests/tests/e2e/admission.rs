@@ -107,7 +107,7 @@ volumes: {data: {name: orders}}",
         "stack deploy -c compose.yml --dry-run shpo",
         "service create --name db --mount source=orders,target=/data app:1",
     ] {
-        laptop.fails(&format!("admin {command}"), "orders beside shop_db");
+        laptop.fails(&format!("admin {command}"), "orders beside service shop_db");
     }
     laptop.ok("[ $(admin service ls -q | wc -l) = 1 ]
         SHARES=true admin stack deploy -c compose.yml green; admin service update --force shop_db");

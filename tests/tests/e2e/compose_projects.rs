@@ -180,6 +180,28 @@ fn a_token_gets_no_hint_at_another_stack_and_no_success_for_it() {
         "cd shop; admin up -p payroll; muster --context ci down -p payroll",
         "applies only to",
     );
+    laptop.ok("admin service update -d --publish-add 8099:80 payroll_db; admin stack allow shop --port 8099");
+    let ports = file.replace("volumes: [", "ports: ['8099:80'], volumes: [");
+    laptop.write("shop/compose.yml", &format!("{QUICK}\n{ports}"));
+    let update = "service update --publish-add 8099:80 shop_db";
+    for command in [
+        "up --dry-run",
+        "up",
+        update,
+        &update.replace("update", "update --dry-run"),
+    ] {
+        laptop.fails(
+            &format!("cd shop; muster --context ci {command}"),
+            "by service (hidden) already",
+        );
+    }
+    laptop.fails(&format!("admin {update}"), "by service payroll_db already");
+    // The denial comes before the check that would name the volume's node.
+    laptop.fails(
+        "muster --context ci service update --mount-add source=payroll_db,target=/x \
+         --constraint-add node.hostname==none shop_db",
+        "--volume payroll_db",
+    );
 }
 
 const EXTERNAL: &str = "

@@ -498,7 +498,8 @@ fn a_deployer_reaches_neither_the_host_nor_another_stack_without_a_grant() {
                 .run(&format!("{user} stack deploy --dry-run -c probe.yml shop"))
                 .err()
         });
-        assert_eq!(own, of_admin, "{grant}");
+        let expected = of_admin.map(|said| said.replace("shop_other_web", "(hidden)"));
+        assert_eq!(own, expected, "{grant}");
         laptop.ok(&format!("admin stack allow shop --revoke {grant}"));
     }
     // An admin's service with a bind mount is closed by every way.

@@ -6,17 +6,27 @@ use bytes::Bytes;
 use muster_core::{state::State, volumes::owners};
 use muster_proto::{rights::Rpc, v1};
 use muster_types::{
-    access::{AccessRole, AccessToken},
+    access::{AccessRole, AccessToken, Grant, GrantKind},
     route::wildcard_of,
     stack::owner,
 };
 use prost::Message;
-use tonic::Status;
+use tonic::{Code, Status};
 
+use super::sentences::{self, HIDDEN, Mention};
 use crate::replica::Replica;
 
-const HIDDEN: &str = "(hidden)";
+pub(super) fn filter_error(error: &Status, token: &AccessToken, replica: &Replica) -> Status {
+    let mut message = error.message().to_owned();
+    // That one repeats the name that the caller has asked for.
+    if error.code() != Code::NotFound {
+        replica.read(|state| TokenView { state, token }.sentences([&mut message]));
+    }
+    let details = Bytes::copy_from_slice(error.details());
+    Status::with_details_and_metadata(error.code(), message, details, error.metadata().clone())
+}
 
+#[expect(clippy::too_many_lines, reason = "one arm for each RPC")]
 pub(super) fn filter(
     rpc: Rpc,
     message: Bytes,
@@ -46,6 +56,7 @@ pub(super) fn filter(
         Rpc::ListTasks => with!(|view, it: ListTasksResponse| view.tasks(&mut it.tasks)),
         Rpc::PreviewServices => with!(|view, it: PreviewResponse| {
             it.specs.iter_mut().for_each(|spec| redact(spec, token));
+            view.sentences(&mut it.warnings);
             view.preview(&mut it.preview)
         }),
         Rpc::GetFile => with!(|view, it: GetFileResponse| {
@@ -65,6 +76,30 @@ pub(super) fn filter(
         }
         // The remaining responses have no values.
         _ if token.stacks.is_empty() => message,
+        Rpc::CreateService => {
+            with!(|view, it: CreateServiceResponse| view.sentences(&mut it.warnings))
+        }
+        Rpc::UpdateService | Rpc::RollbackService => {
+            with!(|view, it: UpdateServiceResponse| view.sentences(&mut it.warnings))
+        }
+        Rpc::UpdateVolumes => {
+            with!(|view, it: UpdateVolumesResponse| view.sentences(&mut it.warnings))
+        }
+        Rpc::DeleteVolume => {
+            with!(|view, it: DeleteVolumeResponse| view.sentences(&mut it.warnings))
+        }
+        Rpc::ReplaceVolume => {
+            with!(|view, it: ReplaceVolumeResponse| view.sentences(&mut it.warnings))
+        }
+        Rpc::WatchStack => with!(|view, it: WatchStackResponse| {
+            for step in &mut it.steps {
+                view.sentences([&mut step.obstacle]);
+                view.failure(&mut step.failure);
+            }
+            it.revision
+                .iter_mut()
+                .for_each(|one| view.failure(&mut one.failure))
+        }),
         Rpc::ListJobs => {
             with!(|view, it: ListJobsResponse| it.jobs.retain(|job| view.has_id(&job.id)))
         }
@@ -197,6 +232,46 @@ impl TokenView<'_> {
             .is_some_and(|task| self.has_id(&task.service_id.to_string()))
     }
 
+    fn sentences<'t>(&self, texts: impl IntoIterator<Item = &'t mut String>) {
+        if self.token.stacks.is_empty() {
+            return;
+        }
+        let state = self.state;
+        let is_foreign = |mention: Mention<'_>| match mention {
+            Mention::Service(name) => match state.service_named(name) {
+                Some(service) => !self.has(&service.spec.labels),
+                // A volume and a failure remember a service that was removed.
+                None => {
+                    name.contains('_')
+                        && !name
+                            .match_indices('_')
+                            .any(|(end, _)| self.token.covers(Some(&name[..end])))
+                }
+            },
+            Mention::Network(name) => state.network_named(name).is_some_and(|network| {
+                let mut grants = self
+                    .token
+                    .stacks
+                    .iter()
+                    .flat_map(|stack| state.access().grants_of(stack));
+                let needed = Grant::new(GrantKind::Network, name);
+                !self.has(&network.spec.labels) && !grants.any(|grant| grant.includes(&needed))
+            }),
+            Mention::Stack(name) => {
+                let mut owners = state.services().map(|one| owner(&one.spec.labels));
+                !self.token.covers(Some(name))
+                    && (state.stack(name).is_some() || owners.any(|one| one == Some(name)))
+            }
+        };
+        for text in texts {
+            *text = sentences::without_foreign(text, is_foreign);
+        }
+    }
+
+    fn failure(&self, failure: &mut Option<v1::StackFailure>) {
+        self.sentences(failure.iter_mut().map(|one| &mut one.summary));
+    }
+
     fn spec(&self, spec: &mut Option<v1::ServiceSpec>) -> bool {
         spec.iter_mut().for_each(|spec| redact(spec, self.token));
         spec.take_if(|spec| !self.has(&spec.labels)).is_none()
@@ -213,6 +288,7 @@ impl TokenView<'_> {
 
     fn tasks(&self, tasks: &mut Vec<v1::Task>) {
         tasks.retain(|task| self.has_id(&task.service_id));
+        self.sentences(tasks.iter_mut().flat_map(|task| &mut task.waiting));
         if self.token.role < AccessRole::Deployer {
             tasks
                 .iter_mut()
@@ -225,6 +301,7 @@ impl TokenView<'_> {
             let is_visible =
                 |name: &str| self.state.service_named(name).is_none() || self.has_named(name);
             preview.tasks.retain(|task| is_visible(&task.service));
+            self.sentences(preview.tasks.iter_mut().flat_map(|task| &mut task.waiting));
             preview.before_update.retain(|name| is_visible(name));
         }
     }
@@ -236,14 +313,19 @@ impl TokenView<'_> {
     fn plan(&self, plan: &mut v1::StackPlan) {
         self.changes(&mut plan.changes);
         self.preview(&mut plan.tasks);
+        self.sentences(plan.notes.iter_mut().chain(&mut plan.warnings));
     }
 
     fn stacks(&self, stacks: &mut Vec<v1::Stack>) {
         stacks.retain(|stack| self.token.covers(Some(&stack.name)));
+        for revision in stacks.iter_mut().flat_map(|stack| &mut stack.revisions) {
+            self.failure(&mut revision.failure);
+        }
     }
 
     fn event(&self, event: &mut v1::Event) -> bool {
         redact_labels(&mut event.labels);
+        self.sentences([&mut event.details]);
         self.has(&event.labels) || event.r#type == "node" || event.action == "gap"
     }
 
@@ -258,6 +340,7 @@ impl TokenView<'_> {
                 );
             is_shared || self.token.covers(problem.stack.as_deref())
         });
+        self.sentences(problems.iter_mut().map(|problem| &mut problem.detail));
     }
 
     fn counts(&self, counts: &mut v1::ObjectCounts) {

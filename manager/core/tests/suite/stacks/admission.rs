@@ -230,7 +230,10 @@ fn no_path_starts_a_second_server_on_the_data_of_another_stack() {
     let verdict = |world: &StackWorld, change: &Change| admit(world, change, AccessRole::Admin);
     for change in [&update, &create, &rollback, &direct] {
         let denial = said(verdict(&world, change));
-        assert!(denial.contains("/srv/data beside prod_db"), "{denial}");
+        assert!(
+            denial.contains("/srv/data beside service prod_db"),
+            "{denial}"
+        );
     }
     assert_eq!(verdict(&world, &exporter), Ok(()));
     let imported = Change::of_service(None, &spec.clone().held());
@@ -270,7 +273,7 @@ fn a_second_server_is_known_when_it_scales_up_and_on_a_file_server() {
         let change = Change::of_service(None, &on_server("shop_pg", export));
         admit(&world, &change, AccessRole::Admin)
     };
-    assert!(said(verdict("/pg")).contains("nas:/pg beside prod_pg"));
+    assert!(said(verdict("/pg")).contains("nas:/pg beside service prod_pg"));
     assert_eq!(verdict("/other"), Ok(()));
 }
 

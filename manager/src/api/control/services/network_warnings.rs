@@ -64,9 +64,8 @@ fn taken_names(state: &State, id: ServiceId, spec: &ServiceSpec) -> Vec<String> 
             let holders = holders.filter_map(|other| state.service(other.service_id));
             for Service { spec: other, .. } in holders.filter(|other| other.id != id) {
                 warnings.push(format!(
-                    "the name {name} in network {} now stands for service {} instead of {}, \
-                     except in the stack of {2}; choose another name if other clients of {2} use \
-                     it",
+                    "the name {name} in network {} now stands for service {} instead of service {}, \
+                     except in the latter's stack; choose another name if its other clients use it",
                     attachment.network, spec.name, other.name
                 ));
             }
