@@ -10,7 +10,10 @@ use muster_types::{
 };
 
 use super::health;
-use crate::{error::Error, flags::whole};
+use crate::{
+    error::Error,
+    flags::{apart, whole},
+};
 
 fn command(text: &str) -> Result<Probe, String> {
     match health::command(text)? {
@@ -44,7 +47,7 @@ pub struct MemberFlags {
     #[arg(long, value_name = "N", value_parser = whole(0..=u32::MAX))]
     pub ready_retries: Option<u32>,
     /// Remove the readiness check
-    #[arg(long, group = "ready")]
+    #[arg(long)]
     pub no_ready_check: bool,
     /// Command that exits with 0 while the task is the primary; written like --health-cmd
     #[arg(long, value_name = "COMMAND", value_parser = command, group = "primary")]
@@ -65,7 +68,7 @@ pub struct MemberFlags {
     #[arg(long, value_name = "N", value_parser = whole(0..=u32::MAX))]
     pub primary_retries: Option<u32>,
     /// Remove the primary check
-    #[arg(long, group = "primary")]
+    #[arg(long)]
     pub no_primary_check: bool,
     /// Stop no ready task while this many others are not ready (default 1 with a volume for each replica)
     ///
@@ -94,6 +97,13 @@ impl MemberFlags {
                     self.no_primary_check,
                 ),
             };
+            let key = kind.key();
+            for (way, probe) in ["cmd", "http", "tcp"].into_iter().zip(probes) {
+                apart(
+                    (&format!("--no-{key}-check"), removes),
+                    &[(&format!("--{key}-{way}"), probe.is_some())],
+                )?;
+            }
             let check = spec.task.container.checks.get_mut(kind);
             check.take_if(|_| removes);
             if let Some(probe) = probes.into_iter().flatten().next() {
@@ -108,7 +118,7 @@ impl MemberFlags {
             if let Some(check) = check {
                 timing.apply(check);
             } else if !timing.is_empty() {
-                let (noun, key) = (kind.noun(), kind.key());
+                let noun = kind.noun();
                 return Err(Error::Usage(format!(
                     "the service has no {noun} check to time; give --{key}-cmd, --{key}-http or --{key}-tcp too"
                 )));
