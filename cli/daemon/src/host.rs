@@ -1,6 +1,7 @@
 //! Membership of this host: in no cluster, or a member of one. Only this module changes it. Each
 //! change is recorded on disk before it begins so that the next daemon can finish it.
 
+pub(super) mod address;
 mod engine_view;
 pub(super) mod locking;
 pub(crate) mod membership;
@@ -15,7 +16,7 @@ use std::{
 };
 
 use anyhow::{Context, anyhow, bail};
-use muster_agent::ingress::{Sockets, process};
+use muster_agent::ingress::Sockets;
 use muster_manager::{
     Start as Beginning,
     membership::{leaderless::LeaderlessReport, recovery::RecoveredCluster},
@@ -162,43 +163,6 @@ impl Host {
         self.start(record, Beginning::Again, listener).await
     }
 
-    /// Records the new address of a daemon that was started with another one than before. The agent
-    /// reports it to the managers.
-    async fn with_present_address(
-        &self,
-        record: Record,
-        listener: &TcpListener,
-    ) -> anyhow::Result<Record> {
-        let Some(configured) = self.settings.advertise_addr.as_deref() else {
-            return Ok(record);
-        };
-        let address = advertise::moved(
-            &record.advertise_addr,
-            configured,
-            self.settings.listen_addr,
-        )?;
-        if address == record.advertise_addr {
-            return Ok(record);
-        }
-        if record.raft_id.is_some() {
-            // The ingress process would accept the connection of the check.
-            process::stop_all(&self.data_dir.agent());
-            advertise::check_patiently(&address, listener).await?;
-        } else if let Err(error) = advertise::check(&address, listener).await {
-            // Only a warning for a worker: the managers connect to this address, and a router may
-            // forward their connections to this host without doing so for connections from the host
-            // itself.
-            tracing::warn!("{error:#}");
-        }
-        tracing::info!(from = %record.advertise_addr, to = %address, "this node's address has changed");
-        let moved = Record {
-            advertise_addr: address,
-            ..record
-        };
-        moved.write(&self.data_dir.member())?;
-        Ok(moved)
-    }
-
     pub(super) fn proxy(&self) -> ManagerProxy {
         self.proxy.clone()
     }
@@ -342,6 +306,7 @@ impl Host {
         let listener = port::listen(self.settings.listen_addr).await?;
         let newcomer = Record {
             engine: Some(engine::choose(&self.settings).await),
+            address_source: Some(self.address_source(&request.advertise_addr)),
             ..join::newcomer(earlier.as_ref(), &wish, advertise_addr)?
         };
         newcomer.write(&dir)?;

@@ -124,6 +124,7 @@ async fn serve(settings: Settings) -> anyhow::Result<()> {
     let renewing = CancellationToken::new();
     let renewed = tokio::spawn(renewal::run(Arc::clone(&host), renewing.clone()));
     let locking = tokio::spawn(host::locking::follow(Arc::clone(&host), renewing.clone()));
+    let moving = tokio::spawn(host::address::follow(Arc::clone(&host), renewing.clone()));
     tracing::info!(socket = %listener.path().display(), "ready");
     // Only this task waits for an engine that does not respond.
     let described = Arc::clone(&host);
@@ -155,6 +156,9 @@ async fn serve(settings: Settings) -> anyhow::Result<()> {
     locking
         .await
         .context("the task that locks this manager's keys stopped unexpectedly")?;
+    moving
+        .await
+        .context("the task that follows the host's address stopped unexpectedly")?;
     // A client that watches a service would delay the graceful stop forever.
     let closed = async { tokio::join!(local, docker_api.wait()) };
     if tokio::time::timeout(socket::CLOSE_GRACE, closed)

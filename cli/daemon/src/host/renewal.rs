@@ -264,6 +264,7 @@ mod tests {
                 incarnation: 1,
                 recovering: None,
                 is_self_signed: false,
+                address_source: None,
                 engine: None,
                 identity: Identity {
                     roots: String::new(),

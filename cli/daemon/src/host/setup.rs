@@ -19,7 +19,7 @@ use super::{Force, Host};
 use crate::{
     clock::now,
     engine,
-    identity::record::{Identity, Lock, Phase, Record, Store, hex},
+    identity::record::{AddressSource, Identity, Lock, Phase, Record, Store, hex},
     member::Member,
     transitions::restore,
 };
@@ -29,8 +29,9 @@ impl Host {
     pub(crate) async fn init(&self, advertise_addr: &str, locks: bool) -> anyhow::Result<Record> {
         let mut slot = self.member.lock().await;
         self.reject_members(slot.as_ref())?;
+        let source = self.address_source(advertise_addr);
         let (advertise_addr, listener) = self.listen(advertise_addr).await?;
-        match self.create(advertise_addr, locks, listener).await {
+        match self.create(advertise_addr, source, locks, listener).await {
             Ok(member) => {
                 let record = member.record().clone();
                 self.announce(Some(&member));
@@ -47,6 +48,7 @@ impl Host {
     async fn create(
         &self,
         advertise_addr: String,
+        source: AddressSource,
         locks: bool,
         listener: TcpListener,
     ) -> anyhow::Result<Member> {
@@ -79,6 +81,7 @@ impl Host {
             incarnation: 1,
             recovering: None,
             is_self_signed: false,
+            address_source: Some(source),
             engine: Some(engine::choose(&self.settings).await),
             identity: Identity {
                 roots: begun.root_pem,

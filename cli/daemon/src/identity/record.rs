@@ -78,6 +78,9 @@ pub(crate) struct Record {
     pub(crate) node_id: NodeId,
     /// `host:port`.
     pub(crate) advertise_addr: String,
+    /// `None` in the records of earlier versions, and after a restore or a recovery at another address.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) address_source: Option<AddressSource>,
     pub(crate) role: Role,
     /// Only on managers.
     pub(crate) raft_id: Option<RaftId>,
@@ -100,6 +103,15 @@ pub(crate) struct Record {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) engine: Option<engine::Choice>,
     pub(crate) identity: Identity,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum AddressSource {
+    Given,
+    /// The address follows the host.
+    Detected,
+    /// It has replaced this detected address, to which the node returns if the default route does.
+    InPlaceOf(std::net::SocketAddr),
 }
 
 /// Identity that this node shows to other nodes, in PEM.
@@ -283,6 +295,7 @@ mod tests {
             cluster_id: ClusterId::from_bits(1),
             node_id: NodeId::from_bits(2),
             advertise_addr: "10.0.0.1:7377".to_owned(),
+            address_source: None,
             role: Role::Worker,
             raft_id: None,
             store: Store::Own,

@@ -77,6 +77,9 @@ pub(crate) fn finish(data_dir: &DataDir, record: Record) -> anyhow::Result<Recor
         raft_id: Some(raft_id),
         incarnation,
         managers: vec![advertise_addr.clone()],
+        address_source: record
+            .address_source
+            .filter(|_| record.advertise_addr == advertise_addr),
         advertise_addr,
         recovering: None,
         ..record

@@ -91,6 +91,7 @@ pub(crate) fn newcomer(
         incarnation: 0,
         recovering: None,
         is_self_signed: false,
+        address_source: None,
         engine: None,
         identity: Identity {
             roots: String::new(),

@@ -86,6 +86,7 @@ pub(crate) async fn prepare(
         incarnation: 0,
         recovering: None,
         is_self_signed: false,
+        address_source: None,
         engine: None,
         identity: Identity {
             roots: successor.roots_pem,

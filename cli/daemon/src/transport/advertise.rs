@@ -104,7 +104,7 @@ pub(crate) fn elsewhere(address: &str, why: &str) -> anyhow::Error {
 /// Returns the local address that a packet to another network would carry. Connecting a UDP socket
 /// only looks up the route and sends nothing. The target is from a block reserved for documentation
 /// (RFC 5737).
-fn outward() -> Option<IpAddr> {
+pub(crate) fn outward() -> Option<IpAddr> {
     let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).ok()?;
     socket.connect((Ipv4Addr::new(192, 0, 2, 1), 9)).ok()?;
     socket
