@@ -134,12 +134,17 @@ impl Replica {
             command.forget_as_written();
         }
         self.readable_by_all(&command)?;
-        if self.0.disk_space.is_full() && !self.is_led_by_another() {
+        let bytes = proposer::checked_len(&command)?;
+        if !self
+            .0
+            .disk_space
+            .admits(std::iter::once(&command), || bytes)
+            && !self.is_led_by_another()
+        {
             return Err(ProposeError::DiskFull);
         }
         let begun = Instant::now();
         let deadline = begun + DEADLINE;
-        let bytes = proposer::checked_len(&command)?;
         let (response, responded) = oneshot::channel();
         let proposal = Proposal {
             call: request.and_then(|_| current_call::take_for_command()),

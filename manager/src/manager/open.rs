@@ -282,6 +282,7 @@ pub(super) async fn start(
     settings: Arc<openraft::Config>,
     opened: OpenedStorage,
 ) -> Result<Manager, OpenError> {
+    let store = opened.log.weak_store();
     let Replication {
         raft,
         network,
@@ -298,7 +299,7 @@ pub(super) async fn start(
     let clock: Arc<dyn Clock> = Arc::new(StateClock::new(platform.clock.clone(), shared.clone()));
     let (stop, mut tasks) = (CancellationToken::new(), JoinSet::new());
     let (disk_space, disk_watcher) =
-        disk_watch::new(platform.disk.clone(), config.data_dir.clone());
+        disk_watch::new(platform.disk.clone(), config.data_dir.clone(), store);
     let (leading, leadership, quorum_contact) =
         leadership::new(raft.clone(), contact.clone(), config.election_timeout);
     let (proposals, queue) = mpsc::channel(proposer::QUEUED_MAX);

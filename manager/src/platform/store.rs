@@ -31,6 +31,11 @@ impl Write {
 pub type Pair = (Vec<u8>, Vec<u8>);
 
 pub trait Store: std::fmt::Debug + Send + Sync + 'static {
+    /// Returns how many bytes can still be written to a disk that is full.
+    fn reserved_bytes(&self) -> u64 {
+        0
+    }
+
     fn get(&self, key: &[u8]) -> io::Result<Option<Vec<u8>>>;
 
     /// Returns the keys and values from `from`, inclusive, to `to`, exclusive, in order, until the

@@ -12,7 +12,7 @@ use std::{
     },
 };
 
-use openraft::{ServerState, Snapshot, error::RaftError};
+use openraft::{EntryPayload, ServerState, Snapshot, error::RaftError};
 use serde::{Serialize, de::DeserializeOwned};
 use tokio::sync::Mutex;
 use tokio_util::task::TaskTracker;
@@ -146,8 +146,8 @@ impl Inbox {
         Ok(envelope)
     }
 
-    /// Appends entries. Without disk space, this manager still follows the leader but writes
-    /// nothing, and returns [`Reply::DiskFull`]. Openraft's own response would be a success, because it
+    /// Appends entries. Without disk space, this manager still follows the leader but writes only
+    /// removals, and returns [`Reply::DiskFull`]. Openraft's own response would be a success, because it
     /// cannot distinguish an append whose entries were removed from one that had none.
     async fn append(&self, mut append: Append) -> Result<Vec<u8>, InboxError> {
         // Recorded here and not by openraft, which may be waiting for the disk.
@@ -157,7 +157,18 @@ impl Inbox {
         if append.vote.leader_id().term >= term {
             self.contact.record_leader();
         }
-        let drops_entries = !append.entries.is_empty() && self.disk_space.is_full();
+        let commands = append
+            .entries
+            .iter()
+            .flat_map(|entry| match &entry.payload {
+                EntryPayload::Normal(batch) => batch.entries(),
+                EntryPayload::Blank | EntryPayload::Membership(_) => &[],
+            });
+        let bytes = || crate::raft_types::encoded_len(&append.entries);
+        let drops_entries = !append.entries.is_empty()
+            && !self
+                .disk_space
+                .admits(commands.map(|entry| &entry.command), bytes);
         if drops_entries {
             append.entries.clear();
         }

@@ -16,8 +16,8 @@ pub enum ProposeError {
     NoLeader,
     /// The change was not made.
     #[error(
-        "the disk of the manager that has to write the change is nearly full, so nothing can be \
-         changed; make room on it, and the manager continues by itself"
+        "the disk of the manager that has to write the change is nearly full, so it takes only \
+         removals; make room on it, and the manager continues by itself"
     )]
     DiskFull,
     /// The change was not made.

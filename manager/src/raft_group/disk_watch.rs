@@ -1,7 +1,11 @@
 //! Watches the free space on this manager's disk, and hands over leadership while the disk is nearly
 //! full. [`crate::storage::disk_space`] decides when it is.
 
-use std::{path::PathBuf, sync::Arc, time::Duration};
+use std::{
+    path::PathBuf,
+    sync::{Arc, Weak},
+    time::Duration,
+};
 
 use tokio::{
     sync::watch,
@@ -10,7 +14,7 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    platform::disk::Disk,
+    platform::{disk::Disk, store::Store},
     raft_group::Succession,
     storage::disk_space::{DiskSpace, DiskState, judge},
 };
@@ -26,9 +30,13 @@ pub(crate) struct Service {
     verdict: watch::Sender<DiskState>,
 }
 
-pub(crate) fn new(disk: Arc<dyn Disk>, dir: PathBuf) -> (DiskSpace, Service) {
+pub(crate) fn new(
+    disk: Arc<dyn Disk>,
+    dir: PathBuf,
+    store: Weak<dyn Store>,
+) -> (DiskSpace, Service) {
     let (verdict, state) = watch::channel(DiskState::Enough);
-    (DiskSpace(state), Service { disk, dir, verdict })
+    (DiskSpace::new(state, store), Service { disk, dir, verdict })
 }
 
 impl Service {

@@ -2,10 +2,24 @@
 //! accepting entries early so that acknowledged entries are kept and votes and the like still fit.
 //! A leader hands over to another manager. Once there is room again, the manager continues by
 //! itself.
+//!
+//! A removal is the repair, so it may use the space that the journal has reserved.
 
-use tokio::sync::watch;
+use std::{
+    sync::{Arc, Mutex, Weak},
+    time::Duration,
+};
 
-use crate::platform::disk::Space;
+use muster_core::command::{Command, ImageCommand, OperationCommand, StackCommand, VolumeCommand};
+use muster_types::lock::MutexExt;
+use tokio::{sync::watch, time::Instant};
+
+use crate::platform::{disk::Space, store::Store};
+
+/// Time after a removal in which plans and reports are written too, so its tasks stop.
+const REMOVAL_TIME: Duration = Duration::from_mins(2);
+/// Part of the journal's reservation that stays for votes, entries on their way, and further removals.
+const JOURNAL_MARGIN_BYTES: u64 = 128 << 10;
 
 /// Space that is kept free on disks that are not small. Everything that is written between two
 /// checks fits in it.
@@ -44,12 +58,83 @@ pub(crate) fn is_left_beside(space: Space, bytes: u64) -> bool {
 
 /// Read by components that accept entries.
 #[derive(Clone, Debug)]
-pub(crate) struct DiskSpace(pub(crate) watch::Receiver<DiskState>);
+pub(crate) struct DiskSpace {
+    state: watch::Receiver<DiskState>,
+    store: Weak<dyn Store>,
+    last_removal: Arc<Mutex<Option<Instant>>>,
+}
 
 impl DiskSpace {
-    pub(crate) fn is_full(&self) -> bool {
-        *self.0.borrow() == DiskState::Full
+    pub(crate) fn new(state: watch::Receiver<DiskState>, store: Weak<dyn Store>) -> Self {
+        Self {
+            state,
+            store,
+            last_removal: Arc::default(),
+        }
     }
+
+    pub(crate) fn is_full(&self) -> bool {
+        *self.state.borrow() == DiskState::Full
+    }
+
+    /// Returns whether the commands may be written. One that is part of a removal takes the others along, because a
+    /// follower cannot skip entries.
+    pub(crate) fn admits<'c>(
+        &self,
+        mut commands: impl Iterator<Item = &'c Command> + Clone,
+        bytes: impl FnOnce() -> usize,
+    ) -> bool {
+        if !self.is_full() {
+            return true;
+        }
+        let mut last_removal = self.last_removal.locked();
+        let margin = if commands.clone().any(is_removal) {
+            *last_removal = Some(Instant::now());
+            JOURNAL_MARGIN_BYTES / 2
+        } else if last_removal.is_some_and(|at| at.elapsed() < REMOVAL_TIME)
+            && commands.any(follows_removal)
+        {
+            JOURNAL_MARGIN_BYTES
+        } else {
+            return false;
+        };
+        self.store
+            .upgrade()
+            .is_some_and(|store| bytes() as u64 + margin <= store.reserved_bytes())
+    }
+}
+
+fn is_removal(command: &Command) -> bool {
+    match command {
+        Command::UpdateService { spec, .. } => spec.mode.replicas() == Some(0),
+        Command::Images(command) => matches!(
+            **command,
+            ImageCommand::Remove { .. } | ImageCommand::Prune(_)
+        ),
+        // A volume cannot be removed during its operation.
+        Command::Volumes(VolumeCommand::Operation(command)) => {
+            matches!(**command, OperationCommand::Fail { .. })
+        }
+        other => matches!(
+            other,
+            Command::RemoveService { .. }
+                | Command::RemoveNetwork { .. }
+                | Command::RemoveFile { .. }
+                | Command::Stack(StackCommand::Forget { .. })
+                | Command::Volumes(VolumeCommand::Begin | VolumeCommand::Remove { .. })
+        ),
+    }
+}
+
+/// A session closes while its description cannot be written.
+fn follows_removal(command: &Command) -> bool {
+    matches!(
+        command,
+        Command::Execute { .. }
+            | Command::ReportTasks { .. }
+            | Command::DescribeNode { .. }
+            | Command::Volumes(VolumeCommand::Report { .. })
+    )
 }
 
 #[cfg(test)]

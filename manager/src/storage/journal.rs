@@ -352,6 +352,10 @@ impl LocatedValue {
 }
 
 impl Store for Journal {
+    fn reserved_bytes(&self) -> u64 {
+        self.contents().newest().reserved_bytes()
+    }
+
     fn get(&self, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
         let found = {
             let contents = self.contents();

@@ -108,6 +108,11 @@ fn rejected(why: ReadError, dir: &Path) -> OpenError {
 }
 
 impl Log {
+    /// The reference does not keep the store's lock.
+    pub(crate) fn weak_store(&self) -> std::sync::Weak<dyn Store> {
+        Arc::downgrade(&self.0.store)
+    }
+
     /// `covered` is the index of the last entry of the newest snapshot.
     pub(crate) fn open(
         store: Arc<dyn Store>,

@@ -10,7 +10,7 @@
 use std::{
     fs::{self, File},
     io,
-    os::unix::fs::FileExt,
+    os::unix::fs::{FileExt, MetadataExt},
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -55,6 +55,19 @@ impl Segment {
 
     pub(super) fn bytes(&self) -> u64 {
         self.bytes
+    }
+
+    /// Renews the reservation if it can. A file system without reservations has allocated nothing for it.
+    pub(super) fn reserved_bytes(&mut self) -> u64 {
+        let _ = self.reserve();
+        let allocated = self.file.metadata().map_or(0, |found| found.blocks() * 512);
+        let disk = nix::sys::statvfs::fstatvfs(&*self.file);
+        let free = disk.map_or(0, |disk| {
+            disk.blocks_available().saturating_mul(disk.fragment_size())
+        });
+        self.reserved
+            .min(allocated.saturating_add(free))
+            .saturating_sub(self.bytes)
     }
 
     pub(super) fn file(&self) -> Arc<File> {
