@@ -60,8 +60,8 @@ case $prefix in *[!A-Za-z0-9/._-]*) misused "--prefix may have letters, digits a
 case $destdir in '' | /*) ;; *) misused "--destdir must be an absolute path, not $destdir" ;; esac
 [ "$purge" = no ] || [ "$action" = uninstall ] || misused "--purge goes with --uninstall"
 
-# muster.service starts the other two.
-units='muster.service muster-shutdown.service run-muster.secrets.mount'
+# muster.service starts the next two, and Docker Engine the slice.
+units='muster.service muster-shutdown.service run-muster.secrets.mount muster.slice'
 for file in $units setup.sh engine.conf modules.conf sysctl.conf daemon.env; do
     [ -f "$here/$file" ] || fail "$file is not beside install.sh; copy the whole directory"
 done

@@ -27,7 +27,7 @@ deploy=$(CDPATH='' cd -- "$(dirname -- "$0")" && pwd)
 repository=${deploy%/*}
 target_dir=$(realpath -m -- "${CARGO_TARGET_DIR:-$repository/target}")
 maintainer=${MUSTER_MAINTAINER:-The Muster authors <maintainers@muster.invalid>}
-units=(muster.service muster-shutdown.service run-muster.secrets.mount muster-backup.service)
+units=(muster.service muster-shutdown.service run-muster.secrets.mount muster.slice muster-backup.service)
 architectures=()
 profile=dist
 given_binary=

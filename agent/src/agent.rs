@@ -32,6 +32,7 @@ use crate::{
     files::Files,
     ingress::{self, Ingress},
     isolation::{Isolation, sentinel::Sentinel, stamp::LeaseStamp},
+    monitor::HostMonitor,
     networks::{self, NetworkList, Networks},
     roster::{self, Roster},
     route_table::{NodeRoutes, StoredRouteTable},
@@ -130,6 +131,7 @@ pub struct Agent {
     network_support: networks::NetworkSupport,
     sentinel: Sentinel,
     describer: NodeDescriber,
+    monitor: HostMonitor,
     census: watch::Sender<Option<Arc<Vec<FoundContainer>>>>,
     sessions: Sessions,
     roster: Roster,
@@ -287,8 +289,18 @@ impl Agent {
                 ingress: context.ingress.clone(),
                 routes: routes.clone(),
             },
+            context.parents.clone(),
         );
+        let monitor = HostMonitor {
+            link: Arc::default(),
+            agent: handle.clone(),
+            executor: config.executor.clone(),
+            directory: context.directory.clone(),
+            networks: context.networks.clone(),
+            dial: config.dial.clone(),
+        };
         let sessions = Sessions {
+            monitor: monitor.link.clone(),
             grace: Default::default(),
             routes: NodeRoutes::restore(ingress.handle(), stored.route_table, config.node_key),
             volume_jobs: VolumeJobs::new(
@@ -336,6 +348,7 @@ impl Agent {
                 guard: config.guard,
             },
             describer,
+            monitor,
             census,
             sessions,
             roster,
@@ -359,6 +372,7 @@ impl Agent {
             self.census,
             stop.clone(),
         ));
+        parts.spawn(self.monitor.run(stop.clone()));
         parts.spawn(self.sessions.run(stop.clone()));
         parts.spawn(self.writers.known.run(stop.clone()));
         parts.spawn(self.writers.routes.run(stop.clone()));

@@ -32,7 +32,7 @@ use crate::{
     executor::{ContainerId, Executor, ExecutorError, command::EXIT_MISSING},
     session::known_managers::KnownManagers,
     task::{ContainerCounts, ContainerDirectory, Context},
-    usage::{KernelPaths, Usage},
+    usage::{KernelPaths, Usage, limits::ContainerCgroups},
 };
 
 /// Maximum tasks in a question for their use. Nodes run far fewer.
@@ -137,13 +137,23 @@ impl Containers {
     ) -> Vec<(muster_types::id::ServiceId, ContainerId, Usage)> {
         let (running, mut all) = (self.directory.running(), Vec::new());
         self.keep(&running);
-        for (service, container) in running {
+        for (task, container) in running {
             if let Ok(Some(usage)) = self.usage(&container).await {
-                all.push((service, container, usage));
+                all.push((task.service_id, container, usage));
             }
             tokio::task::yield_now().await;
         }
         all
+    }
+
+    /// Returns `None` for a container that does not run.
+    pub(crate) async fn cgroups(&self, container: &ContainerId) -> Option<ContainerCgroups> {
+        let find = || KernelPaths::default().cgroups(container, self.held(container)?);
+        if let Some(found) = find() {
+            return Some(found);
+        }
+        self.usage(container).await.ok()?;
+        find()
     }
 
     fn held(&self, container: &ContainerId) -> Option<u32> {

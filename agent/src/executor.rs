@@ -466,6 +466,11 @@ pub trait Executor: fmt::Debug + Send + Sync + 'static {
         command: CommandSpec,
     ) -> Result<AttachedCommand>;
 
+    /// Returns the size of the container's writable layer and of its log. This can take long.
+    async fn written_bytes(&self, _container: &ContainerId) -> Result<u64> {
+        Ok(0)
+    }
+
     /// Returns the id of the container's first process on this host.
     async fn process(&self, container: &ContainerId) -> Result<u32>;
 

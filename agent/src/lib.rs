@@ -22,6 +22,7 @@ mod files;
 mod health;
 mod isolation;
 pub mod metrics;
+mod monitor;
 mod networks;
 mod roster;
 mod route_table;

@@ -60,6 +60,7 @@ pub(crate) struct Sessions {
     pub(crate) session_problem: watch::Sender<Option<String>>,
     pub(crate) isolation: Isolation,
     pub(crate) files: Files,
+    pub(crate) monitor: Arc<crate::monitor::MonitorLink>,
     pub(crate) routes: crate::route_table::NodeRoutes,
     pub(crate) volumes: Volumes,
     pub(crate) volume_jobs: crate::volumes::VolumeJobs,

@@ -42,6 +42,8 @@ const KILL_MAX: Duration = Duration::from_secs(15);
 const CONFIRMATION_MAX: Duration = Duration::from_secs(5);
 /// Maximum wait for requests that this host forwards to other nodes, after its ports have closed.
 const FORWARDED_MAX: Duration = Duration::from_secs(5);
+/// Minimum time between the first failure of the health path and the closing of the ports.
+const NOTICE_TIME: Duration = Duration::from_secs(10);
 const TRAFFIC_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Result of a shutdown.
@@ -164,6 +166,8 @@ impl HostShutdown {
         let state = &self.state;
         let mut counted = state.live.locked().tasks.clone();
         info!(tasks = counted.len(), "the host is shutting down");
+        self.ingress.announce_shutdown();
+        let noticed = sleep(NOTICE_TIME);
         state.begun.cancel();
         // The next step handles tasks whose successors are late.
         let _ = timeout(SUCCESSORS_MAX, state.await_successors()).await;
@@ -178,6 +182,9 @@ impl HostShutdown {
             let confirmed = join_all(finished.cloned().map(LiveTask::confirmed));
             // The next agent repeats the reports.
             let _ = timeout(CONFIRMATION_MAX, confirmed).await;
+        }
+        if !self.ingress.routes().services.is_empty() {
+            noticed.await;
         }
         self.close_ports().await;
         let id = |task: &LiveTask| task.orders.borrow().assignment.task_id;

@@ -2,7 +2,8 @@
 //! the container, so all engines are measured alike.
 
 pub(crate) mod history;
-mod host;
+pub(crate) mod host;
+pub(crate) mod limits;
 
 use std::{
     fs, io,
@@ -130,7 +131,7 @@ fn of_container<'a>(cgroup: &'a Path, container: &ContainerId) -> Option<&'a Pat
 }
 
 /// The directory of a process's memory cgroup.
-#[derive(Debug)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum MemoryCgroup {
     V1(PathBuf),
     V2(PathBuf),

@@ -153,6 +153,7 @@ async fn first_message(
             | agent_message::Message::Reports(_)
             | agent_message::Message::Log(_)
             | agent_message::Message::Routes(_)
+            | agent_message::Message::Observation(_)
             | agent_message::Message::Volumes(_),
         )
         | None => Err(Status::invalid_argument("a session begins with Hello")),

@@ -24,6 +24,8 @@ use std::{collections::BTreeSet, future::Future, pin::Pin, sync::Arc, time::Dura
 use futures_util::future::OptionFuture;
 use muster_core::{
     command::{Command, Move},
+    liveness::ClusterView,
+    memory,
     plan::{
         DirtySet, Plan,
         affected::{OutageWatch, slots_of_nodes},
@@ -103,7 +105,7 @@ pub(crate) struct Service {
     balance_held: Option<HoldReason>,
     /// A check for tasks to rebalance is due.
     balance_due: bool,
-    /// The state may lack heartbeat times of nodes that this leader knows.
+    /// The state may lack heartbeat times or memory estimates that this leader knows.
     notes_due: bool,
     /// The one proposal or barrier under way.
     work: Option<Work>,
@@ -320,7 +322,7 @@ impl Service {
             }
             Phase::Leading(term) => self
                 .plan(term)
-                .or_else(|| self.note_last_seen())
+                .or_else(|| self.note())
                 .or_else(|| self.balance()),
         };
     }
@@ -336,26 +338,41 @@ impl Service {
         }
     }
 
-    fn note_last_seen(&mut self) -> Option<Work> {
+    /// Commits what a later leader cannot learn from the nodes.
+    fn note(&mut self) -> Option<Work> {
         if !std::mem::take(&mut self.notes_due) {
             return None;
         }
-        let nodes = self
-            .replica
-            .read(|state| last_seen::notes(state, &self.leases));
-        self.notes_due = nodes.len() == last_seen::NOTES_MAX;
-        let replica = self.replica.clone();
-        (!nodes.is_empty()).then(|| -> Work {
-            Box::pin(
-                async move { Event::Noted(replica.propose(Command::NoteLastSeen { nodes }).await) },
+        let (liveness, now) = (&self.leases.liveness(), self.clock.now());
+        let (nodes, estimates) = self.replica.read(|state| {
+            (
+                last_seen::notes(state, &self.leases),
+                memory::to_commit(ClusterView {
+                    state,
+                    liveness,
+                    now,
+                }),
             )
-        })
+        });
+        self.notes_due = nodes.len() == last_seen::NOTES_MAX;
+        let command = match (
+            nodes.is_empty(),
+            estimates.is_empty() || self.replica.is_disk_full(),
+        ) {
+            (false, _) => Command::NoteLastSeen { nodes },
+            (true, false) => Command::NoteMemory(estimates),
+            (true, true) => return None,
+        };
+        let replica = self.replica.clone();
+        Some(Box::pin(async move {
+            Event::Noted(replica.propose(command).await)
+        }))
     }
 
     /// A failed note is repeated with the next tick.
     fn noted(&mut self, result: &Result<CommandOutcome, ProposeError>) {
         if let Err(why) = result {
-            tracing::warn!(error = %why, "the time of the nodes' last heartbeats could not be saved; trying again");
+            tracing::warn!(error = %why, "heartbeat times or memory estimates could not be saved; trying again");
             self.backoff.failed();
         }
     }

@@ -17,7 +17,9 @@ use muster_core::{
     liveness::Liveness,
     state::State,
 };
-use muster_types::{id::NodeId, lock::MutexExt, node::NodeState, time::Timestamp};
+use muster_types::{
+    id::NodeId, lock::MutexExt, node::NodeState, observation::NodeObservation, time::Timestamp,
+};
 use tokio::{
     sync::{Notify, watch},
     time::Instant,
@@ -89,6 +91,11 @@ impl Leases {
             self.0.changed.notify_one();
             self.publish(&ledger);
         }
+    }
+
+    /// Starts no plan, because an observation moves no task.
+    pub(crate) fn observe(&self, node: NodeId, observation: &Arc<NodeObservation>) {
+        self.ledger().observe(node, observation);
     }
 
     /// Returns how long after the expiry of its lease a node is still not down.

@@ -13,6 +13,7 @@ use muster_types::{
     access::{AnnouncedProblem, Webhook, WebhookFormat},
     file::FileKind,
     node::NodeState,
+    problem::ProblemCause,
     show,
 };
 use serde_json::json;
@@ -68,11 +69,15 @@ async fn lead(handle: &Handle) {
             let knows_all = state
                 .nodes()
                 .all(|node| handle.leases.state(node.id) != NodeState::Unknown);
-            tracker.observe(
-                &handle.problems(&state),
-                knows_all,
-                handle.platform.clock.now(),
-            );
+            let mut problems = handle.problems(&state);
+            // Elections and planned stops cause these. Other kinds follow if they last.
+            problems.retain(|one| {
+                !matches!(
+                    one.cause,
+                    ProblemCause::NodeUnknown | ProblemCause::ServiceOffline { .. }
+                )
+            });
+            tracker.observe(&problems, knows_all, handle.platform.clock.now());
             let webhooks = &state.access().webhooks;
             running
                 .iter()

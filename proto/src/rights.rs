@@ -139,6 +139,7 @@ rights! {
     Control/RemoveLogin: Admin, Change, "registry logout";
     Control/ListLogins: Admin, Read, "registry ls";
     Control/ListProblems: Viewer, Read, "status";
+    Control/CheckCluster: Viewer, Read, "cluster check";
     Control/GetNode: Viewer, Read, "node inspect";
     Control/UpdateNode: Admin, Change, "node update";
     Control/ListNodes: Viewer, Read, "node ls";

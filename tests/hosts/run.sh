@@ -3,7 +3,7 @@
 # shellcheck disable=SC2016 # The hosts expand the variables in their commands.
 set -euo pipefail
 
-all_steps=(install upgrade limits reload ufw doctor reboot power routes project volumes package swarm)
+all_steps=(install upgrade limits memory reload ufw doctor reboot power routes project volumes package swarm)
 
 usage() {
     cat <<TEXT
@@ -295,6 +295,29 @@ step_limits() {
         "box:1 tail /dev/zero"
     await "the task is reported as out of memory" on 1 "muster service ps --no-trunc greedy | grep 'out of memory'"
     run 1 muster service rm greedy
+}
+
+# has_memory HOST MIB: the task has its reservations, and all tasks together have this limit.
+has_memory() {
+    [ "$(on "$1" 'pid=$(pgrep -xf "sleep 4712") && cd /sys/fs/cgroup$(cut -d: -f3 /proc/$pid/cgroup) &&' \
+        'echo $(cat memory.low cpu.weight ../memory.low ../memory.max)')" = "$((32 << 20)) 125 $((32 << 20)) $((($2 << 20) - 65536))" ]
+}
+
+step_memory() {
+    local host total
+    run 1 "muster service create --name reserving -d --mode global --stop-grace-period 1s" \
+        "--reserve-memory 32m --reserve-cpu 0.25 box:1 sleep 4712"
+    for host in 1 2; do
+        total=$(($(on $host "awk '/MemTotal/ {print \$2}' /proc/meminfo") >> 10))
+        run 1 "muster node update --system-memory $((total - 150))m host$host"
+        await "host $host has memory.low, cpu.weight and a joint memory.max" has_memory $host 150
+        run $host systemctl daemon-reload
+        await "they hold after a reload of systemd" has_memory $host 150
+        run 1 "muster service create --name greedy$host -d --constraint node.hostname==host$host --restart-condition none box:1 tail /dev/zero"
+        await "the node's limit kills a task below its own" on 1 "muster service ps --no-trunc greedy$host | grep 'together have reached'"
+        run 1 "muster service rm greedy$host && muster node update --system-memory auto host$host"
+    done
+    run 1 muster service rm reserving
 }
 
 step_reload() {

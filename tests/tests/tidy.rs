@@ -263,6 +263,7 @@ const CORE_LAYERS: &[&str] = &[
     "rejection",
     "state",
     "liveness",
+    "memory",
     "lease_timing",
     "action",
     "command",
@@ -289,6 +290,7 @@ const CORE_LAYERS: &[&str] = &[
     "problems",
     "apply",
     "preview",
+    "host_loss",
     "stack",
     "recovery",
 ];

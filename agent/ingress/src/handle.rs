@@ -130,6 +130,23 @@ impl Handle {
         sum
     }
 
+    /// Fails the health path for good.
+    pub fn announce_shutdown(&self) {
+        self.update(|state| state.view.is_leaving = true);
+    }
+
+    pub fn set_cut_off(&self, is_cut_off: bool) {
+        self.0.state.send_if_modified(|state| {
+            std::mem::replace(&mut state.view.is_cut_off, is_cut_off) != is_cut_off
+        });
+    }
+
+    /// Returns the managers' last list.
+    #[must_use]
+    pub fn services(&self) -> Arc<Vec<IngressService>> {
+        self.0.state.borrow().view.services.clone()
+    }
+
     /// Closes the published ports for good. Requests that have arrived are still served.
     pub fn close(&self) {
         self.update(|state| state.view.is_closing = true);

@@ -192,6 +192,7 @@ impl Proxy {
 
     /// Updates the rotation. Returns the connections of each draining task.
     fn follow(&self, view: &View) -> BTreeMap<TaskId, TaskTracker> {
+        *self.shared.router.obstacle.locked() = view.obstacle();
         let mut closing = self.shared.closing.locked();
         if view.is_closing {
             closing.cancel();

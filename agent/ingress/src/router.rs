@@ -54,6 +54,8 @@ pub(super) struct Router {
     pool: backend::ConnectionPool,
     passwords: auth::PasswordChecker,
     pub(super) access_log: access_log::AccessLog,
+    /// The reason why the health path fails.
+    pub(super) obstacle: Mutex<Option<&'static str>>,
     clients: AtomicUsize,
     /// Connections that were parked since the last trim.
     released: AtomicUsize,

@@ -12,6 +12,7 @@ use std::{
 };
 
 use muster_types::{
+    access::MANAGERS_SERVICE,
     assignment::IngressService,
     endpoint::Protocol,
     id::{NodeId, ServiceId, TaskId},
@@ -64,6 +65,33 @@ pub(super) struct View {
     pub(super) removed_nodes: BTreeSet<NodeId>,
     /// The host shuts down. Its ports close, and so do HTTP connections between two requests.
     pub(super) is_closing: bool,
+    /// The host's shutdown has begun.
+    pub(super) is_leaving: bool,
+    /// The node reaches none of the nodes that it probes.
+    pub(super) is_cut_off: bool,
+}
+
+impl View {
+    /// Returns why load balancers should avoid this node. A service without any task does not count, or all nodes would
+    /// leave at once.
+    pub(super) fn obstacle(&self) -> Option<&'static str> {
+        let is_remote = |service: &IngressService| {
+            service.service_id != MANAGERS_SERVICE
+                && self.routes.services.contains_key(&service.service_id)
+                && !service.backends.is_empty()
+                && !service
+                    .backends
+                    .iter()
+                    .any(|one| self.offers.contains_key(&one.task_id))
+        };
+        if self.is_leaving {
+            Some("this node is shutting down\n")
+        } else if self.is_cut_off && self.services.iter().any(is_remote) {
+            Some("this node cannot reach the tasks of other nodes\n")
+        } else {
+            None
+        }
+    }
 }
 
 /// The input of a proxy. A proxy without sockets only serves the connections that it has.

@@ -28,6 +28,7 @@ mod view;
 pub use client::{Client, DesiredView, pass};
 pub use drain::Drain;
 pub use flows::Flows;
+pub use lost_nodes::connect_to_gateway;
 pub use names::{DnsPorts, DnsServer};
 pub use process::{LinkAcceptor, Settings, remove_networks, run};
 pub use protocol::Status;

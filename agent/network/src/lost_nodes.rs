@@ -29,14 +29,23 @@ pub(crate) fn suspects(view: &View) -> BTreeMap<NodeId, Ipv4Addr> {
     peers.map(|peer| (peer.node_id, peer.gateway)).collect()
 }
 
-/// Returns the suspects that do not respond. The port of the DNS server is the one that firewalls must allow.
+/// Checks that a host responds at its gateway address. The port of the DNS server is the one that firewalls must allow.
+pub async fn connect_to_gateway(gateway: Ipv4Addr) -> io::Result<()> {
+    match timeout(RESPONSE_MAX, TcpStream::connect((gateway, DNS_PORT))).await? {
+        Err(error) if error.kind() != io::ErrorKind::ConnectionRefused => Err(error),
+        Ok(_) | Err(_) => Ok(()),
+    }
+}
+
+/// Returns the suspects that do not respond.
 pub(crate) async fn probe(suspects: BTreeMap<NodeId, Ipv4Addr>) -> BTreeSet<NodeId> {
     let probes = suspects.into_iter().map(async |(node, gateway)| {
-        match timeout(RESPONSE_MAX, TcpStream::connect((gateway, DNS_PORT))).await {
-            Ok(Ok(_)) => None,
-            Ok(Err(error)) if error.kind() != io::ErrorKind::HostUnreachable => None,
-            Ok(Err(_)) | Err(_) => Some(node),
-        }
+        let error = connect_to_gateway(gateway).await.err()?;
+        matches!(
+            error.kind(),
+            io::ErrorKind::HostUnreachable | io::ErrorKind::TimedOut
+        )
+        .then_some(node)
     });
     join_all(probes).await.into_iter().flatten().collect()
 }

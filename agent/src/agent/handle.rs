@@ -1,6 +1,6 @@
 //! The daemon's handle to its agent.
 
-use std::{collections::BTreeSet, path::PathBuf};
+use std::{collections::BTreeSet, path::PathBuf, sync::Arc};
 
 use muster_network::DesiredView;
 use muster_types::{
@@ -21,6 +21,7 @@ use crate::{
     roster::Leave,
     session::known_managers::{KnownManagers, LeftBehind, ManagerHints},
     shutdown::{HostShutdown, ShutdownResult},
+    usage::limits::ParentCgroups,
 };
 
 #[derive(Debug, thiserror::Error)]
@@ -55,13 +56,14 @@ pub struct Handle {
     pub(super) calls: ManagerHints,
     pub(super) networks: Networks,
     pub(super) shutdown: HostShutdown,
+    pub(crate) parents: Arc<ParentCgroups>,
 }
 
 impl Handle {
     /// Gives the agent what only the daemon has. Call it before the agent runs.
     pub fn provide(
         &self,
-        images: std::sync::Arc<dyn crate::ClusterImageLoader>,
+        images: Arc<dyn crate::ClusterImageLoader>,
         idle_program: fn() -> &'static [u8],
     ) {
         drop(
@@ -93,6 +95,7 @@ impl Handle {
         ),
         (managers, networks): (&KnownManagers, Networks),
         shutdown: HostShutdown,
+        parents: Arc<ParentCgroups>,
     ) -> Self {
         Self {
             dir,
@@ -107,6 +110,7 @@ impl Handle {
             calls: managers.calls.clone(),
             networks,
             shutdown,
+            parents,
         }
     }
 
@@ -196,5 +200,6 @@ impl Handle {
             .await
             .map_err(|_gone| RemoveError::NotRunning)?
             .map_err(RemoveError::Executor)
+            .inspect(|_| self.parents.release())
     }
 }

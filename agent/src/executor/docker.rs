@@ -54,6 +54,7 @@ use futures_util::{
 use muster_types::{
     assignment::Assignment,
     id::NetworkId,
+    lock::MutexExt,
     network::AssignedNetwork,
     node::EngineHealth,
     pin::{Resolution, ResolveError},
@@ -111,6 +112,8 @@ pub struct Options {
 pub struct Docker {
     options: Options,
     described: Mutex<EngineDescription>,
+    /// `None` leaves the choice to the engine.
+    cgroup_parent: Mutex<Option<String>>,
     own_rules: OwnRules,
     own_containers: OwnContainers,
     /// Each creation holds a read lock until the engine has responded. The write lock therefore
@@ -148,6 +151,7 @@ impl Docker {
             own_containers: OwnContainers::new(&options.dir),
             options,
             described: Mutex::new(described),
+            cgroup_parent: Mutex::default(),
             own_rules: OwnRules::default(),
             creating: Arc::default(),
             pulls: Semaphore::new(PULLS_MAX),
@@ -287,8 +291,10 @@ impl Executor for Docker {
             files: &self.options.files,
             image_labels: config.labels.unwrap_or_default(),
         };
-        let body = create::body(&setting, assignment, &limits, &local.name);
+        let mut body = create::body(&setting, assignment, &limits, &local.name);
         let requested = body.host_config.clone().unwrap_or_default();
+        body.host_config.get_or_insert_default().cgroup_parent =
+            self.cgroup_parent.locked().clone();
         progress("creating the container".to_owned());
         let creating = self.creating.clone().read_owned().await;
         // The creation continues if the caller is cancelled, because the engine completes it in any
@@ -549,6 +555,16 @@ impl Executor for Docker {
     ) -> Result<AttachedCommand> {
         let client = self.client().await?;
         attach::attach(&self.options.socket, client, container, command).await
+    }
+
+    async fn written_bytes(&self, container: &ContainerId) -> Result<u64> {
+        let (client, options) = (self.client().await?, InspectContainerOptions { size: true });
+        let found = client.inspect_container(&container.0, Some(options)).await;
+        let found = found.map_err(failure::of_container)?;
+        let logs = found
+            .log_path
+            .and_then(|log| crate::volumes::measure(PathBuf::from(log).parent()?, 1_000));
+        Ok(found.size_rw.unwrap_or(0).max(0).cast_unsigned() + logs.map_or(0, |size| size.bytes))
     }
 
     async fn process(&self, container: &ContainerId) -> Result<u32> {

@@ -431,6 +431,15 @@ impl Executor for EmbeddedExecutor {
         self.command(container, command, None).await
     }
 
+    async fn written_bytes(&self, container: &ContainerId) -> Result<u64> {
+        // Its root is mounted only in the container's own namespace.
+        let dir = self.0.containers.dir(&container.0);
+        self.blocking(move |_| {
+            crate::volumes::measure(&dir, usize::MAX).map_or(0, |size| size.allocated_bytes)
+        })
+        .await
+    }
+
     async fn process(&self, container: &ContainerId) -> Result<u32> {
         match self.state(container).await? {
             State::Running(started) => Ok(started.process),

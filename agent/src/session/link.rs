@@ -60,6 +60,7 @@ enum SessionEvent {
     Beat,
     Described,
     PortsChanged,
+    Observed,
     Filled,
     ReportsDue,
     Log(LogChunk),
@@ -130,6 +131,8 @@ impl<'a> SessionLink<'a> {
             route_report: RouteReport::default(),
         };
         let mut beats = beats(Duration::from_millis(welcome.heartbeat_ms).max(PERIOD_MIN));
+        let mut observation = sessions.monitor.observation.subscribe();
+        observation.mark_changed();
         let why = loop {
             let (reports_due, out) = (link.reports_due, link.out.clone());
             let may_report =
@@ -149,6 +152,7 @@ impl<'a> SessionLink<'a> {
                 _ = beats.tick() => SessionEvent::Beat,
                 Ok(()) = description.changed() => SessionEvent::Described,
                 Ok(()) = closed_ports.changed() => SessionEvent::PortsChanged,
+                Ok(()) = observation.changed(), if link.queue.len() < QUEUE_MAX => SessionEvent::Observed,
                 () = sessions.outbox.filled() => SessionEvent::Filled,
                 () = due(reports_due), if may_report => SessionEvent::ReportsDue,
                 Some(chunk) = chunks.recv(), if link.queue.is_empty() => SessionEvent::Log(chunk),
@@ -203,6 +207,10 @@ impl<'a> SessionLink<'a> {
                     .map(Into::into)
                     .collect();
                 self.beat(None, Some(ClosedPorts { ports }));
+            }
+            SessionEvent::Observed => {
+                let json = serde_json::to_vec(&*self.sessions.monitor.observation.borrow());
+                self.queue.extend(json.map(Message::Observation));
             }
             SessionEvent::Filled => {
                 let soon = Instant::now() + REPORT_INTERVAL;
@@ -261,6 +269,7 @@ impl<'a> SessionLink<'a> {
             | Message::Reports(_)
             | Message::Volumes(_)
             | Message::Routes(_)
+            | Message::Observation(_)
             | Message::Log(_) => true,
         });
         self.queue.push_front(Message::Heartbeat(beat));
@@ -337,6 +346,11 @@ impl<'a> SessionLink<'a> {
                     .map_err(|_| "the routes are of a later version; upgrade this node")?;
                 Arc::make_mut(&mut self.route_table).apply(delta);
                 self.sessions.routes.set(self.route_table.clone());
+            }
+            Some(manager_message::Message::Monitor(json)) => {
+                let orders = serde_json::from_slice(&json)
+                    .map_err(|error| format!("orders rejected: {error}"))?;
+                self.sessions.monitor.orders.send_replace(orders);
             }
             Some(manager_message::Message::OpenLog(open)) => self.readers.open(open),
             Some(manager_message::Message::LogCredit(credit)) => {

@@ -219,11 +219,7 @@ impl Actor {
             let step = next(wanted, self.phase);
             debug!(task = %order.assignment.task_id, phase = ?self.phase, ?wanted, ?step);
             let directory = &self.context.directory;
-            directory.set_running(
-                order.assignment.task_id,
-                order.assignment.service_id,
-                self.phase.has_process(),
-            );
+            directory.set_running(&self.orders, self.phase.has_process());
             self.context.network_owners.note(
                 &order.assignment,
                 wanted,

@@ -7,13 +7,14 @@ use std::{
 };
 
 use muster_types::{
+    assignment::Assignment,
     id::{ServiceId, TaskId},
     lock::MutexExt,
 };
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::{Notify, Semaphore, watch};
 use tokio_util::sync::CancellationToken;
 
-use super::network_owners::NetworkOwners;
+use super::{actor::TaskOrder, network_owners::NetworkOwners};
 use crate::{
     api_sockets::ApiSockets,
     cleanup::{ImageCleanup, ImageLedger},
@@ -26,6 +27,7 @@ use crate::{
     session::reports::Outbox,
     shutdown::ShutdownState,
     store::{Store, kept::PersistedValue},
+    usage::limits::ParentCgroups,
 };
 
 /// Maximum number of tasks that are prepared or started at the same time. Docker Engine starts four
@@ -40,13 +42,15 @@ pub(crate) type Census = watch::Receiver<Option<Arc<Vec<FoundContainer>>>>;
 #[derive(Debug, Default)]
 pub(crate) struct ContainerDirectory {
     containers: Mutex<BTreeMap<TaskId, DirectoryEntry>>,
+    /// Wakes its one reader when a container has started.
+    pub(crate) started: Notify,
 }
 
 #[derive(Debug)]
 struct DirectoryEntry {
     container: ContainerId,
     runs: bool,
-    service: Option<ServiceId>,
+    orders: Option<watch::Receiver<TaskOrder>>,
     /// Cancelled when a clean-up has removed the container.
     removed: CancellationToken,
 }
@@ -59,11 +63,28 @@ pub struct ContainerCounts {
 }
 
 impl ContainerDirectory {
-    pub(crate) fn running(&self) -> Vec<(ServiceId, ContainerId)> {
+    pub(crate) fn running(&self) -> Vec<(Arc<Assignment>, ContainerId)> {
+        self.matching(|entry| entry.runs)
+    }
+
+    /// Includes the containers that have exited.
+    pub(crate) fn all(&self) -> Vec<(Arc<Assignment>, ContainerId)> {
+        self.matching(|_| true)
+    }
+
+    fn matching(
+        &self,
+        is_wanted: fn(&&DirectoryEntry) -> bool,
+    ) -> Vec<(Arc<Assignment>, ContainerId)> {
         self.locked()
             .values()
-            .filter(|entry| entry.runs)
-            .filter_map(|entry| Some((entry.service?, entry.container.clone())))
+            .filter(is_wanted)
+            .filter_map(|entry| {
+                Some((
+                    entry.orders.as_ref()?.borrow().assignment.clone(),
+                    entry.container.clone(),
+                ))
+            })
             .collect()
     }
 
@@ -84,12 +105,12 @@ impl ContainerDirectory {
                     .get(&task)
                     .is_some_and(|entry| entry.container == container) => {}
             Some(container) => {
-                let (runs, service) = containers
+                let (runs, orders) = containers
                     .get(&task)
-                    .map(|entry| (entry.runs, entry.service))
+                    .map(|entry| (entry.runs, entry.orders.clone()))
                     .unwrap_or_default();
                 let entry = DirectoryEntry {
-                    service,
+                    orders,
                     container,
                     runs,
                     removed: CancellationToken::new(),
@@ -114,9 +135,13 @@ impl ContainerDirectory {
     }
 
     /// Records whether the task's container runs.
-    pub(super) fn set_running(&self, task: TaskId, service: ServiceId, runs: bool) {
+    pub(super) fn set_running(&self, orders: &watch::Receiver<TaskOrder>, runs: bool) {
+        let task = orders.borrow().assignment.task_id;
         if let Some(entry) = self.locked().get_mut(&task) {
-            (entry.runs, entry.service) = (runs, Some(service));
+            if runs && !entry.runs {
+                self.started.notify_one();
+            }
+            (entry.runs, entry.orders) = (runs, Some(orders.clone()));
         }
     }
 
@@ -146,6 +171,7 @@ pub(crate) struct Context {
     pub(crate) shutdown: Arc<ShutdownState>,
     pub(crate) api_sockets: ApiSockets,
     pub(crate) cleanup: ImageCleanup,
+    pub(crate) parents: Arc<ParentCgroups>,
     pub(super) network_owners: NetworkOwners,
     starts: Arc<Semaphore>,
 }
@@ -186,6 +212,7 @@ impl Context {
             networks,
             files,
             shutdown: Arc::default(),
+            parents: Arc::default(),
             network_owners: NetworkOwners::default(),
             starts: Arc::new(Semaphore::new(STARTS_MAX)),
         }

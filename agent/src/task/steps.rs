@@ -469,7 +469,15 @@ impl Actor {
             None if self.host_shutdown.is_cancelled() => TaskOutcome::with_host(exit),
             None if self.has_lost_network => TaskOutcome::with_network_owner(exit),
             None => {
-                TaskOutcome::of_exit(exit, self.wanted(), self.assignment().limits.memory_bytes)
+                let limit = self.assignment().limits.memory_bytes;
+                let mut outcome = TaskOutcome::of_exit(exit, self.wanted(), limit);
+                if let Some(error) = &mut outcome.error
+                    && exit.oom_killed
+                    && self.context.parents.was_exhausted()
+                {
+                    error.push_str("; the node's tasks together have reached the node's limit");
+                }
+                outcome
             }
         };
         self.finalize(outcome).await;

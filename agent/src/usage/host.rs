@@ -67,6 +67,18 @@ pub(super) fn usage() -> Usage {
     }
 }
 
+/// Returns whether less than 5 % of the memory is available, and processes have waited for memory in 10 % of the last
+/// minute. The waits alone may be those of one container at its own limit.
+pub(crate) fn is_under_pressure() -> bool {
+    let memory = |name| field(Path::new("/proc/meminfo"), name).unwrap_or(0);
+    let waited = |word: &str| word.strip_prefix("avg60=")?.parse::<f32>().ok();
+    memory("MemAvailable:") * 20 < memory("MemTotal:")
+        && read("/proc/pressure/memory")
+            .split(' ')
+            .find_map(waited)
+            .is_none_or(|percent| percent >= 10.0)
+}
+
 /// Returns the used share of the directory's file system, as `df` computes it.
 pub(super) fn disk_share(dir: &Path) -> f32 {
     nix::sys::statvfs::statvfs(dir).map_or(0.0, |disk| {

@@ -29,6 +29,8 @@ const NICENESS: i32 = 19;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Size {
     pub(crate) bytes: u64,
+    /// Without the holes of sparse files.
+    pub(crate) allocated_bytes: u64,
     /// The latest change of any entry, in milliseconds since the Unix epoch.
     pub(crate) modified_ms: u64,
 }
@@ -116,6 +118,7 @@ pub(crate) fn measure(root: &Path, entries_max: usize) -> Option<Size> {
     }
     let (mut bytes, mut modified) = (if stat.is_file() { stat.len() } else { 0 }, stat.mtime());
     let (mut directories, mut linked, mut entries) = (vec![root.to_owned()], HashSet::new(), 0);
+    let mut allocated_bytes = stat.blocks() * 512;
     while let Some(directory) = directories.pop() {
         for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
             entries += 1;
@@ -130,11 +133,13 @@ pub(crate) fn measure(root: &Path, entries_max: usize) -> Option<Size> {
                 directories.push(entry.path());
             } else if found.nlink() == 1 || linked.insert(found.ino()) {
                 bytes = found.len().saturating_add(bytes);
+                allocated_bytes += found.blocks() * 512;
             }
         }
     }
     Some(Size {
         bytes,
+        allocated_bytes,
         modified_ms: u64::try_from(modified)
             .unwrap_or_default()
             .saturating_mul(1_000),

@@ -1,5 +1,6 @@
 //! `muster cluster …`: shows and changes cluster-wide settings.
 
+pub mod check;
 pub mod inspect;
 pub mod routing;
 pub mod update;
@@ -17,12 +18,14 @@ use crate::{
 /// Each command's help is on its arguments.
 #[derive(Clone, Debug, Subcommand)]
 pub enum Command {
+    Check(check::Args),
     Inspect(inspect::Args),
     Update(Box<update::Args>),
 }
 
 pub async fn run(command: Command, context: &mut Context<'_>) -> Result<(), Error> {
     match command {
+        Command::Check(args) => check::run(args, context).await,
         Command::Inspect(args) => inspect::run(args, context).await,
         Command::Update(args) => update::run(*args, context).await,
     }

@@ -75,6 +75,12 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
             List::new(COLUMNS, problems.iter().map(row).collect()).print(format, context.out)?;
         }
     }
+    if matches!(args.format, Format::Table) && checked.nodes > 0 {
+        context.out.flush()?;
+        if let Some(line) = super::cluster::check::status_line(&daemon).await {
+            context.out.line(line)?;
+        }
+    }
     if problems.is_empty() {
         return Ok(());
     }

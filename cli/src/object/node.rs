@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, fmt};
 use muster_proto::{convert::ConvertError, v1};
 use muster_types::{
     endpoint::ClosedPort,
-    node::{Availability, NodeDescription, NodeState, Role},
+    node::{Availability, NodeDescription, NodeState, Role, SystemMemory},
     time::Timestamp,
 };
 
@@ -23,6 +23,8 @@ pub struct Node {
     pub labels: BTreeMap<String, String>,
     /// `None` until the first session of the node's agent.
     pub description: Option<NodeDescription>,
+    /// `None` under an older leader.
+    pub system_memory: Option<SystemMemory>,
     pub address: String,
     pub state: NodeState,
     pub leader: bool,
@@ -124,6 +126,7 @@ impl TryFrom<v1::Node> for Node {
             availability,
             labels: node.labels.into_iter().collect(),
             description: description.map_err(|why| unreadable("a node's description", why))?,
+            system_memory: node.system_memory.map(Into::into),
             address: node.address,
             state,
             leader: node.leader,

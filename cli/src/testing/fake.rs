@@ -118,6 +118,7 @@ pub(crate) struct DaemonState {
     pub(crate) logins: Vec<v1::StoredLogin>,
     /// `None` stands for a leader that is too old to list problems.
     pub(crate) problems: Option<v1::ListProblemsResponse>,
+    pub(crate) losses: Option<v1::CheckClusterResponse>,
     pub(crate) credentials_stored: Vec<v1::Login>,
     /// Without it, the leader is older than the service for stacks.
     pub(crate) knows_stacks: bool,
@@ -913,6 +914,16 @@ impl Control for FakeDaemon {
     ) -> RpcResult<v1::ListLoginsResponse> {
         let logins = self.world().logins.clone();
         Ok(Response::new(v1::ListLoginsResponse { logins }))
+    }
+
+    async fn check_cluster(
+        &self,
+        _: Request<v1::CheckClusterRequest>,
+    ) -> RpcResult<v1::CheckClusterResponse> {
+        let losses = self.world().losses.clone();
+        losses
+            .map(Response::new)
+            .ok_or_else(|| Status::unimplemented(""))
     }
 
     async fn list_problems(

@@ -201,6 +201,7 @@ pub(crate) fn node(name: &str, hostname: &str) -> v1::Node {
         certificate_expires_at: None,
         closed_ports: Vec::new(),
         as_written: String::new(),
+        system_memory: None,
     }
 }
 

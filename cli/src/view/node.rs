@@ -19,6 +19,7 @@ pub fn node(node: &Node) -> Value {
             "Addr": node.address,
             "LastSeen": node.last_seen.map(|at| at.to_string()),
         },
+        "SystemMemoryBytes": node.system_memory.zip(node.description.as_ref()).map(|(kept, host)| kept.bytes(host)),
         "ManagerStatus": manager_status(node),
         "CertificateExpiresAt": node.certificate_expires_at.map(|at| at.to_string()),
     })

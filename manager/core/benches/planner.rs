@@ -4,6 +4,7 @@
 //!     cargo bench -p muster-core --bench planner                            # every size
 //!     cargo bench -p muster-core --bench planner -- 10000 1000 100          # nodes, services, replicas
 //!     cargo bench -p muster-core --bench planner -- volumes                 # with and without 10,000 volumes
+//!     cargo bench -p muster-core --bench planner -- check                   # `cluster check`
 //!
 //! The loop follows the manager's leader loop: hints say what to check, a plan is committed in
 //! entries of limited size, and agents respond to each entry with reports in commands of 500.
@@ -15,7 +16,8 @@ use muster_core::{
     action::Action,
     apply::apply,
     command::{Command, CommandEntry},
-    liveness::Liveness,
+    host_loss::{self, HostLoss, LossQuery, Outcome},
+    liveness::{ClusterView, Liveness},
     plan::{
         DirtySet, IdSource, Plan, PlanInput,
         affected::{OutageWatch, slots_of_nodes},
@@ -418,7 +420,47 @@ fn compare_volumes() {
     }
 }
 
+/// Measures `cluster check` with 100 tasks on each node.
+fn check_losses() {
+    let measure = |nodes, services| {
+        let mut world = World::new(nodes);
+        world.create_services(services, 10, false);
+        world.settle();
+        let query = LossQuery {
+            voters: (0..3).map(|number| (node_id(number), true)).collect(),
+            ..LossQuery::default()
+        };
+        let view = ClusterView {
+            state: &world.state,
+            liveness: &world.liveness,
+            now: world.now,
+        };
+        let (begun, losses) = (cpu(), host_loss::check(view, &query));
+        let took = cpu() - begun;
+        let is_complete = |loss: &HostLoss| {
+            loss.effects
+                .first()
+                .is_some_and(|worst| worst.outcome == Outcome::Continues)
+        };
+        assert!(losses.iter().all(is_complete), "every loss was simulated");
+        println!(
+            "{nodes} nodes, {} tasks: {:.0} ms",
+            world.running(),
+            millis(took)
+        );
+        took
+    };
+    let [small, large] = [measure(10, 100), measure(100, 1_000)];
+    println!(
+        "10 times the size takes {:.1} times as long",
+        large.div_duration_f64(small)
+    );
+}
+
 fn main() {
+    if std::env::args().any(|arg| arg == "check") {
+        return check_losses();
+    }
     if std::env::args().any(|arg| arg == "volumes") {
         return compare_volumes();
     }

@@ -279,6 +279,10 @@ fn dispatch(
             address,
         } => node::describe(state, stamp, *id, description, address, touched)?,
         Command::NoteLastSeen { nodes } => node::note_last_seen(state, stamp, nodes),
+        Command::NoteMemory(estimates) => {
+            crate::memory::commit(state, estimates);
+            stamp.version()
+        }
         Command::AdoptFormat(format) => {
             // Running tasks now pin their host storage.
             if *format == crate::formats::PROVENANCE {

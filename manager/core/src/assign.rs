@@ -20,6 +20,7 @@ use muster_types::{
     endpoint::PublishMode,
     id::{NodeId, TaskId},
     node::{Node, NodeOrders, Role},
+    observation::MonitorOrders,
     resources::{Limits, ResourceRequirements},
     runs::RunKind,
     service::Service,
@@ -137,6 +138,25 @@ pub fn orders(state: &State, node: NodeId) -> Option<NodeOrders> {
         removed,
         manager_ids: managers_of(state).map(|node| node.id).collect(),
     })
+}
+
+/// Each node probes the next ones that are up in the ring of ids. So each node is probed by as many, and the cost for
+/// one node does not grow with the cluster.
+#[must_use]
+pub fn monitor_orders(state: &State, node: NodeId, down: &BTreeSet<NodeId>) -> MonitorOrders {
+    let ring = state.nodes.range(node..).chain(state.nodes.range(..node));
+    let peers =
+        ring.filter(|(id, peer)| **id != node && !down.contains(id) && peer.description.is_some());
+    MonitorOrders {
+        peers: peers
+            .take(MonitorOrders::PEERS_MAX)
+            .map(|(id, peer)| (*id, peer.address.clone()))
+            .collect(),
+        task_memory_bytes: state
+            .node(node)
+            .map(|node| node.task_memory())
+            .filter(|bytes| *bytes > 0),
+    }
 }
 
 /// Returns the addresses of the managers, as nodes receive them.

@@ -243,6 +243,8 @@ pub enum Command {
     NoteLastSeen {
         nodes: Vec<(NodeId, Option<Timestamp>)>,
     },
+    /// Records how many bytes of memory one task of each of these services uses.
+    NoteMemory(Vec<(ServiceId, u64)>),
     /// Records that somebody has started a process in a task's container. Changes no object. It
     /// only makes an event, on every manager. The process's arguments are left out, because they
     /// can hold passwords.
@@ -335,6 +337,8 @@ impl Command {
         match self {
             Command::AdoptFormat(format) => PLATFORMS.max(*format),
             Command::Volumes(command) => command.format(),
+            Command::NoteMemory(_) => PROVENANCE,
+            Command::UpdateNode { spec, .. } if !spec.system_memory.is_auto() => PROVENANCE,
             Command::Run { command, .. } if matches!(**command, RunCommand::Stop { .. }) => {
                 PROVENANCE
             }

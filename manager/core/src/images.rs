@@ -110,6 +110,37 @@ fn kept_for<'a>(state: &'a State, task: &'a TaskSpec) -> Option<&'a str> {
     }
 }
 
+/// Returns whether a node without the task's image can get it, from a registry elsewhere or from a holder that is up.
+pub(crate) fn has_source(state: &State, down: &BTreeSet<NodeId>, task: &TaskSpec) -> bool {
+    let is_up = |node: &NodeId| state.node(*node).is_some() && !down.contains(node);
+    // A digest can also be that of a local image. Only a registry that has responded names the platforms.
+    matches!(task.container.pin, Some(ImagePin::Digest(_)))
+        && !task.placement.platforms.is_empty()
+        && !has_registry_of(state, task)
+        || kept_for(state, task).is_some_and(|digest| {
+            let mut images = state.images().iter();
+            images.any(|image| image.digest == digest && image.holders.iter().any(is_up))
+        })
+}
+
+/// Returns whether the image's registry runs on the cluster's own hosts, so it may be lost with one of them.
+fn has_registry_of(state: &State, task: &TaskSpec) -> bool {
+    fn host(address: &str) -> &str {
+        address.rsplit_once(':').map_or(address, |(host, _)| host)
+    }
+    let registry = muster_types::registry::Registry::of_image(&task.container.image);
+    let name = host(registry.as_str());
+    let mut routes = state
+        .services()
+        .flat_map(|service| &service.spec.endpoint.routes);
+    name == "localhost"
+        || name.starts_with("127.")
+        || state.nodes().any(|node| {
+            host(&node.address) == name || node.description.iter().any(|own| own.hostname == name)
+        })
+        || routes.any(|route| route.host == name)
+}
+
 /// Returns the services that run each digest or can roll back to it.
 #[must_use]
 pub fn users(state: &State) -> BTreeMap<&str, BTreeSet<&str>> {

@@ -1,11 +1,18 @@
-//! Liveness of the nodes. The leader keeps it in memory and hands it to the planner as a value.
+//! Liveness of the nodes, and what they have measured. The leader keeps both in memory, and hands them to
+//! the planner as a value.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    sync::Arc,
     time::Duration,
 };
 
-use muster_types::{id::NodeId, node::NodeState, time::Timestamp};
+use muster_types::{
+    id::{NodeId, ServiceId},
+    node::NodeState,
+    observation::NodeObservation,
+    time::Timestamp,
+};
 
 use crate::state::State;
 
@@ -16,6 +23,9 @@ pub struct Liveness {
     shutting_down: BTreeSet<NodeId>,
     /// Since this time, the leader has been awake whenever its clock advanced.
     lived_since: Timestamp,
+    observations: Arc<BTreeMap<NodeId, Arc<NodeObservation>>>,
+    /// The largest of each service in `observations`.
+    memory_peaks: Arc<BTreeMap<ServiceId, u64>>,
 }
 
 /// Minimum size of a clock jump. Smaller differences are drift between two clocks. They add up
@@ -61,6 +71,39 @@ impl Liveness {
     pub fn forget(&mut self, node: NodeId) {
         self.nodes.remove(&node);
         self.shutting_down.remove(&node);
+        self.observe(node, &Arc::default());
+        Arc::make_mut(&mut self.observations).remove(&node);
+    }
+
+    /// An observation stays when its node goes down, because it has the sizes of the tasks to replace.
+    pub fn observe(&mut self, node: NodeId, new: &Arc<NodeObservation>) {
+        if self.observations.get(&node) == Some(new) {
+            return;
+        }
+        let old = Arc::make_mut(&mut self.observations).insert(node, Arc::clone(new));
+        let peaks = Arc::make_mut(&mut self.memory_peaks);
+        for (service, bytes) in &new.memory_peaks {
+            let peak = peaks.entry(*service).or_default();
+            *peak = (*peak).max(*bytes);
+        }
+        for (service, bytes) in old.iter().flat_map(|old| &old.memory_peaks) {
+            if new.memory_peaks.get(service) < Some(bytes) {
+                let all = self.observations.values();
+                match all.filter_map(|one| one.memory_peaks.get(service)).max() {
+                    Some(peak) => peaks.insert(*service, *peak),
+                    None => peaks.remove(service),
+                };
+            }
+        }
+    }
+
+    #[must_use]
+    pub fn observation(&self, node: NodeId) -> Option<&NodeObservation> {
+        self.observations.get(&node).map(Arc::as_ref)
+    }
+
+    pub(crate) fn memory_peaks(&self) -> &BTreeMap<ServiceId, u64> {
+        &self.memory_peaks
     }
 
     /// Records whether the node's host is shutting down. Returns true if that has changed.

@@ -145,6 +145,16 @@ impl Simulation {
         &self.state
     }
 
+    /// Returns the cluster before the commands.
+    #[must_use]
+    pub fn start(&self) -> ClusterView<'_> {
+        ClusterView {
+            state: &self.first,
+            liveness: &self.liveness,
+            now: self.started_at,
+        }
+    }
+
     /// Applies a command as the next entry of the log. Tasks follow in [`Simulation::settle`].
     pub fn apply(&mut self, command: Command) -> Result<Version, Rejection> {
         let (outcome, touched) = self.commit(command);
@@ -173,6 +183,20 @@ impl Simulation {
             }
             CommandOutcome::Rejected(rejection) => Err(rejection),
         }
+    }
+
+    /// Lets the leases of the nodes expire, and settles. Takes its work from `budget`, and returns `None` if that does
+    /// not suffice.
+    pub(crate) fn lose(mut self, nodes: &BTreeSet<NodeId>, budget: &mut usize) -> Option<State> {
+        for node in nodes {
+            self.liveness.down(*node, self.now);
+        }
+        // The state may have the tasks of an earlier simulation.
+        self.ids = SequentialIds(WORK_MAX as u128);
+        (self.dirty, self.work_left) = (slots_of_nodes(&self.state, nodes), *budget);
+        self.settle();
+        *budget = self.work_left;
+        (!self.is_partial).then_some(self.state)
     }
 
     /// Plans, and lets agents and time follow, until nothing more happens without a user.

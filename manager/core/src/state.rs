@@ -98,6 +98,8 @@ pub struct State {
     pub(crate) access: Arc<AccessState>,
     /// In the order of their pushes.
     pub(crate) images: Arc<Vec<ClusterImage>>,
+    /// Bytes for one task of each large service.
+    pub(crate) memory_estimates: Arc<BTreeMap<ServiceId, u64>>,
     pub(crate) stacks: stacks::Stacks,
     /// The last jobs of each service's `before_update`, oldest first. They have no row, and their tasks keep the logs.
     pub(crate) finished_hooks: BTreeMap<ServiceId, Vec<ServiceId>>,
@@ -415,6 +417,15 @@ impl State {
     /// Returns what the tasks of a service add up to, or None if it has none.
     pub(crate) fn counts_of_service(&self, id: ServiceId) -> Option<&OfService> {
         self.tasks_by_service.get(&id).map(Arc::as_ref)
+    }
+
+    #[must_use]
+    pub fn reserved_memory(&self, node: NodeId) -> u64 {
+        let bytes = self
+            .tasks_by_node
+            .get(&node)
+            .map_or(0, |of| of.in_use.memory_bytes);
+        bytes.try_into().unwrap_or(u64::MAX)
     }
 
     /// Returns the use of every node that has tasks, in order of id.

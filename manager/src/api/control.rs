@@ -15,6 +15,7 @@ mod closed_ports;
 mod cluster;
 mod draining;
 mod files;
+mod host_loss;
 mod images;
 mod jobs;
 mod listing;
@@ -319,6 +320,15 @@ impl control_server::Control for Control {
         _request: Request<v1::ListLoginsRequest>,
     ) -> RpcResult<v1::ListLoginsResponse> {
         self.all_credentials().await
+    }
+
+    async fn check_cluster(
+        &self,
+        request: Request<v1::CheckClusterRequest>,
+    ) -> RpcResult<v1::CheckClusterResponse> {
+        self.host_losses(request.into_inner())
+            .await
+            .map(Response::new)
     }
 
     async fn list_problems(

@@ -3,6 +3,7 @@
 //! never delays a heartbeat.
 
 mod description;
+mod monitor;
 
 use std::{collections::BTreeSet, pin::pin, sync::Arc, time::Duration};
 
@@ -84,6 +85,8 @@ pub(super) struct Session {
     described: Option<NodeDescription>,
     /// The latest description, as long as nobody uses networks, or secrets and configs.
     held_back: Option<NodeDescription>,
+    /// `None` until the agent has sent an observation. Earlier versions send none.
+    monitor: Option<monitor::NodeMonitor>,
     sent: Option<View>,
     views: Arc<SharedViews>,
     /// Set while a check is due.
@@ -160,6 +163,7 @@ impl Session {
             }),
             address,
             held_back: None,
+            monitor: None,
             sent: None,
             views: dispatcher.views.clone(),
             turn: None,
@@ -323,12 +327,14 @@ impl Session {
                     .set_shutting_down(self.node, heartbeat.is_shutting_down);
                 self.leases.renew(self.node, self.timing.lease);
                 self.grant(heartbeat.sequence);
+                self.update_monitor();
                 self.describe(heartbeat.description)?;
                 heartbeat
                     .closed_ports
                     .map_or(Ok(()), |closed| self.note_closed_ports(closed.ports))
             }
             Some(agent_message::Message::Reports(reports)) => self.report(reports),
+            Some(agent_message::Message::Observation(json)) => self.observe(&json),
             Some(agent_message::Message::Routes(report)) => {
                 self.seated.set_route_report(
                     serde_json::from_slice(&report).map_err(|error| status::malformed(&error))?,

@@ -21,6 +21,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    sync::Arc,
     time::Duration,
 };
 
@@ -28,7 +29,7 @@ use muster_core::{
     lease_timing::LeaseTiming,
     liveness::{LEAP_MIN, Liveness},
 };
-use muster_types::{id::NodeId, node::NodeState, time::Timestamp};
+use muster_types::{id::NodeId, node::NodeState, observation::NodeObservation, time::Timestamp};
 
 /// Interval between checks of the leases. The failover of a lost node waits at most this long
 /// beyond the node's lease.
@@ -225,6 +226,16 @@ impl Ledger {
 
     pub(super) fn end(&mut self) {
         *self = Self::default();
+    }
+
+    pub(super) fn observe(&mut self, node: NodeId, observation: &Arc<NodeObservation>) {
+        if self
+            .leading
+            .as_ref()
+            .is_some_and(|leading| leading.known.contains(&node))
+        {
+            self.liveness.observe(node, observation);
+        }
     }
 
     pub(super) fn liveness(&self) -> &Liveness {

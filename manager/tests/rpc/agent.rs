@@ -110,6 +110,7 @@ impl Agent {
             .ok_or_else(|| Status::ok("the session closed"))?;
         match &message {
             Received::Welcome(_) => panic!("a second welcome"),
+            Received::Monitor(_) => panic!("orders for an agent that observes nothing"),
             Received::Volumes(_) | Received::Routes(_) => {
                 panic!("a request about volumes for an agent that reports none")
             }

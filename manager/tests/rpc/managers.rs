@@ -35,6 +35,7 @@ async fn role(
         role: role.into(),
         as_written: None,
         keeps_volumes: None,
+        system_memory: None,
     };
     soon("update", bench.control.update_node(request))
         .await

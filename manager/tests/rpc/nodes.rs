@@ -59,6 +59,7 @@ async fn a_node_update_is_applied() {
         role: v1::Role::Unspecified.into(),
         as_written: None,
         keeps_volumes: None,
+        system_memory: None,
     };
     let version = update(&mut bench, wanted.clone()).await.expect("updated");
     let after = node(&mut bench).await;
@@ -105,6 +106,7 @@ async fn rejections_say_what_happened_and_what_to_do() {
         role: v1::Role::Unspecified.into(),
         as_written: None,
         keeps_volumes: None,
+        system_memory: None,
     };
     let rejected = [
         v1::UpdateNodeRequest {
@@ -193,6 +195,7 @@ async fn a_drain_says_which_tasks_stay_and_why() {
             role: v1::Role::Unspecified.into(),
             as_written: None,
             keeps_volumes: None,
+            system_memory: None,
         };
         soon("update", bench.control.update_node(request))
             .await

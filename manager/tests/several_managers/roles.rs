@@ -60,6 +60,7 @@ async fn demote(
         role,
         as_written: None,
         keeps_volumes: None,
+        system_memory: None,
     };
     soon("a demotion", control.update_node(request))
         .await

@@ -3,7 +3,7 @@
 
 use muster_types::{
     endpoint::ClosedPort,
-    node::{EngineHealth, Node, NodeChange, NodeDescription, NodeState},
+    node::{EngineHealth, Node, NodeChange, NodeDescription, NodeState, SystemMemory},
     task::SettingsLevel,
     time::Timestamp,
     version::RaftId,
@@ -77,7 +77,24 @@ impl TryFrom<v1::UpdateNodeRequest> for NodeChange {
             availability,
             labels: wire.labels,
             as_written: wire.as_written.map(field::as_written).transpose()?,
+            system_memory: wire.system_memory.map(Into::into),
         })
+    }
+}
+
+impl From<v1::SystemMemory> for SystemMemory {
+    fn from(wire: v1::SystemMemory) -> Self {
+        wire.bytes.map_or(Self::Auto, Self::Bytes)
+    }
+}
+
+impl From<SystemMemory> for v1::SystemMemory {
+    fn from(domain: SystemMemory) -> Self {
+        let bytes = match domain {
+            SystemMemory::Auto => None,
+            SystemMemory::Bytes(bytes) => Some(bytes),
+        };
+        Self { bytes }
     }
 }
 
@@ -152,6 +169,7 @@ impl From<NodeNow<'_>> for v1::Node {
                 .map(|certificate| certificate.expires_at.millis()),
             closed_ports: closed_ports.iter().map(Into::into).collect(),
             as_written: node.spec.as_written.0.clone(),
+            system_memory: Some(node.spec.system_memory.into()),
         }
     }
 }

@@ -71,6 +71,11 @@ causes! {
     QuorumAtRisk { working, managers }
     RootRotationBlocked { nodes }
     NodeDown {}
+    NodeUnknown {}
+    NodeUnreachable { nodes, detail }
+    MemoryLow { detail }
+    DiskLow { detail, users }
+    ServiceOffline { detail }
     EngineUnavailable { detail }
     NetworksUnavailable { detail }
     NodeDegraded { detail }

@@ -28,6 +28,7 @@ pub mod members;
 pub mod mount;
 pub mod network;
 pub mod node;
+pub mod observation;
 pub mod parse;
 pub mod pin;
 pub mod placeholder;

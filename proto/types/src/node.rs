@@ -49,6 +49,34 @@ pub struct NodeSpec {
     pub labels: BTreeMap<String, String>,
     #[serde(default, skip_serializing_if = "AsWritten::is_empty")]
     pub as_written: AsWritten,
+    #[serde(default, skip_serializing_if = "SystemMemory::is_auto")]
+    pub system_memory: SystemMemory,
+}
+
+/// Memory that a node keeps from its tasks, for its host and its daemon.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum SystemMemory {
+    #[default]
+    Auto,
+    Bytes(u64),
+}
+
+impl SystemMemory {
+    #[must_use]
+    pub fn is_auto(&self) -> bool {
+        *self == Self::Auto
+    }
+
+    /// A setting that leaves nothing of a host that has shrunk counts as [`Self::Auto`].
+    #[must_use]
+    pub fn bytes(self, description: &NodeDescription) -> u64 {
+        let total = description.resources.memory_bytes;
+        match self {
+            Self::Bytes(bytes) if bytes < total => bytes,
+            Self::Auto | Self::Bytes(_) if description.is_simulated() => 0,
+            Self::Auto | Self::Bytes(_) => (total / 10).clamp(256 << 20, 1 << 30).min(total / 2),
+        }
+    }
 }
 
 /// Changes to a node that an operator requests.
@@ -60,6 +88,8 @@ pub struct NodeChange {
     pub labels: BTreeMap<String, String>,
     /// `None` keeps it.
     pub as_written: Option<AsWritten>,
+    /// `None` keeps it.
+    pub system_memory: Option<SystemMemory>,
 }
 
 /// Ability of the node's executor to take work.
@@ -111,6 +141,14 @@ pub struct NodeDescription {
     pub missing_paths: BTreeSet<String>,
 }
 
+impl NodeDescription {
+    /// Simulated containers use nothing of a host.
+    #[must_use]
+    pub fn is_simulated(&self) -> bool {
+        self.engine == "sim"
+    }
+}
+
 #[expect(
     clippy::trivially_copy_pass_by_ref,
     reason = "serde passes a reference"
@@ -145,6 +183,14 @@ pub struct Node {
 }
 
 impl Node {
+    /// Returns the memory that all tasks may use together.
+    #[must_use]
+    pub fn task_memory(&self) -> u64 {
+        self.description.as_ref().map_or(0, |description| {
+            description.resources.memory_bytes - self.spec.system_memory.bytes(description)
+        })
+    }
+
     /// Returns whether the node is known to have a certificate of this root.
     #[must_use]
     pub fn has_shown(&self, root: Digest) -> bool {

@@ -51,7 +51,7 @@ pub use file::{config, secret};
 pub use health::{health_http, health_tcp};
 pub use image::{ImageReference, image};
 pub use key_value::key_value;
-pub use memory::memory;
+pub use memory::{memory, system_memory};
 pub use mount::mount;
 pub use network::{attachment, host_entry, ip, ipv4, subnet};
 pub use number::{oom_score, ratio, replicas, scale, whole};

@@ -63,6 +63,21 @@ pub enum ProblemCause {
     NodeDegraded {
         detail: String,
     },
+    /// The leader has not seen the node since its election.
+    NodeUnknown,
+    /// These nodes cannot connect to it. The detail names the path.
+    NodeUnreachable {
+        nodes: Vec<String>,
+        detail: String,
+    },
+    MemoryLow {
+        detail: String,
+    },
+    /// `users` are the largest services and volumes, with their sizes.
+    DiskLow {
+        detail: String,
+        users: Vec<String>,
+    },
     /// Only the daemon of that manager knows this.
     ManagerLocked,
     ManagerUnreachable,
@@ -125,6 +140,10 @@ pub enum ProblemCause {
     /// The tasks take too long to start.
     ReplicasMissing {
         tasks: Vec<String>,
+        detail: String,
+    },
+    /// The service has run, and waits for its next task.
+    ServiceOffline {
         detail: String,
     },
     /// Running tasks fail their readiness check.
@@ -277,6 +296,11 @@ impl ProblemCause {
             Self::EngineUnavailable { .. } => "engine-unavailable",
             Self::NetworksUnavailable { .. } => "networks-unavailable",
             Self::NodeDegraded { .. } => "node-degraded",
+            Self::NodeUnknown => "node-unknown",
+            Self::NodeUnreachable { .. } => "node-unreachable",
+            Self::MemoryLow { .. } => "memory-low",
+            Self::DiskLow { .. } => "disk-low",
+            Self::ServiceOffline { .. } => "service-offline",
             Self::ManagerLocked => "manager-locked",
             Self::ManagerUnreachable => "manager-unreachable",
             Self::ManagerDiskFull => "manager-disk-full",
@@ -340,6 +364,7 @@ impl ProblemCause {
             | Self::TwoPrimaries { tasks }
             | Self::ReplicasMissing { tasks, .. } => tasks,
             Self::RootRotationBlocked { nodes }
+            | Self::NodeUnreachable { nodes, .. }
             | Self::PortClosed { nodes, .. }
             | Self::RoutePortClosed { nodes, .. }
             | Self::VolumeUnconfirmed { nodes }
@@ -353,6 +378,10 @@ impl ProblemCause {
             Self::NoLeader { .. }
             | Self::QuorumAtRisk { .. }
             | Self::NodeDown
+            | Self::NodeUnknown
+            | Self::MemoryLow { .. }
+            | Self::DiskLow { .. }
+            | Self::ServiceOffline { .. }
             | Self::EngineUnavailable { .. }
             | Self::NetworksUnavailable { .. }
             | Self::NodeDegraded { .. }

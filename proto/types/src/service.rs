@@ -28,6 +28,8 @@ pub const REPLICAS_MAX: u32 = 10_000;
 
 /// Label by which Docker's stacks mark their objects.
 pub const STACK_LABEL: &str = "com.docker.stack.namespace";
+/// With the value `true`, the service may stop when a host is lost.
+pub const MAY_STOP_LABEL: &str = "muster.may_stop";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Mode {

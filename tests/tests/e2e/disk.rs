@@ -4,7 +4,7 @@ use std::{fs, path::Path};
 
 use muster_lab::{require, wait};
 use muster_tests::{
-    binary,
+    binary, busybox,
     cluster::{Cluster, Loopback},
     daemon::{Daemon, Engine},
     small_disk::{self, SmallDisk},
@@ -42,9 +42,16 @@ fn names(daemon: &Daemon) -> Vec<String> {
 
 /// Starts a daemon with its data directory on a small disk.
 fn on_a_small_disk(network: Loopback) -> (SmallDisk, Daemon) {
-    let mut daemon = Daemon::prepare(binary(), Engine::Sim, network.place(0));
+    with_a_small_disk(
+        MEBIBYTES,
+        Daemon::prepare(binary(), Engine::Sim, network.place(0)),
+    )
+}
+
+fn with_a_small_disk(mebibytes: u64, mut daemon: Daemon) -> (SmallDisk, Daemon) {
+    let _ = fs::remove_dir_all(daemon.data_dir());
     fs::create_dir(daemon.data_dir()).unwrap();
-    let disk = SmallDisk::mount(&daemon.data_dir(), MEBIBYTES).unwrap();
+    let disk = SmallDisk::mount(&daemon.data_dir(), mebibytes).unwrap();
     daemon.restart();
     (disk, daemon)
 }
@@ -160,4 +167,89 @@ fn a_single_manager_on_a_full_disk_acknowledges_nothing_keeps_everything_and_hea
         }
     });
     assert_eq!(shown.lines().count(), acknowledged.len());
+}
+
+fn wait_status(daemon: &Daemon, words: &str) {
+    wait::until(words, || {
+        let said = daemon.run(&["status"]);
+        said.stdout.contains(words).then_some(()).ok_or(said)
+    });
+}
+
+#[muster_lab::test(full(embedded), lease = 15)]
+fn what_has_filled_the_disk_is_named_and_can_be_removed() {
+    require!(small_disk::present());
+    require!(busybox::present());
+    let (_disk, mut daemon) = with_a_small_disk(
+        400,
+        Daemon::prepare(binary(), Engine::Embedded, Loopback::random().place(0)),
+    );
+    daemon.init();
+    let (image, file) = (
+        busybox::ImageFiles::default().into_image("app:1", &serde_json::json!({})),
+        tempfile::NamedTempFile::new().unwrap(),
+    );
+    fs::write(&file, image.archive("app:1").unwrap()).unwrap();
+    daemon.ok(&["image", "load", &file.path().to_string_lossy()]);
+    let run = |line: &str| daemon.ok(&Vec::from_iter(line.split(' ')));
+    // It takes each block that becomes free.
+    let fill =
+        |dir: &str| format!("while :; do cat /dev/zero >>{dir}/a; sleep 0.1; done 2>/dev/null");
+    let cases: [(_, _, &[_]); 3] = [
+        ("", "service hog", &["service rm hog"]),
+        ("", "service hog", &["service scale hog=0"]),
+        (
+            "/data",
+            "volume data",
+            &["service rm hog", "volume rm data"],
+        ),
+    ];
+    for (dir, user, repair) in cases {
+        _ = daemon.run(&["service", "rm", "hog"]);
+        run(
+            "service create -q --name hog --stop-grace-period 1s --mount source=data,target=/data app:1",
+        );
+        let most = format!(
+            "while [ $(df /data | awk 'END {{print $(NF-1)+0}}') -lt 87 ]; do
+             dd if=/dev/zero bs=4M count=1 >>{dir}/a; done"
+        );
+        daemon.ok(&["exec", "hog", "sh", "-c", &most]);
+        wait_status(&daemon, &format!("the largest users: {user} ("));
+        run("node update --label-add still=writable self");
+        daemon.ok(&["exec", "--detach", "hog", "sh", "-c", &fill(dir)]);
+        wait_status(&daemon, "100 % of its space");
+        assert!(
+            daemon
+                .rejected(&["service", "scale", "hog=2"])
+                .contains("only removals")
+        );
+        repair.iter().for_each(|line| drop(run(line)));
+        wait_status(&daemon, "all is well");
+    }
+}
+
+#[muster_lab::test(full, lease = 15)]
+fn a_removal_gets_through_when_the_disks_of_all_managers_are_full() {
+    require!(small_disk::present());
+    let network = Loopback::random();
+    let start = |number| {
+        with_a_small_disk(
+            MEBIBYTES,
+            Daemon::prepare(binary(), Engine::Sim, network.place(number)),
+        )
+    };
+    let (disks, daemons): (Vec<_>, Vec<_>) = (0..3).map(start).unzip();
+    let cluster = Cluster::form(daemons, 3);
+    cluster[0].ok(&[
+        "service", "create", "-q", "--name", "hog", "--mode", "global", "sim:1",
+    ]);
+    disks.iter().rev().for_each(SmallDisk::fill);
+    wait::until("the leader's disk, which was filled last", || {
+        let said = cluster[0].run(&["status", "--format", "{{.Kind}}"]);
+        (said.stdout.contains("manager-disk-full"))
+            .then_some(())
+            .ok_or(said)
+    });
+    cluster[1].ok(&["service", "rm", "hog"]);
+    assert_eq!(names(&cluster[2]), [""; 0]);
 }

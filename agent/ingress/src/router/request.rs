@@ -8,6 +8,7 @@ use hyper::{
     body::Incoming,
     header::{self, HeaderValue},
 };
+use muster_types::lock::MutexExt;
 use muster_types::route::{AddressRange, BackendProtocol, table::Middleware};
 
 use super::{
@@ -83,7 +84,10 @@ async fn admit(
         authority(request),
     );
     if request.uri().path() == HEALTH_PATH {
-        return Err(text(StatusCode::OK, "ok\n").into());
+        return Err(Box::new(match *client.shared.router.obstacle.locked() {
+            Some(why) => text(StatusCode::SERVICE_UNAVAILABLE, why),
+            None => text(StatusCode::OK, "ok\n"),
+        }));
     }
     exchange.log = settings
         .access_log

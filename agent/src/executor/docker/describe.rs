@@ -1,6 +1,6 @@
 //! Describes the engine: its resources, its health and its known problems.
 
-use bollard::models::SystemInfo;
+use bollard::models::{SystemInfo, SystemInfoCgroupDriverEnum};
 use muster_types::{
     lock::MutexExt,
     node::EngineHealth,
@@ -41,6 +41,7 @@ impl Docker {
         };
         match timeout(DESCRIBE_MAX, client.info()).await {
             Ok(Ok(engine)) => {
+                *self.cgroup_parent.locked() = cgroup_parent(&engine);
                 let mut description = description(engine);
                 let problem = self.own_rules.problem().await;
                 description.problems.extend(problem);
@@ -79,6 +80,28 @@ impl Docker {
             nano_cpus.min(host)
         }
     }
+}
+
+/// With systemd, the engine's default is the slice of the host's services, which must get no limit. The engine's API
+/// does not show whether its operator has chosen another.
+fn cgroup_parent(engine: &SystemInfo) -> Option<String> {
+    let configured = || {
+        let settings = std::fs::read("/etc/docker/daemon.json").ok()?;
+        serde_json::from_slice::<serde_json::Value>(&settings)
+            .ok()?
+            .get("cgroup-parent")
+            .cloned()
+    };
+    // A slice without this unit would stop its containers at the start of a shutdown.
+    let has_unit = ["/etc", "/lib"].iter().any(|root| {
+        std::path::Path::new(root)
+            .join("systemd/system/muster.slice")
+            .exists()
+    });
+    (has_unit
+        && engine.cgroup_driver == Some(SystemInfoCgroupDriverEnum::SYSTEMD)
+        && configured().is_none())
+    .then(|| "muster.slice".to_owned())
 }
 
 fn description(engine: SystemInfo) -> EngineDescription {

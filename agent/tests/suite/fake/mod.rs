@@ -531,6 +531,7 @@ fn receive(
             }))
         }
         FromAgent::Volumes(_) | FromAgent::Routes(_) => panic!("a response without a request"),
+        FromAgent::Observation(_) => None,
         FromAgent::Reports(_) if silent => None,
         FromAgent::Reports(reports) => {
             received.messages += 1;

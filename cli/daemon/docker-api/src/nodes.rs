@@ -118,6 +118,7 @@ pub(crate) async fn update(api: &Api, call: &Call, wanted: &str) -> Outcome {
         role: role.map_or(v1::Role::Unspecified, v1::Role::from).into(),
         as_written: change.as_written.map(|written| written.0),
         keeps_volumes: None,
+        system_memory: None,
     };
     match api.control().update_node(request).await {
         Ok(response) => log(&response.into_inner().warnings),

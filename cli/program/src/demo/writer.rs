@@ -46,6 +46,7 @@ impl Writer {
                     availability: node.availability,
                     labels,
                     as_written: None,
+                    system_memory: None,
                 })
             });
             change

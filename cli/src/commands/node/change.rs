@@ -66,5 +66,6 @@ pub(super) fn request(
             .into(),
         as_written: change.as_written.map(|written| written.0),
         keeps_volumes,
+        system_memory: change.system_memory.map(Into::into),
     }
 }

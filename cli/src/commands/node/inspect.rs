@@ -92,6 +92,9 @@ fn pretty(node: &Node, now: Timestamp) -> String {
             .heading("Resources")
             .under("CPUs", show::cpus(description.resources.nano_cpus));
         lines.under("Memory", show::bytes(description.resources.memory_bytes));
+        if let Some(kept) = node.system_memory {
+            lines.under("System memory", show::bytes(kept.bytes(description)));
+        }
         lines
             .heading("Engine")
             .under("Name", &description.engine)

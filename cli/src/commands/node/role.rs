@@ -103,6 +103,7 @@ async fn change_role(
             availability: node.availability,
             labels: node.labels.clone(),
             as_written: None,
+            system_memory: None,
         })
     })
     .await?;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use muster_types::{
-    node::{Availability, NodeChange, Role},
+    node::{Availability, NodeChange, Role, SystemMemory},
     parse, validate,
 };
 
@@ -18,7 +18,7 @@ use crate::{
     spec::keyed,
 };
 
-/// Change a node's availability, labels and role
+/// Change a node's availability, labels, role and system memory
 ///
 /// Settings that are not named stay unchanged.
 ///
@@ -68,6 +68,9 @@ pub struct Args {
     /// New role: worker or manager
     #[arg(long, value_name = "ROLE", value_parser = parse::role)]
     pub role: Option<Role>,
+    /// Memory to keep from tasks for the host and the daemon, or auto: 10 %, from 256MiB to 1GiB
+    #[arg(long, value_name = "SIZE", value_parser = parse::system_memory)]
+    pub system_memory: Option<SystemMemory>,
     /// Set a label of the node
     #[arg(long, value_name = "KEY=VALUE", value_parser = parse::key_value)]
     pub label_add: Vec<(String, String)>,
@@ -80,10 +83,11 @@ pub struct Args {
 }
 
 pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
-    let is_named = args.availability.is_some() || args.role.is_some();
+    let is_named =
+        args.availability.is_some() || args.role.is_some() || args.system_memory.is_some();
     if !is_named && args.label_add.is_empty() && args.label_rm.is_empty() {
         return Err(Error::Usage(
-            "there is nothing to change; give --availability, --role, --label-add or --label-rm"
+            "there is nothing to change; give --availability, --role, --system-memory, --label-add or --label-rm"
                 .to_owned(),
         ));
     }
@@ -171,12 +175,19 @@ async fn is_own(daemon: &Daemon, node: &str) -> Result<bool, Error> {
 
 /// Returns the requested change for the present state of the node, and warnings.
 fn changed(args: &Args, node: &Node) -> Result<(NodeChange, Vec<String>), Error> {
+    if args.system_memory.is_some() && node.system_memory.is_none() {
+        return Err(Error::Failed(
+            "the leader runs an older muster without --system-memory; upgrade all managers"
+                .to_owned(),
+        ));
+    }
     let availability = args.availability.unwrap_or(node.availability);
     let mut change = NodeChange {
         role: args.role,
         availability,
         labels: node.labels.clone(),
         as_written: None,
+        system_memory: args.system_memory,
     };
     let mut warnings = Vec::new();
     keyed::labels(

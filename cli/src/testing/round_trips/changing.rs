@@ -180,6 +180,7 @@ fn a_node_keeps_what_is_not_named() {
             role: v1::Role::Unspecified.into(),
             as_written: None,
             keeps_volumes: (availability == v1::Availability::Drain).then_some(false),
+            system_memory: None,
         };
     assert_eq!(
         ran.world.nodes_updated,
@@ -221,7 +222,7 @@ fn impossible_changes_of_a_node_are_rejected() {
     rejected(
         "node update self",
         expect![[r#"
-            stderr: muster: there is nothing to change; give --availability, --role, --label-add or --label-rm
+            stderr: muster: there is nothing to change; give --availability, --role, --system-memory, --label-add or --label-rm
             exit code 2
         "#]],
     );

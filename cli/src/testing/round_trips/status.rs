@@ -210,3 +210,62 @@ fn the_health_of_a_stack_is_unknown_without_a_leader() {
         assert_eq!(run(world, "stack ls --format {{.Health}}").stdout, health);
     }
 }
+
+#[test]
+fn the_check_fails_for_a_stop_and_for_what_it_does_not_know() {
+    use v1::loss_effect::Outcome;
+    let cases = [
+        (Outcome::Fewer.into(), false, "survives", 0),
+        (Outcome::Stops.into(), false, "fails", 1),
+        (Outcome::Stops.into(), true, "survives", 0),
+        (Outcome::Unknown.into(), false, "unknown", 1),
+        (99, false, "unknown", 1),
+    ];
+    for (outcome, may_stop, result, code) in cases {
+        let effects = vec![v1::LossEffect {
+            outcome,
+            may_stop,
+            summary: "a\u{1b}[2J".to_owned(),
+            ..Default::default()
+        }];
+        let losses = vec![v1::HostLoss {
+            name: "host1".to_owned(),
+            nodes: vec!["host1".to_owned()],
+            effects,
+        }];
+        let said = |line| {
+            let losses = Some(v1::CheckClusterResponse {
+                losses: losses.clone(),
+            });
+            shown(&run(
+                DaemonState {
+                    losses,
+                    ..with(&[])
+                },
+                line,
+            ))
+        };
+        let (text, json, status) = (
+            said("cluster check"),
+            said("cluster check --format json"),
+            said("status"),
+        );
+        assert!(
+            text.starts_with(&format!("without host1: {result}\n  a")) && !text.contains('\u{1b}'),
+            "{text}"
+        );
+        assert!(json.contains(&format!(r#""Result":"{result}""#)), "{json}");
+        assert!(
+            [text, json]
+                .iter()
+                .all(|one| one.ends_with(&format!("exit code {code}\n")))
+        );
+        assert_eq!(
+            status.contains("`muster cluster check`"),
+            code == 1,
+            "{status}"
+        );
+        assert!(status.ends_with("exit code 0\n"), "{status}");
+    }
+    assert!(shown(&run(with(&[]), "cluster check")).contains("upgrade all managers"));
+}

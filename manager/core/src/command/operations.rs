@@ -78,12 +78,12 @@ impl OperationCommand {
             },
             Self::Advance { output, .. } => output.is_direct || !output.killed_tasks.is_empty(),
             Self::SetCursor { subject, .. } => matches!(subject, BackupSubject::Verification(_)),
+            Self::Drain { spec, .. } => !spec.system_memory.is_auto(),
             Self::ForgetCopy(copy) => copy.is_latest,
             Self::PutStore { store, .. } => store.is_read_only || store.is_inherited,
             Self::Return(_) | Self::SetBackups(_) | Self::ReplaceOriginal => true,
             Self::Progress { .. }
             | Self::Fail { .. }
-            | Self::Drain { .. }
             | Self::RemoveStore { .. }
             | Self::NoteOverdue(_) => false,
         };

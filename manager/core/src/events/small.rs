@@ -76,6 +76,7 @@ impl PriorRows {
             | Command::ReportTasks { .. }
             | Command::MoveTasks { .. }
             | Command::NoteExec { .. }
+            | Command::NoteMemory(_)
             | Command::Execute { .. } => PriorRows::Nothing,
         }
     }

@@ -20,6 +20,7 @@ mod explain;
 mod filter;
 mod focus;
 mod footprint;
+mod former_room;
 mod offer;
 mod ranking;
 mod score;
@@ -55,9 +56,9 @@ use muster_types::{
 use self::{
     focus::ServiceCache,
     footprint::Footprint,
-    offer::PlacementRequest,
+    offer::{NodeOffer, PlacementRequest},
     ranking::Ranking,
-    seats::{NodeSeat, NodeSeats},
+    seats::NodeSeats,
     service_use::ServiceUse,
 };
 pub use self::{score::MoveGain, start::StartCondition};
@@ -123,16 +124,17 @@ pub fn accepts(
         let is_other = footprint.service == service.id && footprint.slot != present.slot;
         replicas += u32::from(footprint.active && is_other);
     }
-    let seat = NodeSeat {
+    let offer = NodeOffer {
         node: row,
         state: liveness.of(node),
-        in_use,
+        in_use: &in_use,
+        replicas,
     };
     let want = PlacementRequest {
         template: &present.template,
         state: draft.state(),
     };
-    filter::check(&want, &seat.offer(replicas))
+    filter::check(&want, &offer)
 }
 
 /// Maximum number of services whose rankings are kept. One ranking takes about a megabyte per
@@ -267,7 +269,8 @@ impl<'a> Placer<'a> {
         let own = self.footprints_of(service.id, present.slot);
         let (seats, focus, _) = self.focus_on(service.id);
         focus.in_use.set_aside(own, seats);
-        let would_do = explain::would_do(seats, focus, template, &footprint);
+        let would_do = explain::would_do(seats, focus, template, &footprint)
+            || former_room::would_do(seats, focus, template, &footprint);
         focus.in_use.take_back(seats);
         would_do
     }
@@ -457,7 +460,7 @@ impl<'a> Placer<'a> {
         only: Option<(NodeId, bool)>,
         start: StartCondition,
     ) -> Result<NodeId, WaitingOn> {
-        let own = self.footprints_of(service.id, slot);
+        let (own, state) = (self.footprints_of(service.id, slot), self.state);
         let (seats, focus, common) = self.focus_on(service.id);
         focus.in_use.set_aside(own, seats);
         match start {
@@ -477,6 +480,10 @@ impl<'a> Placer<'a> {
             },
             Some((node, may_stay)) => explain::one_seat(seats, focus, template, node, may_stay),
         };
+        let placed = placed.or_else(|why| {
+            let former = state.tasks_of_slot(service.id, slot);
+            former_room::place(seats, focus, template, former, only).unwrap_or(Err(why))
+        });
         focus.in_use.take_back(seats);
         placed
     }

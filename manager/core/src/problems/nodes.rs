@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use muster_types::{
-    node::{Availability, EngineHealth, Node},
+    node::{Availability, EngineHealth, Node, NodeState},
     problem::{Problem, ProblemCause, SubjectKind},
     progress::ProgressState,
     time::Timestamp,
@@ -37,6 +37,9 @@ pub(super) fn problems(state: &State, facts: &LeaderFacts<'_>, down: &Down) -> V
                 ..problem(ProblemCause::NodeDown)
             });
             continue;
+        }
+        if facts.liveness.of(node.id) == NodeState::Unknown && !is_drained {
+            problems.push(problem(ProblemCause::NodeUnknown));
         }
         let causes = manager(node, facts)
             .into_iter()

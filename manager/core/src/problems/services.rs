@@ -33,6 +33,9 @@ pub const START_MAX: Duration = Duration::from_secs(120);
 /// Time for which the check of a former primary may still pass beside that of the next one.
 const HANDOVER_MAX: Duration = Duration::from_secs(3);
 
+/// Time for which a service may have no ready task, also during an update, a move or a backup.
+const OFFLINE_MAX: Duration = Duration::from_secs(10);
+
 /// A cause, and its start if that is known.
 type Finding = (ProblemCause, Option<Timestamp>);
 
@@ -58,6 +61,9 @@ pub(super) fn problems(state: &State, facts: &LeaderFacts<'_>, down: &Down) -> V
         let mut findings = of_slots(service, &slots, facts.now);
         if slots.is_empty() {
             findings.extend(without_node(state, facts, service));
+        }
+        if findings.is_empty() {
+            findings.extend(offline(service, &slots, &tasks, down, facts.now));
         }
         findings.extend(primary(state, &tasks, down, facts.now));
         findings.extend(rollout(service));
@@ -152,6 +158,38 @@ fn fault(service: &Service, slot: &SlotTasks<'_>, now: Timestamp) -> Option<Slot
             crash_loop(slot, now).or(late(lasted))
         }
     }
+}
+
+/// A service that has never run has no clients yet.
+fn offline(
+    service: &Service,
+    slots: &[SlotTasks<'_>],
+    tasks: &[&Task],
+    down: &Down,
+    now: Timestamp,
+) -> Option<Finding> {
+    if service.run.is_some()
+        || slots.iter().any(is_periodic)
+        || tasks.iter().any(|task| is_serving(task, down))
+    {
+        return None;
+    }
+    let next = slots
+        .iter()
+        .filter_map(|slot| slot.task)
+        .find(|task| task.is_active())?;
+    let former = tasks
+        .iter()
+        .filter(|task| task.status.running_at.is_some() && task.status.state.is_final());
+    let last = former
+        .max_by_key(|task| task.status.at)
+        .filter(|task| task.status.state != TaskState::Complete)?;
+    let since = last.status.at.max(next.created_at);
+    // The loss of a node is a problem of its own.
+    (next.status.running_at.is_none() && now.since(since) >= OFFLINE_MAX).then(|| {
+        let detail = words::cause(next);
+        (ProblemCause::ServiceOffline { detail }, Some(since))
+    })
 }
 
 /// Returns whether the slot's tasks succeed and are repeated after a delay that the user has chosen.

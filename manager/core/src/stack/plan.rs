@@ -48,6 +48,8 @@ pub struct RollbackRequest {
 pub struct StackPlan {
     pub change: Change,
     pub tasks: Preview,
+    /// The simulated state after the deployment.
+    pub result: Option<Box<State>>,
     pub notes: Vec<PlanNote>,
     pub data_effects: Vec<DataEffect>,
     /// Completed jobs that a rollback does not run again.
@@ -308,10 +310,12 @@ fn complete(
         takes_over: is_unrecorded && !changes.iter().all(PlannedChange::is_kept),
         schedule,
     });
-    let tasks = match &begin {
-        Some(begin) => simulate(input, begin)?,
-        None => Preview::default(),
-    };
+    let simulation = begin
+        .as_ref()
+        .map(|begin| simulate(input, begin))
+        .transpose()?;
+    let result = simulation.as_ref().map(|one| Box::new(one.state().clone()));
+    let tasks = simulation.map(Simulation::finish).unwrap_or_default();
     let [before, after] = [current, comparison.target]
         .map(|release| Vec::from_iter(release.services.values().map(|one| &one.spec)));
     Ok(StackPlan {
@@ -322,6 +326,7 @@ fn complete(
             new_networks,
         },
         tasks,
+        result,
         notes,
         data_effects: effects::of_change(state, &before, &after, comparison.is_rollback),
         skipped_jobs,
@@ -330,7 +335,7 @@ fn complete(
     })
 }
 
-fn simulate(input: ClusterView<'_>, begin: &BeginDeployment) -> Result<Preview, Vec<Conflict>> {
+fn simulate(input: ClusterView<'_>, begin: &BeginDeployment) -> Result<Simulation, Vec<Conflict>> {
     let stack = &begin.stack;
     let mut simulation = Simulation::new(input.state.clone(), input.liveness, input.now);
     let apply = |simulation: &mut Simulation, command| {
@@ -382,7 +387,7 @@ fn simulate(input: ClusterView<'_>, begin: &BeginDeployment) -> Result<Preview, 
         })
         .collect();
     if conflicts.is_empty() {
-        Ok(simulation.finish())
+        Ok(simulation)
     } else {
         Err(conflicts)
     }

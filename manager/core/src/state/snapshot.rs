@@ -133,6 +133,8 @@ pub struct Snapshot {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     images: Arc<Vec<muster_types::cluster_image::ClusterImage>>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    memory_estimates: Arc<BTreeMap<ServiceId, u64>>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     finished_hooks: BTreeMap<ServiceId, Vec<ServiceId>>,
 }
 
@@ -222,6 +224,7 @@ impl Snapshot {
             routing: Arc::clone(&state.routing),
             access: Arc::clone(&state.access),
             images: Arc::clone(&state.images),
+            memory_estimates: Arc::clone(&state.memory_estimates),
             finished_hooks: state.finished_hooks.clone(),
         }
     }
@@ -251,6 +254,7 @@ impl Snapshot {
             routing: self.routing,
             access: self.access,
             images: self.images,
+            memory_estimates: self.memory_estimates,
             finished_hooks: self.finished_hooks,
             ..State::default()
         };

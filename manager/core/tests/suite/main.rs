@@ -4,7 +4,9 @@
 mod agents;
 mod erring_operator;
 mod events;
+mod host_loss;
 mod members;
+mod memory;
 mod nonsense;
 mod operations;
 mod preview;

@@ -444,6 +444,8 @@ fn membership() -> impl Strategy<Value = Command> {
         (node(), departure).prop_map(|(id, departure)| Command::RemoveNode { id, departure }),
         (node(), prop::option::of(at()))
             .prop_map(|noted| Command::NoteLastSeen { nodes: vec![noted] }),
+        (1..4_u128, any::<u64>())
+            .prop_map(|(id, bytes)| Command::NoteMemory(vec![(ServiceId::from_bits(id), bytes)])),
         (node(), index().prop_map(Version), role())
             .prop_map(|(id, version, role)| Command::ChangeRole { id, version, role }),
         (token(), others).prop_map(|(token, others)| Command::CreateToken { token, others }),
@@ -675,6 +677,7 @@ pub(crate) fn informed(state: &State, mut command: Command) -> Command {
         | Command::FinishRootRotation
         | Command::SetUnlockKey(_)
         | Command::NoteLastSeen { .. }
+        | Command::NoteMemory(_)
         | Command::NoteExec { .. }
         | Command::AdoptFormat(_)
         | Command::Volumes(_)

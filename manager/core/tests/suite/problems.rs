@@ -13,6 +13,7 @@ use muster_types::{
     endpoint::{ClosedPort, ClosedReason, Protocol},
     id::NodeId,
     node::{NodeDescription, Role},
+    observation::{DiskUser, FullDisk, TrafficPath},
     problem::Problem,
     service::STACK_LABEL,
     task::{Evidence, TaskStatus},
@@ -27,14 +28,14 @@ use crate::{
 };
 
 /// A world with the facts that only a real leader has.
-struct TestCluster {
+pub(crate) struct TestCluster {
     world: Option<World>,
     voters: BTreeMap<NodeId, ManagerHealth>,
     closed_ports: BTreeMap<NodeId, Vec<ClosedPort>>,
 }
 
 impl TestCluster {
-    fn after(script: &str) -> Self {
+    pub(crate) fn after(script: &str) -> Self {
         let mut cluster = Self {
             world: None,
             voters: BTreeMap::new(),
@@ -47,7 +48,7 @@ impl TestCluster {
     }
 
     /// Runs commands of scenarios that are separated by semicolons.
-    fn play(&mut self, script: &str) -> &mut Self {
+    pub(crate) fn play(&mut self, script: &str) -> &mut Self {
         for line in script.split(';') {
             let trace = scenario::command(&mut self.world, line);
             assert!(
@@ -58,7 +59,7 @@ impl TestCluster {
         self
     }
 
-    fn world(&mut self) -> &mut World {
+    pub(crate) fn world(&mut self) -> &mut World {
         self.world.as_mut().expect("a world")
     }
 
@@ -82,7 +83,7 @@ impl TestCluster {
 
     /// Checks the kind and the subject of all problems.
     #[track_caller]
-    fn has(&mut self, expected: &[&str]) -> &mut Self {
+    pub(crate) fn has(&mut self, expected: &[&str]) -> &mut Self {
         let problems = self.problems();
         let short =
             |problem: &Problem| format!("{} {}", problem.cause.kind(), problem.subject.name);
@@ -95,7 +96,7 @@ impl TestCluster {
     }
 
     #[track_caller]
-    fn says(&mut self, words: &str) -> &mut Self {
+    pub(crate) fn says(&mut self, words: &str) -> &mut Self {
         let lines: Vec<String> = self.problems().iter().map(ToString::to_string).collect();
         assert!(lines.iter().any(|line| line.contains(words)), "{lines:#?}");
         self
@@ -511,4 +512,38 @@ fn a_service_needs_one_primary_and_ready_tasks() {
         cluster.play("run 5s").has(expected);
     }
     cluster.says("db.2 and db.1 claim");
+}
+
+#[test]
+fn observations_count_while_both_nodes_are_up() {
+    let mut cluster = TestCluster::after("run 1s");
+    cluster.world().report_host(1, |all| {
+        all.unreachable.insert(node_id(2), TrafficPath::NodePort);
+        all.full_disks.push(FullDisk {
+            path: "/var".to_owned(),
+            used_percent: 91,
+            is_of_inodes: false,
+            users: vec![(DiskUser::Service("hog".to_owned()), 2 << 30)],
+        });
+    });
+    cluster
+        .has(&["disk-low n1", "node-unreachable n2"])
+        .says("n1 cannot connect to it at 10.0.0.2:7377")
+        .says("91 % of its space; the largest users: service hog (2GiB)")
+        .play("node 2 down")
+        .has(&["disk-low n1", "node-down n2"])
+        .play("node 2 up; node 1 down")
+        .has(&["node-down n1"]);
+}
+
+#[test]
+fn a_service_that_has_run_is_offline_while_its_next_task_starts_slowly() {
+    TestCluster::after("image slow start=40s; service create db image=slow order=stop-first")
+        .keeps(&[], 45)
+        .play("service update db force")
+        .keeps(&[], 9)
+        .play("run 6s")
+        .keeps(&["service-offline db"], 20)
+        .play("run 20s")
+        .has(&[]);
 }

@@ -210,6 +210,11 @@ pub(crate) fn set(spec: &mut ServiceSpec, word: &str) {
             target: "/srv".to_owned(),
             read_only: false,
         }),
+        "reserve-gib" => spec.task.resources.reservations.memory_bytes = number::<u64>(value) << 30,
+        "local" => {
+            spec.task.container.pin =
+                Some(muster_types::pin::ImagePin::LocalId("sha256:1".to_owned()))
+        }
         "reserve-cpu" => {
             spec.task.resources.reservations.nano_cpus = number::<u64>(value) * NANO_CPUS_PER_CORE
         }

@@ -28,6 +28,7 @@ use muster_types::{
     id::{ClusterId, NetworkId, NodeId, ServiceId, TaskId},
     network::{NetworkAddress, NetworkSpec, Networking},
     node::{EngineHealth, NodeDescription, NodeSpec, NodeState, Role},
+    observation::NodeObservation,
     resources::{NANO_CPUS_PER_CORE, Resources},
     task::SettingsLevel,
     time::Timestamp,
@@ -326,6 +327,22 @@ impl World {
             self.liveness.down(node, self.now);
             self.note_changed(node);
         }
+    }
+
+    pub(crate) fn report_host(&mut self, node: u32, change: impl FnOnce(&mut NodeObservation)) {
+        let mut observation = self
+            .liveness
+            .observation(node_id(node))
+            .cloned()
+            .unwrap_or_default();
+        change(&mut observation);
+        self.liveness.observe(node_id(node), &observation.into());
+    }
+
+    /// Lets the first node report the memory of one task.
+    pub(crate) fn measure(&mut self, service: &str, gibibytes: u64) {
+        let id = self.state.service_named(service).expect(service).id;
+        self.report_host(1, |all| _ = all.memory_peaks.insert(id, gibibytes << 30));
     }
 
     pub(crate) fn liveness(&self) -> &Liveness {

@@ -174,6 +174,7 @@ fn dispatch(check: &mut RequestCheck<'_>, message: &mut Bytes) -> Verdict {
         | Rpc::ListNetworks
         | Rpc::ListFiles
         | Rpc::ListProblems
+        | Rpc::CheckCluster
         | Rpc::GetNode
         | Rpc::ListNodes
         | Rpc::GetCluster

@@ -126,6 +126,7 @@ pub(super) fn filter(
             view.problems(&mut it.problems);
             it.checked.iter_mut().for_each(|counts| view.counts(counts))
         }),
+        Rpc::CheckCluster => with!(|view, it: CheckClusterResponse| view.losses(&mut it.losses)),
         Rpc::Stats => {
             with!(|view, it: StatsResponse| it.tasks.retain(|usage| view.has_task(&usage.task_id)))
         }
@@ -341,6 +342,28 @@ impl TokenView<'_> {
             is_shared || self.token.covers(problem.stack.as_deref())
         });
         self.sentences(problems.iter_mut().map(|problem| &mut problem.detail));
+        problems
+            .iter_mut()
+            .for_each(|problem| problem.users.clear());
+    }
+
+    fn losses(&self, losses: &mut [v1::HostLoss]) {
+        for v1::HostLoss { effects, .. } in losses {
+            for one in effects
+                .iter_mut()
+                .filter(|one| !self.token.covers(one.stack.as_deref()))
+            {
+                // It would hit the token's services too.
+                if one.outcome() == v1::loss_effect::Outcome::Overloads {
+                    (one.service, one.stack) = Default::default();
+                }
+            }
+            effects.retain(|one| {
+                one.service.is_empty() && one.volume.is_empty()
+                    || self.token.covers(one.stack.as_deref())
+            });
+            self.sentences(effects.iter_mut().map(|one| &mut one.summary));
+        }
     }
 
     fn counts(&self, counts: &mut v1::ObjectCounts) {

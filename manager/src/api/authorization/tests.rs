@@ -140,6 +140,7 @@ fn each_method_lists_its_allowed_callers() {
         Control/ListNetworks: manager, local
         Control/ListNodes: manager, local
         Control/ListProblems: manager, local
+        Control/CheckCluster: manager, local
         Control/ListServices: manager, local
         Control/ListTasks: manager, local
         Control/PauseRollout: manager, local

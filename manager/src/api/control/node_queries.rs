@@ -35,7 +35,7 @@ impl Control {
     }
 
     /// Waits for a node that is not down. It has no session just after a restart or a change of leader.
-    async fn query_node(&self, id: NodeId, request: &Request) -> NodeResponse {
+    pub(super) async fn query_node(&self, id: NodeId, request: &Request) -> NodeResponse {
         while !self.handle.leases.down_now().contains(&id) {
             match self.handle.sessions.volumes_of(id) {
                 Some((level, Some(session))) if level >= SettingsLevel::Restrictions => {

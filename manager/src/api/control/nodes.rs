@@ -13,7 +13,8 @@ use muster_core::{
 use muster_proto::v1;
 use muster_types::{
     id::NodeId,
-    node::{Availability, Node, NodeChange, NodeSpec, NodeState, Role},
+    node::{Availability, Node, NodeChange, NodeSpec, NodeState, Role, SystemMemory},
+    show,
     task::Task,
     validate,
     version::Version,
@@ -177,6 +178,11 @@ impl Control {
             .handle
             .replica
             .read(|state| lookup::node_id(state, &wanted))?;
+        if let Some(SystemMemory::Bytes(bytes)) = change.system_memory {
+            self.handle
+                .replica
+                .read(|state| check_system_memory(state, id, bytes))?;
+        }
         Ok((id, read, change))
     }
 
@@ -299,6 +305,30 @@ impl Control {
     }
 }
 
+fn check_system_memory(state: &State, id: NodeId, bytes: u64) -> Result<(), Status> {
+    let node = lookup::member(state, id)?;
+    let (name, reserved) = (lookup::name(state, node), state.reserved_memory(id));
+    let total = node
+        .description
+        .as_ref()
+        .map_or(0, |host| host.resources.memory_bytes);
+    let left = total.saturating_sub(bytes);
+    let [bytes, total] = [bytes, total].map(show::bytes);
+    if left == 0 {
+        return Err(Status::invalid_argument(format!(
+            "node {name} has reported {total} of memory, so {bytes} would leave none for tasks; choose a smaller size"
+        )));
+    }
+    if left < reserved.min(node.task_memory()) {
+        return Err(Status::failed_precondition(format!(
+            "the tasks of node {name} reserve {} of its {total}, so it cannot keep {bytes}; choose a \
+             smaller size, or move tasks away first",
+            show::bytes(reserved)
+        )));
+    }
+    Ok(())
+}
+
 /// Returns the command for everything but the role. `None` if the request is only about the role.
 pub(super) fn spec_command(
     state: &State,
@@ -312,6 +342,7 @@ pub(super) fn spec_command(
         labels: change.labels,
         role: node.spec.role,
         as_written: change.as_written.unwrap_or(node.spec.as_written.clone()),
+        system_memory: change.system_memory.unwrap_or(node.spec.system_memory),
     };
     let drains = spec.availability == Availability::Drain
         && (keeps_volumes.is_some() || node.spec.availability != Availability::Drain);

@@ -4,7 +4,7 @@
 use muster_core::{
     command::{Command, VolumeCommand},
     formats::{PLATFORMS, VOLUMES},
-    plan,
+    host_loss, plan,
     preview::{self, Simulation},
     rejection::Rejection,
     state::State,
@@ -49,6 +49,7 @@ impl Control {
             services.extend(change.id);
             warnings.append(&mut change.warnings);
         }
+        let voters = self.voters();
         self.simulate(move |mut simulation| {
             for command in commands {
                 simulation.apply(command)?;
@@ -56,6 +57,11 @@ impl Control {
             let changed = services.iter().map(|id| simulation.state().service(*id));
             let specs = changed.flatten().map(|one| (&one.spec).into()).collect();
             simulation.settle();
+            warnings.extend(host_loss::warnings(
+                simulation.start(),
+                simulation.state(),
+                voters,
+            ));
             let changed = services.iter().map(|id| simulation.state().service(*id));
             let unfinished: Vec<String> = changed.flatten().filter_map(rollout_warning).collect();
             let preview = simulation.finish();
@@ -89,6 +95,7 @@ impl Control {
             lookup::member(state, id)
                 .map(|node| nodes::spec_command(state, node, read, change, keeps_volumes))
         })?;
+        let voters = self.voters();
         self.simulate(move |mut simulation| {
             let version = match update {
                 Some(command) => simulation.apply(command)?,
@@ -99,6 +106,11 @@ impl Control {
                 warnings.extend(quorum::advice(simulation.state().managers().count()));
             }
             simulation.settle();
+            warnings.extend(host_loss::warnings(
+                simulation.start(),
+                simulation.state(),
+                voters,
+            ));
             warnings.extend(simulation.stuck_volumes(id));
             Ok(v1::PreviewResponse {
                 preview: Some((&simulation.finish()).into()),

@@ -1,16 +1,24 @@
 //! Collects what the leader has in memory, and responds with the problems that the core finds.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
+use futures_util::future::join_all;
 use muster_core::{
     problems::{self, LeaderFacts, ManagerHealth},
     state::State,
 };
 use muster_proto::v1;
 use muster_types::{
-    id::NodeId, node::Availability, problem::Problem, runs::ServiceRole, service::STACK_LABEL,
+    id::NodeId,
+    node::{Availability, NodeState},
+    problem::Problem,
+    runs::ServiceRole,
+    service::STACK_LABEL,
 };
-use tonic::Response;
+use tonic::{Response, Status};
 
 use super::{Control, RpcResult};
 use crate::{handle::Handle, names::NodeNames};
@@ -18,7 +26,7 @@ use crate::{handle::Handle, names::NodeNames};
 impl Control {
     pub(super) async fn all_problems(&self) -> RpcResult<v1::ListProblemsResponse> {
         // The check visits every task, so it reads a copy and does not delay the log.
-        let state = self.handle.state().await?;
+        let state = self.state_with_known_nodes().await?;
         Ok(Response::new(v1::ListProblemsResponse {
             problems: self
                 .handle
@@ -28,6 +36,21 @@ impl Control {
                 .collect(),
             checked: Some(counts(&state)),
         }))
+    }
+
+    /// Waits for the nodes that a new leader has not seen yet.
+    pub(super) async fn state_with_known_nodes(&self) -> Result<Arc<State>, Status> {
+        let state = self.handle.state().await?;
+        let unknown = state
+            .nodes()
+            .map(|node| node.id)
+            .filter(|id| self.handle.leases.state(*id) == NodeState::Unknown);
+        let waits = Vec::from_iter(unknown.map(|id| self.known_state(id)));
+        if join_all(waits).await.is_empty() {
+            Ok(state)
+        } else {
+            self.handle.state().await
+        }
     }
 }
 
@@ -52,7 +75,7 @@ impl Handle {
         problems::list(state, &facts)
     }
 
-    fn voter_health(&self) -> BTreeMap<NodeId, ManagerHealth> {
+    pub(super) fn voter_health(&self) -> BTreeMap<NodeId, ManagerHealth> {
         let mut full = self.members.full_disks();
         if self.replica.is_disk_full() {
             full.insert(self.members.me());

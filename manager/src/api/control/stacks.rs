@@ -225,6 +225,7 @@ impl Control {
             self.handle.platform.clock.now(),
         );
         let mut ids = RandomIds(Arc::clone(&self.handle.platform.random));
+        let voters = self.voters();
         let planning = tokio::task::spawn_blocking(move || {
             let view = ClusterView {
                 state: &state,
@@ -236,12 +237,16 @@ impl Control {
                 DeployTarget::Rollback(request) => stack::plan_rollback(view, request, &mut ids),
             };
             let planned = planned.map_err(|conflicts| rejected(&state, &stack, &goal, &conflicts));
-            (state, planned)
+            let result = planned.as_ref().ok().and_then(|plan| plan.result.as_ref());
+            let of_losses =
+                result.map(|after| muster_core::host_loss::warnings(view, after, voters));
+            (state, planned, of_losses)
         });
-        let (state, planned) = planning
+        let (state, planned, of_losses) = planning
             .await
             .map_err(|error| Status::internal(error.to_string()))?;
         let mut plan = planned?;
+        warnings.extend(of_losses.into_iter().flatten());
         changes::admit(&state, &plan.change)?;
         if let Some(begin) = &mut plan.begin {
             // The admission has chosen the pins of images and of new content from this earlier state.

@@ -30,6 +30,7 @@ pub(super) const SERVICE_MUSTER: Keys = &[
     ("canary", Read),
     ("schedule", Read),
     ("before_update", Read),
+    ("may_stop", Read),
     ("ready", Read),
     ("primary", Read),
     ("max_unavailable", Read),

@@ -6,7 +6,7 @@ use muster_types::{
     canary::CanaryAnalysis,
     file::FileKind,
     parse,
-    service::{REPLICAS_MAX, ServiceSpec},
+    service::{MAY_STOP_LABEL, REPLICAS_MAX, ServiceSpec},
 };
 
 use super::{DeclaredObjects, fields::FieldReader, keys};
@@ -23,6 +23,10 @@ pub(super) fn read(
     };
     super::runs::read(service, &own, spec, findings);
     super::members::read(&own, spec, findings);
+    if let Some(may_stop) = own.truth("may_stop", findings) {
+        spec.labels
+            .insert(MAY_STOP_LABEL.to_owned(), may_stop.to_string());
+    }
     let path = own.path("routes");
     for node in own.list("routes", findings) {
         let Some(text) = node

@@ -1,6 +1,7 @@
 //! Amounts of memory: `512m`.
 
 use super::{ParseError, is_negative};
+use crate::node::SystemMemory;
 use crate::resources::MEMORY_BYTES_MAX;
 
 const ACCEPTED: &str = "write it in bytes or like 512m, 1.5g or 64MiB";
@@ -54,6 +55,22 @@ fn bytes(number: &str, shift: u32) -> Option<u64> {
     u64::try_from(whole + part)
         .ok()
         .filter(|total| *total <= MEMORY_BYTES_MAX)
+}
+
+/// Parses `auto` or an amount. A few bytes are a forgotten unit.
+pub fn system_memory(text: &str) -> Result<SystemMemory, ParseError> {
+    if text.eq_ignore_ascii_case("auto") {
+        return Ok(SystemMemory::Auto);
+    }
+    match memory(text)? {
+        1..0x10_0000 => Err(ParseError::new(
+            "amount of memory",
+            text,
+            "it is less than 1MiB",
+            ACCEPTED,
+        )),
+        bytes => Ok(SystemMemory::Bytes(bytes)),
+    }
 }
 
 #[cfg(test)]

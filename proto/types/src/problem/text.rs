@@ -62,6 +62,34 @@ impl Problem {
                 (with("it cannot run tasks in networks", detail), doctor())
             }
             Cause::NodeDegraded { detail } => (detail.clone(), doctor()),
+            Cause::NodeUnknown => (
+                "the leader has not seen it yet, so its state is unknown".to_owned(),
+                "repeat `muster status` in a moment".to_owned(),
+            ),
+            Cause::NodeUnreachable { detail, .. } => (
+                format!("{affected} cannot connect to it {detail}"),
+                format!("check its address and the firewalls, and {}", doctor()),
+            ),
+            Cause::MemoryLow { detail } => (
+                detail.clone(),
+                format!(
+                    "find the largest tasks with `muster stats` and move or shrink them, or keep \
+                     less for the host with `muster node update --system-memory SIZE {name}`"
+                ),
+            ),
+            Cause::DiskLow { detail, users } => (
+                match users.as_slice() {
+                    [] => detail.clone(),
+                    users => format!("{detail}; the largest users: {}", users.join(", ")),
+                },
+                "free space with `muster service rm`, `muster volume rm` or \
+                 `muster image prune --cluster`, or enlarge the disk"
+                    .to_owned(),
+            ),
+            Cause::ServiceOffline { detail } => (
+                with("no task of it is ready, so its clients get errors", detail),
+                format!("follow its next task with `muster service ps {name}`"),
+            ),
             Cause::ManagerLocked => (
                 "its manager is locked, so the state of the cluster is unknown here".to_owned(),
                 format!("run `muster unlock` on {name}"),
@@ -73,7 +101,7 @@ impl Problem {
             Cause::ManagerDiskFull => (
                 "the disk of its manager is nearly full, so the manager stores no changes"
                     .to_owned(),
-                format!("make room on {name}, for example with `muster image prune`"),
+                format!("make room on {name}; services and volumes can still be removed"),
             ),
             Cause::CertificateNotRenewed { expires_at } => (
                 format!("it has not renewed its certificate, which is valid until {expires_at}"),

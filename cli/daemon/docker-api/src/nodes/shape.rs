@@ -50,6 +50,7 @@ impl NodeSpec {
             availability,
             labels: self.labels,
             as_written: Some(as_written::difference(&shown, &written)),
+            system_memory: None,
         })
     }
 }

@@ -56,8 +56,15 @@ pub(super) async fn serve(
     from: SocketAddr,
 ) -> Result<(), AcceptError> {
     let place = shared.unauthenticated.enter(from.ip());
+    let unless_probe = async {
+        // The probe of another node closes without a byte.
+        match stream.peek(&mut [0]).await {
+            Ok(0) => Ok(None),
+            Ok(_) | Err(_) => handshake(shared, stream).await,
+        }
+    };
     let secured = tokio::select! {
-        secured = timeout(HANDSHAKE_MAX, handshake(shared, stream)) => secured.map_err(|_elapsed| AcceptError::Slow)??,
+        secured = timeout(HANDSHAKE_MAX, unless_probe) => secured.map_err(|_elapsed| AcceptError::Slow)??,
         () = place.taken.cancelled() => return Err(AcceptError::Crowded),
         () = shared.shutdown.cancelled() => return Ok(()),
     };

@@ -41,6 +41,7 @@ fn own_node(number: u32) -> Node {
         ..Default::default()
     };
     Node {
+        system_memory: None,
         id: NodeId::from_bits(number.into()).to_string(),
         version: 1,
         created_at: Timestamp::from_millis(0),

@@ -135,9 +135,9 @@ impl Ranking {
         for score in nodes.take(*checks_left) {
             *checks_left -= 1;
             let seat = seats.at(score.seat);
+            let failures = failures.get(&score.seat).copied().unwrap_or(0);
             if in_use.on(seat.node.id) == 0
-                && failures.get(&score.seat).copied().map(Reliability::after)
-                    != Some(Reliability::FailsOften)
+                && Reliability::of(seat, failures, in_use.task_bytes(template)) == Reliability::Good
                 && filter::check(&seats.want(template), &seat.offer(0)).is_ok()
             {
                 return Some(seat.node.id);
@@ -260,7 +260,9 @@ impl Ranking {
             .ok()
             .map(|()| {
                 let failures = self.failures.get(&index).copied().unwrap_or(0);
-                NodeScore::of(seats, index, of_service, Reliability::after(failures))
+                let reliability =
+                    Reliability::of(seat, failures, in_use.task_bytes(&self.template));
+                NodeScore::of(seats, index, of_service, reliability)
             });
         (of_service, score)
     }

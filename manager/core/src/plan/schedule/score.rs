@@ -4,9 +4,12 @@
 use std::cmp::Reverse;
 
 use super::{
-    seats::{NodeSeats, SeatIndex},
+    seats::{NodeSeat, NodeSeats, SeatIndex},
     service_use::FAILURES_MANY,
 };
+
+/// Nodes whose loads are within one of this many steps are compared by their numbers of tasks.
+const LOAD_STEPS: u128 = 20;
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Score {
@@ -22,6 +25,8 @@ pub(super) struct Score {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Reliability {
     Good,
+    /// The node lacks memory or disk space, or would with the task.
+    Strained,
     FailsOften,
 }
 
@@ -30,6 +35,8 @@ pub(super) struct NodeScore {
     pub reliability: Reliability,
     /// Active tasks of this service on the node.
     pub of_service: u32,
+    /// Steps of the unreserved memory that tasks are estimated to use.
+    pub memory_load: u32,
     /// Active tasks of all services on the node.
     pub of_all: u32,
     pub free_memory_bytes: Reverse<u64>,
@@ -65,9 +72,11 @@ impl Score {
 }
 
 impl Reliability {
-    pub(super) fn after(failures: u32) -> Self {
+    pub(super) fn of(seat: &NodeSeat<'_>, failures: u32, task_bytes: u64) -> Self {
         if failures >= FAILURES_MANY {
             Reliability::FailsOften
+        } else if seat.is_short_of(task_bytes) {
+            Reliability::Strained
         } else {
             Reliability::Good
         }
@@ -83,9 +92,11 @@ impl NodeScore {
     ) -> Self {
         let seat = seats.at(index);
         let free = seat.free();
+        let load = seat.estimated * LOAD_STEPS / u128::from(free.memory_bytes.max(1));
         Self {
             reliability,
             of_service,
+            memory_load: load.try_into().unwrap_or(u32::MAX),
             of_all: seat.in_use.active,
             free_memory_bytes: Reverse(free.memory_bytes),
             free_nano_cpus: Reverse(free.nano_cpus),

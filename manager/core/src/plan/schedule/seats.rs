@@ -1,8 +1,11 @@
 //! Resources that the tasks of all services use on each node. A seat is a node with its use.
 
+use std::collections::BTreeMap;
+
 use muster_types::{
-    id::NodeId,
+    id::{NodeId, ServiceId},
     node::{Node, NodeState},
+    observation::NodeObservation,
     resources::Resources,
     task::Template,
 };
@@ -13,6 +16,7 @@ use super::{
 };
 use crate::{
     liveness::Liveness,
+    memory,
     state::{State, counts::NodeUse},
 };
 
@@ -25,12 +29,16 @@ pub(super) struct NodeSeat<'a> {
     pub node: &'a Node,
     pub state: NodeState,
     pub in_use: NodeUse,
+    /// Bytes that its active tasks are estimated to use beyond their reservations.
+    pub estimated: u128,
+    pub is_strained: bool,
 }
 
 #[derive(Debug)]
 pub(super) struct NodeSeats<'a> {
     state: &'a State,
     seats: Vec<NodeSeat<'a>>,
+    weights: BTreeMap<ServiceId, u64>,
     /// Seats in the order in which they changed, with repetitions. A reader remembers its position.
     changes: Vec<SeatIndex>,
 }
@@ -40,6 +48,11 @@ impl NodeSeat<'_> {
     /// none.
     pub(super) fn free(&self) -> Resources {
         free(self.node, &self.in_use)
+    }
+
+    /// Returns whether the node is strained, or is estimated to be with a task of this size.
+    pub(super) fn is_short_of(&self, bytes: u64) -> bool {
+        self.is_strained || self.estimated + u128::from(bytes) > self.free().memory_bytes.into()
     }
 
     /// Returns what the node offers to a service that has `replicas` other tasks there.
@@ -64,7 +77,7 @@ pub(super) fn free(node: &Node, in_use: &NodeUse) -> Resources {
     };
     Resources {
         nano_cpus: left(total.nano_cpus, in_use.nano_cpus),
-        memory_bytes: left(total.memory_bytes, in_use.memory_bytes),
+        memory_bytes: left(node.task_memory(), in_use.memory_bytes),
     }
 }
 
@@ -79,12 +92,42 @@ impl<'a> NodeSeats<'a> {
                 node,
                 state: liveness.of(node.id),
                 in_use: own.map(|(_, in_use)| in_use.clone()).unwrap_or_default(),
+                estimated: 0,
+                is_strained: liveness
+                    .observation(node.id)
+                    .is_some_and(NodeObservation::is_strained),
             }
         });
-        Self {
+        let mut all = Self {
             state,
             seats: seats.collect(),
+            weights: memory::weights(state, liveness),
             changes: Vec::new(),
+        };
+        for (service, weight) in &all.weights {
+            for (node, count) in state
+                .counts_of_service(*service)
+                .iter()
+                .flat_map(|counts| &counts.active)
+            {
+                if let Some(index) = all.index_of(*node) {
+                    all.seats[index].estimated += u128::from(*weight) * u128::from(*count);
+                }
+            }
+        }
+        all
+    }
+
+    pub(super) fn weight(&self, service: ServiceId) -> u64 {
+        self.weights.get(&service).copied().unwrap_or(0)
+    }
+
+    fn weigh(&mut self, task: &Footprint, change: fn(u128, u128) -> u128) {
+        if let Some(weight) = self.weights.get(&task.service).filter(|_| task.active)
+            && let Some(index) = self.index_of(task.node)
+        {
+            let seat = &mut self.seats[index];
+            seat.estimated = change(seat.estimated, (*weight).into());
         }
     }
 
@@ -116,26 +159,30 @@ impl<'a> NodeSeats<'a> {
     }
 
     pub(super) fn take(&mut self, footprint: &Footprint) {
+        self.weigh(footprint, u128::saturating_add);
         self.change(footprint.node, |in_use| {
             in_use.take(&footprint.template, footprint.active)
         });
     }
 
     pub(super) fn give_back(&mut self, footprint: &Footprint) {
+        self.weigh(footprint, u128::saturating_sub);
         self.change(footprint.node, |in_use| {
             in_use.give_back(&footprint.template, footprint.active)
         });
     }
 
     /// Excludes one active task on the node from the count until [`NodeSeats::count_in`].
-    pub(super) fn count_out(&mut self, node: NodeId) {
-        self.change(node, |in_use| {
+    pub(super) fn count_out(&mut self, task: &Footprint) {
+        self.weigh(task, u128::saturating_sub);
+        self.change(task.node, |in_use| {
             in_use.active = in_use.active.saturating_sub(1)
         });
     }
 
-    pub(super) fn count_in(&mut self, node: NodeId) {
-        self.change(node, |in_use| in_use.active += 1);
+    pub(super) fn count_in(&mut self, task: &Footprint) {
+        self.weigh(task, u128::saturating_add);
+        self.change(task.node, |in_use| in_use.active += 1);
     }
 
     /// Excludes the ports of one task on the node until [`NodeSeats::bind_ports`].

@@ -25,6 +25,8 @@ pub(super) const FAILURES_WINDOW: Duration = Duration::from_secs(300);
 #[derive(Debug, Default)]
 pub(super) struct ServiceUse<'a> {
     stored: Option<&'a OfService>,
+    /// Estimated bytes of one task beyond its reservation.
+    weight: u64,
     /// Counts that the plan has changed.
     active: BTreeMap<NodeId, u32>,
     /// Each failure with its [`weight`].
@@ -55,9 +57,16 @@ impl<'a> ServiceUse<'a> {
             });
         Self {
             stored,
+            weight: seats.weight(service),
             failures: failures.collect(),
             ..Self::default()
         }
+    }
+
+    /// Returns the memory that a task of the template is expected to use.
+    pub(super) fn task_bytes(&self, template: &Template) -> u64 {
+        self.weight
+            .saturating_add(template.spec.resources.reservations.memory_bytes)
     }
 
     /// Counts one more or one less task that should run on the node.
@@ -101,7 +110,7 @@ impl<'a> ServiceUse<'a> {
         debug_assert!(self.aside.is_empty(), "one slot is placed at a time");
         for own in slot.iter().filter(|own| own.active) {
             self.count(own.node, false);
-            seats.count_out(own.node);
+            seats.count_out(own);
         }
         self.aside = slot;
     }
@@ -123,7 +132,7 @@ impl<'a> ServiceUse<'a> {
             }
             if own.active {
                 self.count(own.node, true);
-                seats.count_in(own.node);
+                seats.count_in(&own);
             }
         }
     }

@@ -146,6 +146,7 @@ fn round(text: &str) -> Result<Value, ApiError> {
     let change = serde_json::from_str::<NodeSpec>(text).unwrap().change()?;
     let mut node = node(Role::Worker);
     node.spec = Spec {
+        system_memory: Default::default(),
         role: change.role.unwrap(),
         availability: change.availability,
         labels: change.labels,

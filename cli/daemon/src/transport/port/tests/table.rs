@@ -308,6 +308,7 @@ async fn every_rpc_by_every_caller() {
         Control/RemoveLogin: manager, local
         Control/ListLogins: manager, local
         Control/ListProblems: manager, local
+        Control/CheckCluster: manager, local
         Control/GetNode: manager, local
         Control/UpdateNode: manager, local
         Control/ListNodes: manager, local

@@ -1,0 +1,50 @@
+//! Measures this node's memory, its disks and its paths to other nodes, and keeps memory for the host.
+//!
+//! The three loops are separate, so a slow disk delays no probe. The session sends their results to the leader.
+
+mod disks;
+mod memory;
+mod probes;
+
+use std::sync::Arc;
+
+use muster_types::observation::{MonitorOrders, NodeObservation};
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+
+use crate::{Handle, dial::Dial, executor::Executor, networks::Networks, task::ContainerDirectory};
+
+/// The values that the monitor and the session exchange.
+#[derive(Debug, Default)]
+pub(crate) struct MonitorLink {
+    pub(crate) orders: watch::Sender<MonitorOrders>,
+    pub(crate) observation: watch::Sender<NodeObservation>,
+}
+
+#[derive(Debug)]
+pub(crate) struct HostMonitor {
+    pub(crate) link: Arc<MonitorLink>,
+    pub(crate) agent: Handle,
+    pub(crate) executor: Arc<dyn Executor>,
+    pub(crate) directory: Arc<ContainerDirectory>,
+    pub(crate) networks: Networks,
+    pub(crate) dial: Arc<dyn Dial>,
+}
+
+impl HostMonitor {
+    pub(crate) async fn run(self, stop: CancellationToken) {
+        let is_simulated = self.agent.description.borrow().is_simulated();
+        tokio::select! {
+            () = stop.cancelled() => {}
+            () = self.watch_memory(), if !is_simulated => {}
+            () = self.watch_disks(), if !is_simulated => {}
+            () = self.watch_peers() => {}
+        }
+    }
+
+    fn publish<T: PartialEq>(&self, part: fn(&mut NodeObservation) -> &mut T, value: T) {
+        self.link
+            .observation
+            .send_if_modified(|all| std::mem::replace(part(all), value) != *part(all));
+    }
+}

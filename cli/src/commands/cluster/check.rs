@@ -1,0 +1,225 @@
+//! `muster cluster check`.
+
+use std::collections::BTreeSet;
+
+use muster_proto::v1::{self, loss_effect::Outcome};
+use muster_types::{parse, placement::NodeField, show, time::Timestamp};
+use serde_json::{Value, json};
+use tonic::Code;
+
+use crate::{connect::Daemon, context::Context, error::Error, format::text::one_line};
+
+/// Show what the loss of each node would do
+///
+/// Runs the scheduler on a copy of the cluster without that node, and changes nothing. Lists the
+/// services that stop, run with fewer replicas or restart elsewhere, the age of each volume's
+/// backup, and the step that closes each gap.
+///
+/// Exits with 1 if a loss would stop a service, overload a node or take the managers' quorum, or if
+/// the result is unknown. A service with the label muster.may_stop=true may stop.
+#[derive(clap::Args, Clone, Debug)]
+#[command(after_help = "Examples:
+  muster cluster check
+  muster cluster check --by node.labels.zone
+  muster cluster check --format json")]
+pub struct Args {
+    /// Take away all nodes with the same value at once
+    #[arg(long, value_name = "FIELD", value_parser = parse::node_field)]
+    pub by: Option<NodeField>,
+    /// Output format
+    #[arg(long, value_name = "FORMAT", default_value = "table")]
+    pub format: CheckFormat,
+}
+
+#[derive(Clone, Copy, Debug, clap::ValueEnum)]
+pub enum CheckFormat {
+    Table,
+    Json,
+}
+
+/// Maximum number of names in a line for people.
+const NAMES_MAX: usize = 8;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum LossVerdict {
+    Survives,
+    Unknown,
+    Fails,
+}
+
+impl LossVerdict {
+    fn of(loss: &v1::HostLoss) -> Self {
+        let effects = loss.effects.iter().filter(|effect| !effect.may_stop);
+        let verdicts = effects.map(|effect| match effect.outcome() {
+            Outcome::Stops | Outcome::Overloads => Self::Fails,
+            Outcome::Unknown | Outcome::Unspecified => Self::Unknown,
+            Outcome::Continues
+            | Outcome::Restarts
+            | Outcome::Fewer
+            | Outcome::DataUnavailable
+            | Outcome::Impaired => Self::Survives,
+        });
+        verdicts.max().unwrap_or(Self::Survives)
+    }
+
+    fn as_str(self) -> &'static str {
+        match self {
+            Self::Survives => "survives",
+            Self::Unknown => "unknown",
+            Self::Fails => "fails",
+        }
+    }
+}
+
+pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
+    let by = args.by.as_ref().map(ToString::to_string);
+    let request = v1::CheckClusterRequest {
+        by: by.clone().unwrap_or_default(),
+        is_quick: false,
+    };
+    let losses = query(&context.connect().await?, request)
+        .await?
+        .ok_or_else(|| {
+            Error::Failed(
+                "the leader runs an older muster without this check; upgrade all managers"
+                    .to_owned(),
+            )
+        })?;
+    let lines = match args.format {
+        CheckFormat::Json => losses.iter().map(|loss| object(loss).to_string()).collect(),
+        CheckFormat::Table => lines(&losses, by.as_deref().unwrap_or("node")),
+    };
+    lines
+        .into_iter()
+        .try_for_each(|line| context.out.line(line))?;
+    context.out.flush()?;
+    if survives(&losses) {
+        Ok(())
+    } else {
+        Err(Error::AlreadyReported)
+    }
+}
+
+/// Returns the line for `muster status`, or `None` under an older leader.
+pub(crate) async fn status_line(daemon: &Daemon) -> Option<String> {
+    let request = v1::CheckClusterRequest {
+        by: String::new(),
+        is_quick: true,
+    };
+    let result = match query(daemon, request).await.transpose()? {
+        Ok(losses) if survives(&losses) => return Some(summary(&losses, "node")),
+        Ok(losses) => summary(&losses, "node"),
+        Err(_) => "it is unknown what the loss of a node would do".to_owned(),
+    };
+    Some(format!("{result}; see `muster cluster check`"))
+}
+
+async fn query(
+    daemon: &Daemon,
+    request: v1::CheckClusterRequest,
+) -> Result<Option<Vec<v1::HostLoss>>, Error> {
+    match daemon.control().check_cluster(request).await {
+        Ok(response) => Ok(Some(response.into_inner().losses)),
+        Err(status) if status.code() == Code::Unimplemented => Ok(None),
+        Err(status) => Err(status.into()),
+    }
+}
+
+fn survives(losses: &[v1::HostLoss]) -> bool {
+    losses.iter().map(LossVerdict::of).max() == Some(LossVerdict::Survives)
+}
+
+fn summary(losses: &[v1::HostLoss], unit: &str) -> String {
+    let worst = losses.iter().map(LossVerdict::of).max();
+    let names = losses
+        .iter()
+        .filter(|loss| Some(LossVerdict::of(loss)) == worst)
+        .map(|loss| one_line(&loss.name));
+    let names = match Vec::from_iter(names).as_slice() {
+        [one] => one.clone(),
+        several => format!("any of {}", show::listed(several, NAMES_MAX)),
+    };
+    match worst {
+        Some(LossVerdict::Survives) => format!("the cluster survives the loss of any {unit}"),
+        Some(LossVerdict::Unknown) => {
+            format!("it is unknown whether the cluster survives the loss of {names}")
+        }
+        Some(LossVerdict::Fails) => format!("the loss of {names} would cause an outage"),
+        None => "no node is up".to_owned(),
+    }
+}
+
+/// Services that simply restart share a line, and each next step is shown once.
+fn lines(losses: &[v1::HostLoss], unit: &str) -> Vec<String> {
+    let (mut lines, mut steps) = (Vec::new(), BTreeSet::new());
+    for loss in losses {
+        let mut name = loss.name.clone();
+        if loss.nodes != [name.as_str()] {
+            name = format!("{name} ({})", show::listed(&loss.nodes, NAMES_MAX));
+        }
+        lines.push(format!(
+            "without {name}: {}",
+            LossVerdict::of(loss).as_str()
+        ));
+        let (plain, others): (Vec<_>, Vec<_>) = loss.effects.iter().partition(|effect| {
+            matches!(effect.outcome(), Outcome::Restarts | Outcome::Continues)
+                && effect.next_step.is_empty()
+        });
+        for effect in others {
+            lines.push(format!("  {}", effect.summary));
+            if !effect.next_step.is_empty() && steps.insert(&effect.next_step) {
+                lines.push(format!("    -> {}", effect.next_step));
+            }
+        }
+        for (outcome, title) in [
+            (Outcome::Restarts, "restart elsewhere"),
+            (Outcome::Continues, "continue, and get new replicas"),
+        ] {
+            let names = Vec::from_iter(
+                plain
+                    .iter()
+                    .filter(|one| one.outcome() == outcome)
+                    .map(|one| one.service.clone()),
+            );
+            lines.extend(
+                (!names.is_empty())
+                    .then(|| format!("  {title}: {}", show::listed(&names, NAMES_MAX))),
+            );
+        }
+    }
+    lines.push(summary(losses, unit));
+    lines.iter().map(|line| one_line(line)).collect()
+}
+
+fn object(loss: &v1::HostLoss) -> Value {
+    let effects = loss.effects.iter().map(|effect| {
+        let outcome = match effect.outcome() {
+            Outcome::Continues => "continues",
+            Outcome::Restarts => "restarts",
+            Outcome::Fewer => "fewer",
+            Outcome::DataUnavailable => "data-unavailable",
+            Outcome::Impaired => "impaired",
+            Outcome::Unknown | Outcome::Unspecified => "unknown",
+            Outcome::Overloads => "overloads",
+            Outcome::Stops => "stops",
+        };
+        json!({
+            "Outcome": outcome,
+            "Service": effect.service,
+            "Volume": effect.volume,
+            "Stack": effect.stack(),
+            "ReplicasBefore": effect.before,
+            "ReplicasAfter": effect.after,
+            "BackupAt": effect.backup_at.map(|at| Timestamp::from_millis(at).to_string()),
+            "MayStop": effect.may_stop,
+            "Summary": effect.summary,
+            "NextStep": effect.next_step,
+        })
+    });
+    json!({
+        "Name": loss.name,
+        "Nodes": loss.nodes,
+        "Result": LossVerdict::of(loss).as_str(),
+        "Effects": Vec::from_iter(effects),
+    })
+}

@@ -1,0 +1,94 @@
+//! Problems that nodes have measured: memory, disks, and the paths between them.
+
+use std::collections::BTreeMap;
+
+use muster_types::{
+    id::NodeId,
+    node::{Node, NodeState},
+    observation::{DiskUser, FullDisk, MemoryShortage, TrafficPath},
+    problem::{Problem, ProblemCause, SubjectKind},
+    show,
+};
+
+use super::LeaderFacts;
+use crate::state::State;
+
+pub(super) fn problems(state: &State, facts: &LeaderFacts<'_>) -> Vec<Problem> {
+    let liveness = facts.liveness;
+    let is_up = |node: &&Node| {
+        liveness.of(node.id) == NodeState::Ready && !liveness.shutting_down().contains(&node.id)
+    };
+    let mut causes = Vec::new();
+    let mut unreachable = BTreeMap::<(NodeId, TrafficPath), Vec<String>>::new();
+    for node in state.nodes().filter(is_up) {
+        let observed = liveness.observation(node.id);
+        let shortage = observed.and_then(|observed| observed.memory_shortage);
+        let of_memory =
+            memory(state, node, shortage).map(|detail| ProblemCause::MemoryLow { detail });
+        let of_disks = observed
+            .iter()
+            .flat_map(|observed| &observed.full_disks)
+            .map(disk);
+        causes.extend(of_disks.chain(of_memory).map(|cause| (node.id, cause)));
+        for (peer, path) in observed.iter().flat_map(|observed| &observed.unreachable) {
+            unreachable
+                .entry((*peer, *path))
+                .or_default()
+                .push(facts.node_name(node.id));
+        }
+    }
+    for ((id, path), nodes) in unreachable {
+        let Some(node) = state.node(id).filter(is_up) else {
+            continue;
+        };
+        let detail = match path {
+            TrafficPath::NodePort => format!("at {}", node.address),
+            TrafficPath::EncryptedNetworks => "in encrypted networks".to_owned(),
+            TrafficPath::PlainNetworks => {
+                "in unencrypted networks, which use VXLAN over UDP".to_owned()
+            }
+        };
+        causes.push((id, ProblemCause::NodeUnreachable { nodes, detail }));
+    }
+    let problem = |(node, cause)| Problem::new(SubjectKind::Node, facts.node_name(node), cause);
+    causes.into_iter().map(problem).collect()
+}
+
+fn memory(state: &State, node: &Node, shortage: Option<MemoryShortage>) -> Option<String> {
+    let limit = || show::bytes(node.task_memory());
+    match shortage {
+        Some(MemoryShortage::Tasks) => Some(format!(
+            "its tasks use nearly all of the {} that it has for them, or more",
+            limit()
+        )),
+        Some(MemoryShortage::Pressure) => {
+            Some("its host is short of memory, and processes stall".to_owned())
+        }
+        None => {
+            let reserved = state.reserved_memory(node.id);
+            // A node whose engine has never responded has no size.
+            (1..reserved).contains(&node.task_memory()).then(|| {
+                format!(
+                    "its tasks reserve {}, and it has {} for them",
+                    show::bytes(reserved),
+                    limit()
+                )
+            })
+        }
+    }
+}
+
+fn disk(disk: &FullDisk) -> ProblemCause {
+    let what = if disk.is_of_inodes { "inodes" } else { "space" };
+    let users = disk.users.iter().map(|(user, bytes)| match user {
+        DiskUser::Service(name) => format!("service {name} ({})", show::bytes(*bytes)),
+        DiskUser::Volume(name) => format!("volume {name} ({})", show::bytes(*bytes)),
+    });
+    ProblemCause::DiskLow {
+        detail: format!(
+            "the disk of {} has used {} % of its {what}",
+            disk.path, disk.used_percent
+        ),
+        users: users.collect(),
+    }
+}

@@ -1,0 +1,191 @@
+//! `cluster check`: collects what the core cannot know, and runs its check on another thread.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
+
+use futures_util::future::join_all;
+use muster_core::{
+    host_loss::{self, HostLoss, LossCause, LossEffect, LossQuery, LossSubject, Outcome},
+    liveness::ClusterView,
+    problems::ManagerHealth,
+    state::State,
+};
+use muster_proto::v1::{self, loss_effect, volume_request::Request};
+use muster_types::{
+    container::ContainerSpec,
+    id::{NodeId, ServiceId},
+    parse,
+    time::Timestamp,
+};
+use tokio::time::timeout;
+use tonic::Status;
+
+use super::Control;
+use crate::{names::NodeNames, status};
+
+/// Maximum number of requests about images in one check, and the time for their responses. Other images stay unknown.
+const IMAGE_QUERIES_MAX: usize = 1_000;
+const IMAGE_QUERY_TIMEOUT: Duration = Duration::from_secs(3);
+
+impl Control {
+    pub(super) async fn host_losses(
+        &self,
+        request: v1::CheckClusterRequest,
+    ) -> Result<v1::CheckClusterResponse, Status> {
+        let by = (!request.by.is_empty()).then(|| parse::node_field(&request.by));
+        let by = by.transpose().map_err(|error| status::malformed(&error))?;
+        let state = self.state_with_known_nodes().await?;
+        if let Some(by) = by.as_ref().filter(|by| !host_loss::can_group(&state, by)) {
+            return Err(Status::failed_precondition(format!(
+                "no node has {by}; correct it, or set a label with `muster node update --label-add KEY=VALUE NODE`"
+            )));
+        }
+        let mut query = LossQuery {
+            by,
+            is_quick: request.is_quick,
+            voters: self.voters(),
+            images: BTreeMap::new(),
+        };
+        let mut losses = self.check_losses(&state, query.clone()).await?;
+        query.images = self.find_images(&state, &losses, query.is_quick).await;
+        if !query.images.is_empty() {
+            losses = self.check_losses(&state, query).await?;
+        }
+        let (names, now) = (NodeNames::new(&state), self.handle.platform.clock.now());
+        let losses = losses.into_iter().map(|loss| v1::HostLoss {
+            name: loss.name,
+            nodes: loss
+                .nodes
+                .iter()
+                .filter_map(|id| state.node(*id))
+                .map(|node| names.of(node))
+                .collect(),
+            effects: loss
+                .effects
+                .into_iter()
+                .map(|effect| on_the_wire(effect, now))
+                .collect(),
+        });
+        Ok(v1::CheckClusterResponse {
+            losses: losses.collect(),
+        })
+    }
+
+    /// Returns the managers with a vote, and whether each of them works.
+    pub(super) fn voters(&self) -> BTreeMap<NodeId, bool> {
+        let voters = self.handle.voter_health().into_iter();
+        voters
+            .map(|(node, health)| (node, health == ManagerHealth::Working))
+            .collect()
+    }
+
+    async fn check_losses(
+        &self,
+        state: &Arc<State>,
+        query: LossQuery,
+    ) -> Result<Vec<HostLoss>, Status> {
+        let (state, liveness, now) = (
+            Arc::clone(state),
+            self.handle.leases.liveness(),
+            self.handle.platform.clock.now(),
+        );
+        let check = move || {
+            host_loss::check(
+                ClusterView {
+                    state: &state,
+                    liveness: &liveness,
+                    now,
+                },
+                &query,
+            )
+        };
+        let checked = tokio::task::spawn_blocking(check).await;
+        checked.map_err(|_| Status::internal("the check failed; read the leader's log"))
+    }
+
+    /// Queries all nodes about the images that the check could not verify.
+    async fn find_images(
+        &self,
+        state: &State,
+        losses: &[HostLoss],
+        is_quick: bool,
+    ) -> BTreeMap<(ServiceId, NodeId), bool> {
+        let mut users = BTreeMap::<_, (ContainerSpec, BTreeSet<ServiceId>)>::new();
+        for effect in losses.iter().flat_map(|loss| &loss.effects) {
+            if let (LossSubject::Service(name), Some(LossCause::ImageUnverified { .. })) =
+                (&effect.subject, &effect.cause)
+                && let Some(service) = state.service_named(name)
+            {
+                let ContainerSpec { image, pin, .. } = &service.spec.task.container;
+                let only_image = ContainerSpec {
+                    pin: pin.clone(),
+                    ..ContainerSpec::new(image)
+                };
+                let entry = users.entry((image, pin.as_ref().map(ToString::to_string)));
+                entry
+                    .or_insert((only_image, BTreeSet::new()))
+                    .1
+                    .insert(service.id);
+            }
+        }
+        let most = IMAGE_QUERIES_MAX / if is_quick { 20 } else { 1 };
+        let mut queries = Vec::new();
+        for (image, services) in users.values() {
+            for node in state.nodes().take(most - queries.len()) {
+                queries.push(async move {
+                    let request = Request::InspectImage(Box::new(image.into()));
+                    let response =
+                        timeout(IMAGE_QUERY_TIMEOUT, self.query_node(node.id, &request)).await;
+                    let has_it = response.ok()?.ok()?.image.is_some();
+                    Some(Vec::from_iter(
+                        services.iter().map(|service| ((*service, node.id), has_it)),
+                    ))
+                });
+            }
+        }
+        join_all(queries)
+            .await
+            .into_iter()
+            .flatten()
+            .flatten()
+            .collect()
+    }
+}
+
+fn on_the_wire(effect: LossEffect, now: Timestamp) -> v1::LossEffect {
+    let (summary, next_step) = effect.describe(now);
+    let outcome = match effect.outcome {
+        Outcome::Continues => loss_effect::Outcome::Continues,
+        Outcome::Restarts => loss_effect::Outcome::Restarts,
+        Outcome::Fewer => loss_effect::Outcome::Fewer,
+        Outcome::DataUnavailable => loss_effect::Outcome::DataUnavailable,
+        Outcome::Impaired => loss_effect::Outcome::Impaired,
+        Outcome::Unknown => loss_effect::Outcome::Unknown,
+        Outcome::Overloads => loss_effect::Outcome::Overloads,
+        Outcome::Stops => loss_effect::Outcome::Stops,
+    };
+    let (service, volume) = match effect.subject {
+        LossSubject::Cluster => Default::default(),
+        LossSubject::Service(name) => (name, String::new()),
+        LossSubject::Volume(name) => (String::new(), name),
+    };
+    v1::LossEffect {
+        outcome: outcome.into(),
+        service,
+        volume,
+        stack: effect.stack,
+        before: effect.replicas[0],
+        after: effect.replicas[1],
+        backup_at: if let Some(LossCause::Backup { at, .. }) = effect.cause {
+            Some(at.millis())
+        } else {
+            None
+        },
+        may_stop: effect.may_stop,
+        summary,
+        next_step: next_step.unwrap_or_default(),
+    }
+}

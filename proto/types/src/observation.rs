@@ -1,0 +1,77 @@
+//! What a node measures of its host and of the paths to other nodes. The leader keeps it in memory.
+//!
+//! Both values travel as JSON. Fields may be added, but never changed or removed.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use crate::id::{NodeId, ServiceId};
+
+/// The leader's settings for a node's measurements and limits.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct MonitorOrders {
+    /// The nodes to probe, with their addresses.
+    pub peers: BTreeMap<NodeId, String>,
+    /// The memory that all tasks of the node may use together.
+    pub task_memory_bytes: Option<u64>,
+}
+
+impl MonitorOrders {
+    /// In a cluster of five nodes, each one probes all others.
+    pub const PEERS_MAX: usize = 4;
+}
+
+/// The values are coarse, so they rarely change.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct NodeObservation {
+    /// The recent peak of each service's largest task in bytes, without the page cache.
+    pub memory_peaks: BTreeMap<ServiceId, u64>,
+    pub memory_shortage: Option<MemoryShortage>,
+    pub full_disks: Vec<FullDisk>,
+    pub unreachable: BTreeMap<NodeId, TrafficPath>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum MemoryShortage {
+    /// The tasks use nearly all of [`MonitorOrders::task_memory_bytes`], or more.
+    Tasks,
+    /// Little is available, and processes stall while the kernel reclaims memory.
+    Pressure,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct FullDisk {
+    pub path: String,
+    pub used_percent: u64,
+    /// The inodes run out before the space does.
+    pub is_of_inodes: bool,
+    /// With their bytes, the largest first.
+    pub users: Vec<(DiskUser, u64)>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum DiskUser {
+    /// The writable layers and the logs of its containers.
+    Service(String),
+    Volume(String),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum TrafficPath {
+    /// The advertised address, which also carries published ports and routes.
+    NodePort,
+    EncryptedNetworks,
+    PlainNetworks,
+}
+
+impl NodeObservation {
+    /// A disk that is only nearly full is no reason to give up the spread of a service.
+    #[must_use]
+    pub fn is_strained(&self) -> bool {
+        self.memory_shortage.is_some() || self.full_disks.iter().any(|disk| disk.used_percent >= 97)
+    }
+}

@@ -1,0 +1,150 @@
+//! `muster cluster check` beside what a power cut then does.
+
+use std::collections::BTreeMap;
+
+use muster_lab::{require, wait};
+use muster_tests::{
+    binary, busybox,
+    daemon::Daemon,
+    engine,
+    laptop::Laptop,
+    shop::{self, HOSTS, Shop},
+};
+use serde_json::Value;
+
+/// Returns the running replicas of each replicated service.
+fn replicas(daemon: &Daemon) -> BTreeMap<String, u64> {
+    let listed = daemon.run(&[
+        "service",
+        "ls",
+        "--format",
+        "{{.Name}} {{.Mode}} {{.Replicas}}",
+    ]);
+    let rows = listed.stdout.lines().filter_map(|line| {
+        let (name, counts) = line.split_once(" replicated ")?;
+        Some((name.to_owned(), counts.split_once('/')?.0.parse().ok()?))
+    });
+    rows.collect()
+}
+
+fn prediction(daemon: &Daemon) -> Vec<Value> {
+    let id = daemon.node_id();
+    wait::until("a prediction without unknowns", || {
+        let said = daemon.run(&["cluster", "check", "--by", "node.id", "--format", "json"]);
+        let mut losses = said
+            .stdout
+            .lines()
+            .map(|line| serde_json::from_str::<Value>(line).expect(line));
+        let own = losses.find(|loss| loss["Name"] == format!("node.id={id}"));
+        let effects = own.and_then(|loss| loss["Effects"].as_array().cloned());
+        effects
+            .filter(|all| all.iter().all(|one| one["Outcome"] != "unknown"))
+            .ok_or(said)
+    })
+}
+
+#[muster_lab::test(full(embedded), lease = 15, minutes = 15, alone)]
+fn a_power_cut_of_each_host_of_the_shop_does_what_was_predicted() {
+    require!(shop::present());
+    let mut shop = Shop::prepare(binary());
+    assert!(shop.deploy("1.0.0").status.success());
+    shop.wait_open("1.0.0");
+    let (whole, mut stopped) = (replicas(&shop.site.cluster[0]), Vec::new());
+    for host in 0..HOSTS {
+        let (mut expected, other) = (whole.clone(), (host + 1) % HOSTS);
+        for effect in prediction(&shop.site.cluster[host]) {
+            println!("without host {host}: {}", effect["Summary"]);
+            if let Some(count) = effect["Service"]
+                .as_str()
+                .and_then(|name| expected.get_mut(name))
+            {
+                *count = effect["ReplicasAfter"].as_u64().expect("a number");
+            }
+        }
+        let wait_for = |shop: &Shop, expected: &BTreeMap<String, u64>, is_down| {
+            wait::until(&format!("the replicas {expected:?}"), || {
+                let daemon = &shop.site.cluster[other];
+                let (nodes, found) = (daemon.run(&["node", "ls"]).stdout, replicas(daemon));
+                (nodes.contains("Down") == is_down && found == *expected)
+                    .then_some(())
+                    .ok_or((nodes, found))
+            });
+        };
+        shop.site.power_off(host);
+        wait_for(&shop, &expected, true);
+        println!("after the power cut: {expected:?}");
+        stopped.extend(
+            expected
+                .into_iter()
+                .filter(|(_, count)| *count == 0)
+                .map(|(name, _)| name),
+        );
+        shop.site.power_on(host);
+        wait_for(&shop, &whole, false);
+        shop.site.cluster.wait_managers(other, HOSTS);
+        shop.wait_open("1.0.0");
+    }
+    stopped.sort();
+    assert_eq!(stopped, ["shop_cache", "shop_db"]);
+}
+
+const FILE: &str = "
+x-app: &app {image: 'app:1', restart: always, deploy: {update_config: {monitor: 1ms}}}
+services:
+  web: {<<: *app, depends_on: [db]}
+  db: {<<: *app, volumes: ['db:/db'], x-muster: {may_stop: '${MAY_STOP:-false}'}}
+volumes: {db: }";
+
+#[muster_lab::test(full(embedded, docker), lease = 15)]
+fn the_check_names_each_gap_until_it_is_closed() {
+    require!(busybox::present());
+    let laptop = Laptop::new(binary(), &engine::real(), 3);
+    laptop.load_busybox(&["app:1", "rare:1"]);
+    laptop.write("compose.yml", FILE);
+    laptop.add_token("other", "--role viewer --stack other");
+    let said = laptop.ok("admin up -p shop 2>&1");
+    assert!(said.contains("would then stop service shop_db;"), "{said}");
+    let says = |words: &str| {
+        laptop.until(&format!(
+            "! admin cluster check >said; grep -F '{words}' said || ! cat said"
+        ))
+    };
+    says("service shop_db stops: it waits for volume shop_db");
+    says("volume shop_db is unavailable: it has no backup");
+    says("service shop_web is impaired");
+    laptop.fails("admin cluster check", "would cause an outage");
+    laptop.fails(
+        "admin cluster check --by node.labels.typo",
+        "no node has node.labels.typo",
+    );
+    assert!(
+        laptop
+            .ok("admin status")
+            .contains("see `muster cluster check`")
+    );
+    assert!(
+        !laptop
+            .ok("muster --context other cluster check")
+            .contains("shop")
+    );
+
+    laptop.ok(
+        "mkdir store; admin backup-store add local $PWD/store; admin volume backup shop_db
+        MAY_STOP=true admin up -p shop",
+    );
+    let said = laptop.until("admin cluster check");
+    assert!(
+        said.contains("its last backup is") && said.contains("restart elsewhere: shop_web"),
+        "{said}"
+    );
+
+    laptop.ok("admin backup-store rm local; for socket in $SOCKET1 $SOCKET2; do muster -H $socket image rm rare:1; done
+        admin service create -d --name rare rare:1");
+    // Docker Engine pins it by a digest, which a registry might have.
+    says(if laptop.engines.is_empty() {
+        "service rare stops: no other node that fits has the image rare:1"
+    } else {
+        "has the image rare:1"
+    });
+    laptop.fails("admin cluster check", "`muster image push rare:1`");
+}

@@ -1,0 +1,123 @@
+//! Nodes whose heartbeats arrive, and that others cannot reach.
+
+use muster_lab::require;
+use muster_tests::{binary, busybox, engine, laptop::Laptop};
+
+/// Port 8080 and a route lead to a task on the last node. All nodes are in two networks.
+fn laptop(managers: usize) -> Laptop {
+    let laptop = Laptop::new(binary(), &engine::real(), managers);
+    laptop.load_busybox(&["app:1"]);
+    laptop.ok(&format!(
+        "admin network create --internal safe; admin network create -o encrypted=false plain
+        admin service create -q --name each --mode global --network safe --network plain --init app:1
+        admin service create -q --name web --constraint node.id=={} --network safe --init -p 8080:80 \
+            --route web.test:80 app:1",
+        laptop.cluster[2].node_id()
+    ));
+    laptop.until("admin status");
+    laptop
+}
+
+fn on(laptop: &Laptop, host: usize, script: &str) {
+    let output = laptop.shell(host, script).output().expect("bash runs");
+    assert!(output.status.success(), "{script}: {output:?}");
+}
+
+fn health(host: usize, words: &str) -> String {
+    format!(
+        "curl -sm 2 -w '%{{http_code}}' http://$HOST{host}/.well-known/muster/health | xargs | grep '{words}'"
+    )
+}
+
+#[muster_lab::test(full(embedded), lease = 15)]
+fn a_blocked_path_is_a_problem_and_a_node_that_cannot_serve_fails_its_health_path() {
+    require!(busybox::present());
+    let laptop = laptop(1);
+    for (rule, path) in [
+        ("-p tcp --syn --dport 7377", "at $HOST2:7377"),
+        ("-i eth0 -p udp", "in unencrypted networks"),
+    ] {
+        on(
+            &laptop,
+            2,
+            &format!("iptables -t raw -I PREROUTING {rule} -j DROP"),
+        );
+        laptop.until(&format!(
+            "(admin status || true) | tee /dev/stderr | grep \"cannot connect to it {path}\""
+        ));
+        laptop.ok(&health(1, "ok 200"));
+        on(&laptop, 2, "iptables -t raw -D PREROUTING 1");
+        laptop.until("admin status");
+    }
+
+    // The other nodes leave the networks.
+    laptop.ok("admin service rm each");
+    on(
+        &laptop,
+        1,
+        "iptables -t raw -I PREROUTING -s $HOST0,$HOST2 -j DROP",
+    );
+    laptop.until(&health(1, "cannot reach.* 503"));
+    laptop.ok(&health(0, "ok 200"));
+    laptop.until(
+        "(admin status || true) >said; grep 'it is down' said; ! grep 'cannot connect' said",
+    );
+    // It reaches the task again, and still no manager.
+    on(
+        &laptop,
+        1,
+        "iptables -t raw -D PREROUTING -s $HOST2 -j DROP",
+    );
+    laptop.until(&health(1, "ok 200"));
+
+    let _shutdown = laptop.spawn(
+        1,
+        "muster prepare-shutdown --data-dir $DATA1 --socket $SOCKET1",
+    );
+    laptop.until(&format!(
+        "{}; curl -fsm 2 http://$HOST1:8080/",
+        health(1, "shutting down 503")
+    ));
+}
+
+fn follows_its_address(managers: usize) {
+    let mut laptop = laptop(managers);
+    let tasks = "admin service ps -q web each | sort";
+    let before = laptop.ok(tasks);
+    for (last, restarts) in [(201, false), (202, true)] {
+        if restarts {
+            laptop.cluster[2].stop();
+        }
+        // The laptop forwards nothing, so the route leads nowhere.
+        let gateway = laptop.hosts.address(3);
+        on(
+            &laptop,
+            2,
+            &format!(
+                "ip -4 address flush dev eth0; ip address add ${{HOST2%.*}}.{last}/24 dev eth0
+            ip route add default via {gateway}"
+            ),
+        );
+        if restarts {
+            laptop.cluster[2].restart();
+        }
+        laptop.until(&format!(
+            "admin node inspect {} | grep -F .{last}:7377; curl -fsm 2 http://$HOST1:8080/; admin status
+            for task in $(admin service ps -q each); do admin exec $task timeout 3 wget -qO- http://web/; done",
+            laptop.cluster[2].node_id()
+        ));
+    }
+    assert_eq!(laptop.ok(tasks), before);
+}
+
+#[muster_lab::test(full(embedded), lease = 30)]
+fn a_worker_follows_its_detected_address() {
+    require!(busybox::present());
+    follows_its_address(1);
+}
+
+#[muster_lab::test(full(embedded), lease = 30)]
+fn a_manager_follows_its_detected_address() {
+    require!(busybox::present());
+    follows_its_address(3);
+}
