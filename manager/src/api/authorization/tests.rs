@@ -125,6 +125,7 @@ fn each_method_lists_its_allowed_callers() {
         Containers/ListMounts: manager, local
         Containers/Stats: manager, local
         Control/Backup: manager, local
+        Control/CheckCluster: manager, local
         Control/CreateFile: manager, local
         Control/CreateNetwork: manager, local
         Control/CreateService: manager, local
@@ -140,7 +141,6 @@ fn each_method_lists_its_allowed_callers() {
         Control/ListNetworks: manager, local
         Control/ListNodes: manager, local
         Control/ListProblems: manager, local
-        Control/CheckCluster: manager, local
         Control/ListServices: manager, local
         Control/ListTasks: manager, local
         Control/PauseRollout: manager, local
