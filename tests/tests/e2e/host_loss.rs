@@ -91,7 +91,8 @@ fn a_power_cut_of_each_host_of_the_shop_does_what_was_predicted() {
 const FILE: &str = "
 x-app: &app {image: 'app:1', restart: always, deploy: {update_config: {monitor: 1ms}}}
 services:
-  web: {<<: *app, depends_on: [db]}
+  web: {<<: *app, depends_on: {migrate: {condition: service_completed_successfully}}}
+  migrate: {image: 'app:1', command: 'sleep 0', depends_on: [db], deploy: {mode: replicated-job}}
   db: {<<: *app, volumes: ['db:/db'], x-muster: {may_stop: '${MAY_STOP:-false}'}}
 volumes: {db: }";
 

@@ -429,13 +429,21 @@ impl<'a> LossComparison<'a> {
     fn add_dependents(&self, effects: &mut BTreeMap<&'a str, LossEffect>) {
         let state = self.before.state;
         let releases = state.stacks().filter_map(|stack| stack.last_deployed());
-        for (name, released) in releases.flat_map(|revision| &revision.release.services) {
+        let all = BTreeMap::from_iter(releases.flat_map(|revision| &revision.release.services));
+        for (&name, released) in &all {
+            // An API often names only its migration, which names the database.
+            let direct = released.depends_on.iter();
+            let jobs = direct
+                .clone()
+                .filter_map(|other| all.get(other))
+                .filter(|other| other.spec.mode.is_job());
+            let mut needed = direct.chain(jobs.flat_map(|job| &job.depends_on));
             let stops = |other: &&String| {
                 effects
                     .get(other.as_str())
                     .is_some_and(|one| one.outcome == Outcome::Stops)
             };
-            if let Some(other) = released.depends_on.iter().find(stops)
+            if let Some(other) = needed.find(stops)
                 && let Some(service) = state
                     .service_named(name)
                     .filter(|one| !one.spec.mode.is_job())
