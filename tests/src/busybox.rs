@@ -123,7 +123,7 @@ fn header(kind: EntryType, mode: u32, owner: u64, size: usize) -> Header {
     header
 }
 
-/// A cluster whose first host is its manager.
+/// A cluster whose first host is a manager.
 #[derive(Debug)]
 pub struct BusyboxCluster {
     site: HostCluster,
@@ -134,8 +134,13 @@ pub struct BusyboxCluster {
 impl BusyboxCluster {
     #[must_use]
     pub fn make(binary: &str, hosts: usize) -> Self {
+        Self::with_managers(binary, hosts, 1)
+    }
+
+    #[must_use]
+    pub fn with_managers(binary: &str, hosts: usize, managers: usize) -> Self {
         let mut lab = Self {
-            site: HostCluster::make(binary, hosts, 1),
+            site: HostCluster::make(binary, hosts, managers),
             image: String::new(),
         };
         lab.image = lab.load(ImageFiles::default(), &json!({}));

@@ -1,4 +1,4 @@
-//! The TCP connections that clients have to a container, and whether they are idle. The kernel reports them
+//! The TCP connections of a container, and whether they are idle. The kernel reports them
 //! over netlink (`sock_diag`), whatever their protocol and whatever way they came.
 //!
 //! A connection waits for a response if the client has sent the last data. The kernel records times in
@@ -6,11 +6,16 @@
 //! The socket's "ping-pong" flag decides then: the kernel sets it when the application responds at once, and
 //! clears it when a request has been without a response for 40 ms.
 
-use std::{collections::BTreeSet, fs, io, net::IpAddr, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fs, io,
+    net::{IpAddr, Ipv4Addr, SocketAddrV4},
+    time::Duration,
+};
 
 use rtnetlink::sys::{Socket, SocketAddr, protocols::NETLINK_SOCK_DIAG};
 
-use crate::{namespace, netlink};
+use crate::{conntrack::Endpoint, namespace, netlink};
 
 // Numbers of `linux/sock_diag.h`, `linux/inet_diag.h` and `net/tcp_states.h`.
 const BY_FAMILY: u16 = 20;
@@ -23,27 +28,65 @@ const LISTEN: u8 = 10;
 const STATES: u32 = 1 << 1 | 1 << 3 | 1 << 4 | 1 << 8 | 1 << 9 | 1 << LISTEN;
 const SOCKET_BYTES: usize = 72;
 
-/// A connection that the container has accepted from another address.
+/// A connection between the container and another address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Activity {
     /// Time since the last data in each direction, or since the connection was opened.
     pub since_received: Duration,
     pub since_sent: Duration,
+    /// The peer has sent the last data.
     pub awaits_response: bool,
+    /// The container has sent the last data. Neither has on a connection that was never used.
+    pub has_sent_last: bool,
     /// The application has not read all data, or the client has not acknowledged all.
     pub has_queued_data: bool,
 }
 
-/// Lists the connections of the container with this first process. Needs `CAP_SYS_ADMIN`.
+/// Lists the connections that the container with this first process has accepted. Needs `CAP_SYS_ADMIN`.
 pub async fn of_container(process: u32) -> io::Result<Vec<Activity>> {
-    namespace::run_in(process, in_this_namespace).await
+    namespace::run_in(process, accepted).await
 }
 
-fn in_this_namespace() -> io::Result<Vec<Activity>> {
+/// Lists the connections of the containers with these addresses, except for containers that cannot be inspected.
+pub(crate) async fn of_addresses(addresses: BTreeSet<Ipv4Addr>) -> BTreeMap<Endpoint, Activity> {
+    let processes = tokio::task::spawn_blocking(move || namespace::holders(&addresses)).await;
+    let mut all = BTreeMap::new();
+    for process in processes.unwrap_or_default() {
+        all.extend(
+            namespace::run_in(process, by_endpoint)
+                .await
+                .unwrap_or_default(),
+        );
+    }
+    all
+}
+
+fn by_endpoint() -> io::Result<Vec<(Endpoint, Activity)>> {
+    let (sockets, ping_pong) = (sockets()?, ping_pong_inodes());
+    let found = sockets.iter().filter_map(|socket| {
+        let end = |port: usize, at| match address(socket, at)? {
+            IpAddr::V4(ip) => Some(SocketAddrV4::new(
+                ip,
+                u16::from_be_bytes([socket[port], socket[port + 1]]),
+            )),
+            IpAddr::V6(_) => None,
+        };
+        let (local, peer) = (end(4, 8)?, end(6, 24)?);
+        Some((Endpoint { local, peer }, activity(socket, &ping_pong)))
+    });
+    Ok(found.collect())
+}
+
+fn sockets() -> io::Result<Vec<Vec<u8>>> {
     let mut sockets = dump(IPV4)?;
     // The kernel may lack IPv6.
     sockets.extend(dump(IPV6).unwrap_or_default());
     sockets.retain(|socket| socket.len() >= SOCKET_BYTES);
+    Ok(sockets)
+}
+
+fn accepted() -> io::Result<Vec<Activity>> {
+    let sockets = sockets()?;
     let (listening, connected): (Vec<_>, Vec<_>) =
         sockets.iter().partition(|socket| socket[1] == LISTEN);
     let ports: BTreeSet<&[u8]> = listening.iter().map(|socket| &socket[4..6]).collect();
@@ -81,12 +124,15 @@ fn dump(family: u8) -> io::Result<Vec<Vec<u8>>> {
 
 /// Returns whether both ends are in the container, as those of a health check are.
 fn is_local(socket: &[u8]) -> bool {
-    let (own, peer) = (&socket[8..24], &socket[24..40]);
-    let address = match socket[0] {
-        IPV4 => peer.first_chunk::<4>().map(|bytes| IpAddr::from(*bytes)),
-        _ => peer.first_chunk::<16>().map(|bytes| IpAddr::from(*bytes)),
-    };
-    own == peer || address.is_some_and(|address| address.to_canonical().is_loopback())
+    let (own, peer) = (address(socket, 8), address(socket, 24));
+    own == peer || peer.is_some_and(|address| address.is_loopback())
+}
+
+fn address(socket: &[u8], at: usize) -> Option<IpAddr> {
+    match socket[0] {
+        IPV4 => Some(IpAddr::from(*socket[at..].first_chunk::<4>()?)),
+        _ => Some(IpAddr::from(*socket[at..].first_chunk::<16>()?).to_canonical()),
+    }
 }
 
 fn number(bytes: &[u8], at: usize) -> u32 {
@@ -104,10 +150,12 @@ fn activity(socket: &[u8], ping_pong: &BTreeSet<u32>) -> Activity {
     let (sent, received, segments_received) =
         (number(info, 44), number(info, 52), number(info, 152));
     let is_last = received < sent || received == sent && !ping_pong.contains(&number(socket, 68));
+    let (awaits_response, segments_sent) = (segments_received > 0 && is_last, number(info, 156));
     Activity {
         since_received: Duration::from_millis(received.into()),
         since_sent: Duration::from_millis(sent.into()),
-        awaits_response: segments_received > 0 && is_last,
+        awaits_response,
+        has_sent_last: segments_sent > 0 && !awaits_response,
         has_queued_data: number(socket, 56) > 0 || number(socket, 60) > 0,
     }
 }

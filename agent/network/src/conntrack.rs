@@ -136,7 +136,7 @@ pub async fn forget_closed(address: Ipv4Addr) -> io::Result<usize> {
 }
 
 /// One end of a TCP connection, and the address that this end takes for its peer.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Endpoint {
     pub(crate) local: SocketAddrV4,
     pub(crate) peer: SocketAddrV4,
@@ -191,13 +191,25 @@ pub(crate) async fn forget_other_than(wanted: Translation) -> io::Result<Vec<End
             })
     });
     socket.forget(&flows).await?;
-    let client = |flow: &Flow| {
-        Some(Endpoint {
-            local: flow.client?,
-            peer: flow.destination?,
-        })
-    };
-    Ok(flows.iter().filter_map(client).collect())
+    Ok(flows.iter().filter_map(Flow::client_end).collect())
+}
+
+/// Returns the clients of the established TCP connections to an address.
+pub(crate) async fn clients_of(address: Ipv4Addr) -> io::Result<Vec<Endpoint>> {
+    let mut flows = Netfilter::open()?.flows_to(address).await?;
+    flows.retain(Flow::is_open);
+    Ok(flows.iter().filter_map(Flow::client_end).collect())
+}
+
+/// Forgets the connections of these clients to an address. Returns their number.
+pub(crate) async fn forget_clients(
+    address: Ipv4Addr,
+    clients: &BTreeSet<Endpoint>,
+) -> io::Result<usize> {
+    forget(address, |flow| {
+        flow.client_end().is_some_and(|end| clients.contains(&end))
+    })
+    .await
 }
 
 /// Forgets UDP flows to published ports of this host that reach none of the port's containers. The
@@ -241,6 +253,13 @@ struct Flow {
 }
 
 impl Flow {
+    fn client_end(&self) -> Option<Endpoint> {
+        Some(Endpoint {
+            local: self.client?,
+            peer: self.destination?,
+        })
+    }
+
     fn is_open(&self) -> bool {
         let is_open = matches!(self.tcp_state, TCP_SYN_RECEIVED | TCP_ESTABLISHED);
         self.protocol == PROTOCOL_TCP && is_open

@@ -2,7 +2,7 @@
 //!
 //! Proxies such as Traefik learn the addresses of tasks by polling, and pools keep connections open. If nobody
 //! had such an address, its clients would hang. This host takes it instead: new connections go to a ready task
-//! of the same service, and old ones are reset.
+//! of the same service, and old ones are reset. Idle connections to a lost host stay for the task's `keep_for`.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -31,6 +31,7 @@ pub(crate) struct DepartedTasks {
     /// The tasks of the last view.
     listed: Tasks<(ServiceId, NetworkTask)>,
     gone: Tasks<(ServiceId, NetworkTask, Instant)>,
+    lost_since: BTreeMap<NodeId, Instant>,
 }
 
 impl DepartedTasks {
@@ -62,9 +63,20 @@ impl DepartedTasks {
             .map(|one| (key(one), one.clone()))
             .collect();
         let listed = services.values_mut().flat_map(|service| &mut service.tasks);
-        listed
-            .filter(|task| task.presence == Presence::NodeDown && lost.contains(&task.node_id))
-            .for_each(mark_gone);
+        let before = std::mem::take(&mut self.lost_since);
+        for task in listed {
+            let since = before.get(&task.node_id).copied();
+            if task.presence == Presence::NodeDown && lost.contains(&task.node_id) {
+                let since = *self
+                    .lost_since
+                    .entry(task.node_id)
+                    .or_insert(since.unwrap_or(now));
+                mark_gone(task, task.keep_for.saturating_sub(now - since));
+            } else if since.is_some() {
+                // Its connections stay protected while this host gives the address back.
+                task.keep_for = KEPT_FOR;
+            }
+        }
         for (&(network_id, _), (service_id, task, _)) in &self.gone {
             let service = services
                 .entry((network_id, *service_id))
@@ -78,7 +90,7 @@ impl DepartedTasks {
                     member_names: Vec::new(),
                 });
             let mut task = task.clone();
-            mark_gone(&mut task);
+            mark_gone(&mut task, Duration::ZERO);
             service.tasks.push(task);
         }
         View {
@@ -90,8 +102,8 @@ impl DepartedTasks {
     }
 }
 
-fn mark_gone(task: &mut NetworkTask) {
-    (task.is_ready, task.presence) = (false, Presence::Gone);
+fn mark_gone(task: &mut NetworkTask, keep_for: Duration) {
+    (task.is_ready, task.presence, task.keep_for) = (false, Presence::Gone, keep_for);
     task.role = task.role.map(|_| MemberRole::Unready);
 }
 
@@ -114,6 +126,24 @@ fn taken_addresses(view: &View) -> BTreeSet<Ipv4Addr> {
 mod tests {
     use super::*;
     use crate::names::fixture;
+
+    #[test]
+    fn idle_connections_wait_for_a_lost_host_for_a_limited_time() {
+        let (mut departed, began) = (DepartedTasks::default(), Instant::now());
+        let mut view = fixture::view();
+        view.services = vec![fixture::service(1, &["web"], None, &["10.0.0.5"])];
+        let task = &mut view.services[0].tasks[0];
+        (task.presence, task.keep_for) = (Presence::NodeDown, Duration::from_secs(30));
+        let node = task.node_id;
+        let mut left = |lost: &[NodeId], seconds| {
+            let lost = lost.iter().copied().collect();
+            let completed = departed.complete(&view, &lost, began + Duration::from_secs(seconds));
+            completed.services[0].tasks[0].keep_for.as_secs()
+        };
+        assert_eq!([0, 20, 31].map(|at| left(&[node], at)), [30, 10, 0]);
+        left(&[], 40);
+        assert_eq!(left(&[node], 50), 30);
+    }
 
     #[test]
     fn a_kept_address_is_released_when_a_task_receives_it() {

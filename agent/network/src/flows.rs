@@ -33,6 +33,8 @@ pub struct Flows {
     /// Addresses of all tasks, and of the ready ones, in the last view.
     tasks: BTreeSet<Ipv4Addr>,
     ready: BTreeSet<Ipv4Addr>,
+    /// Tasks on lost hosts whose idle connections are still open.
+    kept: BTreeSet<Ipv4Addr>,
     /// Tasks that were ready, with the time at which their connections without a response are moved.
     lost: BTreeMap<Ipv4Addr, Instant>,
     /// Translations that new flows do not get, with the time at which old UDP flows lose them. `None`
@@ -51,10 +53,26 @@ impl Flows {
         let tasks: BTreeSet<_> = present.map(|task| task.address).collect();
         let local = view.tasks.iter().flat_map(|task| &task.addresses);
         let local: BTreeSet<_> = local.map(|at| at.address).collect();
+        let kept = all
+            .clone()
+            .filter(|task| task.presence == Presence::Gone && !task.keep_for.is_zero());
+        let mut kept: BTreeSet<_> = kept.map(|task| task.address).collect();
         let ready = all.filter(|task| task.is_ready).map(|task| task.address);
         let ready: BTreeSet<_> = ready.collect();
-        for gone in self.tasks.difference(&tasks) {
-            if let Err(error) = reset::connections_of(*gone, &local).await {
+        let silent = &kept - &self.kept;
+        if let Err(error) = reset::requests_to(&silent, &local).await {
+            debug!(%error, "cannot reset the requests to a host that does not respond");
+            kept = &kept - &silent;
+        }
+        for gone in self
+            .tasks
+            .iter()
+            .chain(self.kept.difference(&kept))
+            .filter(|task| !tasks.contains(task))
+        {
+            if !kept.contains(gone)
+                && let Err(error) = reset::connections_of(*gone, &local).await
+            {
                 debug!(%error, address = %gone, "cannot reset the connections of a task that is gone");
             }
             if let Err(error) = conntrack::forget_udp(*gone).await {
@@ -75,7 +93,7 @@ impl Flows {
         for one in outdated {
             self.outdated.entry(one).or_insert(Some(now + REPLY_TIME));
         }
-        (self.tasks, self.ready) = (tasks, ready);
+        (self.tasks, self.ready, self.kept) = (tasks, ready, kept);
     }
 
     /// A pool would otherwise stay with a server that has become read-only.

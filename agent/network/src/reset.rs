@@ -9,15 +9,23 @@ use std::{
     collections::BTreeSet,
     io,
     net::{Ipv4Addr, SocketAddrV4},
+    time::Duration,
 };
 
 use socket2::{Domain, Protocol, Socket, Type};
 
-use crate::conntrack::{self, Endpoint, Translation};
+use crate::{
+    activity::{self, Activity},
+    conntrack::{self, Endpoint, Translation},
+};
 
 /// The protocol of a socket that takes packets with their IP header.
 const RAW: i32 = 255;
 const TCP: u8 = 6;
+/// Data that arrives this long after its request may be part of a download or a stream.
+const STREAM_MIN: Duration = Duration::from_millis(500);
+/// A stream whose last data came this long before that of other connections was over when its host fell silent.
+const STREAM_GAP_MAX: Duration = Duration::from_secs(5);
 
 /// Must follow the change of the rules. `local` are the addresses of this node's containers.
 pub(crate) async fn connections_of(gone: Ipv4Addr, local: &BTreeSet<Ipv4Addr>) -> io::Result<()> {
@@ -25,6 +33,44 @@ pub(crate) async fn connections_of(gone: Ipv4Addr, local: &BTreeSet<Ipv4Addr>) -
     endpoints
         .retain(|endpoint| local.contains(endpoint.local.ip()) && *endpoint.local.ip() != gone);
     provoke(endpoints)
+}
+
+/// Resets the connections on which a container waits for one of these tasks, and those that cannot be inspected. Must
+/// follow the change of the rules.
+pub(crate) async fn requests_to(
+    silent: &BTreeSet<Ipv4Addr>,
+    local: &BTreeSet<Ipv4Addr>,
+) -> io::Result<()> {
+    let mut clients = BTreeSet::new();
+    for task in silent {
+        clients.extend(conntrack::clients_of(*task).await?);
+    }
+    clients.retain(|client| local.contains(client.local.ip()));
+    if clients.is_empty() {
+        return Ok(());
+    }
+    let activity =
+        activity::of_addresses(clients.iter().map(|client| *client.local.ip()).collect()).await;
+    let silences = clients
+        .iter()
+        .filter_map(|client| Some(activity.get(client)?.since_received));
+    let silence = silences.min().unwrap_or_default();
+    clients.retain(|client| {
+        !activity
+            .get(client)
+            .is_some_and(|one| is_idle(one, silence))
+    });
+    for task in silent {
+        conntrack::forget_clients(*task, &clients).await?;
+    }
+    provoke(Vec::from_iter(clients))
+}
+
+/// Returns whether the client has the response to its last request. No client has received data for `silence`.
+fn is_idle(client: &Activity, silence: Duration) -> bool {
+    let is_streaming = client.since_received < silence + STREAM_GAP_MAX
+        && client.since_sent > client.since_received + STREAM_MIN;
+    !client.has_sent_last && !is_streaming
 }
 
 /// Resets the connections to a service that do not lead to its primary. Must follow the change of the rules.
@@ -67,4 +113,29 @@ fn syn(Endpoint { local, peer }: Endpoint) -> Vec<u8> {
         &tcp,
     ]
     .concat()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_client_is_idle_unless_it_waits_or_downloads() {
+        let is_idle = |sent_ms, received_ms| {
+            is_idle(
+                &Activity {
+                    since_received: Duration::from_millis(received_ms),
+                    since_sent: Duration::from_millis(sent_ms),
+                    awaits_response: received_ms < sent_ms,
+                    has_sent_last: sent_ms < received_ms,
+                    has_queued_data: false,
+                },
+                Duration::from_secs(5),
+            )
+        };
+        assert!(is_idle(5_020, 5_000));
+        assert!(is_idle(90_000, 60_000), "a slow query that is over");
+        assert!(!is_idle(60_000, 90_000), "a slow query");
+        assert!(!is_idle(60_000, 5_000), "a download");
+    }
 }

@@ -78,6 +78,7 @@ fn listing(tasks: &[TaskId]) -> NetworkDelta {
         is_ready: false,
         names: Vec::new(),
         presence: muster_types::network::Presence::default(),
+        keep_for: Default::default(),
         is_member: false,
         role: None,
     };

@@ -48,6 +48,7 @@ fn is_in_use(connection: &Activity, ignored_within: Option<Duration>) -> bool {
         since_received,
         since_sent,
         awaits_response,
+        has_sent_last: _,
         has_queued_data,
     } = *connection;
     if ignored_within.is_some_and(|span| since_received.max(since_sent) < span) {
@@ -67,6 +68,7 @@ mod tests {
             since_received: Duration::from_millis(received_ms),
             since_sent: Duration::from_millis(sent_ms),
             awaits_response: received_ms < sent_ms,
+            has_sent_last: sent_ms < received_ms,
             has_queued_data: false,
         }
     }

@@ -18,7 +18,11 @@ pub fn cluster(cluster: &Cluster) -> Value {
                 "TaskHistoryRetentionLimit": spec.task_history_limit,
                 "AutoRebalance": spec.auto_rebalance,
             },
-            "Dispatcher": {"HeartbeatPeriod": nanos(spec.heartbeat), "Lease": nanos(spec.lease)},
+            "Dispatcher": {
+                "HeartbeatPeriod": nanos(spec.heartbeat),
+                "Lease": nanos(spec.lease),
+                "KeepFor": nanos(spec.keep_for),
+            },
             "CAConfig": {"NodeCertExpiry": nanos(spec.certificate_validity)},
             "TaskDefaults": {
                 "MemoryBytes": spec.default_memory_limit_bytes,

@@ -151,7 +151,7 @@ impl World {
             description,
             address,
         });
-        self.liveness.ready(id);
+        self.liveness.ready(id, self.now);
     }
 
     fn commit(&mut self, command: Command) {

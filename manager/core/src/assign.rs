@@ -55,7 +55,7 @@ pub fn ingress(state: &State, down: &BTreeSet<NodeId>) -> Vec<IngressService> {
         .services()
         .filter(|service| has_ingress(state, service));
     services
-        .map(|service| ingress_of(state, service))
+        .map(|service| ingress_of(state, service, down))
         .chain(crate::access::backends(state))
         .map(|service| avoiding(service, down))
         .collect()
@@ -171,10 +171,13 @@ fn managers_of(state: &State) -> impl Iterator<Item = &Node> {
     state.nodes().filter(|node| node.spec.role == Role::Manager)
 }
 
-fn ingress_of(state: &State, service: &Service) -> IngressService {
+fn ingress_of(state: &State, service: &Service, down: &BTreeSet<NodeId>) -> IngressService {
     let primary = members::primary(state, service.id);
     let backend = |task: &Task| {
-        let (node_id, address) = serving(task).filter(|_| members::gets_traffic(task, primary))?;
+        let (node_id, address) = serving(task).filter(|_| {
+            members::gets_traffic(task, primary)
+                && !crate::rows::has_serving_successor(state, task, down)
+        })?;
         let node_address = state.node(node_id)?.address.clone();
         Some(Backend {
             task_id: task.id,

@@ -124,7 +124,7 @@ fn remaining_volumes(state: &State, down: &Down, node: NodeId) -> Vec<TaskProgre
         if down.contains(&id) {
             liveness.down(id, now)
         } else {
-            liveness.ready(id)
+            liveness.ready(id, now)
         }
     }
     let view = ClusterView {

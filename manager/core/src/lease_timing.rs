@@ -94,6 +94,13 @@ pub(crate) fn former_lease(
     })
 }
 
+/// Returns how long after its lease a node can return and keep its tasks.
+pub(crate) fn keep_for(state: &State) -> Duration {
+    state
+        .cluster()
+        .map_or(ClusterSpec::KEEP_FOR, |cluster| cluster.spec.keep_for)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -19,6 +19,7 @@ use crate::state::State;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Liveness {
     nodes: BTreeMap<NodeId, LeaseState>,
+    absences: BTreeMap<NodeId, Absences>,
     /// Nodes whose hosts are shutting down, until their leases expire.
     shutting_down: BTreeSet<NodeId>,
     /// Since this time, the leader has been awake whenever its clock advanced.
@@ -32,9 +33,25 @@ pub struct Liveness {
 /// until they reach this size.
 pub const LEAP_MIN: Duration = Duration::from_millis(100);
 
+/// Time for which a node has to stay up until its earlier absences are forgotten.
+const ABSENCE_MEMORY: Duration = Duration::from_secs(120);
+/// Each absence counts at least this long, because its clients have also waited through the lease.
+const ABSENCE_MIN: Duration = Duration::from_secs(5);
+/// Number of absences from which a node flaps.
+const FLAPPING_MIN: u32 = 3;
+
+/// The times that a node was down and returned, with less than [`ABSENCE_MEMORY`] between two of them.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct Absences {
+    count: u32,
+    total: Duration,
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum LeaseState {
-    Ready,
+    Ready {
+        since: Timestamp,
+    },
     /// The lease expired at `since`.
     Down {
         since: Timestamp,
@@ -53,14 +70,28 @@ pub enum LossKind {
 }
 
 impl Liveness {
-    pub fn ready(&mut self, node: NodeId) {
-        self.nodes.insert(node, LeaseState::Ready);
+    pub fn ready(&mut self, node: NodeId, now: Timestamp) {
+        match self.nodes.get(&node) {
+            Some(LeaseState::Ready { .. }) => return,
+            Some(LeaseState::Down { since, .. }) => {
+                let absences = self.absences.entry(node).or_default();
+                absences.count = absences.count.saturating_add(1);
+                absences.total += now.since(*since).max(ABSENCE_MIN);
+            }
+            None => {}
+        }
+        self.nodes.insert(node, LeaseState::Ready { since: now });
     }
 
     /// Marks a node as down. Its lease expired at `since` or earlier.
     pub fn down(&mut self, node: NodeId, since: Timestamp) {
         let loss = match self.nodes.get(&node) {
-            Some(LeaseState::Ready) => LossKind::Witnessed,
+            Some(LeaseState::Ready { since: returned }) => {
+                if *returned + ABSENCE_MEMORY <= since {
+                    self.absences.remove(&node);
+                }
+                LossKind::Witnessed
+            }
             Some(LeaseState::Down { loss, .. }) => *loss,
             None => LossKind::Inherited,
         };
@@ -70,6 +101,7 @@ impl Liveness {
 
     pub fn forget(&mut self, node: NodeId) {
         self.nodes.remove(&node);
+        self.absences.remove(&node);
         self.shutting_down.remove(&node);
         self.observe(node, &Arc::default());
         Arc::make_mut(&mut self.observations).remove(&node);
@@ -130,9 +162,8 @@ impl Liveness {
     pub fn skip(&mut self, gap: Duration, now: Timestamp) {
         self.lived_since = now;
         for known in self.nodes.values_mut() {
-            if let LeaseState::Down { since, .. } = known {
-                *since = *since + gap;
-            }
+            let (LeaseState::Ready { since } | LeaseState::Down { since, .. }) = known;
+            *since = *since + gap;
         }
     }
 
@@ -148,7 +179,7 @@ impl Liveness {
     pub fn of(&self, node: NodeId) -> NodeState {
         match self.nodes.get(&node) {
             None => NodeState::Unknown,
-            Some(LeaseState::Ready) => NodeState::Ready,
+            Some(LeaseState::Ready { .. }) => NodeState::Ready,
             Some(LeaseState::Down { .. }) => NodeState::Down,
         }
     }
@@ -165,15 +196,39 @@ impl Liveness {
     pub fn lost(&self, node: NodeId) -> Option<(Timestamp, LossKind)> {
         match self.nodes.get(&node) {
             Some(LeaseState::Down { since, loss }) => Some((*since, *loss)),
-            Some(LeaseState::Ready) | None => None,
+            Some(LeaseState::Ready { .. }) | None => None,
         }
+    }
+
+    /// Returns when the node returned, or this leader first saw it. None if it is not ready.
+    #[must_use]
+    pub fn ready_since(&self, node: NodeId) -> Option<Timestamp> {
+        match self.nodes.get(&node)? {
+            LeaseState::Ready { since } => Some(*since),
+            LeaseState::Down { .. } => None,
+        }
+    }
+
+    /// Returns the length of the node's latest series of absences, without one that still lasts.
+    pub(crate) fn downtime(&self, node: NodeId) -> Duration {
+        self.absences
+            .get(&node)
+            .map_or(Duration::ZERO, |absences| absences.total)
+    }
+
+    /// Returns until when a ready node counts as flapping, if it does now.
+    #[must_use]
+    pub fn flaps_until(&self, node: NodeId, now: Timestamp) -> Option<Timestamp> {
+        let count = self.absences.get(&node)?.count;
+        Some(self.ready_since(node)? + ABSENCE_MEMORY)
+            .filter(|until| count >= FLAPPING_MIN && *until > now)
     }
 
     /// Returns the nodes that are down, in order of id.
     pub fn all_down(&self) -> impl Iterator<Item = (NodeId, Timestamp)> + '_ {
         self.nodes.iter().filter_map(|(node, known)| match known {
             LeaseState::Down { since, .. } => Some((*node, *since)),
-            LeaseState::Ready => None,
+            LeaseState::Ready { .. } => None,
         })
     }
 }

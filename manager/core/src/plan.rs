@@ -15,6 +15,7 @@
 //! - Planning is level-triggered. `dirty` says what to check and never what to do. A plan for the
 //!   dirty services and slots equals a plan for everything.
 
+mod absence;
 pub(crate) mod addresses;
 pub mod affected;
 pub mod allocate;

@@ -1,6 +1,6 @@
 //! What the rows of tasks and services say, for the modules that must agree on it.
 
-use std::{net::IpAddr, time::Duration};
+use std::{collections::BTreeSet, net::IpAddr, time::Duration};
 
 use muster_types::{
     id::NodeId,
@@ -27,6 +27,32 @@ pub(crate) fn has_started(task: &Task) -> bool {
 pub(crate) fn serving(task: &Task) -> Option<(NodeId, IpAddr)> {
     let serves = task.status.is_ready() && task.desired == DesiredState::Running;
     task.node_id.zip(task.status.address).filter(|_| serves)
+}
+
+/// Returns whether the task's node is down and a successor serves. Listings show such a task as marked for shutdown,
+/// although it may return: clients count the others as replicas, and proxies send requests to them.
+#[must_use]
+pub fn is_replaced(state: &State, task: &Task, down: &BTreeSet<NodeId>) -> bool {
+    let is_down =
+        |node| down.contains(&node) || state.node(node).is_some_and(|row| row.last_seen.is_some());
+    task.is_active()
+        && task.node_id.is_some_and(is_down)
+        && has_serving_successor(state, task, down)
+}
+
+/// Returns whether the slot's traffic goes to a newer task of the same version. After an outage it does so until the
+/// planner has chosen between the two, because the older one may be gone.
+pub(crate) fn has_serving_successor(state: &State, task: &Task, down: &BTreeSet<NodeId>) -> bool {
+    task.template.spec.container.checks.primary.is_none()
+        && state
+            .tasks_of_slot(task.service_id, task.slot)
+            .any(|other| {
+                (other.created_at, other.id) > (task.created_at, task.id)
+                    && other.template_version == task.template_version
+                    && other.is_active()
+                    && other.status.is_ready()
+                    && other.node_id.is_some_and(|node| !down.contains(&node))
+            })
 }
 
 /// Calls `fill` with the present values of the task's placeholders.

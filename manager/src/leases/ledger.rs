@@ -155,7 +155,7 @@ impl Ledger {
         leading.seen.insert(node, now);
         let changed = self.liveness.of(node) != NodeState::Ready;
         if changed {
-            self.liveness.ready(node);
+            self.liveness.ready(node, leading.ticked.state);
             self.changed.insert(node);
         }
         changed

@@ -11,6 +11,7 @@ impl From<&ClusterSpec> for v1::ClusterSpec {
             task_history_limit: domain.task_history_limit,
             heartbeat_ms: field::to_millis(domain.heartbeat),
             lease_ms: field::to_millis(domain.lease),
+            keep_for_ms: Some(field::to_millis(domain.keep_for)),
             default_memory_limit_bytes: domain.default_memory_limit_bytes,
             default_pids_limit: domain.default_pids_limit,
             certificate_validity_ms: field::to_millis(domain.certificate_validity),
@@ -39,6 +40,9 @@ impl TryFrom<v1::ClusterSpec> for ClusterSpec {
             task_history_limit: wire.task_history_limit,
             heartbeat: field::duration("heartbeat_ms", wire.heartbeat_ms)?,
             lease: field::duration("lease_ms", wire.lease_ms)?,
+            keep_for: wire.keep_for_ms.map_or(Ok(Self::KEEP_FOR), |millis| {
+                field::duration("keep_for_ms", millis)
+            })?,
             default_memory_limit_bytes: wire.default_memory_limit_bytes,
             default_pids_limit: wire.default_pids_limit,
             certificate_validity: field::duration(

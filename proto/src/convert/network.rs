@@ -320,6 +320,7 @@ impl From<&NetworkTask> for v1::NetworkTask {
             is_ready: domain.is_ready,
             names: domain.names.clone(),
             is_stopping: domain.presence == Presence::Stopping,
+            keep_for_ms: field::to_millis(domain.keep_for),
             is_member: domain.is_member,
             role: domain
                 .role
@@ -345,6 +346,7 @@ impl TryFrom<v1::NetworkTask> for NetworkTask {
                 (false, false) => Presence::Active,
             },
             names: wire.names,
+            keep_for: field::duration("keep_for_ms", wire.keep_for_ms)?,
             is_member: wire.is_member,
         })
     }

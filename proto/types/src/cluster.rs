@@ -23,6 +23,12 @@ pub struct ClusterSpec {
     pub heartbeat: Duration,
     /// A node that sends no heartbeat for this long is down.
     pub lease: Duration,
+    /// A node that is down for less than this keeps its tasks.
+    #[serde(
+        default = "default_keep_for",
+        skip_serializing_if = "is_default_keep_for"
+    )]
+    pub keep_for: Duration,
     /// Memory limit of services that set none. Zero means no limit.
     pub default_memory_limit_bytes: u64,
     /// Process limit of services that set none. Zero means no limit.
@@ -52,6 +58,16 @@ pub(crate) fn on() -> bool {
 impl ClusterSpec {
     /// Maximum of `task_history_limit`. Longer histories are more than anybody reads.
     pub const TASK_HISTORY_MAX: u32 = 100;
+    /// Default of `keep_for`. It covers the restart of a switch, and the migration of a virtual machine.
+    pub const KEEP_FOR: Duration = Duration::from_secs(30);
+}
+
+fn default_keep_for() -> Duration {
+    ClusterSpec::KEEP_FOR
+}
+
+fn is_default_keep_for(span: &Duration) -> bool {
+    *span == ClusterSpec::KEEP_FOR
 }
 
 #[expect(
@@ -68,6 +84,7 @@ impl Default for ClusterSpec {
             task_history_limit: 5,
             heartbeat: Duration::from_secs(1),
             lease: Duration::from_secs(3),
+            keep_for: Self::KEEP_FOR,
             default_memory_limit_bytes: 1 << 30,
             default_pids_limit: 4096,
             // Swarm's default: 90 days.

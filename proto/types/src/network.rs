@@ -5,7 +5,7 @@
 
 mod container;
 
-use std::{collections::BTreeMap, fmt, net::Ipv4Addr, str::FromStr};
+use std::{collections::BTreeMap, fmt, net::Ipv4Addr, str::FromStr, time::Duration};
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
@@ -390,6 +390,9 @@ pub struct NetworkTask {
     pub is_ready: bool,
     #[serde(default)]
     pub presence: Presence,
+    /// Time for which idle connections wait for the task while its host does not respond. Zero unless its node is down.
+    #[serde(default, skip_serializing_if = "Duration::is_zero")]
+    pub keep_for: Duration,
     /// The task has a host name and data of its own, like a member of a database cluster. Only a task with the
     /// same host name can take its connections.
     #[serde(default)]

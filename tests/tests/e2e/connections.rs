@@ -96,20 +96,32 @@ fn connections_to_a_task_on_a_lost_host_are_reset() {
     require!(busybox::present());
     let mut lab = BusyboxCluster::make(binary(), 2);
     lab.muster("network create app");
-    lab.create(
+    lab.muster("cluster update --keep-for 1h");
+    // It sends no response to `slow`, and an endless one to `download`.
+    let server = "while read -r line; do case $line in slow) ;; download) while sleep 0.2; do echo ping; done;; \
+                  *) echo $line;; esac; done";
+    lab.create_with(
         "db",
-        &format!("HOST1 --network app --init --health-tcp 7 IMAGE {ECHO}"),
+        "HOST1 --network app --init --health-tcp 7 IMAGE nc -ll -p 7 -e sh -c",
+        &[server],
     );
-    // Two clients write all the time, and one waits for a response.
     let clients = [
+        ("download", "db", "echo download; sleep 1000"),
+        ("waiting", "db", "sleep 0.1; echo slow; sleep 1000"),
+        (
+            "waiting-direct",
+            "tasks.db",
+            "sleep 0.1; echo slow; sleep 1000",
+        ),
         ("busy", "db", "sleep 0.2"),
         ("direct", "tasks.db", "sleep 0.2"),
-        ("waiting", "db", "sleep 1000"),
+        ("later", "db", "until [ -e /tmp/go ]; do sleep 0.2; done"),
+        ("idle", "db", "sleep 1000"),
     ];
-    for (name, server, delay) in clients {
+    for (name, server, then) in clients {
         let script = format!(
-            "mkfifo /tmp/in; while echo ping; do {delay}; done >/tmp/in & nc {server} 7 </tmp/in; \
-             echo closed; sleep 1000"
+            "mkfifo /tmp/in; : >/tmp/out; while echo ping; do until [ -s /tmp/out ]; do sleep 0.1; done; {then}; done \
+             >/tmp/in & nc {server} 7 </tmp/in | tee /tmp/out; echo closed; sleep 1000"
         );
         lab.create_with(
             name,
@@ -123,7 +135,17 @@ fn connections_to_a_task_on_a_lost_host_are_reset() {
     }
     lab.power_off(1);
     for (name, ..) in clients {
-        lab.until_shown(&format!("service logs {name}"), "closed");
+        let logs = format!("service logs {name}");
+        let cause = match name {
+            "later" => Some("exec later touch /tmp/go"),
+            "idle" => Some("cluster update --keep-for 2s"),
+            _ => None,
+        };
+        if let Some(cause) = cause {
+            assert!(!lab.muster(&logs).contains("closed"), "{name}");
+            lab.muster(cause);
+        }
+        lab.until_shown(&logs, "closed");
     }
 }
 

@@ -79,6 +79,7 @@ mod secrets;
 mod services;
 mod shared_stores;
 mod shop;
+mod short_outages;
 mod shutdown;
 mod stacks;
 mod status;

@@ -34,6 +34,7 @@ fn tasks_of_a_dead_worker_run_elsewhere_and_its_surplus_stops_when_it_returns() 
     let images = Images::make(&["1.0.0"]);
     let mut cluster = Cluster::local(binary(), &engine::real(), 3, 1);
     cluster.wait_ready(0);
+    cluster[0].ok(&["cluster", "update", "--keep-for", "0s"]);
     cluster[0].ok(&[
         "service",
         "create",

@@ -63,6 +63,7 @@ pub(crate) fn service(
         is_ready: true,
         names: Vec::new(),
         presence: Presence::default(),
+        keep_for: Default::default(),
         is_member: false,
         role: None,
     };

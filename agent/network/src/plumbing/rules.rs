@@ -33,7 +33,7 @@ pub(super) const FIRST_VXLAN: u32 = 1 << 23;
 const NODE_CHARS: usize = 8;
 
 /// Sets and maps of the table with their types. Their elements can be replaced one set at a time.
-const SETS: [(&str, &str, &str); 12] = [
+const SETS: [(&str, &str, &str); 13] = [
     ("gateways", "map", "ifname : ipv4_addr"),
     ("bridges", "set", "ifname"),
     ("same", "set", "ifname . ifname"),
@@ -45,6 +45,7 @@ const SETS: [(&str, &str, &str); 12] = [
     ("late", "map", "ipv4_addr : ipv4_addr"),
     ("stopping", "set", "ipv4_addr"),
     ("gone", "set", "ipv4_addr"),
+    ("kept", "set", "ipv4_addr"),
     ("dns", "set", "ipv4_addr"),
 ];
 
@@ -139,6 +140,9 @@ impl Rules {
         {
             self.add("gone", task.address.to_string());
             self.add("virtual", task.address.to_string());
+        }
+        for task in service.tasks.iter().filter(|task| !task.keep_for.is_zero()) {
+            self.add("kept", task.address.to_string());
         }
         // Connections that the client's own host sends on outlast the task.
         let is_late = |task: &&NetworkTask| {
@@ -279,8 +283,11 @@ fn base(networks: &[NodeNetwork], places: &PeerLocations) -> String {
     // The connection table can forget an idle connection and meet it again in its middle. That is no
     // late connection, so `prerouting` lets it reach its task. Queries to the DNS server are translated to
     // their own destination, which keeps later tables from leading them to a published port 53.
+    // A task in `kept` may return. Its idle connections get no reset for a keep-alive probe. Its own first packets are
+    // dropped until this host has noticed the return, because the replies would be refused.
     let mut text = String::from(
         r#"  chain refuse {
+    ip daddr @kept tcp flags == ack ct status assured drop
     meta l4proto tcp reject with tcp reset
     meta l4proto udp reject
   }
@@ -325,6 +332,7 @@ fn base(networks: &[NodeNetwork], places: &PeerLocations) -> String {
     type filter hook forward priority filter - 10;
     ip daddr 127.0.0.0/8 drop
     ip daddr @gone jump refuse
+    ip saddr @kept ip saddr @gone drop
     iifname . oifname @same accept
     iifname @internal drop
     oifname @internal drop
@@ -382,6 +390,8 @@ fn input(networks: &[NodeNetwork]) -> String {
     }
     // Containers of internal networks reach nothing of the host but its DNS server there.
     text.push_str("    ip daddr @virtual jump refuse\n");
+    // The address of a task that returns leaves the bridge only after the rules have changed.
+    text.push_str("    ip daddr @kept drop\n");
     if networks.iter().any(|network| network.internal) {
         text.push_str("    iifname @internal jump internal\n");
     }
@@ -453,6 +463,7 @@ mod tests {
             is_ready: true,
             names: Vec::new(),
             presence: Presence::default(),
+            keep_for: Default::default(),
             is_member: false,
             role: None,
         };

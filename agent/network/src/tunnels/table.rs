@@ -132,6 +132,7 @@ mod tests {
             is_ready: true,
             names: Vec::new(),
             presence: muster_types::network::Presence::default(),
+            keep_for: Default::default(),
             is_member: false,
             role: None,
         };

@@ -90,6 +90,7 @@ impl Lab {
             is_ready: true,
             names: Vec::new(),
             presence: muster_types::network::Presence::default(),
+            keep_for: Default::default(),
             is_member: false,
             role: None,
         };

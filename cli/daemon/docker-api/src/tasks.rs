@@ -56,9 +56,11 @@ pub(crate) async fn list(api: &Api, call: &Call) -> Outcome {
             let service = state
                 .service(task.service_id)
                 .map(|service| service.version);
-            list.push(task.id.bits(), (task.version, service, named), |out| {
-                writer.write(task, out)
-            })?;
+            list.push(
+                task.id.bits(),
+                (task.version, service, named, is_replaced(&state, task)),
+                |out| writer.write(task, out),
+            )?;
         }
         Ok(())
     })
@@ -86,6 +88,10 @@ pub(crate) fn find<'a>(state: &'a State, wanted: &str) -> Result<&'a Task, ApiEr
         |(_, name)| name,
     );
     found.map(|(task, _)| *task)
+}
+
+pub(crate) fn is_replaced(state: &State, task: &Task) -> bool {
+    muster_core::rows::is_replaced(state, task, &BTreeSet::new())
 }
 
 /// Returns `web.1.<task id>`, which is also the name of Docker's container.
@@ -130,7 +136,8 @@ impl TaskFilters {
     fn has(&self, task: &Task, filters: &Filters, state: &State) -> bool {
         let service = || state.service(task.service_id);
         (self.nodes.is_empty() || task.node_id.is_some_and(|node| self.nodes.contains(&node)))
-            && (self.desired.is_empty() || self.desired.contains(&desired_name(task, service())))
+            && (self.desired.is_empty()
+                || self.desired.contains(&desired_name(state, task, service())))
             && self.is_up_to_date.is_none_or(|wanted| {
                 let newest = service().map(|service| service.template_version);
                 (newest == Some(task.template_version)) == wanted
@@ -208,7 +215,11 @@ impl<'a> TaskWriter<'a> {
             field(out, r#","NodeID":"#, &node)?;
         }
         write_status(task, out)?;
-        field(out, r#","DesiredState":"#, &desired_name(task, service))?;
+        field(
+            out,
+            r#","DesiredState":"#,
+            &desired_name(self.state, task, service),
+        )?;
         let attachments = self.attachments(task);
         if !attachments.is_empty() {
             field(out, r#","NetworksAttachments":"#, &attachments)?;
@@ -312,14 +323,18 @@ fn state_name(state: TaskState) -> &'static str {
 
 /// Returns what Docker would want of the task. It gives up a task that has finished, also if none follows, and
 /// wants tasks of jobs to complete.
-fn desired_name(task: &Task, service: Option<&Service>) -> &'static str {
+fn desired_name(state: &State, task: &Task, service: Option<&Service>) -> &'static str {
     match task.desired {
         DesiredState::Ready | DesiredState::Running
             if service.is_some_and(|service| service.spec.mode.is_job()) =>
         {
             "complete"
         }
-        DesiredState::Ready | DesiredState::Running if task.status.state.is_final() => "shutdown",
+        DesiredState::Ready | DesiredState::Running
+            if task.status.state.is_final() || is_replaced(state, task) =>
+        {
+            "shutdown"
+        }
         DesiredState::Ready => "ready",
         DesiredState::Running => "running",
         DesiredState::Shutdown => "shutdown",

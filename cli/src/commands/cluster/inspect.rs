@@ -83,7 +83,8 @@ fn pretty(cluster: &Cluster) -> Lines {
     );
     lines
         .under("Heartbeat", show::duration(spec.heartbeat))
-        .under("Lease", show::duration(spec.lease));
+        .under("Lease", show::duration(spec.lease))
+        .under("Keep tasks for", show::duration(spec.keep_for));
     lines.under(
         "Default memory",
         limit(spec.default_memory_limit_bytes, show::bytes),

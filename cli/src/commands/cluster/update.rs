@@ -25,7 +25,7 @@ use crate::{
 /// current settings are shown by `muster cluster inspect --pretty`.
 ///
 /// A node that sends no heartbeat for the length of the lease is down, and its tasks are replaced.
-/// A longer lease tolerates longer network gaps, but replaces tasks later. Nodes send ten
+/// They stay if it returns within --keep-for after that. Nodes send ten
 /// heartbeats per lease, or one per --heartbeat if that is more often, so --heartbeat matters only
 /// if the lease is longer than ten heartbeats. The lease must be at least two heartbeats long.
 ///
@@ -33,7 +33,7 @@ use crate::{
 /// are replaced. A new certificate validity applies to each node from its next renewal.
 #[derive(clap::Args, Clone, Debug)]
 #[command(after_help = "Examples:
-  muster cluster update --lease 10s
+  muster cluster update --lease 10s --keep-for 2m
   muster cluster update --acme-email ops@example.com
   muster cluster update --default-memory-limit 512m --default-pids-limit 1024
   muster cluster update --task-history-limit 2 --cert-expiry 720h
@@ -51,6 +51,12 @@ pub struct Args {
     /// Time without a heartbeat after which a node is down
     #[arg(long, value_name = "DURATION", value_parser = parse::duration)]
     pub lease: Option<Duration>,
+    /// Time after its lease in which a node can return and keep its tasks (default 30s)
+    ///
+    /// Their successors start at the lease all the same, and are removed when the node returns. With
+    /// 0s, a successor that runs always stays.
+    #[arg(long, value_name = "DURATION", value_parser = parse::duration)]
+    pub keep_for: Option<Duration>,
     /// Memory limit for tasks of services without one, like 512m or 2g; 0 means no limit
     #[arg(long, value_name = "BYTES", value_parser = parse::memory)]
     pub default_memory_limit: Option<u64>,
@@ -154,6 +160,9 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     let id = retry::when_overtaken(async || {
         let before = daemon.cluster().await?;
         let spec = args.changed(before.spec)?;
+        if args.keep_for.is_some() {
+            managers::check_settings(&daemon, SettingsLevel::Restrictions).await?;
+        }
         if let Some(change) = &routing {
             managers::check_routes(&daemon).await?;
             daemon
@@ -208,6 +217,7 @@ impl Args {
         self.task_history_limit.is_some()
             || self.heartbeat.is_some()
             || self.lease.is_some()
+            || self.keep_for.is_some()
             || self.default_memory_limit.is_some()
             || self.default_pids_limit.is_some()
             || self.cert_expiry.is_some()
@@ -225,6 +235,7 @@ impl Args {
             task_history_limit: self.task_history_limit.unwrap_or(before.task_history_limit),
             heartbeat: self.heartbeat.unwrap_or(before.heartbeat),
             lease: self.lease.unwrap_or(before.lease),
+            keep_for: self.keep_for.unwrap_or(before.keep_for),
             default_memory_limit_bytes: self
                 .default_memory_limit
                 .unwrap_or(before.default_memory_limit_bytes),

@@ -29,7 +29,8 @@ fn the_settings_are_shown() {
                   },
                   "Dispatcher": {
                     "HeartbeatPeriod": 1000000000,
-                    "Lease": 3000000000
+                    "Lease": 3000000000,
+                    "KeepFor": 30000000000
                   },
                   "CAConfig": {
                     "NodeCertExpiry": 7776000000000000
@@ -72,6 +73,7 @@ fn the_settings_are_shown() {
              Task history:      5 for each slot
              Heartbeat:         1s
              Lease:             3s
+             Keep tasks for:    30s
              Default memory:    1GiB
              Default pids:      4096
              No new privileges: off
@@ -123,6 +125,7 @@ fn only_named_settings_are_changed() {
     let expected = v1::ClusterSpec {
         task_history_limit: 2,
         heartbeat_ms: 2_000,
+        keep_for_ms: Some(30_000),
         lease_ms: 10_000,
         default_memory_limit_bytes: 0,
         default_pids_limit: 64,

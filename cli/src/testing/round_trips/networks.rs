@@ -44,6 +44,7 @@ fn with_networks() -> DaemonState {
         is_ready,
         is_node_down: false,
         is_stopping: false,
+        keep_for_ms: 0,
         is_member: false,
         names: Vec::new(),
         role: 0,

@@ -4,11 +4,13 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::Ipv4Addr,
+    time::Duration,
 };
 
 use muster_types::{
     container::ContainerSpec,
     id::{NetworkId, NodeId, ServiceId},
+    isolation::OnIsolation,
     members::MemberRole,
     network::{
         AssignedNetwork, AttachedContainer, MTU, Network, NetworkAddress, NetworkAttachment,
@@ -216,6 +218,7 @@ fn container_view(
             is_ready: true,
             presence: Presence::Active,
             names: Vec::new(),
+            keep_for: Duration::ZERO,
             is_member: false,
             role: None,
         }],
@@ -237,12 +240,21 @@ fn task_view(
     } else {
         Presence::Stopping
     };
+    // Until a successor runs, this includes tasks that would not be kept beside one.
+    let may_return = presence == Presence::NodeDown
+        && task.is_active()
+        && task.template.spec.on_isolation != OnIsolation::Stop;
     Some(NetworkTask {
         task_id: task.id,
         node_id,
         address,
-        is_ready: serving(task).is_some(),
+        is_ready: serving(task).is_some() && !crate::rows::has_serving_successor(state, task, down),
         presence,
+        keep_for: if may_return {
+            crate::lease_timing::keep_for(state)
+        } else {
+            Duration::ZERO
+        },
         names: task_names(state, task),
         is_member: is_member(&task.template.spec.container),
         role: members::has_primary_check(task).then_some(MemberRole::Unready),

@@ -129,7 +129,13 @@ fn created(state: &State, task: &Task) -> Event {
     let earlier = state
         .tasks_of_slot(task.service_id, task.slot)
         .filter(|other| other.id != task.id && other.node_id.is_some())
-        .max_by_key(|other| (other.created_at, other.id));
+        .max_by_key(|other| {
+            (
+                other.desired <= DesiredState::Running,
+                other.created_at,
+                other.id,
+            )
+        });
     // The slot was empty if its last task was stopped on request.
     let is_replaced =
         |old: &&Task| old.desired <= DesiredState::Running || !old.status.state.is_final();

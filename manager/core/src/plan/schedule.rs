@@ -525,7 +525,7 @@ impl<'a> Placer<'a> {
     }
 
     fn count_all(&self) -> NodeSeats<'a> {
-        let mut seats = NodeSeats::of(self.state, self.liveness);
+        let mut seats = NodeSeats::of(self.state, self.liveness, self.now);
         self.replaced
             .values()
             .for_each(|stored| seats.give_back(stored));

@@ -3,9 +3,9 @@
 //! replacement finish here.
 //!
 //! A slot aims at one template version, its goal. The keeper is the best task of that version that
-//! can stay on its node. Once the keeper runs, all other tasks are marked for shutdown. Until then, the
-//! serving task continues to serve. If two tasks must not run at once, the serving one is instructed to
-//! stop only when its successor has a node and is prepared there.
+//! can stay on its node. Once the keeper runs, all other tasks are marked for shutdown, unless `absence` spares
+//! them. Until then, the serving task continues to serve. If two tasks must not run at once, the serving one is
+//! instructed to stop only when its successor has a node and is prepared there.
 
 use std::time::Duration;
 
@@ -23,6 +23,7 @@ use muster_types::{
 };
 
 use super::{
+    absence,
     disruption::Disruption,
     goal,
     in_flight::TurnBudget,
@@ -49,6 +50,7 @@ pub(super) fn fill(
         |task: &ClassifiedTask<'_>| task.template_version == goal && task.disruption.is_none();
     let keeper = view.current().filter(stays).min_by_key(|task| {
         (
+            absence::yields(pass, service, view, task),
             task.status.state != TaskState::Running,
             task.status.checks.is_unready,
             !is_node_seen(pass, task),
@@ -68,7 +70,8 @@ pub(super) fn fill(
                 .current()
                 .filter(|task| task.id != keeper.id && (known || !may_be_needed(task)))
                 .filter(|task| keeper.status.is_ready() || !task.status.is_ready());
-            let others: Vec<_> = others.collect();
+            let mut others: Vec<_> = others.collect();
+            others.retain(|other| !absence::is_spared(pass, service, &keeper, other));
             retire(pass, others.into_iter());
         }
         Some(_) if budget.gave_away(view.slot) => wait_for_turn(pass, view),
@@ -175,11 +178,7 @@ fn start_attempt(
                 };
                 attempt(pass, service, view, next(start, record), budget);
             }
-            AfterExit::Stay(NoRestartReason::AttemptsUsedUp { max_attempts }) => {
-                pass.draft
-                    .explain(last.id, Some(WaitingOn::RestartsUsedUp { max_attempts }));
-            }
-            AfterExit::Stay(NoRestartReason::Condition) => {}
+            AfterExit::Stay(reason) => give_up(pass, view, &last, reason),
         },
         Some(Disruption::NodeDown | Disruption::Migration) => {
             attempt(
@@ -196,6 +195,24 @@ fn start_attempt(
         }
         // Such a task is the keeper, so this function is not called.
         None => {}
+    }
+}
+
+/// Leaves `last` as the slot's result. If it has run, the lost tasks that it has replaced do not return.
+fn give_up(pass: &mut PlanPass<'_, '_>, view: &SlotView<'_>, last: &Task, reason: NoRestartReason) {
+    match reason {
+        NoRestartReason::AttemptsUsedUp { max_attempts } => {
+            pass.draft
+                .explain(last.id, Some(WaitingOn::RestartsUsedUp { max_attempts }));
+        }
+        NoRestartReason::Condition => {}
+    }
+    if last.status.running_at.is_some() {
+        let is_replaced = |task: &ClassifiedTask<'_>| {
+            task.disruption == Some(Disruption::NodeDown)
+                && task.template_version == last.template_version
+        };
+        retire(pass, view.current().filter(is_replaced));
     }
 }
 
@@ -384,7 +401,12 @@ pub(super) fn begin_replacement(
     };
     let took_over = view.current().any(stands);
     let is_needless = |task: &ClassifiedTask<'_>| {
-        !may_serve(task) || took_over && task.disruption == Some(Disruption::Migration)
+        !may_serve(task)
+            || took_over
+                && matches!(
+                    task.disruption,
+                    Some(Disruption::Migration | Disruption::NodeDown)
+                )
     };
     let needless: Vec<_> = view.current().filter(is_needless).collect();
     retire(pass, needless.into_iter());

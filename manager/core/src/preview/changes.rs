@@ -52,7 +52,11 @@ pub(super) fn of(simulation: &Simulation) -> SlotChanges {
 
 fn of_slot(simulation: &Simulation, id: ServiceId, slot: Slot) -> Option<SlotChange> {
     let Simulation { first, state, .. } = simulation;
-    let is_placed = |task: &&Task| task.is_active() && task.node_id.is_some();
+    let is_placed = |task: &&Task| {
+        task.is_active()
+            && task.node_id.is_some()
+            && !crate::rows::is_replaced(first, task, &BTreeSet::new())
+    };
     let age = |task: &&Task| (task.created_at, task.id);
     let change = |task: &Task, effect, from: Option<&Task>, to: Option<&Task>| SlotChange {
         service: task.service_name.clone(),

@@ -1,6 +1,7 @@
 //! Tests the core against a fake cluster: scenarios as text with their complete trace, and
 //! properties of random histories.
 
+mod absences;
 mod agents;
 mod erring_operator;
 mod events;

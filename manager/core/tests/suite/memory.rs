@@ -1,16 +1,17 @@
 //! Placement by measured memory, and the memory that a node keeps for its host. Each node has 8 GiB.
 
 use muster_core::{command::Command, formats::PROVENANCE, memory, volumes::node_name};
-use muster_types::{observation::MemoryShortage, task_state::TaskState};
+use muster_types::observation::MemoryShortage;
 
 use crate::{operations::view, problems::TestCluster, world::node_id};
 
 /// Returns the nodes of the service's running tasks.
 fn nodes_of(cluster: &mut TestCluster, service: &str) -> String {
-    let state = &cluster.world().state;
-    let tasks = state.tasks().filter(|task| {
-        task.service_name == service && task.is_active() && task.status.state == TaskState::Running
-    });
+    let world = &*cluster.world();
+    let state = &world.state;
+    let tasks = state
+        .tasks()
+        .filter(|task| task.service_name == service && crate::properties::serves(world, task));
     let mut names = Vec::from_iter(tasks.filter_map(|task| Some(node_name(state, task.node_id?))));
     names.sort();
     names.join(" ")

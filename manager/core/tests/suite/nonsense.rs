@@ -700,7 +700,7 @@ impl IdSource for TestIds {
 
 fn exercise(state: &State, now: Timestamp) {
     let mut liveness = Liveness::default();
-    liveness.ready(NodeId::from_bits(1));
+    liveness.ready(NodeId::from_bits(1), now);
     liveness.down(NodeId::from_bits(2), now);
     let input = PlanInput {
         state,

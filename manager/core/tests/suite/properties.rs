@@ -566,7 +566,7 @@ pub(crate) fn serves(world: &World, task: &Task) -> bool {
 }
 
 /// Checks that every replicated service at rest has no more serving tasks than requested. If a slot
-/// has two tasks, the planner decides immediately which one stays.
+/// has two tasks, the planner decides immediately which one stays, unless a node has just returned.
 fn no_more_serve_than_wanted(world: &World) {
     for service in world.state.services() {
         let (Mode::Replicated { replicas }, Some(most)) =
@@ -575,7 +575,9 @@ fn no_more_serve_than_wanted(world: &World) {
             continue;
         };
         let tasks = || world.state.tasks_of_service(service.id);
-        let count = tasks().filter(|task| serves(world, task)).count();
+        let count = tasks()
+            .filter(|task| serves(world, task) && !crate::absences::is_undecided(world, task))
+            .count();
         assert!(
             count <= most,
             "{count} of {} serve, {most} may",

@@ -2,7 +2,7 @@
 //! to, if there is any. `UPDATE_EXPECT=1` rewrites the traces. Read the difference before you
 //! commit it.
 //!
-//!     cluster [nodes=3] [history=5] [auto-rebalance] [log-format=3]
+//!     cluster [nodes=3] [history=5] [auto-rebalance] [log-format=3] [keep-for=30s]
 //!     image NAME [exit=CODE after=1s] [never] [rejected] [missing=NODE]
 //!         [prepare=1s] [start=1s] [stop=1s] [late=1s] [jitter=1ms]
 //!     service create|update NAME key=…
@@ -186,10 +186,12 @@ fn world_says(world: &mut World, act: impl FnOnce(&mut World) -> Option<String>)
 
 fn cluster(words: &[&str]) -> World {
     let (mut nodes, mut history, mut auto_rebalance, mut log_format) = (3, 5, false, LOG_FORMAT);
+    let mut keep_for = ClusterSpec::KEEP_FOR;
     for word in words {
         match word.split_once('=') {
             Some(("nodes", value)) => nodes = value.parse().expect("a number of nodes"),
             Some(("history", value)) => history = value.parse().expect("a number of tasks"),
+            Some(("keep-for", value)) => keep_for = spec::duration(value),
             Some(("log-format", value)) => log_format = value.parse().expect("a log format"),
             None if *word == "auto-rebalance" => auto_rebalance = true,
             Some(_) | None => panic!("an option of cluster: {word}"),
@@ -198,6 +200,7 @@ fn cluster(words: &[&str]) -> World {
     let spec = ClusterSpec {
         task_history_limit: history,
         auto_rebalance,
+        keep_for,
         ..ClusterSpec::default()
     };
     let mut world = World::new(spec, nodes);

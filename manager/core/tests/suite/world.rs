@@ -230,7 +230,7 @@ impl World {
             NodeState::Ready => {
                 self.silent.remove(&node);
                 self.node_expiries.remove(&node);
-                self.liveness.ready(node);
+                self.liveness.ready(node, self.now);
             }
             NodeState::Down => {
                 self.silent.insert(node);
@@ -841,7 +841,7 @@ mod check {
         }
 
         /// Checks that no slot has two wanted tasks of the same version on reachable nodes. The
-        /// exception is a task that is being drained or moved away, or whose host shuts down.
+        /// exception is a task that is being drained or moved away, or whose host shuts down or has just returned.
         fn no_more_than_one_sound_task_per_slot(&self) {
             let mut seen = BTreeSet::new();
             for task in self.state.tasks().filter(|task| task.is_active()) {
@@ -851,7 +851,8 @@ mod check {
                         || self.state.node(node).is_none_or(|node| {
                             node.spec.availability == muster_types::node::Availability::Drain
                         })
-                }) || task.moves_to.is_some();
+                }) || task.moves_to.is_some()
+                    || crate::absences::is_undecided(self, task);
                 assert!(task.desired <= DesiredState::Running);
                 if !away {
                     let place = (task.service_id, task.slot, task.template_version);

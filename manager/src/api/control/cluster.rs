@@ -28,6 +28,7 @@ impl Control {
         let wire = request.spec.ok_or_else(|| {
             Status::invalid_argument("the request has no settings; send them all")
         })?;
+        let names_keep_for = wire.keep_for_ms.is_some();
         let mut spec = ClusterSpec::try_from(wire).map_err(|error| status::malformed(&error))?;
         validate::cluster_spec(&spec).map_err(|error| status::malformed(&error))?;
         self.up_to_date().await?;
@@ -51,6 +52,9 @@ impl Control {
             Repetition::New(current) => {
                 if keeps_required {
                     spec.required.clone_from(&current.required);
+                }
+                if !names_keep_for {
+                    spec.keep_for = current.keep_for;
                 }
                 if keeps_as_written {
                     spec.as_written.clone_from(&current.as_written);
@@ -84,6 +88,7 @@ fn changed_settings(before: &ClusterSpec, after: &ClusterSpec) -> String {
         task_history_limit,
         heartbeat,
         lease,
+        keep_for,
         default_memory_limit_bytes,
         default_pids_limit,
         certificate_validity,

@@ -117,12 +117,16 @@ pub(super) fn is_lost(task: &Task, down: &Down) -> bool {
 /// Converts a task, and marks it if its node is down.
 pub(super) fn task(state: &State, task: &Task, down: &Down) -> v1::Task {
     let service = state.service(task.service_id);
-    v1::Task {
+    let mut shown = v1::Task {
         node_down: is_lost(task, down),
         is_primary: muster_core::members::is_primary(state, task),
         of_job: service.is_some_and(|service| service.run.is_some()),
         ..task.into()
+    };
+    if muster_core::rows::is_replaced(state, task, down) {
+        shown.set_desired(v1::DesiredState::Shutdown);
     }
+    shown
 }
 
 /// Returns tasks in order of id, including those of removed services.

@@ -187,6 +187,7 @@ pub(crate) fn network_service() -> impl Strategy<Value = NetworkService> {
                 is_ready,
                 names,
                 presence,
+                keep_for: std::time::Duration::from_millis(address.to_bits().into()),
                 is_member: false,
                 role: None,
             },

@@ -58,6 +58,13 @@ pub fn cluster_spec(spec: &ClusterSpec) -> Result {
     }
     between("lease_ms", "lease", spec.lease, shortest, LEASE_MAX)?;
     between(
+        "keep_for_ms",
+        "keep-for time",
+        spec.keep_for,
+        Duration::ZERO,
+        LEASE_MAX,
+    )?;
+    between(
         "certificate_validity_ms",
         "certificates' validity",
         spec.certificate_validity,
@@ -147,6 +154,7 @@ mod tests {
             rejected(|spec| spec.certificate_validity = ms(9_999))
                 .contains("too short; use 10s to")
         );
+        assert!(rejected(|spec| spec.keep_for = LEASE_MAX * 2).contains("keep-for time of 2h"));
         assert!(rejected(|spec| spec.task_history_limit = 101).contains("use 100 at most"));
         assert!(rejected(|spec| spec.default_memory_limit_bytes = 1).contains("or 0 for none"));
         assert!(rejected(|spec| spec.default_pids_limit = 7).contains("or 0 for none"));

@@ -89,6 +89,7 @@ impl Cluster {
                     is_ready: true,
                     names: Vec::new(),
                     presence: Presence::default(),
+                    keep_for: Default::default(),
                     is_member: false,
                     role: None,
                 })

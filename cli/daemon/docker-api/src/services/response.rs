@@ -295,7 +295,8 @@ pub(super) fn status(service: &Service, state: &State) -> ServiceStatus {
     let mut status = ServiceStatus::default();
     let mut wanted = 0;
     for task in state.tasks_of_service(service.id) {
-        let is_wanted = task.desired <= DesiredState::Running;
+        let is_wanted =
+            task.desired <= DesiredState::Running && !crate::tasks::is_replaced(state, task);
         wanted += u64::from(is_wanted && task.is_active());
         status.running_tasks += u64::from(is_wanted && task.status.state == TaskState::Running);
     }

@@ -142,8 +142,8 @@ fn update(state: &mut State, id: ServiceId) {
 
 fn liveness() -> Liveness {
     let mut liveness = Liveness::default();
-    liveness.ready(NodeId::from_bits(1));
-    liveness.ready(NodeId::from_bits(2));
+    liveness.ready(NodeId::from_bits(1), Default::default());
+    liveness.ready(NodeId::from_bits(2), Default::default());
     liveness
 }
 

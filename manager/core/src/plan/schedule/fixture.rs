@@ -180,7 +180,7 @@ pub(crate) fn cluster(
 ) -> (State, Liveness) {
     let (mut state, mut liveness) = (State::default(), Liveness::default());
     for node in nodes {
-        liveness.ready(node.id);
+        liveness.ready(node.id, NOW);
         state.nodes.insert(node.id, node);
     }
     for task in tasks {
@@ -192,7 +192,7 @@ pub(crate) fn cluster(
 /// Sets the node's state as its lease would.
 pub(crate) fn see(liveness: &mut Liveness, node: NodeId, state: NodeState) {
     match state {
-        NodeState::Ready => liveness.ready(node),
+        NodeState::Ready => liveness.ready(node, NOW),
         NodeState::Down => liveness.down(node, NOW),
         NodeState::Unknown => liveness.forget(node),
     }

@@ -25,7 +25,7 @@ pub(super) struct Score {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Reliability {
     Good,
-    /// The node lacks memory or disk space, or would with the task.
+    /// The node flaps, or it lacks memory or disk space, or would with the task.
     Strained,
     FailsOften,
 }

@@ -8,6 +8,7 @@ use muster_types::{
     observation::NodeObservation,
     resources::Resources,
     task::Template,
+    time::Timestamp,
 };
 
 use super::{
@@ -82,7 +83,7 @@ pub(super) fn free(node: &Node, in_use: &NodeUse) -> Resources {
 }
 
 impl<'a> NodeSeats<'a> {
-    pub(super) fn of(state: &'a State, liveness: &Liveness) -> Self {
+    pub(super) fn of(state: &'a State, liveness: &Liveness, now: Timestamp) -> Self {
         let mut in_use = state.use_of_nodes().peekable();
         let seats = state.nodes().map(|node| {
             // The tasks of a removed node may still be there.
@@ -95,7 +96,8 @@ impl<'a> NodeSeats<'a> {
                 estimated: 0,
                 is_strained: liveness
                     .observation(node.id)
-                    .is_some_and(NodeObservation::is_strained),
+                    .is_some_and(NodeObservation::is_strained)
+                    || liveness.flaps_until(node.id, now).is_some(),
             }
         });
         let mut all = Self {

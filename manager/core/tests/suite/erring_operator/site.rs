@@ -270,7 +270,7 @@ impl Site {
     pub(super) fn settle(&mut self) {
         for node in (1..=self.nodes_made).map(node_id) {
             if !self.off.contains(&node) {
-                self.liveness.ready(node);
+                self.liveness.ready(node, self.now);
             } else if self.liveness.of(node) != NodeState::Down {
                 self.liveness.down(node, self.now);
             }

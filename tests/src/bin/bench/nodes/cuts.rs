@@ -86,6 +86,7 @@ impl NodeTestbed {
     pub(super) fn surplus(&self, host: usize) -> anyhow::Result<f64> {
         let (node, via) = (self.cluster[host].node_id(), (host + 1) % MANAGERS);
         let surplus = self.containers(host)?;
+        self.cluster[via].ok(&["cluster", "update", "--keep-for", "0s"]);
         self.hosts.cut(host);
         self.wait("the replicas to run elsewhere", || {
             self.running(via, Some(&node))
@@ -97,6 +98,8 @@ impl NodeTestbed {
             self.containers(host)
                 .is_ok_and(|running| running.intersection(&surplus).next().is_none())
         })?;
-        Ok(healed.elapsed().as_secs_f64())
+        let seconds = healed.elapsed().as_secs_f64();
+        self.cluster[via].ok(&["cluster", "update", "--keep-for", "30s"]);
+        Ok(seconds)
     }
 }
