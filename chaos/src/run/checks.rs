@@ -4,6 +4,8 @@ pub(super) mod convergence;
 mod executions;
 pub(super) mod leftovers;
 mod linearizability;
+pub(super) mod observation;
+pub(super) mod prediction;
 pub(super) mod rows;
 pub(super) mod usage;
 
@@ -30,6 +32,7 @@ pub(super) fn histories(run: &Run, is_soak: bool) {
             .collect()
     });
     report(run, Invariant::ExactlyOnce, executions::check);
+    report(run, Invariant::Observation, observation::check);
     if is_soak {
         report(run, Invariant::FlatUsage, usage::check);
     }

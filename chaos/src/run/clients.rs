@@ -25,6 +25,7 @@ pub(super) fn all(run: &Run) -> Result<Vec<Client<'_>>> {
     clients.push((50, Box::new(witness::server(run)?)));
     clients.push((200, Box::new(|| observer::tasks(run))));
     clients.push((2_000, Box::new(|| observer::leader(run))));
+    clients.push((2_000, Box::new(|| observer::status(run))));
     clients.push((10_000, Box::new(|| observer::usage(run))));
     Ok(clients)
 }

@@ -17,7 +17,7 @@ mod shutdown;
 mod slow_disk;
 mod stopped_docker;
 pub(super) mod upgrade;
-mod wiped_node;
+pub(super) mod wiped_node;
 
 use std::{
     sync::mpsc::{self, RecvTimeoutError},

@@ -32,6 +32,8 @@ pub(super) enum Invariant {
     Availability,
     Convergence,
     Reporting,
+    Prediction,
+    Observation,
     Leftovers,
     NoPanic,
     FlatUsage,
@@ -51,6 +53,8 @@ impl fmt::Display for Invariant {
             Self::Availability => "availability",
             Self::Convergence => "convergence",
             Self::Reporting => "reporting",
+            Self::Prediction => "prediction",
+            Self::Observation => "observation",
             Self::Leftovers => "leftovers",
             Self::NoPanic => "no-panic",
             Self::FlatUsage => "flat-usage",
@@ -147,6 +151,8 @@ pub(super) struct Record {
     pub jobs: Vec<String>,
     /// Times at which the cluster had converged.
     pub converged: Vec<f64>,
+    /// Start and end of each `muster status` that found no problem.
+    pub all_is_well: Vec<(f64, f64)>,
     pub leaders: Vec<(f64, Option<usize>)>,
     pub tasks: Vec<(f64, [usize; HOSTS])>,
     /// Samples by resource, and by process or directory.

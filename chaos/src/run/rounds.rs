@@ -7,7 +7,7 @@ use rand::{Rng, SeedableRng, rngs::StdRng, seq::SliceRandom};
 
 use super::{
     Run, RunOptions, Selection,
-    checks::{self, convergence},
+    checks::{self, convergence, prediction::Prediction},
     driver,
     faults::{self, Fault, Strike, Victim},
     operations::{self, Operation, Operator},
@@ -264,6 +264,9 @@ impl<'a> Dealer<'a> {
         let operator = operation
             .map(|operation| self.operator(operation, true))
             .transpose()?;
+        let prediction = is_failover
+            .then(|| Prediction::without(run, strikes[0].1.host))
+            .transpose()?;
         let struck = thread::scope(|scope| {
             let operating = operation.zip(operator).map(|(operation, operator)| {
                 scope.spawn(move || {
@@ -279,8 +282,8 @@ impl<'a> Dealer<'a> {
                 })
             });
             let hold = |host: &Machine| {
-                if is_failover {
-                    return convergence::failover(run, host);
+                if let Some(prediction) = &prediction {
+                    return convergence::failover(run, host).map(|()| prediction.check(run, host));
                 }
                 thread::sleep(lasts);
                 Ok(())

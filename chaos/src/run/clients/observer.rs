@@ -6,6 +6,7 @@ use crate::{
     lab::{HOSTS, MANAGERS, ProcessKind},
     run::{
         Run,
+        checks::observation::FAILING_MAX,
         record::{Invariant, Resource},
     },
 };
@@ -46,6 +47,28 @@ pub(super) fn leader(run: &Run) {
     let leader = (0..MANAGERS).find_map(|via| run.lab.leader(via).ok());
     let sample = (run.recorder.now(), leader);
     run.recorder.record().leaders.push(sample);
+}
+
+/// Runs `muster status` while requests fail.
+pub(super) fn status(run: &Run) {
+    let began = run.recorder.now();
+    let is_failing = {
+        let record = run.recorder.record();
+        let mut latest = record
+            .requests
+            .iter()
+            .rev()
+            .take_while(|one| one.began + one.seconds > began - FAILING_MAX);
+        latest.any(|request| request.error.is_some())
+    };
+    if is_failing
+        && run.lab.machines[rand::random_range(0..MANAGERS)]
+            .sh("timeout 5 muster status")
+            .is_ok()
+    {
+        let sample = (began, run.recorder.now());
+        run.recorder.record().all_is_well.push(sample);
+    }
 }
 
 pub(super) fn usage(run: &Run) {

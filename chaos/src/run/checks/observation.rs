@@ -1,0 +1,82 @@
+//! `muster status` does not say that all is well while a client's requests keep failing.
+
+use std::collections::BTreeMap;
+
+use crate::run::{
+    clients::requests::Entry,
+    faults, operations,
+    record::{Record, Request},
+};
+
+/// Seconds of failed requests after which `status` has to show a problem.
+pub(in crate::run) const FAILING_MAX: f64 = 15.0;
+
+pub(super) fn check(record: &Record) -> Vec<String> {
+    let mut clients = BTreeMap::<_, Vec<&Request>>::new();
+    for request in &record.requests {
+        clients
+            .entry((request.entry, request.host))
+            .or_default()
+            .push(request);
+    }
+    let series = clients
+        .values()
+        .flat_map(|all| all.split(|request| request.error.is_none()));
+    let violations = series.filter_map(|failed| {
+        let (first, last) = (failed.first()?, failed.last()?);
+        let (at, _) = record.all_is_well.iter().find(|(began, ended)| {
+            let from = began - FAILING_MAX;
+            first.began <= from && *ended <= last.began && !is_excused(record, first, from, *ended)
+        })?;
+        let (url, host) = (first.entry.exchange().0, first.host + 1);
+        Some(format!(
+            "all is well at {at:.1} s, and {url} at host{host} fails from {:.1} to {:.1} s: {}",
+            first.began,
+            last.began,
+            last.error.as_ref()?
+        ))
+    });
+    violations.collect()
+}
+
+/// A host is not meant to serve while it is no member, nor at a host port while it is drained. The time begins anew
+/// when it returns from a fault or an operation.
+fn is_excused(record: &Record, client: &Request, from: f64, to: f64) -> bool {
+    let mut spans = record
+        .spans
+        .iter()
+        .filter(|span| span.host == Some(client.host) && span.overlaps(from, to));
+    spans.any(|span| {
+        span.ended <= to
+            || span.name == faults::wiped_node::FAULT.name
+            || span.name == operations::DRAIN.name && client.entry == Entry::HostPort
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn all_is_not_well_from_the_fifteenth_second_of_failures_to_the_last() {
+        let violations = |at: f64| {
+            let requests = (0..60).map(|second| Request {
+                entry: Entry::Route,
+                host: 0,
+                began: second.into(),
+                seconds: 0.1,
+                error: (10..40).contains(&second).then(|| "refused".to_owned()),
+            });
+            check(&Record {
+                requests: requests.collect(),
+                all_is_well: vec![(at, at + 0.5)],
+                ..Record::default()
+            })
+            .len()
+        };
+        assert_eq!(
+            [5.0, 24.0, 26.0, 38.0, 41.0].map(violations),
+            [0, 0, 1, 1, 0]
+        );
+    }
+}
