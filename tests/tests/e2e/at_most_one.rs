@@ -302,6 +302,7 @@ fn a_returning_node_stops_its_surplus_tasks() {
     let dead = cluster[WORKER].node_id();
     let cut_off = wanted_of(&["node", "ps", &dead]);
     assert!(!cut_off.is_empty(), "the worker runs a task");
+    cluster[0].ok(&["cluster", "update", "--keep-for", "0s"]);
     hosts.cut(WORKER);
     wait::until("no task to be wanted on the worker", || {
         let there = wanted_of(&["node", "ps", &dead]);
