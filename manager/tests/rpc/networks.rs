@@ -78,6 +78,33 @@ async fn the_first_network_avoids_the_hosts_routes() {
     bench.stop().await;
 }
 
+#[tokio::test]
+async fn a_setting_of_the_newest_format_prepares_the_earlier_formats() {
+    let mut bench = Bench::start_older(FIRST_RELEASE).await;
+    renew(&bench, &JoiningHost::new(2).await)
+        .await
+        .expect("a certificate");
+    let _agent = Agent::try_connect(&bench, on_subnet("10.64.0.0/16"))
+        .await
+        .expect("a session");
+    let cluster = soon("get", bench.control.get_cluster(v1::GetClusterRequest {})).await;
+    let cluster = cluster.expect("a cluster").into_inner();
+    let request = v1::UpdateClusterRequest {
+        version: cluster.version,
+        spec: Some(v1::ClusterSpec {
+            keep_for_ms: Some(0),
+            ..cluster.spec.expect("settings")
+        }),
+    };
+    let updated = soon("update", bench.control.update_cluster(request)).await;
+    let version = updated.expect("updated").into_inner().version;
+    let node = read(&bench, |state| state.node(NODE).cloned()).expect("the node");
+    let subnets = node.description.expect("described").networking.subnets;
+    assert!(subnets.contains(&"10.64.0.0/16".parse().expect("a subnet")));
+    assert!(node.version.0 < version, "the host was described too late");
+    bench.stop().await;
+}
+
 async fn set_pool(bench: &mut Bench, range: &str) -> Result<(), Status> {
     let cluster = soon("get", bench.control.get_cluster(v1::GetClusterRequest {})).await;
     let range = range.parse().expect("a subnet");
