@@ -65,11 +65,12 @@ async fn lead(handle: &Handle) {
         // Before the state is read, so it has what the finished deliveries have recorded.
         while jobs.try_join_next().is_some() {}
         running.retain(|_, (_, job)| !job.is_finished());
-        if let Ok(state) = handle.state().await {
-            let knows_all = state
+        if let Ok(state) = handle.state().await
+            && let knows_all = state
                 .nodes()
-                .all(|node| handle.leases.state(node.id) != NodeState::Unknown);
-            let mut problems = handle.problems(&state);
+                .all(|node| handle.leases.state(node.id) != NodeState::Unknown)
+            && let Ok(mut problems) = handle.problems(&state).await
+        {
             // Elections and planned stops cause these. Other kinds follow if they last.
             problems.retain(|one| {
                 !matches!(

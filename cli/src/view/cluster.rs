@@ -30,7 +30,7 @@ pub fn cluster(cluster: &Cluster) -> Value {
                 "NoNewPrivileges": spec.no_new_privileges,
             },
             "EncryptionConfig": {"AutoLockManagers": cluster.locks_managers},
-            "RequiredPractices": spec.required.iter().map(|it| it.name()).collect::<Vec<_>>(),
+            "RequiredPractices": spec.requirement_names(),
         },
         "DefaultAddrPool": [spec.address_pool.range.to_string()],
         "SubnetSize": spec.address_pool.prefix,

@@ -338,7 +338,9 @@ impl Command {
             Command::AdoptFormat(format) => PLATFORMS.max(*format),
             Command::Volumes(command) => command.format(),
             Command::NoteMemory(_) => PROVENANCE,
-            Command::UpdateCluster { spec, .. } if spec.keep_for != ClusterSpec::KEEP_FOR => {
+            Command::UpdateCluster { spec, .. }
+                if spec.keep_for != ClusterSpec::KEEP_FOR || spec.must_survive_host_loss =>
+            {
                 PROVENANCE
             }
             Command::UpdateNode { spec, .. } if !spec.system_memory.is_auto() => PROVENANCE,

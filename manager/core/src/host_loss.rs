@@ -1,9 +1,10 @@
-//! Predicts what the loss of each host would do, for `cluster check` and for the warnings of plans.
+//! Predicts what the loss of each host would do, for `cluster check`, for plans and for `survives-host-loss`.
 //!
 //! The real planner runs on a copy of the state in which the host is down. This module adds only what the planner does
 //! not know: the quorum, images and paths on the nodes, measured memory, and backups. What it cannot know is
 //! [`Outcome::Unknown`].
 
+mod change;
 mod effect;
 mod services;
 
@@ -14,11 +15,15 @@ use muster_types::{
     id::{NodeId, ServiceId},
     node::NodeState,
     placement::NodeField,
-    show,
+    problem::{Problem, ProblemCause, SubjectKind},
     stack::owner,
+    time::Timestamp,
 };
 
-pub use self::effect::{LossCause, LossEffect, LossSubject, Outcome};
+pub use self::{
+    change::{LossError, admit, warnings},
+    effect::{LossCause, LossEffect, LossSubject, Outcome},
+};
 use crate::{
     constraints::field,
     liveness::ClusterView,
@@ -29,8 +34,6 @@ use crate::{
 /// Maximum work of a check, in planned slots, and of one that nobody has asked for.
 const WORK_MAX: usize = 3_000_000;
 const QUICK_WORK_MAX: usize = 150_000;
-/// Maximum number of names in a warning.
-const NAMES_MAX: usize = 4;
 
 #[derive(Clone, Debug, Default)]
 pub struct LossQuery {
@@ -161,66 +164,46 @@ fn of_data(state: &State, lost: &BTreeSet<NodeId>) -> impl Iterator<Item = LossE
     })
 }
 
-/// Returns a sentence for each way in which services survive a loss less well in the state `after`. Losses that take
-/// the quorum are left out, because no change of a service causes or cures them.
 #[must_use]
-pub fn warnings(
-    before: ClusterView<'_>,
-    after: &State,
-    voters: BTreeMap<NodeId, bool>,
-) -> Vec<String> {
-    let query = LossQuery {
-        is_quick: true,
-        voters,
-        ..LossQuery::default()
-    };
-    let worst = |view| {
-        let mut worst = BTreeMap::<String, Outcome>::new();
-        for loss in check(view, &query) {
-            match loss
-                .effects
-                .iter()
-                .find(|one| one.subject == LossSubject::Cluster)
-            {
-                Some(effect) if effect.outcome == Outcome::Unknown => return None,
-                Some(_) => continue,
-                None => {}
+pub fn is_required(state: &State) -> bool {
+    state
+        .cluster()
+        .is_some_and(|cluster| cluster.spec.must_survive_host_loss)
+}
+
+/// Returns one problem for each subject that keeps the check from passing.
+#[must_use]
+pub fn problems(losses: &[HostLoss], now: Timestamp) -> Vec<Problem> {
+    let mut gaps = BTreeMap::<_, (&LossEffect, Vec<String>)>::new();
+    for loss in losses {
+        // The problem of the quorum stands for the services that stop with it. An unseen node has its own.
+        let failing = loss.effects.iter().filter(|one| {
+            one.outcome >= Outcome::Unknown
+                && !one.may_stop
+                && !matches!(
+                    one.cause,
+                    Some(LossCause::NoLeader | LossCause::NodeUnseen(_))
+                )
+        });
+        for effect in failing {
+            let (worst, nodes) = gaps.entry(&effect.subject).or_insert((effect, Vec::new()));
+            if effect.outcome > worst.outcome {
+                *worst = effect;
             }
-            for effect in loss.effects {
-                if let (Some(gap), LossSubject::Service(name)) =
-                    (effect.certain_gap(), effect.subject)
-                {
-                    let known = worst.entry(name).or_insert(gap);
-                    *known = gap.max(*known);
-                }
-            }
+            nodes.push(loss.name.clone());
         }
-        Some(worst)
-    };
-    let new = worst(ClusterView {
-        state: after,
-        ..before
-    })
-    .filter(|new| !new.is_empty());
-    let Some((old, new)) = new.and_then(|new| Some((worst(before)?, new))) else {
-        return Vec::new();
-    };
-    let ways = [
-        (Outcome::Stops, "stop"),
-        (Outcome::Overloads, "leave too little memory for"),
-        (Outcome::Fewer, "leave no room for some replicas of"),
-    ];
-    let sentences = ways.into_iter().filter_map(|(outcome, verb)| {
-        let worse = new
-            .iter()
-            .filter(|(name, new)| **new == outcome && old.get(*name) < Some(new));
-        let names = Vec::from_iter(worse.map(|(name, _)| format!("service {name}")));
-        (!names.is_empty()).then(|| {
-            let names = show::listed(&names, NAMES_MAX);
-            format!(
-                "the loss of one node would then {verb} {names}; `muster cluster check` shows why"
-            )
-        })
+    }
+    let problems = gaps.into_values().map(|(effect, nodes)| {
+        let (kind, name) = match &effect.subject {
+            LossSubject::Cluster => (SubjectKind::Cluster, ""),
+            LossSubject::Service(name) => (SubjectKind::Service, name.as_str()),
+            LossSubject::Volume(name) => (SubjectKind::Volume, name.as_str()),
+        };
+        let (detail, _) = effect.describe(now);
+        Problem {
+            stack: effect.stack.clone(),
+            ..Problem::new(kind, name, ProblemCause::HostLossRisk { nodes, detail })
+        }
     });
-    sentences.collect()
+    problems.collect()
 }

@@ -145,6 +145,12 @@ impl Simulation {
         &self.state
     }
 
+    /// Returns whether the work has reached its limit.
+    #[must_use]
+    pub fn is_partial(&self) -> bool {
+        self.is_partial
+    }
+
     /// Returns the cluster before the commands.
     #[must_use]
     pub fn start(&self) -> ClusterView<'_> {

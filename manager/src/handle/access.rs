@@ -11,7 +11,7 @@ use muster_proto::{
     access_token::{self, Bearer},
     v1,
 };
-use muster_types::{access::AccessToken, id::TokenId, time::Timestamp};
+use muster_types::{access::AccessToken, id::TokenId, problem::Problem, time::Timestamp};
 use rustls::sign::CertifiedKey;
 use tokio::time::{Instant, timeout};
 use tonic::Status;
@@ -34,6 +34,8 @@ pub(crate) struct AccessMemory {
     pub(crate) denials: Mutex<BTreeMap<String, u32>>,
     /// The last overview, and the time at which its state was read.
     pub(crate) overview: tokio::sync::Mutex<Option<(Instant, Arc<v1::ClusterOverview>)>>,
+    /// The last problems of `survives-host-loss`, and the end of their check.
+    pub(crate) loss_problems: tokio::sync::Mutex<Option<(Instant, Vec<Problem>)>>,
 }
 
 /// Returns the token unless it was removed or has expired.

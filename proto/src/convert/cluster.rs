@@ -27,6 +27,7 @@ impl From<&ClusterSpec> for v1::ClusterSpec {
                     .map(|practice| v1::Practice::from(*practice).into())
                     .collect(),
             }),
+            must_survive_host_loss: Some(domain.must_survive_host_loss),
             as_written: Some(domain.as_written.0.clone()),
             no_new_privileges: Some(domain.no_new_privileges),
         }
@@ -58,6 +59,7 @@ impl TryFrom<v1::ClusterSpec> for ClusterSpec {
                 .into_iter()
                 .map(|practice| field::choice::<v1::Practice, _>("required", practice))
                 .collect::<Result<_>>()?,
+            must_survive_host_loss: wire.must_survive_host_loss.unwrap_or(false),
             as_written: field::as_written(wire.as_written.unwrap_or_default())?,
             no_new_privileges: wire.no_new_privileges.unwrap_or(true),
         })

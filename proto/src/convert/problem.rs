@@ -74,6 +74,7 @@ causes! {
     NodeUnknown {}
     NodeUnreachable { nodes, detail }
     MemoryLow { detail }
+    HostLossRisk { nodes, detail }
     DiskLow { detail, users }
     ServiceOffline { detail }
     EngineUnavailable { detail }

@@ -9,7 +9,7 @@ use crate::{
     file::SealedContent,
     id::ClusterId,
     network::AddressPool,
-    practice::Practice,
+    practice::{Practice, Requirement},
     time::Timestamp,
     version::{RaftId, Version},
 };
@@ -44,6 +44,9 @@ pub struct ClusterSpec {
     /// New and changed services that break one of these are rejected.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub required: BTreeSet<Practice>,
+    /// A gap in `cluster check` is a problem, and a change that opens one is rejected.
+    #[serde(default, skip_serializing_if = "is_off")]
+    pub must_survive_host_loss: bool,
     #[serde(default, skip_serializing_if = "AsWritten::is_empty")]
     pub as_written: AsWritten,
     /// Default of services that do not choose. It is on in clusters from before this setting.
@@ -60,6 +63,27 @@ impl ClusterSpec {
     pub const TASK_HISTORY_MAX: u32 = 100;
     /// Default of `keep_for`. It covers the restart of a switch, and the migration of a virtual machine.
     pub const KEEP_FOR: Duration = Duration::from_secs(30);
+
+    /// Returns the list of `--require`.
+    #[must_use]
+    pub fn requirement_names(&self) -> Vec<&'static str> {
+        let practices = self.required.iter().copied().map(Requirement::Practice);
+        let survival = self
+            .must_survive_host_loss
+            .then_some(Requirement::SurvivesHostLoss);
+        practices.chain(survival).map(Requirement::name).collect()
+    }
+
+    /// Replaces that list.
+    pub fn require(&mut self, requirements: &BTreeSet<Requirement>) {
+        (self.required, self.must_survive_host_loss) = (BTreeSet::new(), false);
+        for requirement in requirements {
+            match requirement {
+                Requirement::Practice(practice) => _ = self.required.insert(*practice),
+                Requirement::SurvivesHostLoss => self.must_survive_host_loss = true,
+            }
+        }
+    }
 }
 
 fn default_keep_for() -> Duration {
@@ -74,8 +98,8 @@ fn is_default_keep_for(span: &Duration) -> bool {
     clippy::trivially_copy_pass_by_ref,
     reason = "what serde calls it with"
 )]
-fn is_off(auto_rebalance: &bool) -> bool {
-    !*auto_rebalance
+fn is_off(setting: &bool) -> bool {
+    !*setting
 }
 
 impl Default for ClusterSpec {
@@ -92,6 +116,7 @@ impl Default for ClusterSpec {
             auto_rebalance: false,
             address_pool: AddressPool::default(),
             required: BTreeSet::new(),
+            must_survive_host_loss: false,
             as_written: AsWritten::default(),
             no_new_privileges: false,
         }

@@ -34,6 +34,24 @@ pub enum Practice {
     NoPlainPasswords,
 }
 
+/// An entry of `cluster update --require`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Requirement {
+    Practice(Practice),
+    /// This depends on the whole cluster, so a spec alone does not show it.
+    SurvivesHostLoss,
+}
+
+impl Requirement {
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Practice(practice) => practice.name(),
+            Self::SurvivesHostLoss => "survives-host-loss",
+        }
+    }
+}
+
 /// The way in which a spec does not follow a practice.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PracticeViolation {

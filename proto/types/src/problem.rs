@@ -70,6 +70,11 @@ pub enum ProblemCause {
         nodes: Vec<String>,
         detail: String,
     },
+    /// The cluster has to survive the loss of each of these nodes. `detail` is the worst effect.
+    HostLossRisk {
+        nodes: Vec<String>,
+        detail: String,
+    },
     MemoryLow {
         detail: String,
     },
@@ -299,6 +304,7 @@ impl ProblemCause {
             Self::NodeUnknown => "node-unknown",
             Self::NodeUnreachable { .. } => "node-unreachable",
             Self::MemoryLow { .. } => "memory-low",
+            Self::HostLossRisk { .. } => "host-loss-risk",
             Self::DiskLow { .. } => "disk-low",
             Self::ServiceOffline { .. } => "service-offline",
             Self::ManagerLocked => "manager-locked",
@@ -365,6 +371,7 @@ impl ProblemCause {
             | Self::ReplicasMissing { tasks, .. } => tasks,
             Self::RootRotationBlocked { nodes }
             | Self::NodeUnreachable { nodes, .. }
+            | Self::HostLossRisk { nodes, .. }
             | Self::PortClosed { nodes, .. }
             | Self::RoutePortClosed { nodes, .. }
             | Self::VolumeUnconfirmed { nodes }

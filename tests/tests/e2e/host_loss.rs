@@ -149,3 +149,47 @@ fn the_check_names_each_gap_until_it_is_closed() {
     });
     laptop.fails("admin cluster check", "`muster image push rare:1`");
 }
+
+#[muster_lab::test(full(embedded, docker), lease = 15)]
+fn a_cluster_can_require_to_survive_each_loss() {
+    require!(busybox::present());
+    let laptop = Laptop::new(binary(), &engine::real(), 3);
+    laptop.load_busybox(&["app:1"]);
+    laptop.write("compose.yml", FILE);
+    laptop.add_token("other", "--role viewer --stack other");
+    laptop.ok("admin up -p shop; admin cluster update --require survives-host-loss
+        admin cluster update --task-history-limit 4; admin cluster inspect | grep survives-host-loss");
+    let stop = "service shop_db stops: it waits for volume shop_db";
+    laptop.fails("admin status >&2", stop);
+    assert!(
+        !laptop
+            .ok("muster --context other status >said || true; grep . said")
+            .contains("shop")
+    );
+    laptop.ok("MAY_STOP=true admin up -p shop");
+    laptop.until("admin status");
+
+    let everything = "admin service inspect --format '{{.Spec.Labels}}' $(admin service ls -q); admin volume ls -q";
+    let before = laptop.ok(everything);
+    for change in [
+        "up -p shop --dry-run",
+        "up -p shop",
+        "up -p second",
+        "service update --dry-run --label-rm muster.may_stop shop_db",
+        "service update --label-rm muster.may_stop shop_db",
+        "service create --name db --mount source=data,target=/db app:1",
+    ] {
+        laptop.fails(
+            &format!("admin {change}"),
+            "the cluster requires survives-host-loss",
+        );
+    }
+    assert_eq!(laptop.ok(everything), before);
+
+    laptop.ok("admin service scale shop_web=2; admin stack rollback shop 1");
+    laptop.fails("admin status >&2", stop);
+    laptop.ok("admin service update --label-add muster.may_stop=true shop_db; admin service rollback shop_db");
+    laptop.fails("admin status >&2", stop);
+    laptop.ok("admin cluster update --require none");
+    laptop.until("admin status");
+}

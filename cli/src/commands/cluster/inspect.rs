@@ -114,7 +114,7 @@ fn pretty(cluster: &Cluster) -> Lines {
         "Address pool",
         format_args!("{} in subnets of /{}", pool.range, pool.prefix),
     );
-    let required: Vec<&str> = spec.required.iter().map(|it| it.name()).collect();
+    let required = spec.requirement_names();
     lines.under(
         "Required",
         match required.as_slice() {

@@ -8,7 +8,7 @@ use muster_types::{
     cluster::ClusterSpec,
     network::{AddressPool, Subnet},
     parse,
-    practice::Practice,
+    practice::Requirement,
     resources::PIDS_MAX,
     task::SettingsLevel,
     validate,
@@ -98,6 +98,8 @@ pub struct Args {
     /// - memory-limits: the service has a memory limit
     /// - non-root: the service names a user, who is not root
     /// - no-plain-passwords: no variable seems to hold a password
+    ///
+    /// survives-host-loss rejects changes and scaling after which a lost node stops a service.
     #[arg(long, value_name = "PRACTICES", value_parser = PracticeList::parse)]
     pub require: Option<PracticeList>,
     /// Port at which managers accept tokens over TLS, or none (default)
@@ -122,7 +124,7 @@ pub struct Args {
 /// The practices of one flag. They have their own type, because clap expects a repeated flag for a
 /// set.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct PracticeList(BTreeSet<Practice>);
+pub struct PracticeList(BTreeSet<Requirement>);
 
 impl PracticeList {
     fn parse(text: &str) -> Result<Self, parse::ParseError> {
@@ -160,7 +162,7 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     let id = retry::when_overtaken(async || {
         let before = daemon.cluster().await?;
         let spec = args.changed(before.spec)?;
-        if args.keep_for.is_some() {
+        if args.keep_for.is_some() || spec.must_survive_host_loss {
             managers::check_settings(&daemon, SettingsLevel::Restrictions).await?;
         }
         if let Some(change) = &routing {
@@ -231,7 +233,7 @@ impl Args {
 
     /// Returns the settings with the given flags applied.
     fn changed(&self, before: ClusterSpec) -> Result<ClusterSpec, Error> {
-        let spec = ClusterSpec {
+        let mut spec = ClusterSpec {
             task_history_limit: self.task_history_limit.unwrap_or(before.task_history_limit),
             heartbeat: self.heartbeat.unwrap_or(before.heartbeat),
             lease: self.lease.unwrap_or(before.lease),
@@ -248,15 +250,16 @@ impl Args {
                     .address_pool_mask_length
                     .unwrap_or(before.address_pool.prefix),
             },
-            required: match &self.require {
-                Some(practices) => practices.0.clone(),
-                None => before.required,
-            },
+            required: before.required,
+            must_survive_host_loss: before.must_survive_host_loss,
             as_written: before.as_written,
             no_new_privileges: self
                 .default_no_new_privileges
                 .unwrap_or(before.no_new_privileges),
         };
+        if let Some(list) = &self.require {
+            spec.require(&list.0);
+        }
         validate::cluster_spec(&spec).map_err(|invalid| Error::Usage(invalid.to_string()))?;
         Ok(spec)
     }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use muster_proto::v1;
-use muster_types::{cluster::ClusterSpec, practice::Practice, show, time::Timestamp};
+use muster_types::{cluster::ClusterSpec, show, time::Timestamp};
 use serde_json::{Value, json};
 
 use super::engine;
@@ -197,8 +197,8 @@ fn cluster_view(cluster: &v1::GetClusterResponse, nodes: &[Node]) -> Value {
 fn required(cluster: &v1::GetClusterResponse) -> Vec<&'static str> {
     let spec = cluster.spec.clone();
     let spec = spec.and_then(|spec| ClusterSpec::try_from(spec).ok());
-    let required = spec.map(|spec| spec.required).unwrap_or_default();
-    required.into_iter().map(Practice::name).collect()
+    spec.map(|spec| spec.requirement_names())
+        .unwrap_or_default()
 }
 
 /// Earlier managers do not send the setting, and have it on.

@@ -126,6 +126,7 @@ fn only_named_settings_are_changed() {
         task_history_limit: 2,
         heartbeat_ms: 2_000,
         keep_for_ms: Some(30_000),
+        must_survive_host_loss: Some(false),
         lease_ms: 10_000,
         default_memory_limit_bytes: 0,
         default_pids_limit: 64,

@@ -72,6 +72,10 @@ pub enum LossCause {
     Strained {
         node: String,
     },
+    Unreachable {
+        node: String,
+        source: String,
+    },
     PortAddress(u16),
     Dependency(String),
     NoBackup {
@@ -221,6 +225,9 @@ impl LossCause {
             Self::Strained { node } => {
                 format!("it moves to node {node}, which is short of memory or disk space")
             }
+            Self::Unreachable { node, source } => {
+                format!("it moves to node {node}, which node {source} cannot reach")
+            }
             Self::PortAddress(port) => {
                 format!("port {port} is published only at one address, in a lost host's network")
             }
@@ -282,7 +289,9 @@ impl LossCause {
                 "if they matter, give the mount the scope cluster and back it up".to_owned()
             }
             Self::Memory { .. } => format!("add memory, or {ADD_NODE}"),
-            Self::Strained { .. } => "solve that problem, which `muster status` shows".to_owned(),
+            Self::Strained { .. } | Self::Unreachable { .. } => {
+                "solve that problem, which `muster status` shows".to_owned()
+            }
             Self::PortAddress(_) => format!(
                 "publish it at a second address with `muster service update --publish-add PORT {name}`"
             ),

@@ -96,7 +96,7 @@ pub(super) fn effects(
         }
         loss.after = Some(Simulation::new(copy, before.liveness, before.now).lose(lost, budget)?);
     }
-    let mut memory = BTreeMap::new();
+    let mut verdicts = BTreeMap::new();
     let services = state
         .services()
         .filter(|service| !service.spec.mode.is_job());
@@ -108,7 +108,7 @@ pub(super) fn effects(
                 Some(cause),
                 [loss.replicas(service), 0],
             ),
-            None if hit.contains(&service.id) => loss.of_service(service, &mut memory)?,
+            None if hit.contains(&service.id) => loss.of_service(service, &mut verdicts)?,
             None => return None,
         };
         (effect.replicas[0] > 0).then_some((service.spec.name.as_str(), effect))
@@ -254,11 +254,11 @@ impl<'a> LossComparison<'a> {
         closed.map(|port| LossCause::PortAddress(port.published))
     }
 
-    /// `memory` keeps the verdicts about nodes for the next services.
+    /// `verdicts` keeps those about nodes for the next services.
     fn of_service(
         &self,
         service: &Service,
-        memory: &mut BTreeMap<NodeId, Option<Doubt>>,
+        verdicts: &mut BTreeMap<NodeId, Option<Doubt>>,
     ) -> Option<LossEffect> {
         let state = self.before.state;
         let later = self.after.as_ref().unwrap_or(state);
@@ -309,11 +309,11 @@ impl<'a> LossComparison<'a> {
         let lacks_room =
             matches!(&cause, Some(LossCause::Unplaced(waiting)) if lacks_resources(waiting));
         let doubts = targets.into_iter().flat_map(|node| {
-            let of_memory = memory
+            let of_node = verdicts
                 .entry(node)
-                .or_insert_with(|| self.memory_of(later, node))
+                .or_insert_with(|| self.memory_of(later, node).or_else(|| self.paths_to(node)))
                 .clone();
-            of_memory.into_iter().chain(
+            of_node.into_iter().chain(
                 self.unverified(service, node)
                     .map(|cause| (Outcome::Unknown, cause)),
             )
@@ -424,6 +424,21 @@ impl<'a> LossComparison<'a> {
                 },
             )),
         }
+    }
+
+    /// Only the probes of nodes that remain count.
+    fn paths_to(&self, id: NodeId) -> Option<Doubt> {
+        let ClusterView {
+            state, liveness, ..
+        } = self.before;
+        let source = state.nodes().find(|node| {
+            !self.down.contains(&node.id)
+                && liveness
+                    .observation(node.id)
+                    .is_some_and(|seen| seen.unreachable.contains_key(&id))
+        })?;
+        let [node, source] = [id, source.id].map(|id| volumes::node_name(state, id));
+        Some((Outcome::Unknown, LossCause::Unreachable { node, source }))
     }
 
     fn add_dependents(&self, effects: &mut BTreeMap<&'a str, LossEffect>) {

@@ -7,7 +7,7 @@ use muster_core::{
     host_loss::{self, HostLoss, LossQuery, LossSubject, Outcome},
     liveness::ClusterView,
 };
-use muster_types::placement::NodeField;
+use muster_types::{observation::TrafficPath, placement::NodeField};
 use proptest::prelude::*;
 
 use crate::{
@@ -166,6 +166,23 @@ fn images_and_memory_are_unknown_until_they_are_seen() {
 }
 
 #[test]
+fn a_move_to_an_unreachable_node_is_unknown() {
+    let mut cluster = cluster("service create a avoid=n3");
+    for (source, expected) in [
+        (1, "service a restarts elsewhere"),
+        (
+            3,
+            "may fail: it moves to node n2, which node n3 cannot reach",
+        ),
+    ] {
+        cluster.world().report_host(source, |seen| {
+            seen.unreachable = [(node_id(2), TrafficPath::NodePort)].into()
+        });
+        says(&mut cluster, &managers(3), expected);
+    }
+}
+
+#[test]
 fn a_zone_is_lost_as_a_whole() {
     let mut cluster = cluster("service create a replicas=2");
     for (node, zone) in [(1, "a"), (2, "a"), (3, "b")] {
@@ -216,6 +233,117 @@ fn a_change_is_warned_of_only_if_it_makes_a_loss_worse() {
         assert!(
             expected.is_none_or(|words| warnings[0].contains(words)),
             "{warnings:?}"
+        );
+    }
+}
+
+#[test]
+fn the_requirement_rejects_new_gaps_and_admits_repairs() {
+    const NOWHERE: &str = "service create a pinned=data reserve-gib=100";
+    let cases = [
+        ("run 1s", "service create a", None),
+        ("run 1s", "service create a replicas=3 reserve-gib=5", None),
+        (
+            "run 1s",
+            "service create a pinned=data",
+            Some("a stops: it waits for volume data"),
+        ),
+        (
+            "service create a",
+            "service update a avoid=n2 avoid=n3",
+            Some("without node n1, service a stops"),
+        ),
+        (
+            "service create a replicas=2 reserve-gib=5",
+            "service create b reserve-gib=5",
+            Some("b stops"),
+        ),
+        (
+            "service create a replicas=0 avoid=n2 avoid=n3",
+            "service scale a 1",
+            Some("a stops"),
+        ),
+        (
+            "service create a avoid=n2 avoid=n3",
+            "service scale a 2",
+            None,
+        ),
+        (NOWHERE, "service update a reserve-gib=1", None),
+        (
+            "service create a reserve-gib=100; service create b",
+            "service update a reserve-gib=1; service update b avoid=n2 avoid=n3",
+            Some("b stops"),
+        ),
+        (
+            "service create a replicas=2",
+            "service scale a 1; run 5s; node 2 unknown",
+            None,
+        ),
+        (
+            NOWHERE,
+            "service update a reserve-gib=1; service create b pinned=other",
+            Some("b stops"),
+        ),
+        (
+            "run 1s",
+            "service create a; run 5s; node 2 unknown",
+            Some("has not seen node n2"),
+        ),
+    ];
+    for (first, change, expected) in cases {
+        let mut cluster = cluster(first);
+        let known = cluster.world().state.cluster().expect("a cluster");
+        let (version, mut spec) = (known.version, Box::new(known.spec.clone()));
+        spec.must_survive_host_loss = true;
+        cluster
+            .world()
+            .commit(Command::UpdateCluster { version, spec });
+        let state = &cluster.world().state.clone();
+        let world = cluster.play(change).play("run 60s").world();
+        let before = ClusterView {
+            state,
+            ..view(world)
+        };
+        let errors = host_loss::admit(before, &world.state, false, managers(3).voters)
+            .err()
+            .unwrap_or_default();
+        assert_eq!(errors.len(), expected.iter().len(), "{change}: {errors:?}");
+        assert!(
+            expected.is_none_or(|words| errors[0].to_string().contains(words)),
+            "{change}: {errors:?}"
+        );
+    }
+}
+
+#[test]
+fn each_subject_that_fails_the_check_has_one_problem() {
+    let cases = [
+        ("replicas=3 max-per-node=1", 3, None),
+        (
+            "pinned=data",
+            3,
+            Some("service a: without n1, service a stops"),
+        ),
+        (
+            "reads=/srv/conf",
+            3,
+            Some("service a: without n1, service a may fail"),
+        ),
+        (
+            "",
+            2,
+            Some("cluster: without one of n1 and n2, the managers lose"),
+        ),
+    ];
+    for (words, voters, expected) in cases {
+        let mut cluster = cluster(&format!("service create a {words}"));
+        let world = cluster.world();
+        let problems =
+            host_loss::problems(&host_loss::check(view(world), &managers(voters)), world.now);
+        assert_eq!(problems.len(), expected.iter().len(), "{problems:?}");
+        assert!(
+            expected.is_none_or(|words| problems[0].to_string().starts_with(words)),
+            "{problems:?}"
         );
     }
 }

@@ -338,7 +338,9 @@ impl TokenView<'_> {
                 || matches!(
                     problem.kind(),
                     v1::ProblemKind::QuorumAtRisk | v1::ProblemKind::RoutePortClosed
-                );
+                )
+                || problem.kind() == v1::ProblemKind::HostLossRisk
+                    && problem.subject_kind() == v1::SubjectKind::Cluster;
             is_shared || self.token.covers(problem.stack.as_deref())
         });
         self.sentences(problems.iter_mut().map(|problem| &mut problem.detail));

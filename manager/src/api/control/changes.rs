@@ -5,6 +5,7 @@ use muster_core::{
     change::Change,
     command::Command,
     formats::PROVENANCE,
+    host_loss::LossError,
     state::State,
     volumes::effects::DataEffect,
 };
@@ -73,6 +74,10 @@ pub(super) fn denied(is_stack: bool, denials: &[Denial]) -> Status {
     }
     let lines = Vec::from_iter(denials.iter().map(ToString::to_string));
     Status::new(code, lines.join("\n"))
+}
+
+pub(super) fn unsurvivable(errors: &[LossError]) -> Status {
+    Status::failed_precondition(nothing_changed(errors))
 }
 
 pub(super) fn nothing_changed(reasons: &[impl ToString]) -> String {

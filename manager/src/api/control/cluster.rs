@@ -29,6 +29,7 @@ impl Control {
             Status::invalid_argument("the request has no settings; send them all")
         })?;
         let names_keep_for = wire.keep_for_ms.is_some();
+        let must_survive = wire.must_survive_host_loss;
         let mut spec = ClusterSpec::try_from(wire).map_err(|error| status::malformed(&error))?;
         validate::cluster_spec(&spec).map_err(|error| status::malformed(&error))?;
         self.up_to_date().await?;
@@ -60,6 +61,8 @@ impl Control {
                     spec.as_written.clone_from(&current.as_written);
                 }
                 spec.no_new_privileges = no_new_privileges.unwrap_or(current.no_new_privileges);
+                spec.must_survive_host_loss =
+                    must_survive.unwrap_or(current.must_survive_host_loss);
                 current_call::describe(changed_settings(&current, &spec));
                 let version = Version(request.version);
                 self.propose(
@@ -95,6 +98,7 @@ fn changed_settings(before: &ClusterSpec, after: &ClusterSpec) -> String {
         auto_rebalance,
         address_pool,
         required,
+        must_survive_host_loss,
         no_new_privileges
     );
     Vec::from_iter(names.into_iter().flatten()).join(", ")

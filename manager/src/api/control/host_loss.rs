@@ -17,10 +17,12 @@ use muster_proto::v1::{self, loss_effect, volume_request::Request};
 use muster_types::{
     container::ContainerSpec,
     id::{NodeId, ServiceId},
+    node::NodeState,
     parse,
+    problem::Problem,
     time::Timestamp,
 };
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 use tonic::Status;
 
 use super::Control;
@@ -29,6 +31,8 @@ use crate::{names::NodeNames, status};
 /// Maximum number of requests about images in one check, and the time for their responses. Other images stay unknown.
 const IMAGE_QUERIES_MAX: usize = 1_000;
 const IMAGE_QUERY_TIMEOUT: Duration = Duration::from_secs(3);
+/// Pause between two checks for the dashboard and for webhooks. A check plans once for each node.
+const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 impl Control {
     pub(super) async fn host_losses(
@@ -43,17 +47,13 @@ impl Control {
                 "no node has {by}; correct it, or set a label with `muster node update --label-add KEY=VALUE NODE`"
             )));
         }
-        let mut query = LossQuery {
+        let query = LossQuery {
             by,
             is_quick: request.is_quick,
             voters: self.voters(),
             images: BTreeMap::new(),
         };
-        let mut losses = self.check_losses(&state, query.clone()).await?;
-        query.images = self.find_images(&state, &losses, query.is_quick).await;
-        if !query.images.is_empty() {
-            losses = self.check_losses(&state, query).await?;
-        }
+        let losses = self.check_with_images(&state, query).await?;
         let (names, now) = (NodeNames::new(&state), self.handle.platform.clock.now());
         let losses = losses.into_iter().map(|loss| v1::HostLoss {
             name: loss.name,
@@ -80,6 +80,68 @@ impl Control {
         voters
             .map(|(node, health)| (node, health == ManagerHealth::Working))
             .collect()
+    }
+
+    /// Returns the problems of `survives-host-loss`.
+    pub(super) async fn loss_problems(&self, state: &Arc<State>) -> Result<Vec<Problem>, Status> {
+        if !host_loss::is_required(state) {
+            return Ok(Vec::new());
+        }
+        let query = LossQuery {
+            voters: self.voters(),
+            ..LossQuery::default()
+        };
+        let losses = self.check_with_images(state, query).await?;
+        Ok(host_loss::problems(
+            &losses,
+            self.handle.platform.clock.now(),
+        ))
+    }
+
+    /// The same for callers that poll, which share one check.
+    pub(super) async fn recent_loss_problems(
+        &self,
+        state: &Arc<State>,
+    ) -> Result<Vec<Problem>, Status> {
+        let mut latest = self.handle.access.loss_problems.lock().await;
+        let is_unseen = state
+            .nodes()
+            .any(|node| self.handle.leases.state(node.id) == NodeState::Unknown);
+        if is_unseen || !host_loss::is_required(state) {
+            *latest = None;
+            return Ok(Vec::new());
+        }
+        if let Some((_, problems)) = latest
+            .as_ref()
+            .filter(|(at, _)| at.elapsed() < CHECK_INTERVAL)
+        {
+            return Ok(problems.clone());
+        }
+        let problems = self.loss_problems(state).await?;
+        *latest = Some((Instant::now(), problems.clone()));
+        Ok(problems)
+    }
+
+    /// Waits for unseen nodes if they would make `survives-host-loss` reject a change.
+    pub(super) async fn await_loss_check(&self) -> Result<(), Status> {
+        if self.handle.replica.read(host_loss::is_required) {
+            self.state_with_known_nodes().await?;
+        }
+        Ok(())
+    }
+
+    async fn check_with_images(
+        &self,
+        state: &Arc<State>,
+        mut query: LossQuery,
+    ) -> Result<Vec<HostLoss>, Status> {
+        let losses = self.check_losses(state, query.clone()).await?;
+        query.images = self.find_images(state, &losses, query.is_quick).await;
+        if query.images.is_empty() {
+            Ok(losses)
+        } else {
+            self.check_losses(state, query).await
+        }
     }
 
     async fn check_losses(

@@ -21,6 +21,7 @@ use muster_proto::{
 use muster_types::{
     file::FileKind,
     id::NodeId,
+    problem::Problem,
     service::{Mode, Service},
     stack::{Release, RevisionStatus, owner},
     task::{Slot, Task},
@@ -81,13 +82,16 @@ impl Handle {
             None => {}
         }
         let (at, state) = (Instant::now(), self.state().await?);
+        let problems = self.problems(&state).await?;
         Ok(Arc::clone(
-            &latest.insert((at, Arc::new(overview(self, &state)))).1,
+            &latest
+                .insert((at, Arc::new(overview(self, &state, &problems))))
+                .1,
         ))
     }
 }
 
-fn overview(handle: &Handle, state: &State) -> v1::ClusterOverview {
+fn overview(handle: &Handle, state: &State, problems: &[Problem]) -> v1::ClusterOverview {
     let (names, managers, down) = (
         NodeNames::new(state),
         handle.managers(),
@@ -125,7 +129,7 @@ fn overview(handle: &Handle, state: &State) -> v1::ClusterOverview {
         applied_index: state.applied().index,
         nodes: nodes.collect(),
         services,
-        problems: handle.problems(state).iter().map(Into::into).collect(),
+        problems: problems.iter().map(Into::into).collect(),
         stacks: stacks.collect(),
     }
 }

@@ -15,7 +15,7 @@ use muster_types::{canary::AnalysisState, quorum, rollout::PauseReason, service:
 use tonic::{Request, Response, Status};
 
 use super::{
-    Control, RpcResult, files, lookup,
+    Control, RpcResult, changes, files, lookup,
     nodes::{self, RoleDue},
     request::{Repetition, RequestContext},
     services::AdmittedChange,
@@ -49,6 +49,7 @@ impl Control {
             services.extend(change.id);
             warnings.append(&mut change.warnings);
         }
+        self.admit_losses(&commands).await?;
         let voters = self.voters();
         self.simulate(move |mut simulation| {
             for command in commands {
@@ -75,6 +76,40 @@ impl Control {
             })
         })
         .await
+    }
+
+    /// Rejects changes of services that `survives-host-loss` does not allow. Rollbacks and jobs always pass.
+    pub(super) async fn admit_losses(&self, commands: &[Command]) -> Result<(), Status> {
+        let is_judged = commands.iter().any(|command| {
+            matches!(command,
+                Command::CreateService { spec, .. } | Command::UpdateService { spec, .. } if !spec.mode.is_job())
+        });
+        if !is_judged || !self.handle.replica.read(host_loss::is_required) {
+            return Ok(());
+        }
+        self.await_loss_check().await?;
+        let (commands, voters) = (commands.to_vec(), self.voters());
+        let judged = self.simulate(move |mut simulation| {
+            // The log rejects such a command too, unless it is the repetition of a request that was just applied.
+            if commands
+                .into_iter()
+                .any(|command| simulation.apply(command).is_err())
+            {
+                return Ok(None);
+            }
+            simulation.settle();
+            Ok(host_loss::admit(
+                simulation.start(),
+                simulation.state(),
+                simulation.is_partial(),
+                voters,
+            )
+            .err())
+        });
+        match judged.await?.into_inner() {
+            Some(errors) => Err(changes::unsurvivable(&errors)),
+            None => Ok(()),
+        }
     }
 
     pub(super) async fn simulate_node(
@@ -168,10 +203,10 @@ impl Control {
     }
 
     /// Runs a simulation of the present state on another thread.
-    async fn simulate(
+    async fn simulate<T: Send + 'static>(
         &self,
-        run: impl FnOnce(Simulation) -> Result<v1::PreviewResponse, Rejection> + Send + 'static,
-    ) -> RpcResult<v1::PreviewResponse> {
+        run: impl FnOnce(Simulation) -> Result<T, Rejection> + Send + 'static,
+    ) -> RpcResult<T> {
         let state = self.state_to_simulate();
         let liveness = self.handle.leases.liveness();
         let now = self.handle.platform.clock.now();

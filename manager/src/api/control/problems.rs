@@ -27,10 +27,11 @@ impl Control {
     pub(super) async fn all_problems(&self) -> RpcResult<v1::ListProblemsResponse> {
         // The check visits every task, so it reads a copy and does not delay the log.
         let state = self.state_with_known_nodes().await?;
+        let of_losses = self.loss_problems(&state).await?;
         Ok(Response::new(v1::ListProblemsResponse {
             problems: self
                 .handle
-                .problems(&state)
+                .problems_with(&state, of_losses)
                 .iter()
                 .map(Into::into)
                 .collect(),
@@ -56,7 +57,15 @@ impl Control {
 
 impl Handle {
     /// Only the leader knows them.
-    pub(crate) fn problems(&self, state: &State) -> Vec<Problem> {
+    pub(crate) async fn problems(&self, state: &Arc<State>) -> Result<Vec<Problem>, Status> {
+        let control = Control {
+            handle: self.clone(),
+        };
+        let of_losses = control.recent_loss_problems(state).await?;
+        Ok(self.problems_with(state, of_losses))
+    }
+
+    fn problems_with(&self, state: &State, of_losses: Vec<Problem>) -> Vec<Problem> {
         let names = NodeNames::new(state);
         let node_names = state
             .nodes()
@@ -72,7 +81,10 @@ impl Handle {
             foreign_writers: &self.sessions.foreign_writers(),
             routes: &self.route_table(state),
         };
-        problems::list(state, &facts)
+        let mut problems = problems::list(state, &facts);
+        problems.extend(of_losses);
+        problems.sort_by(|one, other| one.subject.cmp(&other.subject));
+        problems
     }
 
     pub(super) fn voter_health(&self) -> BTreeMap<NodeId, ManagerHealth> {

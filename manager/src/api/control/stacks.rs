@@ -13,6 +13,7 @@ use muster_core::{
     change::Change,
     command::{BeginDeployment, Command, ReleaseSource, StackCommand},
     formats::STACKS,
+    host_loss,
     liveness::ClusterView,
     rejection::Rejection,
     release::DeployRequest,
@@ -219,6 +220,9 @@ impl Control {
                     .await?,
             )),
         };
+        if matches!(goal, DeployTarget::Spec(_)) {
+            self.await_loss_check().await?;
+        }
         let state = self.state_to_simulate();
         let (liveness, now) = (
             self.handle.leases.liveness(),
@@ -238,16 +242,21 @@ impl Control {
             };
             let planned = planned.map_err(|conflicts| rejected(&state, &stack, &goal, &conflicts));
             let result = planned.as_ref().ok().and_then(|plan| plan.result.as_ref());
-            let of_losses =
-                result.map(|after| muster_core::host_loss::warnings(view, after, voters));
+            let is_partial = planned.as_ref().is_ok_and(|plan| plan.tasks.is_partial);
+            let of_losses = result.map(|after| match &goal {
+                DeployTarget::Spec(_) => host_loss::admit(view, after, is_partial, voters),
+                DeployTarget::Rollback(_) => Ok(host_loss::warnings(view, after, voters)),
+            });
             (state, planned, of_losses)
         });
         let (state, planned, of_losses) = planning
             .await
             .map_err(|error| Status::internal(error.to_string()))?;
         let mut plan = planned?;
-        warnings.extend(of_losses.into_iter().flatten());
         changes::admit(&state, &plan.change)?;
+        if let Some(admitted) = of_losses {
+            warnings.extend(admitted.map_err(|errors| changes::unsurvivable(&errors))?);
+        }
         if let Some(begin) = &mut plan.begin {
             // The admission has chosen the pins of images and of new content from this earlier state.
             begin.known_services = Some(known_services);

@@ -9,7 +9,7 @@ use crate::{
     mount::Propagation,
     network::EndpointMode,
     node::{Availability, Role},
-    practice::Practice,
+    practice::{Practice, Requirement},
     restart::RestartCondition,
     rollout::{FailureAction, UpdateOrder},
 };
@@ -126,11 +126,15 @@ pub fn bind_propagation(text: &str) -> Result<Propagation, ParseError> {
 }
 
 /// Parses a list like `pinned-images,non-root`. The word `none` stands for an empty list.
-pub fn practices(text: &str) -> Result<BTreeSet<Practice>, ParseError> {
+pub fn practices(text: &str) -> Result<BTreeSet<Requirement>, ParseError> {
     if text.eq_ignore_ascii_case("none") {
         return Ok(BTreeSet::new());
     }
-    let words = Practice::ALL.map(|practice| (practice.name(), practice));
+    let all = Practice::ALL
+        .into_iter()
+        .map(Requirement::Practice)
+        .chain([Requirement::SurvivesHostLoss]);
+    let words = Vec::from_iter(all.map(|one| (one.name(), one)));
     text.split(',')
         .map(|word| choose("practice", word.trim(), &words))
         .collect()
@@ -158,13 +162,15 @@ mod tests {
 
     #[test]
     fn practices_are_listed_or_turned_off() {
-        let both = [Practice::PinnedImages, Practice::NonRoot].into();
+        let both = [Practice::PinnedImages, Practice::NonRoot]
+            .map(Requirement::Practice)
+            .into();
         assert_eq!(practices("non-root, pinned-images"), Ok(both));
         assert_eq!(practices("none"), Ok(BTreeSet::new()));
         check::says(
             practices,
             "no-root",
-            r#"invalid practice "no-root": there is no such practice; write one of pinned-images, health-checks, memory-limits, non-root and no-plain-passwords"#,
+            r#"invalid practice "no-root": there is no such practice; write one of pinned-images, health-checks, memory-limits, non-root, no-plain-passwords and survives-host-loss"#,
         );
     }
 

@@ -70,6 +70,10 @@ impl Problem {
                 format!("{affected} cannot connect to it {detail}"),
                 format!("check its address and the firewalls, and {}", doctor()),
             ),
+            Cause::HostLossRisk { detail, .. } => (
+                format!("without {}{affected}, {detail}", verb("", "one of ")),
+                "follow the step that `muster cluster check` shows".to_owned(),
+            ),
             Cause::MemoryLow { detail } => (
                 detail.clone(),
                 format!(
