@@ -7,7 +7,7 @@
 use std::io;
 
 use futures_util::future::BoxFuture;
-pub use muster_ingress::{DialNode, Stream};
+pub use muster_ingress::{DialNode, IdleGrace, Stream};
 use muster_types::id::NodeId;
 
 pub trait Dial: DialNode {

@@ -1,6 +1,6 @@
 //! Measures this node's memory, its disks and its paths to other nodes, and keeps memory for the host.
 //!
-//! The three loops are separate, so a slow disk delays no probe. The session sends their results to the leader.
+//! The loops are separate, so a slow disk delays no probe. The session sends their results to the leader.
 
 mod disks;
 mod memory;
@@ -39,6 +39,16 @@ impl HostMonitor {
             () = self.watch_memory(), if !is_simulated => {}
             () = self.watch_disks(), if !is_simulated => {}
             () = self.watch_peers() => {}
+            () = self.update_ingress() => {}
+        }
+    }
+
+    async fn update_ingress(&self) {
+        let mut orders = self.link.orders.subscribe();
+        orders.mark_changed();
+        while orders.changed().await.is_ok() {
+            let span = orders.borrow_and_update().outage_max;
+            self.agent.ingress.set_outage_max(span);
         }
     }
 

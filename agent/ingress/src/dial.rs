@@ -25,7 +25,7 @@ use super::{
 };
 use crate::{
     hop::HopResult,
-    nodes::{Duplex, Stream},
+    nodes::{Duplex, IdleGrace, Stream},
     rotation::BackendClaim,
 };
 
@@ -71,14 +71,21 @@ pub(super) enum Link {
     /// To a task of this node.
     Here(TcpStream),
     /// Through the task's node.
-    Through(Stream),
+    Through(Stream, IdleGrace),
 }
 
 impl Link {
     pub(super) fn stream(&mut self) -> &mut dyn Duplex {
         match self {
             Link::Here(socket) => socket,
-            Link::Through(stream) => stream,
+            Link::Through(stream, _) => stream,
+        }
+    }
+
+    pub(super) fn grace(&self) -> Option<&IdleGrace> {
+        match self {
+            Link::Here(_) => None,
+            Link::Through(_, grace) => Some(grace),
         }
     }
 
@@ -86,7 +93,7 @@ impl Link {
     pub(super) fn socket(&self) -> Option<&TcpStream> {
         match self {
             Link::Here(socket) => Some(socket),
-            Link::Through(_) => None,
+            Link::Through(..) => None,
         }
     }
 }
@@ -296,7 +303,7 @@ impl Connection<'_> {
                     client: self.client,
                 };
                 let stream = through(self.shared, *node, address, header).await;
-                stream.map(Link::Through)
+                stream.map(|(stream, grace)| Link::Through(stream, grace))
             }
         }
     }
@@ -308,9 +315,10 @@ pub(super) async fn through(
     node: NodeId,
     address: &str,
     header: HopHeader,
-) -> Result<Stream, DialFailure> {
+) -> Result<(Stream, IdleGrace), DialFailure> {
     let late = |_elapsed| DialFailure::Node(io::ErrorKind::TimedOut.into());
-    let dialled = shared.dial.node(node, address);
+    let grace = IdleGrace::default();
+    let dialled = shared.dial.node_with_grace(node, address, grace.clone());
     let mut stream = timeout(NODE_CONNECT_TIMEOUT, dialled)
         .await
         .map_err(late)?
@@ -323,7 +331,7 @@ pub(super) async fn through(
     };
     let exchange = timeout(NODE_RESPONSE_TIMEOUT, hop::request(&mut stream, header));
     match exchange.await.map_err(late)?.map_err(DialFailure::Node)? {
-        HopResult::Connected => Ok(stream),
+        HopResult::Connected => Ok((stream, grace)),
         HopResult::NotHere => Err(DialFailure::Leaving),
         HopResult::Unreachable => Err(DialFailure::Task(io::Error::other(
             "its node cannot reach it",

@@ -93,10 +93,11 @@ impl DialNode for FakeDialer {
                 Some(NodePresence::Silent) => std::future::pending().await,
                 Some(NodePresence::Up(handle)) => {
                     let (near, far) = duplex(WIRE_BYTES);
-                    handle
-                        .proxy()
-                        .expect("in this process")
-                        .accept_relay(from, Box::new(BufWriter::new(far)));
+                    handle.proxy().expect("in this process").accept_relay(
+                        from,
+                        Box::new(BufWriter::new(far)),
+                        &Default::default(),
+                    );
                     Ok(Box::new(BufWriter::new(near)) as Stream)
                 }
             }

@@ -7,6 +7,7 @@ use std::{
     os::fd::OwnedFd,
     path::PathBuf,
     sync::{Arc, Mutex},
+    time::Duration,
 };
 
 use muster_types::{
@@ -139,6 +140,13 @@ impl Handle {
         self.0.state.send_if_modified(|state| {
             std::mem::replace(&mut state.view.is_cut_off, is_cut_off) != is_cut_off
         });
+    }
+
+    /// Sets the outage that new connections through other nodes outlast while they are idle.
+    pub fn set_outage_max(&self, span: Option<Duration>) {
+        self.0
+            .state
+            .send_if_modified(|state| std::mem::replace(&mut state.view.outage_max, span) != span);
     }
 
     /// Returns the managers' last list.

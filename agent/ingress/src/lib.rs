@@ -43,7 +43,7 @@ mod view;
 pub use self::{
     handle::Handle,
     health::Health,
-    nodes::{DialNode, Stream},
+    nodes::{DialNode, IdleGrace, Stream},
     proxy::Proxy,
     supervisor::{Config, Ingress},
     view::{SocketName, Sockets},

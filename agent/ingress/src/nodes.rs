@@ -3,9 +3,13 @@
 //!
 //! An implementation guarantees two things. The other end is the one that was requested. And the
 //! failure of a peer's host is noticed, so a stream to it breaks within seconds rather than at the
-//! kernel's next keep-alive.
+//! kernel's next keep-alive. Only an idle stream with an [`IdleGrace`] lasts longer.
 
-use std::{fmt, io};
+use std::{
+    fmt, io,
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
 
 use futures_util::future::BoxFuture;
 use muster_types::id::NodeId;
@@ -19,9 +23,36 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> Duplex for T {}
 
 pub type Stream = Box<dyn Duplex>;
 
+/// The outage that a stream may outlast while it is idle. The ingress grants it, because only the ingress knows whether
+/// an HTTP response is incomplete.
+#[derive(Clone, Debug, Default)]
+pub struct IdleGrace(Arc<OnceLock<Duration>>);
+
+impl IdleGrace {
+    /// Only the first call counts.
+    pub(crate) fn grant(&self, outage_max: Duration) {
+        self.0.get_or_init(|| outage_max);
+    }
+
+    #[must_use]
+    pub fn get(&self) -> Option<Duration> {
+        self.0.get().copied().filter(|span| !span.is_zero())
+    }
+}
+
 pub trait DialNode: fmt::Debug + Send + Sync {
     /// Connects to the agent of exactly this node, for one connection to one of its tasks.
     fn node(&self, node: NodeId, address: &str) -> BoxFuture<'static, io::Result<Stream>>;
+
+    /// The same for a stream that may get a grace later. An implementation without keep-alive needs none.
+    fn node_with_grace(
+        &self,
+        node: NodeId,
+        address: &str,
+        _grace: IdleGrace,
+    ) -> BoxFuture<'static, io::Result<Stream>> {
+        self.node(node, address)
+    }
 
     /// Connects to this manager, for HTTP requests to the access host.
     fn access(&self, _node: NodeId, _address: &str) -> BoxFuture<'static, io::Result<Stream>> {

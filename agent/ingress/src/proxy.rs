@@ -13,6 +13,7 @@ use std::{
 
 use futures_util::{StreamExt, stream::FuturesUnordered};
 use muster_types::{
+    cluster::ClusterSpec,
     endpoint::Protocol,
     id::{NodeId, TaskId},
     lock::MutexExt,
@@ -41,7 +42,7 @@ use super::{
     udp::{self, limits::Limits},
     view::{ProxyOrder, SocketName, Sockets, Status, View},
 };
-use crate::nodes::{DialNode, Stream};
+use crate::nodes::{DialNode, IdleGrace, Stream};
 
 /// Maximum number of concurrent client connections over all ports. Connections from clients of
 /// other nodes to tasks of this node have a separate limit of the same size. Each connection uses
@@ -97,6 +98,7 @@ impl Proxy {
                 datagrams: Limits::new(permits),
                 traffic: Traffic::default(),
                 router: Router::default(),
+                outage_max: Mutex::new(ClusterSpec::default().outage_max()),
                 closing: Mutex::default(),
                 stopping: CancellationToken::new(),
                 abort: CancellationToken::new(),
@@ -106,7 +108,9 @@ impl Proxy {
 
     /// Accepts a connection that another node's ingress forwards. The connection is served in the
     /// background until it closes or the proxy stops.
-    pub fn accept_relay(&self, peer: NodeId, stream: Stream) {
+    pub fn accept_relay(&self, peer: NodeId, stream: Stream, grace: &IdleGrace) {
+        // The other node knows whether its client waits, and closes its own end.
+        grace.grant(self.shared.outage_max());
         let shared = self.shared.clone();
         if shared.stopping.is_cancelled() {
             return;
@@ -193,6 +197,9 @@ impl Proxy {
     /// Updates the rotation. Returns the connections of each draining task.
     fn follow(&self, view: &View) -> BTreeMap<TaskId, TaskTracker> {
         *self.shared.router.obstacle.locked() = view.obstacle();
+        if let Some(span) = view.outage_max {
+            *self.shared.outage_max.locked() = span;
+        }
         let mut closing = self.shared.closing.locked();
         if view.is_closing {
             closing.cancel();

@@ -103,6 +103,7 @@ struct Relay {
     stopped: Pin<Box<WaitForCancellationFutureOwned>>,
     closing: Pin<Box<WaitForCancellationFutureOwned>>,
     idle_timer: Option<Pin<Box<Sleep>>>,
+    outage_max: Duration,
 }
 
 impl Relay {
@@ -126,6 +127,7 @@ impl Relay {
             stopping,
             closing: Box::pin(shared.closing.locked().clone().cancelled_owned()),
             idle_timer: None,
+            outage_max: shared.outage_max(),
         }
     }
 
@@ -238,6 +240,11 @@ impl Relay {
             }
             ExchangeState::Busy { .. } | ExchangeState::Last | ExchangeState::Opaque => {
                 let backend = self.backend.as_mut().ok_or(RelayAction::DialNode)?;
+                if listing == ExchangeState::Opaque
+                    && let Some(grace) = backend.link.grace()
+                {
+                    grace.grant(self.outage_max);
+                }
                 if leaving && backend.deposed.as_mut().poll(cx).is_ready() {
                     return Err(RelayAction::Abort);
                 }

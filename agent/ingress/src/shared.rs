@@ -1,6 +1,9 @@
 //! The state that the acceptors and all connections of a proxy share.
 
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::{
+    sync::{Arc, Mutex, MutexGuard},
+    time::Duration,
+};
 
 use muster_types::lock::MutexExt;
 use tokio::{
@@ -31,6 +34,8 @@ pub(super) struct ProxyState {
     pub(super) datagrams: Limits,
     pub(super) traffic: Traffic,
     pub(super) router: Router,
+    /// The grace of new hops.
+    pub(super) outage_max: Mutex<Duration>,
     /// Closes HTTP connections between two requests when cancelled. It is replaced when the ports open again.
     pub(super) closing: Mutex<CancellationToken>,
     /// Closes idle connections when cancelled.
@@ -42,6 +47,10 @@ pub(super) struct ProxyState {
 impl ProxyState {
     pub(super) fn rotation(&self) -> MutexGuard<'_, Rotation> {
         self.rotation.locked()
+    }
+
+    pub(super) fn outage_max(&self) -> Duration {
+        *self.outage_max.locked()
     }
 
     pub(super) fn wake(&self) {

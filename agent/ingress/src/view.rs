@@ -9,6 +9,7 @@ use std::{
     os::fd::OwnedFd,
     path::PathBuf,
     sync::Arc,
+    time::Duration,
 };
 
 use muster_types::{
@@ -69,6 +70,8 @@ pub(super) struct View {
     pub(super) is_leaving: bool,
     /// The node reaches none of the nodes that it probes.
     pub(super) is_cut_off: bool,
+    /// `None` until a leader has sent it.
+    pub(super) outage_max: Option<Duration>,
 }
 
 impl View {

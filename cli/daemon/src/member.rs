@@ -439,8 +439,8 @@ fn port_options(
 ) -> port::Options {
     let (ingress, carrier) = (agent.ingress(), agent.clone());
     let hops = match ingress.proxy().cloned() {
-        Some(proxy) => RelayTarget::Serve(Arc::new(move |node, stream| {
-            proxy.accept_relay(node, stream)
+        Some(proxy) => RelayTarget::Serve(Arc::new(move |node, stream, grace| {
+            proxy.accept_relay(node, stream, &grace)
         })),
         None => RelayTarget::Pass(Arc::new(move |stream| ingress.pass_hop(stream))),
     };

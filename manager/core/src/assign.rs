@@ -152,6 +152,7 @@ pub fn monitor_orders(state: &State, node: NodeId, down: &BTreeSet<NodeId>) -> M
             .take(MonitorOrders::PEERS_MAX)
             .map(|(id, peer)| (*id, peer.address.clone()))
             .collect(),
+        outage_max: state.cluster().map(|cluster| cluster.spec.outage_max()),
         task_memory_bytes: state
             .node(node)
             .map(|node| node.task_memory())

@@ -64,6 +64,16 @@ impl ClusterSpec {
     /// Default of `keep_for`. It covers the restart of a switch, and the migration of a virtual machine.
     pub const KEEP_FOR: Duration = Duration::from_secs(30);
 
+    /// Returns the longest outage after which a node keeps its tasks, or zero if it does not.
+    #[must_use]
+    pub fn outage_max(&self) -> Duration {
+        if self.keep_for.is_zero() {
+            Duration::ZERO
+        } else {
+            self.lease.saturating_add(self.keep_for)
+        }
+    }
+
     /// Returns the list of `--require`.
     #[must_use]
     pub fn requirement_names(&self) -> Vec<&'static str> {

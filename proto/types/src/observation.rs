@@ -2,7 +2,7 @@
 //!
 //! Both values travel as JSON. Fields may be added, but never changed or removed.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
 use serde::{Deserialize, Serialize};
 
@@ -16,6 +16,8 @@ pub struct MonitorOrders {
     pub peers: BTreeMap<NodeId, String>,
     /// The memory that all tasks of the node may use together.
     pub task_memory_bytes: Option<u64>,
+    /// See [`crate::cluster::ClusterSpec::outage_max`].
+    pub outage_max: Option<Duration>,
 }
 
 impl MonitorOrders {

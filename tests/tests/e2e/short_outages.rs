@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use muster_lab::{require, wait};
+use muster_lab::{namespace::NetworkNamespace, require, wait};
 use muster_network::namespace;
 use muster_tests::{
     binary,
@@ -24,7 +24,8 @@ fn tasks(lab: &BusyboxCluster, filter: &str) -> BTreeSet<String> {
     shown.lines().map(str::to_owned).collect()
 }
 
-/// Opens connections from inside each task: to every task, and to the service's address.
+/// Opens connections from inside each task: to every task, and to the service's address. Each host also connects to its
+/// published port.
 fn pools(lab: &BusyboxCluster) -> Vec<TcpStream> {
     let address = |text: &str| -> Ipv4Addr {
         text.split(['/', ' '])
@@ -51,16 +52,27 @@ fn pools(lab: &BusyboxCluster) -> Vec<TcpStream> {
         for &server in servers.iter().cycle().take(4 * servers.len()) {
             all.push(
                 runtime
-                    .block_on(namespace::run_in(client, move || connect(server)))
+                    .block_on(namespace::run_in(client, move || connect(server, 7)))
                     .expect("a connection"),
             );
         }
     }
+    for host in 0..HOSTS {
+        all.extend((0..2 * HOSTS).map(|_| connect_at(lab, host, 7)));
+    }
     all
 }
 
-fn connect(server: Ipv4Addr) -> io::Result<TcpStream> {
-    let stream = TcpStream::connect((server, 7))?;
+/// Connects from the host itself, so only the hop between the nodes is cut.
+fn connect_at(lab: &BusyboxCluster, host: usize, port: u16) -> TcpStream {
+    let address = lab.hosts.address(host);
+    NetworkNamespace::named(lab.hosts.namespace(host))
+        .within(|| connect(address, port))
+        .expect("a connection")
+}
+
+fn connect(server: Ipv4Addr, port: u16) -> io::Result<TcpStream> {
+    let stream = TcpStream::connect((server, port))?;
     stream.set_read_timeout(Some(wait::DEADLINE))?;
     // Some probes fall into each cut.
     setsockopt(&stream, sockopt::KeepAlive, &true)?;
@@ -105,7 +117,9 @@ fn containers_and_idle_connections_outlast_cuts_of_6_and_20_seconds() {
     lab.muster("network create app");
     lab.create(
         "echo",
-        &format!("--replicas {HOSTS} --network app --init --health-tcp 7 IMAGE nc -ll -p 7 -e cat"),
+        &format!(
+            "--replicas {HOSTS} --network app -p 7:7 --init --health-tcp 7 IMAGE nc -ll -p 7 -e cat"
+        ),
     );
     let originals = tasks(&lab, "");
     let mut pools = pools(&lab);
@@ -141,5 +155,79 @@ fn containers_and_idle_connections_outlast_cuts_of_6_and_20_seconds() {
             wait_for_rules(&lab);
             use_all(&mut pools, &context);
         }
+    }
+}
+
+/// It sends no response to `slow`, an endless one to `download`, and half of one to `GET /half`.
+const SERVER: &str = r#"while read -r line; do case $line in
+    slow) ;; download) while sleep 0.2; do echo; done;; ping) echo ping;;
+    'GET /half'*) printf 'HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\nping\n';;
+    'GET /socket'*) printf 'HTTP/1.1 101 OK\r\nConnection: upgrade\r\nUpgrade: websocket\r\n\r\nping\n';;
+esac; done"#;
+
+fn exchange(stream: &mut TcpStream, request: &str) {
+    stream.write_all(request.as_bytes()).expect(request);
+    let (mut response, mut byte) = (Vec::new(), [0]);
+    while !response.ends_with(b"ping\n") {
+        let read = stream.read_exact(&mut byte);
+        assert!(
+            read.is_ok(),
+            "{request}: {read:?} after {}",
+            response.escape_ascii()
+        );
+        response.extend(byte);
+    }
+}
+
+#[muster_lab::test(full(embedded, docker), failover)]
+fn only_idle_connections_through_another_node_outlast_a_cut() {
+    require!(busybox::present());
+    let lab = BusyboxCluster::make(binary(), 2);
+    lab.muster("cluster update --keep-for 5s");
+    let flags =
+        "HOST1 -p 7:7 --route echo.test:7,tls=off --init --health-tcp 7 IMAGE nc -ll -p 7 -e sh -c";
+    lab.create_with("echo", flags, &[SERVER]);
+    let open = |(port, request)| {
+        wait::until("the port to open", || {
+            TcpStream::connect((lab.hosts.address(0), port))
+        });
+        let mut stream = connect_at(&lab, 0, port);
+        exchange(&mut stream, request);
+        stream
+    };
+    let socket = "GET /socket HTTP/1.1\r\nHost: echo.test\r\nConnection: upgrade\r\nUpgrade: websocket\r\n\r\n";
+    let half = "GET /half HTTP/1.1\r\nHost: echo.test\r\n\r\n";
+    let plain = (7, "ping\n");
+    let mut expiring = open(plain);
+    lab.muster("cluster update --keep-for 1h");
+    // The nodes have the setting by the time that they have started and checked a task.
+    lab.create(
+        "probe",
+        "--mode global --init --health-cmd true IMAGE sleep 1000",
+    );
+    let idle = [plain, (7, socket), (80, socket)].map(open);
+    let mut busy = [plain, plain, (7, half), (80, half)].map(open);
+    let mut later = open(plain);
+    busy[0].write_all(b"slow\n").expect("a request");
+    busy[1].write_all(b"download\n").expect("a request");
+    busy[1].read_exact(&mut [0; 10]).expect("a download");
+
+    lab.hosts.cut(1);
+    let wait_closed = |stream: &mut TcpStream| {
+        let error = io::copy(stream, &mut io::sink()).err();
+        assert_ne!(
+            error.map(|error| error.kind()),
+            Some(io::ErrorKind::WouldBlock),
+            "{stream:?}"
+        );
+    };
+    busy.iter_mut().for_each(wait_closed);
+    later.write_all(b"ping\n").expect("it is still open");
+    wait_closed(&mut later);
+    wait_closed(&mut expiring);
+    lab.hosts.heal(1);
+    lab.cluster.wait_ready(0);
+    for mut stream in idle {
+        exchange(&mut stream, "ping\n");
     }
 }

@@ -28,7 +28,10 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use muster_types::{id::TaskId, lock::MutexExt, route::BackendProtocol};
 use tokio::time::Instant;
 
-use crate::{dial::Link, nodes::Stream};
+use crate::{
+    dial::Link,
+    nodes::{IdleGrace, Stream},
+};
 
 /// A hop holds up the drain of its task, and only a new one is refused by it.
 const AGE_MAX: Duration = Duration::from_secs(5);
@@ -63,6 +66,7 @@ impl Wake for WakeFilter {
 pub(super) struct BackendConnection {
     pub(super) key: PoolKey,
     sender: RequestSender,
+    pub(super) grace: Option<IdleGrace>,
     /// `None` once the connection has closed or was upgraded.
     driver: Option<BoxFuture<'static, ()>>,
     filter: Arc<WakeFilter>,
@@ -78,9 +82,10 @@ impl BackendConnection {
         key: PoolKey,
         protocol: BackendProtocol,
     ) -> io::Result<Box<Self>> {
+        let grace = link.grace().cloned();
         let stream = TokioIo::new(match link {
             Link::Here(socket) => Box::new(socket) as Stream,
-            Link::Through(stream) => stream,
+            Link::Through(stream, _) => stream,
         });
         let (sender, driver) = match protocol {
             BackendProtocol::Http => {
@@ -110,6 +115,7 @@ impl BackendConnection {
         Ok(Box::new(Self {
             key,
             sender,
+            grace,
             driver: Some(driver),
             waker: filter.clone().into(),
             filter,

@@ -162,7 +162,7 @@ impl BackendConnector for TaskChooser<'_> {
                     .unwrap_or_else(|late| Err(late.into()))
                     .map_err(DialFailure::Task)?;
                 return BackendConnection::open(
-                    dial::Link::Through(stream),
+                    dial::Link::Through(stream, Default::default()),
                     key,
                     self.rule.protocol,
                 )
@@ -278,6 +278,9 @@ fn switch_protocols(
         );
     };
     let task = upgrade::on(&mut response);
+    if let Some(grace) = &upstream.link.grace {
+        grace.grant(shared.outage_max());
+    }
     shared
         .connections
         .spawn(shared.abort.clone().run_until_cancelled_owned(async move {

@@ -91,7 +91,7 @@ impl BackendConnector for Flow {
                     client,
                 };
                 let stream = dial::through(&self.shared, *node, address, header);
-                stream.await.map(Link::Through)
+                stream.await.map(|(stream, _)| Link::Through(stream))
             }
         }
     }

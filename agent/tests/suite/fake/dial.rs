@@ -66,7 +66,7 @@ impl DialNode for PlaintextDialer {
                 .ingress()
                 .proxy()
                 .expect("in this process")
-                .accept_relay(from, Box::new(far));
+                .accept_relay(from, Box::new(far), &Default::default());
             Ok(Box::new(near) as Stream)
         }
         .boxed()

@@ -8,7 +8,7 @@ use std::{collections::BTreeSet, ffi::OsString, io, path::PathBuf, process::Exit
 use anyhow::Context;
 use futures_util::{FutureExt, StreamExt, future::BoxFuture};
 use muster_agent::{
-    dial::{DialNode, Stream},
+    dial::{DialNode, IdleGrace, Stream},
     ingress::process::{Process, Slot},
 };
 use muster_manager::api::authorization::{MemberList, NodeMembership};
@@ -83,8 +83,8 @@ async fn serve(identity: StoredIdentity, directory: PathBuf, slot: Slot) -> anyh
         services: None,
         volumes: None,
         access: None,
-        hops: RelayTarget::Serve(Arc::new(move |node, stream| {
-            proxy.accept_relay(node, stream)
+        hops: RelayTarget::Serve(Arc::new(move |node, stream, grace| {
+            proxy.accept_relay(node, stream, &grace)
         })),
         network: Arc::new(move |stream| muster_agent::pass_to_network_process(&networks, &stream)),
     };
@@ -118,8 +118,17 @@ impl DialNode for Dialer {
     }
 
     fn node(&self, node: NodeId, address: &str) -> BoxFuture<'static, io::Result<Stream>> {
+        self.node_with_grace(node, address, IdleGrace::default())
+    }
+
+    fn node_with_grace(
+        &self,
+        node: NodeId,
+        address: &str,
+        grace: IdleGrace,
+    ) -> BoxFuture<'static, io::Result<Stream>> {
         self.identity.present();
-        self.secured.node(node, address)
+        self.secured.node_with_grace(node, address, grace)
     }
 }
 

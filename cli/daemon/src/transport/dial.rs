@@ -11,7 +11,7 @@ use std::{
 };
 
 use futures_util::{FutureExt, TryFutureExt, future::BoxFuture};
-use muster_agent::dial::{Dial, DialNode, Stream};
+use muster_agent::dial::{Dial, DialNode, IdleGrace, Stream};
 use muster_manager::{
     ca::{Alpn, DialError, ExpectedPeer, IdentityKeeper},
     platform::connect::{self, Connect},
@@ -21,7 +21,7 @@ use muster_types::{id::NodeId, lock::MutexExt};
 use tokio::{net::TcpStream, sync::Semaphore};
 use tokio_rustls::client::TlsStream;
 
-use crate::transport::relayed::RelayedStream;
+use crate::transport::relayed::{HopEnd, RelayedStream};
 
 /// Maximum number of concurrent handshakes with one node for relayed client connections. All
 /// clients of a node connect at once when the node comes back, and its port admits only a limited
@@ -103,11 +103,26 @@ impl Dial for TlsDialer {
 impl DialNode for TlsDialer {
     fn access(&self, node: NodeId, address: &str) -> BoxFuture<'static, io::Result<Stream>> {
         self.dial(address, ExpectedPeer::Node(node), Alpn::Access)
-            .and_then(async |stream| Ok(Box::new(RelayedStream::new(stream)?) as Stream))
+            .and_then(async |stream| {
+                Ok(Box::new(RelayedStream::new(
+                    stream,
+                    HopEnd::Client,
+                    IdleGrace::default(),
+                )?) as Stream)
+            })
             .boxed()
     }
 
     fn node(&self, node: NodeId, address: &str) -> BoxFuture<'static, io::Result<Stream>> {
+        self.node_with_grace(node, address, IdleGrace::default())
+    }
+
+    fn node_with_grace(
+        &self,
+        node: NodeId,
+        address: &str,
+        grace: IdleGrace,
+    ) -> BoxFuture<'static, io::Result<Stream>> {
         let (permits, address) = (self.handshakes.with(node), address.to_owned());
         let this = self.clone();
         async move {
@@ -115,7 +130,7 @@ impl DialNode for TlsDialer {
             let stream = this
                 .dial(&address, ExpectedPeer::Node(node), Alpn::Relay)
                 .await?;
-            Ok(Box::new(RelayedStream::new(stream)?) as Stream)
+            Ok(Box::new(RelayedStream::new(stream, HopEnd::Client, grace)?) as Stream)
         }
         .boxed()
     }

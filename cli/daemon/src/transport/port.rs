@@ -27,7 +27,7 @@ use std::{
 };
 
 use futures_util::{StreamExt, stream::BoxStream};
-use muster_agent::dial::Stream;
+use muster_agent::dial::{IdleGrace, Stream};
 use muster_manager::{
     api::authorization::{AuthorizationLayer, MemberList},
     ca::{IdentityKeeper, PresentedCertificate},
@@ -65,7 +65,7 @@ type Pass = Arc<dyn Fn(TcpStream) + Send + Sync>;
 #[derive(Clone)]
 pub(crate) enum RelayTarget {
     /// The proxy runs in this process.
-    Serve(Arc<dyn Fn(NodeId, Stream) + Send + Sync>),
+    Serve(Arc<dyn Fn(NodeId, Stream, IdleGrace) + Send + Sync>),
     Pass(Pass),
 }
 

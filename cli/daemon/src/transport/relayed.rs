@@ -5,7 +5,8 @@
 //! keep-alive sends no probes while bytes wait. The difference is that a live host responds
 //! retransmissions. While bytes may be waiting, this module therefore checks how many
 //! retransmissions in a row were not acknowledged. An idle connection costs nothing and is left to the
-//! keep-alive.
+//! keep-alive, which gives up after 8 s. With an [`IdleGrace`], `TCP_USER_TIMEOUT` extends that until the
+//! connection is used again.
 
 mod tcp_info;
 
@@ -17,6 +18,7 @@ use std::{
     time::Duration,
 };
 
+use muster_agent::dial::IdleGrace;
 use socket2::SockRef;
 use tcp_info::TcpInfo;
 use tokio::{
@@ -30,6 +32,27 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum number of unacknowledged retransmissions. Their intervals grow, so this many take about six
 /// seconds on a fast network. The connection survives an interruption of three seconds.
 const REPEATED_MAX: u8 = 5;
+/// Data that arrives later than this after the request may be part of a download.
+const RESPONSE_MAX: Duration = Duration::from_millis(500);
+/// So may this many bytes. A client of HTTP/2 or SSH keeps sending during a download.
+const RESPONSE_BYTES_MAX: usize = 64 << 10;
+/// The kernel counts an outage from the last keep-alive probe before it, to the first one after it.
+const PROBE_AGE_MAX: Duration = Duration::from_secs(8);
+
+/// The party on this node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum HopEnd {
+    Client,
+    Task,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum HopActivity {
+    Sent,
+    Received,
+    /// The socket has the timeout of its grace.
+    Idle,
+}
 
 /// A stream over one TCP connection.
 pub(crate) trait OverTcp: AsyncRead + AsyncWrite + Unpin {
@@ -45,17 +68,35 @@ impl OverTcp for tokio_rustls::client::TlsStream<TcpStream> {
 #[derive(Debug)]
 pub(crate) struct RelayedStream<S> {
     stream: S,
-    /// None while no bytes are waiting.
+    end: HopEnd,
+    grace: IdleGrace,
+    activity: HopActivity,
+    /// Since the connection was last idle.
+    received_bytes: usize,
+    /// None while the connection is left to the keep-alive.
     next_check: Option<Pin<Box<Sleep>>>,
 }
 
 impl<S: OverTcp> RelayedStream<S> {
-    pub(crate) fn new(stream: S) -> io::Result<Self> {
+    pub(crate) fn new(stream: S, end: HopEnd, grace: IdleGrace) -> io::Result<Self> {
         SockRef::from(stream.socket()).set_tcp_user_timeout(None)?;
         Ok(Self {
             stream,
+            end,
+            grace,
+            activity: HopActivity::Sent,
+            received_bytes: 0,
             next_check: None,
         })
+    }
+
+    fn note(&mut self, activity: HopActivity) -> io::Result<()> {
+        if std::mem::replace(&mut self.activity, activity) == HopActivity::Idle {
+            SockRef::from(self.stream.socket()).set_tcp_user_timeout(None)?;
+        }
+        self.next_check
+            .get_or_insert_with(|| Box::pin(sleep(POLL_INTERVAL)));
+        Ok(())
     }
 
     /// Returns an error once the other host is considered dead. Wakes the task for the next check.
@@ -71,14 +112,32 @@ impl<S: OverTcp> RelayedStream<S> {
                     "the other host has stopped responding",
                 ));
             }
-            if info.is_something_waiting {
+            let is_client = self.end == HopEnd::Client;
+            let grace = self
+                .grace
+                .get()
+                .filter(|_| !is_client || self.activity == HopActivity::Received);
+            if info.is_something_waiting
+                || is_client && grace.is_some() && may_be_download(info, self.received_bytes)
+            {
                 next_check.as_mut().reset(Instant::now() + POLL_INTERVAL);
-            } else {
-                self.next_check = None;
+                continue;
+            }
+            self.next_check = None;
+            if let Some(grace) = grace {
+                SockRef::from(self.stream.socket())
+                    .set_tcp_user_timeout(Some(grace + PROBE_AGE_MAX))?;
+                (self.activity, self.received_bytes) = (HopActivity::Idle, 0);
             }
         }
         Ok(())
     }
+}
+
+/// A long response counts as complete once the other host has acknowledged a probe after it.
+fn may_be_download(info: TcpInfo, bytes: usize) -> bool {
+    (info.since_sent > info.since_received + RESPONSE_MAX || bytes > RESPONSE_BYTES_MAX)
+        && info.since_received < info.since_acknowledged + POLL_INTERVAL
 }
 
 impl<S: OverTcp> AsyncRead for RelayedStream<S> {
@@ -88,7 +147,13 @@ impl<S: OverTcp> AsyncRead for RelayedStream<S> {
         into: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         self.check(context)?;
-        Pin::new(&mut self.stream).poll_read(context, into)
+        let filled = into.filled().len();
+        ready!(Pin::new(&mut self.stream).poll_read(context, into))?;
+        if let bytes @ 1.. = into.filled().len() - filled {
+            self.received_bytes = self.received_bytes.saturating_add(bytes);
+            self.note(HopActivity::Received)?;
+        }
+        Poll::Ready(Ok(()))
     }
 }
 
@@ -98,8 +163,7 @@ impl<S: OverTcp> AsyncWrite for RelayedStream<S> {
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        self.next_check
-            .get_or_insert_with(|| Box::pin(sleep(POLL_INTERVAL)));
+        self.note(HopActivity::Sent)?;
         self.check(context)?;
         Pin::new(&mut self.stream).poll_write(context, bytes)
     }
@@ -109,8 +173,7 @@ impl<S: OverTcp> AsyncWrite for RelayedStream<S> {
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.next_check
-            .get_or_insert_with(|| Box::pin(sleep(POLL_INTERVAL)));
+        self.note(HopActivity::Sent)?;
         self.check(context)?;
         ready!(Pin::new(&mut self.stream).poll_shutdown(context))?;
         Poll::Ready(Ok(()))

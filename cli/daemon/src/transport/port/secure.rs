@@ -4,6 +4,7 @@ use std::{net::SocketAddr, time::Duration};
 
 use hyper::{body::Incoming, server::conn::http2, service::service_fn};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use muster_agent::dial::IdleGrace;
 use muster_manager::{
     api::authorization::{self, Caller},
     ca::{Alpn, PeerIdentity, PresentedCertificate},
@@ -18,7 +19,10 @@ use tonic::{body::Body, transport::server::TcpConnectInfo};
 use tower::Service;
 
 use super::{AcceptError, PortState, RelayTarget, connection::Connection, peek};
-use crate::transport::{port::connection::PeerPermit, relayed::RelayedStream};
+use crate::transport::{
+    port::connection::PeerPermit,
+    relayed::{HopEnd, RelayedStream},
+};
 
 /// Maximum time for a handshake, during which the connection holds an unauthenticated permit.
 const HANDSHAKE_MAX: Duration = Duration::from_secs(5);
@@ -136,8 +140,10 @@ pub(super) async fn serve(
             if let (PresentedCertificate::Certificate(identity), RelayTarget::Serve(relay)) =
                 (presented, &shared.options.hops)
             {
-                let relayed = RelayedStream::new(connection).map_err(AcceptError::Handshake)?;
-                relay(identity.node_id, Box::new(relayed));
+                let grace = IdleGrace::default();
+                let relayed = RelayedStream::new(connection, HopEnd::Task, grace.clone())
+                    .map_err(AcceptError::Handshake)?;
+                relay(identity.node_id, Box::new(relayed), grace);
             }
         }
     }

@@ -1,7 +1,7 @@
 //! Reads `TCP_INFO`, the kernel's information about the other end of a connection. The libraries in
 //! use have no safe call for it.
 
-use std::{io, os::fd::AsRawFd};
+use std::{io, os::fd::AsRawFd, time::Duration};
 
 use nix::libc;
 use tokio::net::TcpStream;
@@ -11,6 +11,9 @@ const BYTES: usize = 148;
 const RETRANSMITS_AT: usize = 2;
 const PROBES_AT: usize = 3;
 const UNACKED_AT: usize = 24;
+const LAST_DATA_SENT_AT: usize = 44;
+const LAST_DATA_RECV_AT: usize = 52;
+const LAST_ACK_RECV_AT: usize = 56;
 const NOTSENT_AT: usize = 144;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -19,6 +22,10 @@ pub(super) struct TcpInfo {
     pub(super) repeated: u8,
     /// Some bytes are not acknowledged or not sent yet.
     pub(super) is_something_waiting: bool,
+    /// Times since the last data in each direction, and since the last acknowledgement.
+    pub(super) since_sent: Duration,
+    pub(super) since_received: Duration,
+    pub(super) since_acknowledged: Duration,
 }
 
 impl TcpInfo {
@@ -28,7 +35,15 @@ impl TcpInfo {
 
     fn read(info: &[u8; BYTES]) -> Self {
         let is_zero = |at: usize| info[at..at + 4].iter().all(|byte| *byte == 0);
+        let span = |at: usize| {
+            Duration::from_millis(
+                u32::from_ne_bytes(std::array::from_fn(|byte| info[at + byte])).into(),
+            )
+        };
         Self {
+            since_sent: span(LAST_DATA_SENT_AT),
+            since_received: span(LAST_DATA_RECV_AT),
+            since_acknowledged: span(LAST_ACK_RECV_AT),
             repeated: info[RETRANSMITS_AT].max(info[PROBES_AT]),
             is_something_waiting: !(is_zero(UNACKED_AT) && is_zero(NOTSENT_AT)),
         }
@@ -70,11 +85,8 @@ mod tests {
     /// Waits until the kernel reports this state. Bytes in transit take a moment.
     async fn until(socket: &TcpStream, is_something_waiting: bool) {
         let seen = async {
-            while TcpInfo::of(socket).expect("the kernel responds")
-                != (TcpInfo {
-                    repeated: 0,
-                    is_something_waiting,
-                })
+            while let info = TcpInfo::of(socket).expect("the kernel responds")
+                && (info.repeated, info.is_something_waiting) != (0, is_something_waiting)
             {
                 tokio::task::yield_now().await;
             }

@@ -151,7 +151,7 @@ impl TestPort {
             services: Some(services),
             volumes: None,
             access: None,
-            hops: crate::transport::port::RelayTarget::Serve(Arc::new(move |node, stream| {
+            hops: crate::transport::port::RelayTarget::Serve(Arc::new(move |node, stream, _| {
                 drop(sender.send((node, stream)))
             })),
             network: Arc::new(|_| {}),
