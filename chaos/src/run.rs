@@ -10,6 +10,7 @@ mod driver;
 mod faults;
 mod operations;
 mod page;
+mod postgres;
 mod presets;
 mod record;
 mod rounds;
@@ -19,14 +20,14 @@ use std::{
     collections::BTreeSet,
     fs,
     path::{Path, PathBuf},
-    sync::Mutex,
+    sync::{Mutex, OnceLock},
 };
 
 use anyhow::{Context, Result, ensure};
 
 pub use self::presets::{Preset, PresetOptions};
 use self::{
-    driver::Scenario, faults::Fault, operations::Operation, record::Recorder,
+    driver::Scenario, faults::Fault, operations::Operation, postgres::Postgres, record::Recorder,
     services::DesiredState,
 };
 use crate::{
@@ -73,6 +74,9 @@ pub struct RunOptions {
     /// Leave out the upgrade
     #[arg(long, conflicts_with_all = ["released", "faults"])]
     no_upgrade: bool,
+    /// Also run PostgreSQL from this image, such as target/shop/patroni.tar, and aim faults at its primary
+    #[arg(long, value_name = "ARCHIVE", conflicts_with = "soak")]
+    postgres: Option<PathBuf>,
     /// Directory for the page and the logs (default: a new one in target/chaos)
     #[arg(long, value_name = "DIR")]
     out: Option<PathBuf>,
@@ -118,7 +122,13 @@ impl RunOptions {
             .iter()
             .filter(|fault| is_chosen(&self.faults, fault.name, fault.restarts))
         {
-            if (0..lab::HOSTS).any(|host| fault.fits(self.engine.of(host))) {
+            if self.postgres.is_some() && fault.victim == faults::Victim::WithoutData {
+                ensure!(
+                    self.faults.is_empty(),
+                    "{} needs a host without volumes; leave out --postgres",
+                    fault.name
+                );
+            } else if (0..lab::HOSTS).any(|host| fault.fits(self.engine.of(host))) {
                 faults.push(fault);
             } else {
                 ensure!(
@@ -146,6 +156,10 @@ impl RunOptions {
             self.engine == Engines::Embedded || lab::shell("command -v dockerd", &[]).is_ok(),
             "there is no dockerd; install Docker Engine, or use --engine embedded"
         );
+        ensure!(
+            self.postgres.as_deref().is_none_or(Path::is_file),
+            "--postgres names no file; `deploy/examples/shop/images.sh target/shop` builds patroni.tar"
+        );
         Ok(Selection {
             faults,
             operations,
@@ -160,6 +174,7 @@ struct Run {
     lab: Lab,
     recorder: Recorder,
     desired: Mutex<DesiredState>,
+    postgres: OnceLock<Postgres>,
     logs: PathBuf,
 }
 
@@ -181,6 +196,7 @@ pub fn run(options: &RunOptions) -> Result<bool> {
         lab: Lab::make(&logs, Disk::Image)?,
         recorder: Recorder::new(),
         desired: Mutex::default(),
+        postgres: OnceLock::new(),
         logs,
     };
     let binary = run.lab.import(&binary, "current")?;
@@ -278,6 +294,11 @@ impl Run {
                 faults::upgrade::upgrade(self, binary)?;
             }
             services::extend(self)?;
+            if let Some(image) = &options.postgres {
+                let deployed = Postgres::deploy(self, image)?;
+                self.postgres.get_or_init(|| deployed);
+                self.converge()?;
+            }
             rounds::play(self, selection, seed, options)
         })?;
         checks::coverage(self, selection);

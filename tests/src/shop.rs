@@ -68,6 +68,10 @@ pub fn archive(image: &str) -> PathBuf {
 pub fn present() -> Result<(), String> {
     site::present()?;
     muster_lab::require::command(&["openssl", "version"])?;
+    has_images()
+}
+
+pub fn has_images() -> Result<(), String> {
     let has_images = IMAGES
         .iter()
         .chain(&["patroni"])

@@ -9,7 +9,7 @@ mod full_disk;
 mod kill;
 mod one_way_partition;
 mod packet_loss;
-mod partition;
+pub(super) mod partition;
 mod pause;
 pub(super) mod power_loss;
 mod registry_away;

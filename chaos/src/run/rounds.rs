@@ -11,6 +11,7 @@ use super::{
     driver,
     faults::{self, Fault, Strike, Victim},
     operations::{self, Operation, Operator},
+    postgres,
     record::SpanKind,
 };
 use crate::lab::{HOSTS, Machine, ProcessKind, until};
@@ -114,6 +115,15 @@ pub(super) fn play(
     Ok(())
 }
 
+/// With PostgreSQL, such a fault comes alone, and lasts until another member is the primary.
+fn deposes(fault: &Fault) -> bool {
+    [
+        faults::power_loss::FAULT.name,
+        faults::partition::FAULT.name,
+    ]
+    .contains(&fault.name)
+}
+
 impl<'a> Dealer<'a> {
     fn operator(&mut self, operation: &Operation, is_disturbed: bool) -> Result<Operator<'a>> {
         let run = self.run;
@@ -170,7 +180,7 @@ impl<'a> Dealer<'a> {
     }
 
     /// Draws one or two faults, for different hosts.
-    fn strikes(&mut self) -> Vec<(&'static Fault, Strike<'a>)> {
+    fn strikes(&mut self, primary: Option<usize>) -> Vec<(&'static Fault, Strike<'a>)> {
         let run = self.run;
         let is_first_deck = !self.faults.is_dealt();
         let count = if self.rng.random_bool(0.5) || is_first_deck {
@@ -179,15 +189,17 @@ impl<'a> Dealer<'a> {
             1
         };
         // The first power loss is alone, so a quorum is left to report it.
-        let is_alone =
-            |fault: &Fault| is_first_deck && fault.name == faults::power_loss::FAULT.name;
+        let is_alone = |fault: &Fault| {
+            is_first_deck && fault.name == faults::power_loss::FAULT.name
+                || primary.is_some() && deposes(fault)
+        };
         let database = run.database_host();
         let mut strikes: Vec<(&Fault, Strike<'_>)> = Vec::new();
         for _ in 0..count {
             let mut hosts: Vec<_> = run.lab.machines.iter().collect();
             hosts.shuffle(&mut self.rng);
             let preferred = [run.lab.leader(0).ok(), database, None][self.rng.random_range(0..3)];
-            hosts.sort_by_key(|host| Some(host.index) != preferred);
+            hosts.sort_by_key(|host| Some(host.index) != primary.or(preferred));
             hosts.retain(|host| {
                 strikes
                     .iter()
@@ -231,7 +243,11 @@ impl<'a> Dealer<'a> {
     }
 
     fn fault_round(&mut self, lasts_ms: &[u64]) -> Result<()> {
-        let (run, strikes) = (self.run, self.strikes());
+        let (run, postgres) = (self.run, self.run.postgres.get());
+        let primary = postgres
+            .map(|_| until(500, || postgres::primary(run)))
+            .transpose()?;
+        let strikes = self.strikes(primary.map(|(_, host)| host.index));
         if strikes.is_empty() {
             if !self.faults.all.is_empty() {
                 self.misses += 1;
@@ -251,14 +267,17 @@ impl<'a> Dealer<'a> {
         let lead = Duration::from_millis(self.rng.random_range(0..700));
         let is_failover =
             matches!(strikes[..], [(fault, _)] if fault.name == faults::power_loss::FAULT.name);
-        // The volume must not move to a host that is wiped.
+        let deposed = postgres
+            .filter(|_| deposes(strikes[0].0))
+            .map(|postgres| (postgres, postgres.timeline(run)));
+        // The volume must not move to a host that is wiped, and a drain would wait for the lost primary.
         let wipes = strikes
             .iter()
             .any(|(fault, _)| fault.victim == Victim::WithoutData);
         let required = strikes.iter().find_map(|(fault, _)| fault.operation());
         let operation = required.or_else(|| {
             self.disturbed.draw(&mut self.rng, |operation| {
-                !(is_failover || wipes && operation.has_host)
+                !(is_failover || (wipes || deposed.is_some()) && operation.has_host)
             })
         });
         let operator = operation
@@ -282,6 +301,9 @@ impl<'a> Dealer<'a> {
                 })
             });
             let hold = |host: &Machine| {
+                if let Some((postgres, timeline)) = deposed {
+                    postgres.wait_failover(run, host, timeline)?;
+                }
                 if let Some(prediction) = &prediction {
                     return convergence::failover(run, host).map(|()| prediction.check(run, host));
                 }
@@ -294,6 +316,9 @@ impl<'a> Dealer<'a> {
                 })
             })
         })?;
+        if let Some((postgres, timeline)) = deposed {
+            postgres.report_failover(run, strikes[0].1.host, timeline)?;
+        }
         for ((fault, _), has_struck) in strikes.iter().zip(struck) {
             if !has_struck && self.misses < MISSES_MAX {
                 self.misses += 1;

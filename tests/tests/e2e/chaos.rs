@@ -10,6 +10,7 @@ use muster_lab::{hosts, require};
 use muster_tests::{
     binary,
     released::{self, ReleasedBinary},
+    shop,
 };
 
 fn no_write_is_lost(preset: Preset, rounds: u32) {
@@ -70,6 +71,14 @@ fn all_invariants_hold_through_each_fault_and_operation() {
     require!(muster_lab::docker::present());
     let released = require!(ReleasedBinary::of(released::BEFORE_SECURITY_OPTIONS));
     invariants_hold(&[&format!("--released={}", released.path().display())]);
+}
+
+#[muster_lab::test(full, failover, minutes = 15)]
+fn postgresql_loses_no_row_with_the_host_of_its_primary() {
+    require!(muster_lab::docker::present());
+    require!(shop::has_images());
+    let image = format!("--postgres={}", shop::archive("patroni").display());
+    invariants_hold(&[&image, "--faults=power-loss,partition", "--operations=none"]);
 }
 
 #[muster_lab::test(full, failover)]

@@ -36,6 +36,9 @@ pub(in crate::run) fn wait(run: &Run) -> Result<()> {
         }
         result
     })?;
+    if let Some(postgres) = run.postgres.get() {
+        postgres.converge(run)?;
+    }
     let now = run.recorder.now();
     run.recorder.record().converged.push(now);
     Ok(())

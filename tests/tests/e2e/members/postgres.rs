@@ -1,5 +1,4 @@
 //! The shop on `deploy/examples/postgres`, with a client on each host that notes its acknowledged rows.
-//! `MUSTER_FAILOVERS=20` repeats the power cut and the partition.
 
 use std::io::{self, Write};
 
@@ -42,13 +41,15 @@ fn deployed() -> Laptop {
     laptop.write("writer.yml", WRITER);
     laptop.ok(&format!(
         r#"cp -r {tests}/../deploy/examples/* .; mkdir -p shop/secrets store; mkdir -m 777 notes
-        install {tests}/tests/e2e/members/writer.py notes; admin backup-store add offsite $PWD/store
+        install {tests}/../chaos/src/run/postgres/writer.py notes; admin backup-store add offsite $PWD/store
         cd shop; echo first >secrets/db_password; echo second >secrets/admin_password
         admin stack deploy -c compose.yml -c ../postgres/compose.yml -c patroni.yml -c ../postgres/backup.yml -c ../writer.yml shop"#
     ));
     laptop.ok(&script(
         "sql 'set role shop; create table rows (id text primary key)'",
     ));
+    // The first backup copies the images. After a power cut in it, `status` shows its failure until the retry.
+    wait::retry(1_000, || laptop.run("admin backup-store backup offsite")).expect("a backup");
     laptop
 }
 
@@ -89,9 +90,7 @@ fn the_shop_on_patroni_loses_no_row() {
     require!(shop::present());
     let mut laptop = deployed();
     wait_whole(&laptop);
-    let rounds =
-        std::env::var("MUSTER_FAILOVERS").map_or(2, |count| count.parse().expect("a number"));
-    for step in ["power cut", "partition"].into_iter().cycle().take(rounds) {
+    for step in ["power cut", "partition"] {
         let host = host_of(&laptop, &laptop.ok(&script("echo shop_db-$(primary)")));
         let has_failed_over = script(&format!(
             "[ $(timeline) != {} ]",

@@ -1,4 +1,7 @@
-"""Inserts rows through the name `db`, and notes each acknowledged one with its time and timeline."""
+"""Inserts rows through the name `db`, and notes each acknowledged one.
+
+A line has the row, its time, its timeline, and the time of the connection.
+"""
 
 import sys
 import time
@@ -11,6 +14,7 @@ import psycopg2
 def write(notes: Path) -> None:
     password = Path("/run/secrets/db_password").read_text().strip()
     db = psycopg2.connect(host="db", user="shop", password=password, connect_timeout=2)
+    connected = time.time()
     db.autocommit = True
     with db.cursor() as cursor, notes.open("a", buffering=1) as file:
         while True:
@@ -19,7 +23,7 @@ def write(notes: Path) -> None:
                 "insert into rows values (%s) returning left(pg_walfile_name(pg_current_wal_lsn()), 8)",
                 [row],
             )
-            print(row, time.time(), cursor.fetchone()[0], file=file)
+            print(row, time.time(), cursor.fetchone()[0], connected, file=file)
             time.sleep(0.1)
 
 
