@@ -212,6 +212,10 @@ pub fn run(options: &RunOptions) -> Result<bool> {
     {
         driver::record_failure(&run, &error);
         run.save_state("after the violation");
+        if let Some(Err(error)) = run.postgres.get().map(|postgres| postgres.check_rows(&run)) {
+            run.recorder
+                .print(&format!("cannot check the rows of PostgreSQL: {error:#}"));
+        }
     }
     checks::histories(&run, options.soak);
     let (summary, page) = (run.recorder.record().summary(), out.join("index.html"));

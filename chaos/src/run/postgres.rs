@@ -138,9 +138,13 @@ impl Postgres {
                 let writes = self.rows_of(host).last().is_some_and(|row| row.at > began);
                 ensure!(writes, "{} cannot write to PostgreSQL", host.name);
             }
-            Ok((self.rows(run), sql(run, "select id from rows")?))
+            self.check_rows(run)
         });
-        let (rows, stored) = whole.context(Invariant::Convergence)?;
+        whole.context(Invariant::Convergence)
+    }
+
+    pub(super) fn check_rows(&self, run: &Run) -> Result<()> {
+        let (rows, stored) = (self.rows(run), sql(run, "select id from rows")?);
         let stored = BTreeSet::from_iter(stored.lines());
         let lost = rows
             .iter()

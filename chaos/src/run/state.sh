@@ -10,6 +10,7 @@ if show muster node ls; then
         show muster service ps --no-trunc "$service"
         show muster service logs --timestamps --tail 10 "$service"
     done
+    ! muster service inspect pg_db >/dev/null 2>&1 || show muster service logs --timestamps --tail 2000 pg_db
     show muster events --since 24h --until 0s
 fi
 show ps -eHo pid,stat,etimes,args --cols 200
