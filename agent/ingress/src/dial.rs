@@ -318,7 +318,7 @@ pub(super) async fn through(
 ) -> Result<(Stream, IdleGrace), DialFailure> {
     let late = |_elapsed| DialFailure::Node(io::ErrorKind::TimedOut.into());
     let grace = IdleGrace::default();
-    let dialled = shared.dial.node_with_grace(node, address, grace.clone());
+    let dialled = shared.dial.node(node, address, grace.clone());
     let mut stream = timeout(NODE_CONNECT_TIMEOUT, dialled)
         .await
         .map_err(late)?

@@ -12,7 +12,7 @@ use muster_types::id::NodeId;
 use tokio::io::{BufWriter, duplex};
 
 use super::Handle;
-use crate::nodes::{DialNode, Stream};
+use crate::nodes::{DialNode, IdleGrace, Stream};
 
 /// Smaller than the messages of the tests, so both ends have to wait for each other.
 const WIRE_BYTES: usize = 16 * 1024;
@@ -71,7 +71,12 @@ impl FakeNetwork {
 }
 
 impl DialNode for FakeDialer {
-    fn node(&self, node: NodeId, _address: &str) -> BoxFuture<'static, io::Result<Stream>> {
+    fn node(
+        &self,
+        node: NodeId,
+        _address: &str,
+        _grace: IdleGrace,
+    ) -> BoxFuture<'static, io::Result<Stream>> {
         *self
             .nodes
             .dialled

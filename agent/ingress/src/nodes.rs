@@ -42,17 +42,13 @@ impl IdleGrace {
 
 pub trait DialNode: fmt::Debug + Send + Sync {
     /// Connects to the agent of exactly this node, for one connection to one of its tasks.
-    fn node(&self, node: NodeId, address: &str) -> BoxFuture<'static, io::Result<Stream>>;
-
-    /// The same for a stream that may get a grace later. An implementation without keep-alive needs none.
-    fn node_with_grace(
+    /// The stream may get its `grace` later.
+    fn node(
         &self,
         node: NodeId,
         address: &str,
-        _grace: IdleGrace,
-    ) -> BoxFuture<'static, io::Result<Stream>> {
-        self.node(node, address)
-    }
+        grace: IdleGrace,
+    ) -> BoxFuture<'static, io::Result<Stream>>;
 
     /// Connects to this manager, for HTTP requests to the access host.
     fn access(&self, _node: NodeId, _address: &str) -> BoxFuture<'static, io::Result<Stream>> {

@@ -14,6 +14,7 @@ use tokio::{
 };
 
 use super::HostMonitor;
+use crate::dial::IdleGrace;
 
 /// Time between the starts of two rounds. With [`FAILURES_MIN`], a broken path is reported within 11 s.
 const INTERVAL: Duration = Duration::from_secs(3);
@@ -98,7 +99,10 @@ impl HostMonitor {
                 .iter()
                 .any(|backend| backend.node_id == node)
         }) {
-            self.dial.node(node, address).await.is_ok()
+            self.dial
+                .node(node, address, IdleGrace::default())
+                .await
+                .is_ok()
         } else {
             TcpStream::connect(address).await.is_ok()
         }

@@ -31,7 +31,7 @@ use super::{
 };
 use crate::{
     clock::Clock,
-    dial::{DialNode, Stream},
+    dial::{DialNode, IdleGrace, Stream},
     executor::{
         Executor, FoundContainer, Identity,
         sim::{EngineState, Sim},
@@ -49,7 +49,12 @@ const NODE: NodeId = NodeId::from_bits(1);
 struct NoOtherNodes;
 
 impl DialNode for NoOtherNodes {
-    fn node(&self, _node: NodeId, _address: &str) -> BoxFuture<'static, io::Result<Stream>> {
+    fn node(
+        &self,
+        _node: NodeId,
+        _address: &str,
+        _grace: IdleGrace,
+    ) -> BoxFuture<'static, io::Result<Stream>> {
         Box::pin(async { Err(io::ErrorKind::ConnectionRefused.into()) })
     }
 }

@@ -37,7 +37,7 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    DialNode, Proxy, SocketName, Stream,
+    DialNode, IdleGrace, Proxy, SocketName, Stream,
     view::{LocalBackend, ProxyOrder, View},
 };
 
@@ -48,7 +48,7 @@ const SERVICE: ServiceId = ServiceId::from_bits(1);
 struct NoNodes;
 
 impl DialNode for NoNodes {
-    fn node(&self, _: NodeId, _: &str) -> BoxFuture<'static, io::Result<Stream>> {
+    fn node(&self, _: NodeId, _: &str, _: IdleGrace) -> BoxFuture<'static, io::Result<Stream>> {
         panic!("all tasks are on this node")
     }
 }

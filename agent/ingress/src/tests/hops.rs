@@ -251,7 +251,10 @@ async fn garbage_and_silence_from_a_peer_are_let_go_and_other_ports_are_closed()
     let (nodes, here, there, _servers) = here_and_there(&[21]).await;
     let dial = nodes.seen_from(HERE);
     for garbage in [&b"GET / HTTP/1.1\r\n\r\n"[..], &[1, 0], &[9, 1, 0]] {
-        let mut wire = dial.node(THERE, "").await.expect("a connection");
+        let mut wire = dial
+            .node(THERE, "", crate::IdleGrace::default())
+            .await
+            .expect("a connection");
         wire.write_all(garbage).await.expect("taken");
         wire.flush().await.expect("sent");
         let mut rest = Vec::new();
@@ -261,7 +264,10 @@ async fn garbage_and_silence_from_a_peer_are_let_go_and_other_ports_are_closed()
             .expect("let go");
         assert!(rest.is_empty() || rest == [4], "{rest:?}");
     }
-    let mut wire = dial.node(THERE, "").await.expect("a connection");
+    let mut wire = dial
+        .node(THERE, "", crate::IdleGrace::default())
+        .await
+        .expect("a connection");
     let ssh = crate::hop::HopHeader {
         protocol: muster_types::endpoint::Protocol::Tcp,
         task_id: task(21),

@@ -9,7 +9,7 @@ use std::{
 use futures_util::{FutureExt, future::BoxFuture};
 use muster_agent::{
     Handle,
-    dial::{Dial, DialNode, Stream},
+    dial::{Dial, DialNode, IdleGrace, Stream},
 };
 use muster_types::id::NodeId;
 use tokio::{io::duplex, net::TcpStream};
@@ -56,7 +56,12 @@ impl Dial for PlaintextDialer {
 }
 
 impl DialNode for PlaintextDialer {
-    fn node(&self, node: NodeId, _address: &str) -> BoxFuture<'static, io::Result<Stream>> {
+    fn node(
+        &self,
+        node: NodeId,
+        _address: &str,
+        _grace: IdleGrace,
+    ) -> BoxFuture<'static, io::Result<Stream>> {
         let agent = self.nodes.0.lock().unwrap().get(&node).cloned();
         let from = self.from;
         async move {

@@ -117,18 +117,14 @@ impl DialNode for Dialer {
         self.secured.access(node, address)
     }
 
-    fn node(&self, node: NodeId, address: &str) -> BoxFuture<'static, io::Result<Stream>> {
-        self.node_with_grace(node, address, IdleGrace::default())
-    }
-
-    fn node_with_grace(
+    fn node(
         &self,
         node: NodeId,
         address: &str,
         grace: IdleGrace,
     ) -> BoxFuture<'static, io::Result<Stream>> {
         self.identity.present();
-        self.secured.node_with_grace(node, address, grace)
+        self.secured.node(node, address, grace)
     }
 }
 

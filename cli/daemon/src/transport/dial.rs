@@ -113,11 +113,7 @@ impl DialNode for TlsDialer {
             .boxed()
     }
 
-    fn node(&self, node: NodeId, address: &str) -> BoxFuture<'static, io::Result<Stream>> {
-        self.node_with_grace(node, address, IdleGrace::default())
-    }
-
-    fn node_with_grace(
+    fn node(
         &self,
         node: NodeId,
         address: &str,

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use muster_agent::dial::DialNode as _;
+use muster_agent::dial::{DialNode as _, IdleGrace};
 use muster_manager::{
     api::authorization::NodeMembership,
     ca::{Authority, CertifiedRole, Credentials, IdentityKeeper, NODE_VALIDITY},
@@ -157,7 +157,8 @@ const DELAY: Duration = Duration::from_secs(12);
 async fn a_client_may_take_its_time_to_read() {
     let site = TestPort::start().await;
     let keeper = site.keeper(WORKER, Role::Worker);
-    let dialled = TlsDialer::new(keeper).node(MYSELF, &site.address.to_string());
+    let dialled =
+        TlsDialer::new(keeper).node(MYSELF, &site.address.to_string(), IdleGrace::default());
     let mut here = soon("dialling", dialled).await.expect("is secured");
     let (_, mut there) = soon("arriving", async { site.relayed.lock().await.recv().await })
         .await
