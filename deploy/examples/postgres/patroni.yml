@@ -16,6 +16,8 @@ bootstrap:
     # A commit is acknowledged once a standby has it on disk, and only that standby can be promoted.
     synchronous_mode: true
     synchronous_mode_strict: true
+    # The WAL for an absent member is kept this long.
+    member_slots_ttl: 1d
     postgresql:
       use_pg_rewind: true
       parameters:

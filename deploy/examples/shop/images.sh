@@ -7,7 +7,7 @@
 #     PREFIX    start of the images' names, as in compose.yml (default: shop)
 #     PUSH=1    also pushes each image to the registry that PREFIX names, without checking TLS
 #     TRAEFIK   a traefik binary (default: the one in PATH; without one, that image is left out)
-#     SUITE     the Debian release (default: bookworm)
+#     SUITE     the Debian release (default: bookworm; patroni always gets trixie)
 set -eu
 mkdir -p "${1:?usage: images.sh OUT [NAME...]}"
 out=$(cd "$1" && pwd)
@@ -28,25 +28,29 @@ build() { # FOLDER NAME:TAG ARCHIVE [FLAG...]
     [ -z "${PUSH:-}" ] || b push --quiet --tls-verify=false "$image" "docker://$image"
 }
 
-if ! b inspect --type image localhost/base >/dev/null 2>&1; then
-    mmdebstrap --variant=apt --include=gosu,curl,iputils-ping,libcap2-bin,procps \
+base() { # SUITE IMAGE
+    if b inspect --type image "$2" >/dev/null 2>&1; then return; fi
+    mmdebstrap --variant=apt --include=gosu,curl,iputils-ping,libcap2-bin,passwd,procps \
         --aptopt='Acquire::Check-Valid-Until "false"' --aptopt='APT::Install-Recommends "false"' \
         --dpkgopt=force-unsafe-io --dpkgopt='path-exclude=/usr/share/doc/*' \
-        "${SUITE:-bookworm}" "$out/base.tar"
+        "$1" "$out/base.tar"
     container=$(b from scratch)
     b add --quiet "$container" "$out/base.tar" /
     b config --env PATH=/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin --cmd bash "$container"
-    b commit --quiet --rm --format docker "$container" localhost/base
+    b commit --quiet --rm --format docker "$container" "$2"
     rm "$out/base.tar"
-fi
+}
 
+base "${SUITE:-bookworm}" localhost/base
 for name; do
     case $name in
     api) # 3.0.0 is the bad release: it needs a column that no migration adds
         for version in 1.0.0 2.0.0 3.0.0; do
             build "$sources/api" "api:$version" "api-$version" --build-arg VERSION=$version
         done ;;
-    patroni) build "$sources/../../postgres" patroni:1.0.0 patroni --build-arg BASE=localhost/base ;;
+    patroni)
+        base trixie localhost/trixie
+        build "$sources/../../postgres" patroni:1.0.0 patroni --build-arg BASE=localhost/trixie ;;
     traefik)
         mkdir -p "$out/traefik" && cp "$traefik" "$out/traefik/traefik"
         build "$out/traefik" traefik:1.0.0 traefik --file "$sources/traefik/Dockerfile" ;;

@@ -27,6 +27,24 @@ sql() { admin exec shop_db.$(primary) psql -qAt shop -c "$1"; }
 timeline() { cut -d' ' -f3 notes/rows-* | sort | tail -n 1; }
 "#;
 
+/// After a partition, a former primary can still believe that it has the lock. A cut rarely hits that moment,
+/// so this calls Patroni's code for it.
+const STALE_LOCK: &str = r#"
+import subprocess
+from patroni.dcs import get_dcs
+
+settings = {"scope": "stale", "ttl": 20, "loop_wait": 2, "retry_timeout": 8}
+old, new = (get_dcs({**settings, "name": name, "etcd3": {"hosts": "etcd-1:2379"}}) for name in ["old", "new"])
+ctl = ["etcdctl", "--endpoints", "etcd-1:2379"]
+old.get_cluster()
+assert old.attempt_to_acquire_leader()
+stale = old.get_cluster()
+subprocess.check_output([*ctl, "lease", "revoke", f"{int(stale.leader.session):x}"])
+assert new.attempt_to_acquire_leader()
+old.update_leader(stale, None)
+subprocess.run([*ctl, "get", "--print-value-only", "/service/stale/leader"])
+"#;
+
 fn script(lines: &str) -> String {
     format!("{FUNCTIONS}{lines}")
 }
@@ -90,6 +108,11 @@ fn the_shop_on_patroni_loses_no_row() {
     require!(shop::present());
     let mut laptop = deployed();
     wait_whole(&laptop);
+    laptop.write("stale.py", STALE_LOCK);
+    assert_eq!(
+        laptop.ok("admin exec -i shop_db.1 python3 <stale.py"),
+        "new"
+    );
     for step in ["power cut", "partition"] {
         let host = host_of(&laptop, &laptop.ok(&script("echo shop_db-$(primary)")));
         let has_failed_over = script(&format!(
