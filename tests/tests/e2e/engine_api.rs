@@ -123,6 +123,9 @@ assert client.prune_volumes(filters={"label!": "keep"})["VolumesDeleted"] == ["s
 client.exec_start(client.exec_create(web, "sh -c 'echo 123 >/data/file'"))
 usage = client.get(client.base_url + "/v1.52/system/df").json()["VolumeUsage"]
 assert (usage["TotalCount"], usage["ActiveCount"], usage["TotalSize"]) == (2, 1, 4), usage
+client.exec_start(client.exec_create(web, "dd if=/dev/urandom of=/file bs=1M count=8"))
+assert client.containers(size=True)[0]["SizeRw"] >= 8 << 20 and "SizeRw" not in client.containers()[0]
+assert client.df()["Containers"][0]["SizeRw"] >= 8 << 20
 assert not client.prune_images(filters={"until": "24h", "dangling": False, "label": "name=none"})["ImagesDeleted"]
 
 assert status(client.remove_container, web) == 409

@@ -64,14 +64,21 @@ impl HostEngine for Service {
 
     async fn list(
         &self,
-        _: Request<v1::ListHostContainersRequest>,
+        request: Request<v1::ListHostContainersRequest>,
     ) -> RpcResult<v1::ListHostContainersResponse> {
         let executor = self.executor().await?;
         let containers = inventory(&*executor)?.containers().await;
         let containers = containers.map_err(|error| rejected(&error))?;
-        Ok(Response::new(v1::ListHostContainersResponse {
-            containers: containers.into_iter().map(container).collect(),
-        }))
+        let mut containers = Vec::from_iter(containers.into_iter().map(container));
+        if request.get_ref().with_sizes {
+            for container in &mut containers {
+                let size = executor
+                    .written_bytes(&ContainerId(container.id.clone()))
+                    .await;
+                container.size_bytes = Some(size.map_err(|error| rejected(&error))?);
+            }
+        }
+        Ok(Response::new(v1::ListHostContainersResponse { containers }))
     }
 
     async fn exec(
@@ -337,6 +344,7 @@ fn container(container: inventory::ContainerDetails) -> v1::HostContainer {
         ContainerState::Exited(exited) => (None, Some(exit(exited))),
     };
     v1::HostContainer {
+        size_bytes: None,
         id: container.id.0,
         name: container.name,
         labels: container.labels,

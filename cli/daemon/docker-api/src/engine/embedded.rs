@@ -78,7 +78,7 @@ async fn of_containers(
 ) -> Outcome {
     match (call.method.as_str(), path) {
         ("GET", ["json"]) => containers::list(api, call).await,
-        ("GET", [id, "json"]) => containers::inspect(api, id).await,
+        ("GET", [id, "json"]) => containers::inspect(api, call, id).await,
         ("GET", [id, "logs"]) => attach::logs(api, call, id).await,
         ("GET", [id, "stats"]) => stats::stats(api, call, id).await,
         ("POST", [id, "exec"]) => commands::create(api, call, id).await,

@@ -42,7 +42,7 @@ pub(super) async fn describe(api: &Api) -> Result<Map<String, Value>, ApiError> 
     let images = images.map_or(0, |response| response.into_inner().images.len());
     let containers = api
         .host_engine()
-        .list(v1::ListHostContainersRequest {})
+        .list(v1::ListHostContainersRequest::default())
         .await;
     let containers =
         containers.map_or_else(|_| Vec::new(), |response| response.into_inner().containers);

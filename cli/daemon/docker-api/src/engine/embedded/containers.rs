@@ -34,8 +34,8 @@ const KNOWN: &[&str] = &[
 const HEALTH: [&str; 4] = ["starting", "healthy", "unhealthy", "none"];
 
 /// Returns the containers of this node's tasks, newest first.
-pub(super) async fn all(api: &Api) -> Result<Vec<v1::HostContainer>, ApiError> {
-    let request = v1::ListHostContainersRequest {};
+pub(super) async fn all(api: &Api, with_sizes: bool) -> Result<Vec<v1::HostContainer>, ApiError> {
+    let request = v1::ListHostContainersRequest { with_sizes };
     let response = api.host_engine().list(request).await?.into_inner();
     let mut containers = response.containers;
     containers.sort_by(|one, other| {
@@ -47,7 +47,7 @@ pub(super) async fn all(api: &Api) -> Result<Vec<v1::HostContainer>, ApiError> {
 
 /// Returns the container that a client names. Processes in a container know it by its host name.
 pub(super) async fn find(api: &Api, wanted: &str) -> Result<v1::HostContainer, ApiError> {
-    let containers = all(api).await?;
+    let containers = all(api, false).await?;
     choose(&containers, wanted).cloned()
 }
 
@@ -104,7 +104,7 @@ pub(super) async fn list(api: &Api, call: &Call) -> Outcome {
         || limit.is_some()
         || !filters.values("status").is_empty()
         || !filters.values("exited").is_empty();
-    let containers = all(api).await?;
+    let containers = all(api, call.flag("size")).await?;
     let place = |name: &str| -> Result<Option<usize>, ApiError> {
         let Some(wanted) = filters.values(name).first() else {
             return Ok(None);
@@ -124,8 +124,10 @@ pub(super) async fn list(api: &Api, call: &Call) -> Outcome {
     response::ok(&shown)
 }
 
-pub(super) async fn inspect(api: &Api, id: &str) -> Outcome {
-    response::ok(&shape::inspected(&find(api, id).await?))
+pub(super) async fn inspect(api: &Api, call: &Call, id: &str) -> Outcome {
+    let containers = all(api, call.flag("size")).await?;
+    let container = choose(&containers, id)?;
+    response::ok(&shape::with_size(shape::inspected(container), container))
 }
 
 pub(super) async fn remove(api: &Api, call: &Call, id: &str) -> Outcome {
@@ -154,17 +156,18 @@ async fn remove_one(api: &Api, id: String) -> Result<(), ApiError> {
 /// Removes the containers that have exited.
 pub(super) async fn prune(api: &Api, call: &Call) -> Outcome {
     let filters = Filters::of(call, &["until", "label", "label!"])?;
-    let (until, mut removed) = (filters.until()?, Vec::new());
-    for container in all(api).await? {
+    let (until, mut removed, mut bytes) = (filters.until()?, Vec::new(), 0);
+    for container in all(api, true).await? {
         if container.exit.is_some()
             && container.created_at <= until.millis()
             && filters.selects_labels(&container.labels)
         {
             remove_one(api, container.id.clone()).await?;
+            bytes += container.size_bytes.unwrap_or_default();
             removed.push(container.id);
         }
     }
-    response::ok(&json!({"ContainersDeleted": removed, "SpaceReclaimed": 0}))
+    response::ok(&json!({"ContainersDeleted": removed, "SpaceReclaimed": bytes}))
 }
 
 /// Returns whether a filter like `80`, `53/udp` or `8000-8080/tcp` names the port.

@@ -26,12 +26,12 @@ pub(super) async fn show(api: &Api, call: &Call) -> Outcome {
         bytes: image.size_bytes,
         is_used: image.used,
     });
-    let containers = containers::all(api)
+    let containers = containers::all(api, true)
         .await?
         .into_iter()
         .map(|container| UsageItem {
             shown: shape::listed(&container),
-            bytes: 0,
+            bytes: container.size_bytes.unwrap_or_default(),
             is_used: container.process.is_some(),
         });
     let volumes = volumes::all(api, true).await?.into_iter().map(|volume| {

@@ -54,6 +54,13 @@ pub(super) fn listed(container: &v1::HostContainer) -> Value {
     if let Some(health) = &container.health {
         shown["Health"] = json!({"Status": health.status, "FailingStreak": health.failures});
     }
+    with_size(shown, container)
+}
+
+pub(super) fn with_size(mut shown: Value, container: &v1::HostContainer) -> Value {
+    if let Some(bytes) = container.size_bytes {
+        shown["SizeRw"] = bytes.into();
+    }
     shown
 }
 
