@@ -135,12 +135,7 @@ impl Replica {
         }
         self.readable_by_all(&command)?;
         let bytes = proposer::checked_len(&command)?;
-        if !self
-            .0
-            .disk_space
-            .admits(std::iter::once(&command), || bytes)
-            && !self.is_led_by_another()
-        {
+        if !self.0.disk_space.admits(&command, bytes) && !self.is_led_by_another() {
             return Err(ProposeError::DiskFull);
         }
         let begun = Instant::now();

@@ -2,10 +2,15 @@
 //! if nothing is under way, and otherwise together with all others that arrive until the last batch
 //! is committed.
 
+use std::time::Duration;
+
 use futures_util::future::try_join_all;
 use muster_core::command::Command;
 use muster_types::{assignment::TaskReport, id::NodeId};
-use tokio::sync::{mpsc, oneshot};
+use tokio::{
+    sync::{mpsc, oneshot},
+    time::sleep,
+};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
@@ -27,6 +32,7 @@ const COMMAND_OVERHEAD_BYTES: usize = 64 << 10;
 /// Maximum reports in one submission. A report with evidence takes up to 8 KiB, so two full
 /// submissions fit in a command.
 const SUBMISSION_REPORTS_MAX: usize = 50;
+const DISK_RETRY: Duration = Duration::from_millis(250);
 
 type CommitSender = oneshot::Sender<Result<(), ProposeError>>;
 
@@ -100,10 +106,23 @@ impl Service {
             };
             let Some(first) = first else { return };
             let (reports, waiter) = self.gather(first);
-            let outcome = self.replica.propose(Command::ReportTasks { reports }).await;
+            let command = Command::ReportTasks { reports };
+            let Some(outcome) = stop.run_until_cancelled(self.commit(command)).await else {
+                return;
+            };
             for caller in waiter {
                 // A session that closed no longer waits.
-                let _ = caller.send(outcome.as_ref().map(|_| ()).map_err(Clone::clone));
+                let _ = caller.send(outcome.clone());
+            }
+        }
+    }
+
+    /// Waits for room on the disk. An error would close the sessions, which carry the heartbeats too.
+    async fn commit(&self, command: Command) -> Result<(), ProposeError> {
+        loop {
+            match self.replica.propose(command.clone()).await {
+                Err(ProposeError::DiskFull) => sleep(DISK_RETRY).await,
+                outcome => return outcome.map(drop),
             }
         }
     }

@@ -400,6 +400,12 @@ impl Session {
     /// Closes the session if a message could not be committed. The agent sends the message again in
     /// the next session.
     fn settle(&mut self, settled: Result<CommittedMessage, ProposeError>) -> Result<(), Status> {
+        // Only a description fails like this. The next heartbeat repeats it.
+        if matches!(settled, Err(ProposeError::DiskFull)) {
+            let unwritten = self.described.take();
+            self.held_back = self.held_back.take().or(unwritten);
+            return Ok(());
+        }
         match settled.map_err(|error| status::unproposed(&error))? {
             CommittedMessage::Description(outcome) => status::accepted(outcome).map(|_version| ()),
             CommittedMessage::Reports { sequence } => {

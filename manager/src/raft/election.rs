@@ -110,7 +110,7 @@ impl Service {
                     sleep_until(since + self.random.duration(self.range(has_stood))).await;
                     // The slowdown may have grown meanwhile.
                     let has_waited = since.elapsed() >= self.range(has_stood).start;
-                    if self.disk_space.is_full() {
+                    if !self.disk_space.can_lead() {
                         // Without disk space this manager could not even begin to lead, but others
                         // may.
                         since = Instant::now();
@@ -137,7 +137,14 @@ impl Service {
         };
         let (plain, slow) = (range(&Slowdown::default()), range(self.contact.slowdown()));
         let size = stretch(self.shared.read(|state| state.nodes().len()));
-        slow.start.max(plain.start * size)..slow.end.max(plain.end * size)
+        let range = slow.start.max(plain.start * size)..slow.end.max(plain.end * size);
+        // A leader with a full disk takes only removals, so managers with room go first.
+        let delay = if self.disk_space.is_full() {
+            2 * range.end
+        } else {
+            Duration::ZERO
+        };
+        range.start + delay..range.end + delay
     }
 
     fn is_silent(&self, since: Instant) -> bool {

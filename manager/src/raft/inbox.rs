@@ -12,7 +12,7 @@ use std::{
     },
 };
 
-use openraft::{EntryPayload, ServerState, Snapshot, error::RaftError};
+use openraft::{ServerState, Snapshot, error::RaftError};
 use serde::{Serialize, de::DeserializeOwned};
 use tokio::sync::Mutex;
 use tokio_util::task::TaskTracker;
@@ -157,18 +157,8 @@ impl Inbox {
         if append.vote.leader_id().term >= term {
             self.contact.record_leader();
         }
-        let commands = append
-            .entries
-            .iter()
-            .flat_map(|entry| match &entry.payload {
-                EntryPayload::Normal(batch) => batch.entries(),
-                EntryPayload::Blank | EntryPayload::Membership(_) => &[],
-            });
-        let bytes = || crate::raft_types::encoded_len(&append.entries);
-        let drops_entries = !append.entries.is_empty()
-            && !self
-                .disk_space
-                .admits(commands.map(|entry| &entry.command), bytes);
+        let drops_entries =
+            !append.entries.is_empty() && !self.disk_space.admits_entries(&append.entries);
         if drops_entries {
             append.entries.clear();
         }

@@ -17,7 +17,7 @@ pub enum ProposeError {
     /// The change was not made.
     #[error(
         "the disk of the manager that has to write the change is nearly full, so it takes only \
-         removals; make room on it, and the manager continues by itself"
+         removals; make room on the host that `muster status` names, and the manager continues by itself"
     )]
     DiskFull,
     /// The change was not made.

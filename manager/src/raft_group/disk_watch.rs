@@ -15,8 +15,9 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{
     platform::{disk::Disk, store::Store},
+    raft::members::Members,
     raft_group::Succession,
-    storage::disk_space::{DiskSpace, DiskState, judge},
+    storage::disk_space::{DiskSpace, DiskState, DiskVerdict, judge},
 };
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -27,7 +28,7 @@ const HAND_OVER: Duration = Duration::from_secs(2);
 pub(crate) struct Service {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
-    verdict: watch::Sender<DiskState>,
+    verdict: watch::Sender<DiskVerdict>,
 }
 
 pub(crate) fn new(
@@ -35,7 +36,12 @@ pub(crate) fn new(
     dir: PathBuf,
     store: Weak<dyn Store>,
 ) -> (DiskSpace, Service) {
-    let (verdict, state) = watch::channel(DiskState::Enough);
+    let (verdict, state) = watch::channel(DiskVerdict {
+        own: disk
+            .space(&dir)
+            .map_or(DiskState::Enough, |space| judge(DiskState::Enough, space)),
+        needs_full_followers: false,
+    });
     (DiskSpace::new(state, store), Service { disk, dir, verdict })
 }
 
@@ -51,9 +57,9 @@ impl Service {
         let mut ticks = interval(POLL_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut handed_over: Option<Instant> = None;
+        let mut before = DiskState::Enough;
         loop {
             ticks.tick().await;
-            let before = *self.verdict.borrow();
             // If the free space cannot be read, the last verdict stays. The next write to the disk
             // will show the error.
             let now = self
@@ -70,8 +76,12 @@ impl Service {
                         tracing::info!("the disk has room again; this manager goes on")
                     }
                 }
-                self.verdict.send_replace(now);
             }
+            before = now;
+            self.verdict.send_replace(DiskVerdict {
+                own: now,
+                needs_full_followers: needs_full_followers(&succession.members),
+            });
             let due = handed_over.is_none_or(|at| at.elapsed() >= HAND_OVER);
             if now == DiskState::Full && due {
                 handed_over = Some(Instant::now());
@@ -81,4 +91,26 @@ impl Service {
             }
         }
     }
+}
+
+/// A follower counts as full only while it lacks entries, because the leader learns of room by sending them again.
+fn needs_full_followers(members: &Members) -> bool {
+    let full = members.full_disks();
+    if full.is_empty() {
+        return false;
+    }
+    let (group, me) = (members.now(), members.me());
+    let is_full = |id: &&u64| {
+        full.contains(id)
+            && group
+                .matched
+                .get(id)
+                .is_some_and(|index| *index < group.last)
+    };
+    let reachable = group
+        .voters
+        .iter()
+        .filter(|id| group.is_reachable(**id, me));
+    let (full, working): (Vec<u64>, Vec<u64>) = reachable.partition(is_full);
+    !full.is_empty() && 2 * working.len() <= group.voters.len()
 }

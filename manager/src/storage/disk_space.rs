@@ -12,14 +12,20 @@ use std::{
 
 use muster_core::command::{Command, ImageCommand, OperationCommand, StackCommand, VolumeCommand};
 use muster_types::lock::MutexExt;
+use openraft::{Entry, EntryPayload};
 use tokio::{sync::watch, time::Instant};
 
-use crate::platform::{disk::Space, store::Store};
+use crate::{
+    platform::{disk::Space, store::Store},
+    raft_types::{TypeConfig, encoded_len},
+};
 
 /// Time after a removal in which plans and reports are written too, so its tasks stop.
 const REMOVAL_TIME: Duration = Duration::from_mins(2);
-/// Part of the journal's reservation that stays for votes, entries on their way, and further removals.
-const JOURNAL_MARGIN_BYTES: u64 = 128 << 10;
+/// Parts of the journal's reservation that plans and reports, removals, and the first entries of terms have to leave.
+const PLAN_MARGIN_BYTES: u64 = 512 << 10;
+const REMOVAL_MARGIN_BYTES: u64 = 64 << 10;
+const ELECTION_MARGIN_BYTES: u64 = 16 << 10;
 
 /// Space that is kept free on disks that are not small. Everything that is written between two
 /// checks fits in it.
@@ -56,51 +62,85 @@ pub(crate) fn is_left_beside(space: Space, bytes: u64) -> bool {
     judge(DiskState::Enough, beside) == DiskState::Enough
 }
 
+/// What the last check has found.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct DiskVerdict {
+    pub(crate) own: DiskState,
+    /// This manager leads, and has no majority without followers whose disks are full. Other entries would pile up in
+    /// front of a removal.
+    pub(crate) needs_full_followers: bool,
+}
+
 /// Read by components that accept entries.
 #[derive(Clone, Debug)]
 pub(crate) struct DiskSpace {
-    state: watch::Receiver<DiskState>,
+    verdict: watch::Receiver<DiskVerdict>,
     store: Weak<dyn Store>,
     last_removal: Arc<Mutex<Option<Instant>>>,
 }
 
 impl DiskSpace {
-    pub(crate) fn new(state: watch::Receiver<DiskState>, store: Weak<dyn Store>) -> Self {
+    pub(crate) fn new(verdict: watch::Receiver<DiskVerdict>, store: Weak<dyn Store>) -> Self {
+        // The restart may have interrupted a removal.
+        let last_removal = (verdict.borrow().own == DiskState::Full).then(Instant::now);
         Self {
-            state,
+            verdict,
             store,
-            last_removal: Arc::default(),
+            last_removal: Arc::new(Mutex::new(last_removal)),
         }
     }
 
     pub(crate) fn is_full(&self) -> bool {
-        *self.state.borrow() == DiskState::Full
+        self.verdict.borrow().own == DiskState::Full
     }
 
-    /// Returns whether the commands may be written. One that is part of a removal takes the others along, because a
-    /// follower cannot skip entries.
-    pub(crate) fn admits<'c>(
-        &self,
-        mut commands: impl Iterator<Item = &'c Command> + Clone,
-        bytes: impl FnOnce() -> usize,
-    ) -> bool {
-        if !self.is_full() {
-            return true;
-        }
-        let mut last_removal = self.last_removal.locked();
-        let margin = if commands.clone().any(is_removal) {
-            *last_removal = Some(Instant::now());
-            JOURNAL_MARGIN_BYTES / 2
-        } else if last_removal.is_some_and(|at| at.elapsed() < REMOVAL_TIME)
-            && commands.any(follows_removal)
-        {
-            JOURNAL_MARGIN_BYTES
+    /// Returns whether the vote and the first entry of a term fit.
+    pub(crate) fn can_lead(&self) -> bool {
+        !self.is_full() || self.has_reserved(ELECTION_MARGIN_BYTES)
+    }
+
+    /// Returns whether a follower may write these entries. It cannot skip any, so one that is part of a removal takes
+    /// the others along. So does the first entry of a term, before whose commit the leader serves no request.
+    pub(crate) fn admits_entries(&self, entries: &[Entry<TypeConfig>]) -> bool {
+        let margins = entries.iter().filter_map(|entry| match &entry.payload {
+            EntryPayload::Normal(batch) => batch
+                .entries()
+                .iter()
+                .filter_map(|one| self.margin(&one.command))
+                .min(),
+            EntryPayload::Blank => Some(ELECTION_MARGIN_BYTES),
+            EntryPayload::Membership(_) => None,
+        });
+        let margin = margins.min();
+        !self.is_full()
+            || margin.is_some_and(|margin| self.has_reserved(encoded_len(&entries) as u64 + margin))
+    }
+
+    /// Returns whether the leader may propose a command of this size.
+    pub(crate) fn admits(&self, command: &Command, bytes: usize) -> bool {
+        let margin = self.margin(command);
+        if self.is_full() {
+            margin.is_some_and(|margin| self.has_reserved(bytes as u64 + margin))
         } else {
-            return false;
-        };
+            margin.is_some() || !self.verdict.borrow().needs_full_followers
+        }
+    }
+
+    /// Returns the reserved bytes that the command has to leave, or `None` if it may use none. Notes a removal.
+    fn margin(&self, command: &Command) -> Option<u64> {
+        let mut last_removal = self.last_removal.locked();
+        if is_removal(command) {
+            *last_removal = Some(Instant::now());
+            return Some(REMOVAL_MARGIN_BYTES);
+        }
+        let is_recent = last_removal.is_some_and(|at| at.elapsed() < REMOVAL_TIME);
+        (is_recent && follows_removal(command)).then_some(PLAN_MARGIN_BYTES)
+    }
+
+    fn has_reserved(&self, bytes: u64) -> bool {
         self.store
             .upgrade()
-            .is_some_and(|store| bytes() as u64 + margin <= store.reserved_bytes())
+            .is_some_and(|store| bytes <= store.reserved_bytes())
     }
 }
 
@@ -126,7 +166,6 @@ fn is_removal(command: &Command) -> bool {
     }
 }
 
-/// A session closes while its description cannot be written.
 fn follows_removal(command: &Command) -> bool {
     matches!(
         command,

@@ -42,14 +42,14 @@ pub(crate) fn make_names_durable(dir: &Path) -> io::Result<()> {
     File::open(dir)?.sync_all()
 }
 
-/// Size of the test file. More than a store writes first.
-const PROBE_BYTES: usize = 64 << 10;
-
-/// Checks that the directory is writable and has room. Reading the directory proves neither, and the
-/// store would find out too late.
+/// Checks that the directory is writable, which the store would find out too late. A full disk passes, because the
+/// manager has to run for a removal.
 pub(crate) fn check_writable(dir: &Path) -> io::Result<()> {
     let probe = dir.join("writable.tmp");
-    let written = File::create(&probe).and_then(|mut file| file.write_all(&[0; PROBE_BYTES]));
+    let written = match File::create(&probe) {
+        Err(why) if why.kind() != io::ErrorKind::StorageFull => Err(why),
+        Ok(_) | Err(_) => Ok(()),
+    };
     match fs::remove_file(probe) {
         Err(why) if why.kind() != io::ErrorKind::NotFound => written.and(Err(why)),
         Ok(()) | Err(_) => written,

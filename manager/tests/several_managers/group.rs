@@ -192,6 +192,8 @@ async fn a_leader_whose_disk_is_full_gives_way_and_catches_up_when_there_is_room
     bench.one(1).faults.full.store(true, Ordering::Relaxed);
     bench.until_another_leads(1).await;
     let leader = bench.leader().await;
+    // The first entry of the term would take others along.
+    bench.agreed().await;
     assert!(done(&leader.propose(service(1)).await));
     assert!(
         !bench.one(1).has(1),

@@ -183,8 +183,7 @@ async fn a_manager_whose_calls_are_rejected_comes_back_without_an_election() {
 
 #[muster_lab::test(gate)]
 #[tokio::main(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_whose_followers_have_no_room_leads_on_and_says_why_nothing_changes_when_it_has_none_either()
- {
+async fn a_leader_whose_followers_have_no_room_leads_on_and_says_why_nothing_changes() {
     let bench = Bench::of(3).await;
     let leader = bench.one(1);
     let (replica, began) = (
@@ -220,7 +219,6 @@ async fn a_leader_whose_followers_have_no_room_leads_on_and_says_why_nothing_cha
         "those whose disks are full are there all the same"
     );
 
-    leader.faults.full.store(true, Ordering::Relaxed);
     let rejected = soon("a rejection", async {
         loop {
             number += 1;

@@ -148,15 +148,8 @@ fn a_single_manager_on_a_full_disk_acknowledges_nothing_keeps_everything_and_hea
     acknowledged.sort();
     assert_eq!(names(&daemon), acknowledged);
 
-    // A daemon on a full disk reports this at its start, and loses no data.
     daemon.kill();
     disk.fill();
-    let said = daemon.rejects_to_start();
-    assert!(
-        said.contains("make room") || said.contains("No space left"),
-        "{said}"
-    );
-    disk.free_space();
     daemon.restart();
     let shown = wait::until("the services after the restart", || {
         let shown = daemon.run(&["service", "ls", "--quiet"]);
@@ -167,6 +160,11 @@ fn a_single_manager_on_a_full_disk_acknowledges_nothing_keeps_everything_and_hea
         }
     });
     assert_eq!(shown.lines().count(), acknowledged.len());
+    daemon.ok(&["service", "rm", "before"]);
+    daemon.kill();
+    daemon.restart();
+    acknowledged.retain(|name| name != "before");
+    assert_eq!(names(&daemon), acknowledged);
 }
 
 fn wait_status(daemon: &Daemon, words: &str) {
@@ -191,7 +189,7 @@ fn what_has_filled_the_disk_is_named_and_can_be_removed() {
     );
     fs::write(&file, image.archive("app:1").unwrap()).unwrap();
     daemon.ok(&["image", "load", &file.path().to_string_lossy()]);
-    let run = |line: &str| daemon.ok(&Vec::from_iter(line.split(' ')));
+    let run = |daemon: &Daemon, line: &str| daemon.ok(&Vec::from_iter(line.split(' ')));
     // It takes each block that becomes free.
     let fill =
         |dir: &str| format!("while :; do cat /dev/zero >>{dir}/a; sleep 0.1; done 2>/dev/null");
@@ -207,6 +205,7 @@ fn what_has_filled_the_disk_is_named_and_can_be_removed() {
     for (dir, user, repair) in cases {
         _ = daemon.run(&["service", "rm", "hog"]);
         run(
+            &daemon,
             "service create -q --name hog --stop-grace-period 1s --mount source=data,target=/data app:1",
         );
         let most = format!(
@@ -215,7 +214,7 @@ fn what_has_filled_the_disk_is_named_and_can_be_removed() {
         );
         daemon.ok(&["exec", "hog", "sh", "-c", &most]);
         wait_status(&daemon, &format!("the largest users: {user} ("));
-        run("node update --label-add still=writable self");
+        run(&daemon, "node update --label-add still=writable self");
         daemon.ok(&["exec", "--detach", "hog", "sh", "-c", &fill(dir)]);
         wait_status(&daemon, "100 % of its space");
         assert!(
@@ -223,7 +222,12 @@ fn what_has_filled_the_disk_is_named_and_can_be_removed() {
                 .rejected(&["service", "scale", "hog=2"])
                 .contains("only removals")
         );
-        repair.iter().for_each(|line| drop(run(line)));
+        if dir.is_empty() && repair == ["service rm hog"] {
+            daemon.kill();
+            daemon.restart();
+            wait_status(&daemon, user);
+        }
+        repair.iter().for_each(|line| drop(run(&daemon, line)));
         wait_status(&daemon, "all is well");
     }
 }
@@ -239,17 +243,37 @@ fn a_removal_gets_through_when_the_disks_of_all_managers_are_full() {
         )
     };
     let (disks, daemons): (Vec<_>, Vec<_>) = (0..3).map(start).unzip();
-    let cluster = Cluster::form(daemons, 3);
-    cluster[0].ok(&[
-        "service", "create", "-q", "--name", "hog", "--mode", "global", "sim:1",
-    ]);
-    disks.iter().rev().for_each(SmallDisk::fill);
-    wait::until("the leader's disk, which was filled last", || {
-        let said = cluster[0].run(&["status", "--format", "{{.Kind}}"]);
-        (said.stdout.contains("manager-disk-full"))
+    let mut cluster = Cluster::form(daemons, 3);
+    for name in ["first", "second", "third"] {
+        cluster[0].ok(&[
+            "service", "create", "-q", "--name", name, "--mode", "global", "sim:1",
+        ]);
+    }
+    assert_eq!(cluster.leader(), 0);
+    disks[1..].iter().for_each(SmallDisk::fill);
+    let mut attempt = 0;
+    wait::until("the leader, which has room, to reject a change", || {
+        attempt += 1;
+        let said = cluster[0].run(&[
+            "node",
+            "update",
+            "--label-add",
+            &format!("a={attempt}"),
+            "self",
+        ]);
+        said.stderr
+            .contains("only removals")
             .then_some(())
             .ok_or(said)
     });
-    cluster[1].ok(&["service", "rm", "hog"]);
+    cluster[1].ok(&["service", "rm", "first"]);
+
+    disks[0].fill();
+    cluster[1].ok(&["service", "rm", "second"]);
+
+    (0..3).for_each(|number| cluster[number].kill());
+    (1..3).for_each(|number| cluster[number].restart());
+    wait_status(&cluster[1], "nearly full");
+    cluster[1].ok(&["service", "rm", "third"]);
     assert_eq!(names(&cluster[2]), [""; 0]);
 }

@@ -21,8 +21,8 @@ use crate::{platform::store::Write, storage::files};
 
 const MAGIC: &[u8; 8] = b"muster/2";
 /// Space reserved for the next writes. A full disk is noticed before the log needs space that does
-/// not exist.
-const RESERVE_BYTES: u64 = 1 << 20;
+/// not exist. Half of it holds a removal behind the largest command.
+const RESERVE_BYTES: u64 = 4 << 20;
 const HEADER_BYTES: usize = 20;
 const BATCH_HEADER_BYTES: usize = 16;
 const WRITE_HEADER_BYTES: usize = 9;
@@ -65,9 +65,10 @@ impl Segment {
         let free = disk.map_or(0, |disk| {
             disk.blocks_available().saturating_mul(disk.fragment_size())
         });
-        self.reserved
-            .min(allocated.saturating_add(free))
+        allocated
+            .saturating_add(free)
             .saturating_sub(self.bytes)
+            .min(RESERVE_BYTES)
     }
 
     pub(super) fn file(&self) -> Arc<File> {
@@ -93,10 +94,13 @@ impl Segment {
         self.file.read_exact_at(&mut written, 0)?;
         let path = path(log, self.first);
         let temporary = files::unfinished(&path);
-        match create(&temporary).and_then(|file| file.write_all_at(&written, 0).map(|()| file)) {
+        let copy = create(&temporary).and_then(|file| {
+            file.write_all_at(&written, 0)?;
+            reserve_after(&file, self.bytes).map(|()| file)
+        });
+        match copy {
             Ok(file) => {
                 self.file = Arc::new(file);
-                self.reserved = 0;
                 files::finish(&self.file, &temporary, &path)?;
             }
             // Without room for another file, the batches are written in place. Each sector gets the
@@ -104,7 +108,10 @@ impl Segment {
             Err(why) => {
                 tracing::warn!(error = %why, "no room for a new copy of the last log segment; overwriting it in place");
                 self.file.write_all_at(&written, 0)?;
-                self.cut()?;
+                // Another writer would take the reserved space that a cut frees.
+                if !self.is_whole()? {
+                    self.cut()?;
+                }
                 files::make_durable(&self.file)?;
                 files::make_names_durable(log)?;
             }
@@ -159,20 +166,18 @@ impl Segment {
         if self.bytes + RESERVE_BYTES / 2 <= self.reserved {
             return Ok(());
         }
-        let (from, bytes) = (self.bytes.cast_signed(), RESERVE_BYTES.cast_signed());
-        match fallocate(
-            &*self.file,
-            FallocateFlags::FALLOC_FL_KEEP_SIZE,
-            from,
-            bytes,
-        ) {
-            // Not every file system supports this.
-            Ok(()) | Err(nix::errno::Errno::EOPNOTSUPP) => {
-                self.reserved = self.bytes + RESERVE_BYTES;
-                Ok(())
-            }
-            Err(why) => Err(why.into()),
-        }
+        reserve_after(&self.file, self.bytes)?;
+        self.reserved = self.bytes + RESERVE_BYTES;
+        Ok(())
+    }
+}
+
+fn reserve_after(file: &File, offset: u64) -> io::Result<()> {
+    let (from, bytes) = (offset.cast_signed(), RESERVE_BYTES.cast_signed());
+    match fallocate(file, FallocateFlags::FALLOC_FL_KEEP_SIZE, from, bytes) {
+        // Not every file system supports this.
+        Ok(()) | Err(nix::errno::Errno::EOPNOTSUPP) => Ok(()),
+        Err(why) => Err(why.into()),
     }
 }
 
