@@ -95,13 +95,20 @@ impl dispatcher_server::Dispatcher for Dispatcher {
             .barrier()
             .await
             .map_err(|error| status::unproposed(&error))?;
-        let (node, address) = self.replica.read(|state| {
-            let node = hello::check(&hello, &peer, state)?;
-            Ok::<_, Status>((
-                node,
-                hello::address(&hello, node, state, &self.advertise_addr)?,
-            ))
-        })?;
+        let node = self
+            .replica
+            .read(|state| hello::check(&hello, &peer, state))?;
+        let down = self.leases.down_now();
+        if let Some(command) = self
+            .replica
+            .read(|state| hello::release_address(&hello, node, state, &down))
+        {
+            // The node is rejected either way, and tries again.
+            drop(self.replica.propose(command).await);
+        }
+        let address = self
+            .replica
+            .read(|state| hello::address(&hello, node, state, &self.advertise_addr))?;
         // The place is taken only after the first message. Otherwise silent calls of one node could
         // take the places of all others.
         let place = self.streams.admit()?;

@@ -183,6 +183,11 @@ impl Handle {
         self.removed.clone()
     }
 
+    #[must_use]
+    pub fn is_shutting_down(&self) -> bool {
+        self.shutdown.state.begun.is_cancelled()
+    }
+
     /// Stops this node's tasks for the shutdown of its host. This agent starts no task afterwards.
     pub async fn prepare_shutdown(&self) -> ShutdownResult {
         self.shutdown.run().await

@@ -1,10 +1,13 @@
 //! Decides whether a session may begin. Pure.
 
-use muster_core::{rejection::Rejection, state::State};
+use std::collections::BTreeSet;
+
+use muster_core::{command::Command, rejection::Rejection, state::State};
 use muster_proto::v1::agent_message::Hello;
 use muster_types::{
     assignment::SESSION_PROTOCOL,
     id::{ClusterId, ID_TEXT_LEN, NodeId},
+    node::Role,
 };
 use tonic::Status;
 
@@ -81,6 +84,34 @@ pub(super) fn address(
         })),
         None => Ok(address),
     }
+}
+
+/// Returns the command with which a worker gives up its old address while a node that is down still holds its new one.
+/// Two nodes that have swapped addresses would otherwise wait for each other. No node can advertise port 0.
+pub(super) fn release_address(
+    hello: &Hello,
+    id: NodeId,
+    state: &State,
+    down: &BTreeSet<NodeId>,
+) -> Option<Command> {
+    let mut others = down
+        .iter()
+        .filter(|other| **other != id)
+        .filter_map(|other| state.node(*other));
+    others.find(|other| other.address == hello.advertise_addr)?;
+    // Raft may still reach a manager at its old address.
+    let node = state
+        .node(id)
+        .filter(|node| node.spec.role == Role::Worker)?;
+    let (host, _) = node
+        .address
+        .rsplit_once(':')
+        .filter(|(_, port)| *port != "0")?;
+    Some(Command::DescribeNode {
+        id,
+        description: Box::new(node.description.clone()?),
+        address: format!("{host}:0"),
+    })
 }
 
 pub(super) fn not_a_member(node: NodeId) -> Status {

@@ -46,7 +46,10 @@ pub(crate) async fn follow(host: Arc<Host>, stop: CancellationToken) {
             );
             continue;
         }
-        let Some(member) = slot.take_if(|_| !stop.is_cancelled()) else {
+        // A new agent would not know of the host's shutdown, and start tasks again.
+        let Some(member) =
+            slot.take_if(|member| !stop.is_cancelled() && !member.agent().is_shutting_down())
+        else {
             return;
         };
         let record = member.record().clone();
