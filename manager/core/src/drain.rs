@@ -8,6 +8,7 @@ use muster_types::{
     progress::{ProgressState, TaskProgress},
     task::{Slot, Task},
     task_state::DesiredState,
+    time::Timestamp,
     waiting::{WaitingOn, WaitingReason},
 };
 
@@ -124,7 +125,7 @@ fn remaining_volumes(state: &State, down: &Down, node: NodeId) -> Vec<TaskProgre
         if down.contains(&id) {
             liveness.down(id, now)
         } else {
-            liveness.ready(id, now)
+            liveness.ready(id, Timestamp::default())
         }
     }
     let view = ClusterView {

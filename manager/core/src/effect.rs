@@ -192,7 +192,7 @@ pub(crate) fn restore(
     allocation: Allocation,
 ) -> Service {
     let mut spec = previous.spec.clone();
-    keep_newer_credentials(&mut spec, &service.spec);
+    keep_in_rollback(&mut spec, &service.spec);
     Service {
         spec,
         template: Arc::clone(&previous.template),
@@ -205,7 +205,11 @@ pub(crate) fn restore(
 }
 
 /// Gives an earlier spec the present credentials for the same repository, because its own have often expired.
-pub(crate) fn keep_newer_credentials(earlier: &mut ServiceSpec, present: &ServiceSpec) {
+/// It gets the present disruption budget too, because its own may be an override for an earlier wait.
+pub(crate) fn keep_in_rollback(earlier: &mut ServiceSpec, present: &ServiceSpec) {
+    if earlier.mode.replicas().is_some() && !earlier.mode.is_job() {
+        earlier.update.max_unavailable = present.update.max_unavailable;
+    }
     let repository = |spec: &ServiceSpec| {
         parse::image(&spec.task.container.image)
             .ok()

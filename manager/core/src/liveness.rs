@@ -33,6 +33,9 @@ pub struct Liveness {
 /// until they reach this size.
 pub const LEAP_MIN: Duration = Duration::from_millis(100);
 
+/// Time for a node that has returned to report the tasks that it has lost, for example in a reboot.
+pub(crate) const REPORT_TIME: Duration = Duration::from_secs(5);
+
 /// Time for which a node has to stay up until its earlier absences are forgotten.
 const ABSENCE_MEMORY: Duration = Duration::from_secs(120);
 /// Each absence counts at least this long, because its clients have also waited through the lease.

@@ -18,7 +18,7 @@ use muster_types::{
 };
 
 use crate::{
-    liveness::Liveness,
+    liveness::{ClusterView, REPORT_TIME},
     state::{State, VolumeOperation},
     volumes,
 };
@@ -96,14 +96,16 @@ pub(crate) struct DisruptionBudget<'a> {
     max: u32,
     unavailable: BTreeSet<Slot>,
     /// `None` in `apply`, which takes all nodes for ready.
-    liveness: Option<&'a Liveness>,
+    view: Option<ClusterView<'a>>,
+    /// The next time at which a node that has returned counts again.
+    pub(crate) changes_at: Option<Timestamp>,
 }
 
 impl<'a> DisruptionBudget<'a> {
     /// `tasks` are those of the service. Returns `None` if it has no budget.
     pub(crate) fn of<'t>(
         state: &State,
-        liveness: Option<&'a Liveness>,
+        view: Option<ClusterView<'a>>,
         service: &Service,
         tasks: impl Iterator<Item = &'t Task>,
     ) -> Option<Self> {
@@ -111,16 +113,26 @@ impl<'a> DisruptionBudget<'a> {
             max: max_unavailable(state, service)?,
             service: service.spec.name.clone(),
             unavailable: BTreeSet::new(),
-            liveness,
+            view,
+            changes_at: None,
         };
         let (mut slots, mut available) = (BTreeSet::new(), BTreeSet::new());
         for task in tasks.filter(|task| task.desired <= DesiredState::Running) {
             slots.insert(task.slot);
-            if budget.protects(task)
-                && task
-                    .node_id
-                    .is_some_and(|node| budget.state_of(node) == NodeState::Ready)
-            {
+            let Some(node) = task.node_id.filter(|_| budget.protects(task)) else {
+                continue;
+            };
+            // A row from before a node's return does not show a reboot yet.
+            let reported_at = view.and_then(|view| {
+                let returned = view
+                    .liveness
+                    .ready_since(node)
+                    .filter(|since| task.created_at < *since)?;
+                Some(returned + REPORT_TIME).filter(|at| view.now < *at)
+            });
+            if let Some(at) = reported_at {
+                budget.changes_at = Some(budget.changes_at.map_or(at, |other| other.min(at)));
+            } else if budget.state_of(node) == NodeState::Ready && !task.status.is_failing() {
                 available.insert(task.slot);
             }
         }
@@ -163,14 +175,14 @@ impl<'a> DisruptionBudget<'a> {
 
     /// A host that shuts down stops its tasks in any case.
     fn state_of(&self, node: NodeId) -> NodeState {
-        match self.liveness {
+        match self.view.map(|view| view.liveness) {
             Some(liveness) if liveness.shutting_down().contains(&node) => NodeState::Down,
             Some(liveness) => liveness.of(node),
             None => NodeState::Ready,
         }
     }
 
-    /// A task on a node that the leader has not seen yet is neither available nor free to stop.
+    /// A task whose state is in doubt, as on an unseen node, is neither available nor free to stop.
     fn protects(&self, task: &Task) -> bool {
         task.is_active()
             && task.status.is_ready()
@@ -212,14 +224,14 @@ fn count(slots: &BTreeSet<Slot>) -> u32 {
 /// Checks that the tasks may stop together for a move or a backup.
 pub(crate) fn check_stop(
     state: &State,
-    liveness: Option<&Liveness>,
+    view: Option<ClusterView<'_>>,
     tasks: &[&Task],
 ) -> Result<(), BudgetExceeded> {
     let services = BTreeSet::from_iter(tasks.iter().map(|task| task.service_id));
     for service in services.into_iter().filter_map(|id| state.service(id)) {
         let is_own = |task: &&Task| task.service_id == service.id;
         if let Some(mut budget) =
-            DisruptionBudget::of(state, liveness, service, state.tasks_of_service(service.id))
+            DisruptionBudget::of(state, view, service, state.tasks_of_service(service.id))
         {
             budget.fit_group(service, tasks.iter().copied());
             budget.spend(tasks.iter().copied().filter(is_own))?;
@@ -231,11 +243,33 @@ pub(crate) fn check_stop(
 /// Checks that the operation may take its next step. A restore is a repair, and does not wait.
 pub fn check_next_step(
     state: &State,
-    liveness: Option<&Liveness>,
+    view: Option<ClusterView<'_>>,
     row: &VolumeOperation,
 ) -> Result<(), BudgetExceeded> {
     if row.spec.is_restore() || !row.stops_next() {
         return Ok(());
     }
-    check_stop(state, liveness, &Vec::from_iter(row.tasks(state)))
+    check_stop(state, view, &Vec::from_iter(row.tasks(state)))
+}
+
+/// Returns the services with a budget that a backup of these volumes may freeze or stop.
+pub(crate) fn with_volumes(
+    state: &State,
+    node: Option<NodeId>,
+    names: &[String],
+) -> BTreeSet<ServiceId> {
+    let tasks = node.into_iter().flat_map(|node| state.tasks_of_node(node));
+    let users = tasks.filter(|task| {
+        task.is_active()
+            && volumes::of_task(state, task).any(|one| names.iter().any(|name| *name == one.name))
+    });
+    let has_budget = |id: &ServiceId| {
+        state
+            .service(*id)
+            .is_some_and(|one| max_unavailable(state, one).is_some())
+    };
+    users
+        .map(|task| task.service_id)
+        .filter(has_budget)
+        .collect()
 }

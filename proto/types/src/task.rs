@@ -388,6 +388,12 @@ impl TaskStatus {
     pub fn is_ready(&self) -> bool {
         self.state == TaskState::Running && !self.checks.is_unready
     }
+
+    /// Returns whether the task runs with an error, such as a failed health check or an engine that does not respond.
+    #[must_use]
+    pub fn is_failing(&self) -> bool {
+        self.state == TaskState::Running && self.error.is_some()
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

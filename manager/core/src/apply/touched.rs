@@ -180,6 +180,7 @@ fn is_same_to_planner(before: &Task, after: &Task) -> bool {
             task.status.running_at,
             task.status.removed,
             task.status.checks,
+            task.is_active() && task.status.is_failing(),
             task.node_id,
             task.desired,
             task.template_version,

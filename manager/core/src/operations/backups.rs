@@ -349,8 +349,8 @@ fn is_retry_due(view: ClusterView<'_>, of: &BackupSubject, policy: &BackupPolicy
         && *attempted_at + attempted_at.since(due).clamp(RETRY_FIRST, RETRY_MAX) <= view.now
 }
 
-/// Returns the commands that follow the schedules. A node makes one scheduled backup at a time, and a run that
-/// cannot begin waits.
+/// Returns the commands that follow the schedules. A node makes one scheduled backup at a time, and so does a service
+/// with a disruption budget. A run that cannot begin waits.
 pub fn due(view: ClusterView<'_>, ids: &mut dyn IdSource) -> Vec<OperationCommand> {
     let ClusterView {
         state,
@@ -362,7 +362,12 @@ pub fn due(view: ClusterView<'_>, ids: &mut dyn IdSource) -> Vec<OperationComman
     let working = operations
         .active
         .iter()
-        .filter(|row| crate::members::check_next_step(state, Some(liveness), row).is_ok());
+        .filter(|row| crate::members::check_next_step(state, Some(view), row).is_ok());
+    let mut disturbed = BTreeSet::from_iter(
+        working
+            .clone()
+            .flat_map(|row| crate::members::with_volumes(state, row.reader(), &row.spec.volumes)),
+    );
     let mut busy: BTreeSet<NodeId> = working.filter_map(node_of).collect();
     let all: BTreeSet<_> = operations
         .records()
@@ -416,6 +421,7 @@ pub fn due(view: ClusterView<'_>, ids: &mut dyn IdSource) -> Vec<OperationComman
                 .first()
                 .and_then(|name| state.volumes().get(name)?.node);
             let node = spec.writer().or(own);
+            let services = crate::members::with_volumes(state, own, &spec.volumes);
             let is_begun = |command: &OperationCommand| {
                 matches!(
                     command,
@@ -426,9 +432,11 @@ pub fn due(view: ClusterView<'_>, ids: &mut dyn IdSource) -> Vec<OperationComman
             if node
                 .is_none_or(|node| liveness.of(node) == NodeState::Ready && !busy.contains(&node))
                 && !commands.iter().any(is_begun)
+                && services.is_disjoint(&disturbed)
                 && moves::check_beginning(state, &spec).is_ok()
             {
                 busy.extend(node);
+                disturbed.extend(services);
                 commands.push(OperationCommand::Begin(spec));
                 continue;
             }

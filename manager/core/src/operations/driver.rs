@@ -81,7 +81,7 @@ pub fn next(
                 .is_some_and(|node| view.liveness.of(node) != NodeState::Down)
         };
         let is_late = row.step_at.max(row.progress_at) + STOP_WAIT_MAX <= view.now;
-        if let Err(exceeded) = members::check_next_step(view.state, Some(view.liveness), row) {
+        if let Err(exceeded) = members::check_next_step(view.state, Some(view), row) {
             let gives_up = is_late || exceeded.unavailable.is_none();
             return fail(OperationFailure::Job(exceeded.to_string())).filter(|_| gives_up);
         }

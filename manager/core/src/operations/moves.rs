@@ -506,7 +506,7 @@ fn drain_move(
         }
     }
     let stopped = Vec::from_iter(tasks_with(state, node, &group.names));
-    members::check_stop(state, Some(view.liveness), &stopped).map_err(|exceeded| {
+    members::check_stop(state, Some(view), &stopped).map_err(|exceeded| {
         let down = view.liveness.all_down().map(|(node, _)| node).collect();
         progress::task::of_budget(state, &down, &exceeded)
     })?;
@@ -557,7 +557,7 @@ pub fn drain_progress(view: ClusterView<'_>, node: NodeId, name: &str) -> (Progr
             format!("waits for its {}", running.spec.noun()),
         );
     };
-    if let Err(exceeded) = members::check_next_step(view.state, Some(view.liveness), running) {
+    if let Err(exceeded) = members::check_next_step(view.state, Some(view), running) {
         return (ProgressState::Waiting, exceeded.to_string());
     }
     let copied = match running.total_bytes {

@@ -3,8 +3,6 @@
 //! The successor starts when the lease expires. The original task is not marked for shutdown during `keep_for`, so it
 //! is its slot's oldest running task, and thus the keeper, if the node returns. `slot` calls this module.
 
-use std::time::Duration;
-
 use muster_types::{
     isolation::OnIsolation,
     node::{Availability, EngineHealth, NodeState},
@@ -17,10 +15,7 @@ use super::{
     pass::PlanPass,
     view::{ClassifiedTask, SlotView},
 };
-use crate::{lease_timing::keep_for, members};
-
-/// Time for a node that has returned to report the tasks that it has lost, for example in a reboot.
-const REPORT_TIME: Duration = Duration::from_secs(5);
+use crate::{lease_timing::keep_for, liveness::REPORT_TIME, members};
 
 /// Returns whether `other` stays beside the slot's running keeper for now.
 pub(super) fn is_spared(

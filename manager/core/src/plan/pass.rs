@@ -25,7 +25,11 @@ use super::{
     output::Plan,
     schedule::{Placer, StartCondition},
 };
-use crate::{effect::NewTask, liveness::Liveness, members::DisruptionBudget};
+use crate::{
+    effect::NewTask,
+    liveness::{ClusterView, Liveness},
+    members::DisruptionBudget,
+};
 
 pub(super) struct PlanPass<'a, 'i> {
     pub(super) draft: Draft<'a>,
@@ -127,9 +131,25 @@ impl<'a, 'i> PlanPass<'a, 'i> {
             let rows = state
                 .tasks_of_service(service.id)
                 .filter_map(|task| draft.task(task.id));
-            DisruptionBudget::of(state, Some(self.liveness), service, rows)
+            DisruptionBudget::of(
+                state,
+                Some(ClusterView {
+                    state,
+                    liveness: self.liveness,
+                    now: self.now,
+                }),
+                service,
+                rows,
+            )
         });
         let spent = budget.as_mut().map_or(Ok(()), |budget| budget.spend(tasks));
+        if let Some(at) = budget
+            .as_ref()
+            .and_then(|budget| budget.changes_at)
+            .filter(|_| spent.is_err())
+        {
+            self.wake_at(service.id, at);
+        }
         spent.map_err(|exceeded| WaitingOn::Budget(Box::new(exceeded)))
     }
 

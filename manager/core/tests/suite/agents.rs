@@ -221,10 +221,18 @@ impl Agents {
         now: Timestamp,
         change: impl Fn(&mut CheckResults),
     ) {
+        self.change_running(slot, now, |status| change(&mut status.checks));
+    }
+
+    pub(crate) fn set_error(&mut self, slot: u32, now: Timestamp, error: Option<&str>) {
+        self.change_running(slot, now, |status| status.error = error.map(str::to_owned));
+    }
+
+    fn change_running(&mut self, slot: u32, now: Timestamp, change: impl Fn(&mut TaskStatus)) {
         for container in self.containers.values_mut().flat_map(BTreeMap::values_mut) {
             if container.slot == Slot::Number(slot) && container.status.state == TaskState::Running
             {
-                change(&mut container.status.checks);
+                change(&mut container.status);
                 container.report_at = Some(now);
             }
         }

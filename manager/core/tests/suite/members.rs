@@ -1,5 +1,7 @@
 //! The primary and the disruption budget, with the real planner and operations whose jobs finish at once.
 
+mod budget;
+
 use std::{collections::BTreeSet, time::Duration};
 
 use muster_core::{

@@ -65,6 +65,26 @@ pub(crate) fn view(world: &World) -> ClusterView<'_> {
     }
 }
 
+pub(crate) fn add_store(world: &mut World) {
+    let store = BackupStore {
+        name: "nas".to_owned(),
+        url: "/mnt".to_owned(),
+        credentials: None,
+        password: SealedContent::new(Vec::new()),
+        schedule: Schedule::new("@yearly", "UTC").expect("valid"),
+        keep: Retention::default(),
+        is_read_only: false,
+        is_inherited: false,
+    };
+    world.commit(
+        OperationCommand::PutStore {
+            store,
+            is_update: false,
+        }
+        .into(),
+    );
+}
+
 impl Lab {
     fn new(words: &[&str], labels: &[(&str, &str)]) -> Self {
         let mut world = World::new(ClusterSpec::default(), 3);
@@ -161,26 +181,6 @@ impl Lab {
         left.into_iter()
             .map(|one| (one.state, one.reason))
             .collect()
-    }
-
-    fn add_store(&mut self) {
-        let store = BackupStore {
-            name: "nas".to_owned(),
-            url: "/mnt".to_owned(),
-            credentials: None,
-            password: SealedContent::new(Vec::new()),
-            schedule: Schedule::new("@yearly", "UTC").expect("valid"),
-            keep: Retention::default(),
-            is_read_only: false,
-            is_inherited: false,
-        };
-        self.world.commit(
-            OperationCommand::PutStore {
-                store,
-                is_update: false,
-            }
-            .into(),
-        );
     }
 
     fn begin_move(&mut self) {
@@ -374,7 +374,7 @@ fn each_due_time_starts_one_backup_and_a_missed_one_is_overdue_until_it_is_made(
             ("method", "stop"),
         ],
     );
-    lab.add_store();
+    add_store(&mut lab.world);
     let runs = |lab: &Lab| -> Vec<OperationSpec> {
         lab.world
             .state
@@ -430,7 +430,7 @@ fn a_failed_run_is_repeated_with_growing_delays_and_an_outage_only_within_its_ho
             &[],
             &[("store", "nas"), ("schedule", "@daily"), ("method", method)],
         );
-        lab.add_store();
+        add_store(&mut lab.world);
         lab.fails_at = Some(OperationStep::Prepare);
         lab.run(2);
         let record = |lab: &Lab| {
@@ -537,7 +537,7 @@ fn a_volume_returns_from_a_target_that_rejects_its_task_unless_one_has_run_there
 #[test]
 fn an_inherited_store_gets_no_scheduled_backup_until_the_decision_and_then_the_missed_one() {
     let mut lab = Lab::new(&[], &[("store", "nas"), ("schedule", "* * * * *")]);
-    lab.add_store();
+    add_store(&mut lab.world);
     lab.run(70);
     let put = |lab: &mut Lab, is_inherited| {
         let store = BackupStore {
@@ -572,7 +572,7 @@ fn an_inherited_store_gets_no_scheduled_backup_until_the_decision_and_then_the_m
 #[test]
 fn a_backup_stores_the_state_again_after_the_first_data_or_other_settings() {
     let mut lab = Lab::new(&[], &[("store", "nas"), ("schedule", "* * * * *")]);
-    lab.add_store();
+    add_store(&mut lab.world);
     let states = |lab: &Lab| {
         let all = lab.world.state.operations().newest_first();
         all.filter(|row| row.spec.volumes.is_empty()).count()
@@ -605,7 +605,7 @@ fn a_backup_stores_the_state_again_after_the_first_data_or_other_settings() {
 #[test]
 fn a_verification_that_cannot_begin_becomes_overdue() {
     let mut lab = Lab::new(&[], &[("store", "nas"), ("verify_schedule", "* * * * *")]);
-    lab.add_store();
+    add_store(&mut lab.world);
     lab.run(180);
     let subject = BackupSubject::Verification("data".to_owned());
     let record = lab.world.state.operations().record(&subject);

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use muster_core::{
     command::{Command, OperationCommand},
-    liveness::{ClusterView, Liveness},
+    liveness::ClusterView,
     members,
     operations::moves::{self, VolumeGroup},
     rejection::OperationError,
@@ -148,11 +148,21 @@ impl Control {
     }
 
     pub(super) fn show_operation(&self, id: OperationId) -> Result<v1::VolumeOperation, Status> {
-        let liveness = self.handle.leases.liveness();
-        let shown = self
-            .handle
-            .replica
-            .read(|state| Some(show(state, Some(&liveness), state.operations().get(id)?)));
+        let (liveness, now) = (
+            &self.handle.leases.liveness(),
+            self.handle.platform.clock.now(),
+        );
+        let shown = self.handle.replica.read(|state| {
+            Some(show(
+                state,
+                Some(ClusterView {
+                    state,
+                    liveness,
+                    now,
+                }),
+                state.operations().get(id)?,
+            ))
+        });
         shown.ok_or_else(|| {
             Status::not_found(
                 "the managers do not know the operation any more; `muster events` shows its result",
@@ -199,7 +209,7 @@ pub(super) fn target(
 
 pub(super) fn show(
     state: &State,
-    liveness: Option<&Liveness>,
+    view: Option<ClusterView<'_>>,
     row: &VolumeOperation,
 ) -> v1::VolumeOperation {
     let (kind, backup) = match &row.spec.kind {
@@ -254,7 +264,7 @@ pub(super) fn show(
         frozen_ms: row.output.frozen_ms,
         starting_services: starting.into_iter().collect(),
         awaited_tasks: row.jobs_to_finish(state).map(Task::name).collect(),
-        awaited_budget: members::check_next_step(state, liveness, row)
+        awaited_budget: members::check_next_step(state, view, row)
             .err()
             .map(|why| why.to_string())
             .unwrap_or_default(),
