@@ -136,9 +136,10 @@ impl Handle {
         self.update(|state| state.view.is_leaving = true);
     }
 
-    pub fn set_cut_off(&self, is_cut_off: bool) {
+    /// `stranded` are the services that need tasks of other nodes, or `None` if this node reaches others.
+    pub fn set_cut_off(&self, stranded: Option<BTreeSet<ServiceId>>) {
         self.0.state.send_if_modified(|state| {
-            std::mem::replace(&mut state.view.is_cut_off, is_cut_off) != is_cut_off
+            std::mem::replace(&mut state.view.stranded, stranded) != state.view.stranded
         });
     }
 

@@ -68,8 +68,9 @@ pub(super) struct View {
     pub(super) is_closing: bool,
     /// The host's shutdown has begun.
     pub(super) is_leaving: bool,
-    /// The node reaches none of the nodes that it probes.
-    pub(super) is_cut_off: bool,
+    /// Set while the node reaches none of the nodes that it probes. It has the services that share a network with one
+    /// whose ready tasks are all on other nodes.
+    pub(super) stranded: Option<BTreeSet<ServiceId>>,
     /// `None` until a leader has sent it.
     pub(super) outage_max: Option<Duration>,
 }
@@ -82,14 +83,18 @@ impl View {
             service.service_id != MANAGERS_SERVICE
                 && self.routes.services.contains_key(&service.service_id)
                 && !service.backends.is_empty()
-                && !service
-                    .backends
+                && (self
+                    .stranded
                     .iter()
-                    .any(|one| self.offers.contains_key(&one.task_id))
+                    .any(|all| all.contains(&service.service_id))
+                    || !service
+                        .backends
+                        .iter()
+                        .any(|one| self.offers.contains_key(&one.task_id)))
         };
         if self.is_leaving {
             Some("this node is shutting down\n")
-        } else if self.is_cut_off && self.services.iter().any(is_remote) {
+        } else if self.stranded.is_some() && self.services.iter().any(is_remote) {
             Some("this node cannot reach the tasks of other nodes\n")
         } else {
             None

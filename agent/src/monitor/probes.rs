@@ -1,16 +1,19 @@
 //! Connects to a few other nodes on the paths that traffic takes. A heartbeat tests only that to the leader.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use futures_util::future::join_all;
 use muster_types::{
-    id::NodeId,
+    id::{NodeId, ServiceId},
     network::{NetworkTask, Presence},
     observation::{MonitorOrders, TrafficPath},
 };
 use tokio::{
     net::TcpStream,
-    time::{Instant, sleep_until, timeout},
+    time::{Instant, timeout, timeout_at},
 };
 
 use super::HostMonitor;
@@ -22,38 +25,94 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Number of failed rounds in a row. A restart of a daemon, or a new network, fails fewer.
 const FAILURES_MIN: u32 = 3;
 
+/// What the probes have found out about one peer at one address.
+#[derive(Clone, Copy, Debug, Default)]
+struct PeerHistory {
+    was_reached: bool,
+    /// The path of the last round, and the number of failed rounds in a row.
+    failure: Option<(TrafficPath, u32)>,
+}
+
+impl PeerHistory {
+    fn after(self, failed: Option<TrafficPath>) -> Self {
+        let rounds = self
+            .failure
+            .map_or(1, |(_, rounds)| rounds.saturating_add(1));
+        Self {
+            was_reached: self.was_reached || failed.is_none(),
+            failure: failed.map(|path| (path, rounds)),
+        }
+    }
+
+    fn broken_path(self) -> Option<TrafficPath> {
+        self.failure
+            .and_then(|(path, rounds)| (rounds >= FAILURES_MIN).then_some(path))
+    }
+
+    fn is_known(self) -> bool {
+        self.was_reached || self.broken_path().is_some()
+    }
+}
+
+type PeerHistories = BTreeMap<(NodeId, String), PeerHistory>;
+
 impl HostMonitor {
     pub(super) async fn watch_peers(&self) {
-        let mut failures = BTreeMap::<(NodeId, String), (TrafficPath, u32)>::new();
+        let (mut orders, mut histories) = (self.link.orders.subscribe(), PeerHistories::new());
         loop {
-            let (began, peers) = (Instant::now(), self.peers());
-            let results = join_all(Vec::from_iter(
-                peers
-                    .iter()
-                    .map(|(node, address)| self.probe(*node, address)),
-            ))
-            .await;
-            let count = peers.len();
-            let failed = peers.into_iter().zip(results).filter_map(|(peer, path)| {
-                let rounds = failures
-                    .get(&peer)
-                    .map_or(1, |(_, rounds)| rounds.saturating_add(1));
-                Some((peer, (path?, rounds)))
-            });
-            failures = failed.collect();
-            let lasting = failures
-                .iter()
-                .filter(|(_, (_, rounds))| *rounds >= FAILURES_MIN);
-            let unreachable =
-                BTreeMap::from_iter(lasting.map(|((node, _), (path, _))| (*node, *path)));
-            let silent = unreachable
-                .values()
-                .filter(|path| **path == TrafficPath::NodePort)
-                .count();
-            self.agent.ingress.set_cut_off(count > 0 && silent == count);
-            self.publish(|all| &mut all.unreachable, unreachable);
-            sleep_until(began + INTERVAL).await;
+            let next_round = Instant::now() + INTERVAL;
+            self.probe_peers(&mut histories, |_| true).await;
+            // `status` waits for the first result of a new peer.
+            while let Ok(Ok(())) = timeout_at(next_round, orders.changed()).await {
+                self.probe_peers(&mut histories, |history| history.is_none())
+                    .await;
+            }
         }
+    }
+
+    async fn probe_peers(
+        &self,
+        histories: &mut PeerHistories,
+        is_due: fn(Option<&PeerHistory>) -> bool,
+    ) {
+        let peers = self.peers();
+        histories.retain(|(node, address), _| peers.get(node) == Some(address));
+        let due = Vec::from_iter(peers.into_iter().filter(|peer| is_due(histories.get(peer))));
+        let probes = Vec::from_iter(due.iter().map(|(node, address)| self.probe(*node, address)));
+        let results = join_all(probes).await;
+        for (peer, failed) in due.into_iter().zip(results) {
+            let history = histories.entry(peer).or_default();
+            *history = history.after(failed);
+        }
+        let all = || {
+            histories
+                .iter()
+                .map(|((node, _), history)| (*node, *history))
+        };
+        let is_silent =
+            all().all(|(_, history)| history.broken_path() == Some(TrafficPath::NodePort));
+        self.agent
+            .ingress
+            .set_cut_off((!histories.is_empty() && is_silent).then(|| self.stranded_services()));
+        // In this order, no observation shows an unreachable peer as reached.
+        let broken = all().filter_map(|(node, history)| Some((node, history.broken_path()?)));
+        self.publish(|seen| &mut seen.unreachable, broken.collect());
+        let known = all().filter_map(|(node, history)| history.is_known().then_some(node));
+        self.publish(|seen| &mut seen.probed, known.collect());
+    }
+
+    fn stranded_services(&self) -> BTreeSet<ServiceId> {
+        let view = self.networks.wanted().borrow().view.clone();
+        let remote = view.services.iter().filter(|service| {
+            let mut ready = service.tasks.iter().filter(|task| task.is_ready).peekable();
+            ready.peek().is_some() && ready.all(|task| task.node_id != view.node_id)
+        });
+        let networks = BTreeSet::from_iter(remote.map(|service| service.network_id));
+        let neighbours = view
+            .services
+            .iter()
+            .filter(|service| networks.contains(&service.network_id));
+        neighbours.map(|service| service.service_id).collect()
     }
 
     /// A daemon that has started without a leader probes the nodes of the backends that it remembers.
@@ -135,6 +194,34 @@ impl HostMonitor {
         match gateway.filter(|_| self.networks.status().is_some()) {
             Some(gateway) => muster_network::connect_to_gateway(gateway).await.is_ok(),
             None => true,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_peer_is_unknown_until_it_is_reached_or_has_failed_three_times() {
+        let cases = [
+            ("", false, false),
+            ("--", false, false),
+            ("---", true, true),
+            ("+--", true, false),
+            ("+---", true, true),
+            ("---+", true, false),
+        ];
+        for (rounds, is_known, is_broken) in cases {
+            let results = rounds
+                .chars()
+                .map(|round| (round == '-').then_some(TrafficPath::NodePort));
+            let history = results.fold(PeerHistory::default(), PeerHistory::after);
+            assert_eq!(
+                (history.is_known(), history.broken_path().is_some()),
+                (is_known, is_broken),
+                "{rounds}"
+            );
         }
     }
 }

@@ -177,8 +177,15 @@ fn all_well(checked: &v1::ObjectCounts) -> String {
         0 => String::new(),
         held => format!(" ({held} waiting for `muster import switch`)"),
     };
+    let unmeasured = match checked.unmeasured_nodes {
+        0 => String::new(),
+        nodes => format!(
+            "; memory, disks and paths are unknown on {} of an older version",
+            counted(nodes, "node")
+        ),
+    };
     format!(
-        "all is well: {}{drained}, {}, {}{held}, {}",
+        "all is well: {}{drained}, {}, {}{held}, {}{unmeasured}",
         counted(checked.nodes, "node"),
         counted(checked.stacks, "stack"),
         counted(checked.services, "service"),

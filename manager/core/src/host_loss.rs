@@ -42,6 +42,8 @@ pub struct LossQuery {
     pub is_quick: bool,
     /// The managers with a vote, and whether each of them works.
     pub voters: BTreeMap<NodeId, bool>,
+    /// See [`crate::problems::unprobed`].
+    pub unprobed: BTreeSet<NodeId>,
     /// Whether a node's engine has the image of a service, as far as it was queried.
     pub images: BTreeMap<(ServiceId, NodeId), bool>,
 }

@@ -32,6 +32,7 @@ use crate::{
     volumes,
 };
 
+pub use observed::unprobed;
 pub use services::START_MAX;
 
 /// Time after the start of a task in which its node reports the marker of its volume.
@@ -47,6 +48,8 @@ pub struct LeaderFacts<'a> {
     pub closed_ports: &'a BTreeMap<NodeId, Vec<ClosedPort>>,
     pub routes: &'a muster_types::route::table::RouteTable,
     pub nodes_without_routes: &'a [NodeId],
+    /// The nodes with a session whose version probes and measures.
+    pub probers: &'a [NodeId],
     /// Names of containers that are no tasks, by the node and the volume that they write to.
     pub foreign_writers: &'a BTreeMap<NodeId, BTreeMap<String, String>>,
     /// The name by which commands find each node of the state.

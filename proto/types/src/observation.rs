@@ -2,7 +2,10 @@
 //!
 //! Both values travel as JSON. Fields may be added, but never changed or removed.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use serde::{Deserialize, Serialize};
 
@@ -34,6 +37,8 @@ pub struct NodeObservation {
     pub memory_shortage: Option<MemoryShortage>,
     pub full_disks: Vec<FullDisk>,
     pub unreachable: BTreeMap<NodeId, TrafficPath>,
+    /// The peers that have been reached, or are unreachable. Nothing is known yet of the others.
+    pub probed: BTreeSet<NodeId>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -80,6 +80,62 @@ fn a_blocked_path_is_a_problem_and_a_node_that_cannot_serve_fails_its_health_pat
     ));
 }
 
+#[muster_lab::test(full(embedded), lease = 15)]
+fn a_front_end_without_its_back_end_fails_the_health_path() {
+    require!(busybox::present());
+    let laptop = laptop(1);
+    laptop.ok("admin service update -q --route-rm web.test web; admin service update -q --route-add each.test:80 each");
+    laptop.until("curl -fsm 2 -H 'Host: each.test' http://$HOST1/");
+    on(
+        &laptop,
+        1,
+        "iptables -t raw -I PREROUTING -s $HOST0,$HOST2 -j DROP",
+    );
+    laptop.until(&health(1, "cannot reach.* 503"));
+    laptop.ok(&health(2, "ok 200"));
+}
+
+fn set_address(laptop: &Laptop, host: usize, address: &str) {
+    // The laptop forwards nothing, so the route leads nowhere.
+    let gateway = laptop.hosts.address(3);
+    let script = format!(
+        "ip -4 address flush dev eth0; ip address add {address}/24 dev eth0; ip route add default via {gateway}"
+    );
+    on(laptop, host, &script);
+}
+
+#[muster_lab::test(full(embedded), lease = 10)]
+fn two_workers_swap_their_addresses() {
+    require!(busybox::present());
+    let laptop = laptop(1);
+    set_address(&laptop, 1, "$HOST2");
+    set_address(&laptop, 2, "$HOST1");
+    for host in [0, 3] {
+        on(&laptop, host, "ip neighbour flush dev eth0");
+    }
+    laptop.until(&format!(
+        "admin node inspect {} | grep -F $HOST1:7377; admin status; curl -fsm 2 http://$HOST2:8080/
+        for task in $(admin service ps -q -f desired-state=running each); do
+            admin exec $task timeout 3 wget -qO- http://web/; done",
+        laptop.cluster[2].node_id()
+    ));
+}
+
+#[muster_lab::test(full(embedded), lease = 30)]
+fn a_restart_does_not_hide_a_blocked_path() {
+    require!(busybox::present());
+    let mut laptop = laptop(1);
+    on(
+        &laptop,
+        2,
+        "iptables -t raw -I PREROUTING -s $HOST1 -p tcp --syn --dport 7377 -j DROP",
+    );
+    laptop.until("(admin status || true) | grep 'cannot connect'");
+    laptop.cluster[1].stop();
+    laptop.cluster[1].restart();
+    laptop.ok("for _ in $(seq 20); do if admin status; then exit 1; fi; done");
+}
+
 fn follows_its_address(managers: usize) {
     let mut laptop = laptop(managers);
     let tasks = "admin service ps -q web each | sort";
@@ -88,16 +144,7 @@ fn follows_its_address(managers: usize) {
         if restarts {
             laptop.cluster[2].stop();
         }
-        // The laptop forwards nothing, so the route leads nowhere.
-        let gateway = laptop.hosts.address(3);
-        on(
-            &laptop,
-            2,
-            &format!(
-                "ip -4 address flush dev eth0; ip address add ${{HOST2%.*}}.{last}/24 dev eth0
-            ip route add default via {gateway}"
-            ),
-        );
+        set_address(&laptop, 2, &format!("${{HOST2%.*}}.{last}"));
         if restarts {
             laptop.cluster[2].restart();
         }

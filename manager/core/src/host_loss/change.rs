@@ -19,7 +19,7 @@ const MAKE_ROOM: &str = "run fewer or smaller replicas, or add a node";
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum ChangeKind {
-    /// The service has no ready task, or lacks some while a node is down.
+    /// The service has lost all of its ready tasks, or lacks some while a node is down.
     Repair,
     /// It keeps the settings of its tasks, and gets fewer of them.
     Reduction,
@@ -31,6 +31,16 @@ struct LossGap {
     outcome: Outcome,
     node: String,
     effect: LossEffect,
+    /// The replicas in its spec.
+    wanted: Option<u32>,
+}
+
+impl LossGap {
+    fn is_wider_than(&self, old: &Self) -> bool {
+        let has_grown = old.wanted < self.wanted;
+        old.outcome < self.outcome
+            || has_grown && [old.outcome, self.outcome] == [Outcome::Overloads; 2]
+    }
 }
 
 /// A reason for which `survives-host-loss` rejects a change.
@@ -74,12 +84,17 @@ fn gaps(
                 && worst.get(&name).is_none_or(|known| known.outcome < outcome)
             {
                 let node = loss.name.clone();
+                let wanted = view
+                    .state
+                    .service_named(&name)
+                    .and_then(|service| service.spec.mode.replicas());
                 worst.insert(
                     name,
                     LossGap {
                         outcome,
                         node,
                         effect,
+                        wanted,
                     },
                 );
             }
@@ -102,7 +117,7 @@ fn wider_gaps(
     )?;
     if !new.is_empty() {
         let old = gaps(before, query)?;
-        new.retain(|name, new| old.get(name).is_none_or(|old| old.outcome < new.outcome));
+        new.retain(|name, new| old.get(name).is_none_or(|old| new.is_wider_than(old)));
     }
     Ok(new)
 }
@@ -204,10 +219,12 @@ fn next_step(gap: &LossGap) -> &'static str {
 fn changes<'a>(before: ClusterView<'_>, after: &'a State) -> BTreeMap<&'a str, ChangeKind> {
     let down: Down = before.liveness.all_down().map(|(node, _)| node).collect();
     let is_broken = |old: &Service| {
-        let tasks = before.state.tasks_of_service(old.id);
-        let serving = tasks.filter(|task| is_serving(task, &down)).count();
+        let tasks = || before.state.tasks_of_service(old.id);
+        // A crash loop pushes the tasks that were ready out of the history.
+        let has_run = tasks().any(|task| task.node_id.is_some());
+        let serving = tasks().filter(|task| is_serving(task, &down)).count();
         let wanted = old.spec.mode.replicas().unwrap_or(1) as usize;
-        !old.is_dormant() && serving < wanted && (serving == 0 || !down.is_empty())
+        !old.is_dormant() && serving < wanted && (serving == 0 && has_run || !down.is_empty())
     };
     let services = after.services().filter(|new| !new.spec.mode.is_job());
     let changes = services.filter_map(|new| {

@@ -76,6 +76,9 @@ pub enum LossCause {
         node: String,
         source: String,
     },
+    Unprobed {
+        node: String,
+    },
     PortAddress(u16),
     Dependency(String),
     NoBackup {
@@ -226,7 +229,10 @@ impl LossCause {
                 format!("it moves to node {node}, which is short of memory or disk space")
             }
             Self::Unreachable { node, source } => {
-                format!("it moves to node {node}, which node {source} cannot reach")
+                format!("it needs node {node}, which node {source} cannot reach")
+            }
+            Self::Unprobed { node } => {
+                format!("it needs node {node}, which other nodes have not reached yet")
             }
             Self::PortAddress(port) => {
                 format!("port {port} is published only at one address, in a lost host's network")
@@ -263,7 +269,9 @@ impl LossCause {
             Self::TooLarge => {
                 "check zones instead, with `muster cluster check --by node.labels.zone`".to_owned()
             }
-            Self::NodeUnseen(_) => "repeat the command in a moment".to_owned(),
+            Self::NodeUnseen(_) | Self::Unprobed { .. } => {
+                "repeat the command in a moment".to_owned()
+            }
             Self::Unplaced(waiting) => for_unplaced(waiting, &name),
             Self::NoOtherNode => format!(
                 "let it use a second node with `muster service update {name}`, or {ADD_NODE}"

@@ -44,6 +44,8 @@ struct LossComparison<'a> {
     lost: &'a BTreeSet<NodeId>,
     /// Includes the lost nodes.
     down: Down,
+    /// Nodes that fail their probes, each with a remaining node that probes it.
+    unreachable: BTreeMap<NodeId, NodeId>,
     /// `None` without a quorum.
     after: Option<State>,
     /// Services whose image some node lacks.
@@ -72,13 +74,22 @@ pub(super) fn effects(
             .filter(|task| task.is_active())
             .map(|task| task.service_id),
     );
-    let down = before
+    let down: Down = before
         .liveness
         .all_down()
         .map(|(node, _)| node)
         .chain(lost.iter().copied())
         .collect();
+    let unreachable = state
+        .nodes()
+        .filter(|node| !down.contains(&node.id))
+        .flat_map(|node| {
+            let seen = before.liveness.observation(node.id).into_iter();
+            seen.flat_map(|seen| seen.unreachable.keys())
+                .map(|peer| (*peer, node.id))
+        });
     let mut loss = LossComparison {
+        unreachable: unreachable.collect(),
         before,
         query,
         lost,
@@ -266,7 +277,7 @@ impl<'a> LossComparison<'a> {
         let is_kept = |task: &Task| {
             state
                 .tasks_of_slot(service.id, task.slot)
-                .any(|old| is_serving(old, &self.down))
+                .any(|old| is_serving(old, &self.down) && !old.status.is_failing())
         };
         let is_replaced = |task: &Task| {
             state
@@ -284,6 +295,11 @@ impl<'a> LossComparison<'a> {
         );
         let (outcome, cause) = if after == 0 {
             (Outcome::Stops, self.obstacle(service))
+        } else if after < before
+            && may_have_members(later, service, &kept)
+            && let worse @ (Outcome::Unknown | Outcome::Stops, _) = self.of_members(service, after)
+        {
+            worse
         } else if service.spec.mode.is_global() {
             members::primary(state, service.id)?;
             self.of_members(service, after)
@@ -292,18 +308,12 @@ impl<'a> LossComparison<'a> {
         } else if after < before {
             (Outcome::Fewer, self.obstacle(service))
         } else {
-            let mut mounts = new.iter().flat_map(|task| volumes::of_task(later, task));
-            let local =
-                mounts.find(|one| one.mount.is_exclusive() && !volumes::is_remote(later, one));
             let outcome = if kept.is_empty() {
                 Outcome::Restarts
             } else {
                 Outcome::Continues
             };
-            (
-                outcome,
-                local.map(|one| LossCause::OtherFiles(one.name.into_owned())),
-            )
+            (outcome, local_data(later, &new).map(LossCause::OtherFiles))
         };
         let targets = BTreeSet::from_iter(new.iter().filter_map(|task| task.node_id));
         let lacks_room =
@@ -311,14 +321,22 @@ impl<'a> LossComparison<'a> {
         let doubts = targets.into_iter().flat_map(|node| {
             let of_node = verdicts
                 .entry(node)
-                .or_insert_with(|| self.memory_of(later, node).or_else(|| self.paths_to(node)))
+                .or_insert_with(|| self.memory_of(later, node))
                 .clone();
             of_node.into_iter().chain(
                 self.unverified(service, node)
                     .map(|cause| (Outcome::Unknown, cause)),
             )
         });
-        let (outcome, cause) = match doubts.max_by_key(|(outcome, _)| *outcome) {
+        let of_paths = new
+            .iter()
+            .chain(&kept)
+            .find_map(|task| self.paths_to(task.node_id?));
+        let (outcome, cause) = match doubts
+            .chain(of_paths)
+            .filter(|(worse, _)| *worse >= outcome)
+            .max_by_key(|(outcome, _)| *outcome)
+        {
             Some((worse, cause)) => (worse, Some(cause)),
             None => (outcome, cause),
         };
@@ -426,18 +444,14 @@ impl<'a> LossComparison<'a> {
         }
     }
 
-    /// Only the probes of nodes that remain count.
     fn paths_to(&self, id: NodeId) -> Option<Doubt> {
-        let ClusterView {
-            state, liveness, ..
-        } = self.before;
-        let source = state.nodes().find(|node| {
-            !self.down.contains(&node.id)
-                && liveness
-                    .observation(node.id)
-                    .is_some_and(|seen| seen.unreachable.contains_key(&id))
-        })?;
-        let [node, source] = [id, source.id].map(|id| volumes::node_name(state, id));
+        let state = self.before.state;
+        if self.query.unprobed.contains(&id) {
+            let node = volumes::node_name(state, id);
+            return Some((Outcome::Unknown, LossCause::Unprobed { node }));
+        }
+        let [node, source] =
+            [id, *self.unreachable.get(&id)?].map(|id| volumes::node_name(state, id));
         Some((Outcome::Unknown, LossCause::Unreachable { node, source }))
     }
 
@@ -475,6 +489,21 @@ impl<'a> LossComparison<'a> {
             }
         }
     }
+}
+
+/// Returns the name of a mount that one of the tasks writes to on its own node.
+fn local_data(state: &State, tasks: &[&Task]) -> Option<String> {
+    let mut mounts = tasks.iter().flat_map(|task| volumes::of_task(state, task));
+    let local = mounts.find(|one| one.mount.is_exclusive() && !volumes::is_remote(state, one))?;
+    Some(local.name.into_owned())
+}
+
+/// Most global services with data are agents for logs or metrics, which have no readiness check.
+fn may_have_members(state: &State, service: &Service, tasks: &[&Task]) -> bool {
+    let checks = &service.spec.task.container.checks;
+    checks.primary.is_some()
+        || (!service.spec.mode.is_global() || checks.ready.is_some())
+            && local_data(state, tasks).is_some()
 }
 
 fn is_unplaceable(task: &Task) -> bool {

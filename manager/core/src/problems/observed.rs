@@ -1,6 +1,6 @@
 //! Problems that nodes have measured: memory, disks, and the paths between them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use muster_types::{
     id::NodeId,
@@ -11,14 +11,30 @@ use muster_types::{
 };
 
 use super::LeaderFacts;
-use crate::state::State;
+use crate::{assign, liveness::Liveness, progress::Down, state::State};
+
+/// Returns the nodes whose first probe by one of the `probers` has no result yet.
+#[must_use]
+pub fn unprobed(state: &State, liveness: &Liveness, probers: &[NodeId]) -> BTreeSet<NodeId> {
+    let down: Down = liveness.all_down().map(|(node, _)| node).collect();
+    let is_up = |node: &NodeId| is_up(liveness, *node);
+    let peers = probers.iter().copied().filter(is_up).flat_map(|node| {
+        let seen = liveness.observation(node);
+        let ordered = assign::monitor_orders(state, node, &down).peers.into_keys();
+        ordered.filter(move |peer| !seen.is_some_and(|seen| seen.probed.contains(peer)))
+    });
+    peers.filter(is_up).collect()
+}
+
+fn is_up(liveness: &Liveness, node: NodeId) -> bool {
+    liveness.of(node) == NodeState::Ready && !liveness.shutting_down().contains(&node)
+}
 
 pub(super) fn problems(state: &State, facts: &LeaderFacts<'_>) -> Vec<Problem> {
     let liveness = facts.liveness;
-    let is_up = |node: &&Node| {
-        liveness.of(node.id) == NodeState::Ready && !liveness.shutting_down().contains(&node.id)
-    };
-    let mut causes = Vec::new();
+    let is_up = |node: &&Node| is_up(liveness, node.id);
+    let unknown = unprobed(state, liveness, facts.probers).into_iter();
+    let mut causes = Vec::from_iter(unknown.map(|node| (node, ProblemCause::NodeUnknown)));
     let mut unreachable = BTreeMap::<(NodeId, TrafficPath), Vec<String>>::new();
     for node in state.nodes().filter(is_up) {
         let observed = liveness.observation(node.id);

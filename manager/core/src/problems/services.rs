@@ -6,6 +6,7 @@ use muster_types::{
     endpoint::{ClosedPort, PublishMode},
     problem::{Problem, ProblemCause, SubjectKind},
     progress::SlotPhase,
+    restart::RestartCondition,
     restart::RestartPolicy,
     rollout::{PauseReason, RolloutFailure, RolloutState},
     runs::ServiceRole,
@@ -63,7 +64,7 @@ pub(super) fn problems(state: &State, facts: &LeaderFacts<'_>, down: &Down) -> V
             findings.extend(without_node(state, facts, service));
         }
         if findings.is_empty() {
-            findings.extend(offline(service, &slots, &tasks, down, facts.now));
+            findings.extend(offline(state, service, &slots, &tasks, down, facts.now));
         }
         findings.extend(primary(state, &tasks, down, facts.now));
         findings.extend(rollout(service));
@@ -162,34 +163,61 @@ fn fault(service: &Service, slot: &SlotTasks<'_>, now: Timestamp) -> Option<Slot
 
 /// A service that has never run has no clients yet.
 fn offline(
+    state: &State,
     service: &Service,
     slots: &[SlotTasks<'_>],
     tasks: &[&Task],
     down: &Down,
     now: Timestamp,
 ) -> Option<Finding> {
-    if service.run.is_some()
-        || slots.iter().any(is_periodic)
-        || tasks.iter().any(|task| is_serving(task, down))
-    {
+    if service.run.is_some() || slots.iter().any(is_periodic) {
         return None;
+    }
+    let finding = |task: &Task, since| {
+        (
+            ProblemCause::ServiceOffline {
+                detail: words::cause(task),
+            },
+            since,
+        )
+    };
+    let primary = members::primary(state, service.id);
+    let serving = tasks.iter().filter(|task| is_serving(task, down));
+    if serving.clone().next().is_some() {
+        let mut targets = serving.filter(|task| members::gets_traffic(task, primary));
+        let first = targets.clone().next()?;
+        return targets
+            .all(|task| task.status.is_failing())
+            .then(|| finding(first, None));
     }
     let next = slots
         .iter()
         .filter_map(|slot| slot.task)
         .find(|task| task.is_active())?;
-    let former = tasks
-        .iter()
-        .filter(|task| task.status.running_at.is_some() && task.status.state.is_final());
-    let last = former
-        .max_by_key(|task| task.status.at)
-        .filter(|task| task.status.state != TaskState::Complete)?;
-    let since = last.status.at.max(next.created_at);
     // The loss of a node is a problem of its own.
-    (next.status.running_at.is_none() && now.since(since) >= OFFLINE_MAX).then(|| {
-        let detail = words::cause(next);
-        (ProblemCause::ServiceOffline { detail }, Some(since))
-    })
+    let (former, unstarted): (Vec<&Task>, Vec<&Task>) = tasks
+        .iter()
+        .filter(|task| {
+            task.status.state.is_final() || task.node_id.is_none_or(|node| !down.contains(&node))
+        })
+        .partition(|task| task.status.running_at.is_some());
+    let last = former
+        .into_iter()
+        .max_by_key(|task| (!task.status.state.is_final(), task.status.at))?;
+    let runs_once = last.status.state == TaskState::Complete
+        && last.template.spec.restart.condition != RestartCondition::Any;
+    // No row has the time of an order to stop. The first successor is no younger.
+    let successors = unstarted
+        .iter()
+        .map(|task| task.created_at)
+        .filter(|at| *at >= last.created_at);
+    let is_late = now.since(successors.min()?) >= OFFLINE_MAX;
+    let since = last
+        .status
+        .state
+        .is_final()
+        .then(|| last.status.at.max(next.created_at));
+    (is_late && !runs_once && next.status.running_at.is_none()).then(|| finding(next, since))
 }
 
 /// Returns whether the slot's tasks succeed and are repeated after a delay that the user has chosen.

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use muster_core::{
     command::{Command, VolumeCommand},
-    host_loss::{self, HostLoss, LossQuery, LossSubject, Outcome},
+    host_loss::{self, HostLoss, LossError, LossQuery, LossSubject, Outcome},
     liveness::ClusterView,
 };
 use muster_types::{observation::TrafficPath, placement::NodeField};
@@ -98,6 +98,17 @@ fn each_kind_of_service_has_its_outcome_and_its_next_step() {
             "runs 2 of 3: the lost members wait",
         ),
         ("replicas=2 pinned=data-#", 3, "no majority of its members"),
+        (
+            "replicas=2 max-per-node=1 avoid=n3 volume=data",
+            3,
+            "no majority of its members",
+        ),
+        (
+            "global avoid=n3 volume=data checks=ready",
+            3,
+            "no majority of its members",
+        ),
+        ("global avoid=n3 volume=data", 3, "[]"),
         ("", 1, "service a stops: no manager"),
         ("", 2, "lose their quorum with 1 of 2"),
         (
@@ -168,18 +179,42 @@ fn images_and_memory_are_unknown_until_they_are_seen() {
 #[test]
 fn a_move_to_an_unreachable_node_is_unknown() {
     let mut cluster = cluster("service create a avoid=n3");
+    let query = LossQuery {
+        unprobed: [node_id(2)].into(),
+        ..managers(3)
+    };
+    says(
+        &mut cluster,
+        &query,
+        "may fail: it needs node n2, which other nodes have not reached",
+    );
     for (source, expected) in [
         (1, "service a restarts elsewhere"),
-        (
-            3,
-            "may fail: it moves to node n2, which node n3 cannot reach",
-        ),
+        (3, "may fail: it needs node n2, which node n3 cannot reach"),
     ] {
         cluster.world().report_host(source, |seen| {
             seen.unreachable = [(node_id(2), TrafficPath::NodePort)].into()
         });
         says(&mut cluster, &managers(3), expected);
     }
+}
+
+#[test]
+fn a_member_that_fails_or_is_unreachable_is_no_survivor() {
+    let mut cluster = cluster("service create a replicas=3 pinned=data-#");
+    let world = cluster.world();
+    world
+        .agents
+        .set_error(3, world.now, Some("health check failed"));
+    says(
+        cluster.play("run 1s"),
+        &managers(3),
+        "no majority of its members",
+    );
+    cluster.world().report_host(3, |seen| {
+        seen.unreachable = [(node_id(2), TrafficPath::NodePort)].into()
+    });
+    says(&mut cluster, &managers(3), "it needs node n2");
 }
 
 #[test]
@@ -237,9 +272,36 @@ fn a_change_is_warned_of_only_if_it_makes_a_loss_worse() {
     }
 }
 
+fn rejections(cluster: &mut TestCluster, change: &str) -> Vec<LossError> {
+    let known = cluster.world().state.cluster().expect("a cluster");
+    let (version, mut spec) = (known.version, Box::new(known.spec.clone()));
+    spec.must_survive_host_loss = true;
+    cluster
+        .world()
+        .commit(Command::UpdateCluster { version, spec });
+    let state = &cluster.world().state.clone();
+    let world = cluster.play(change).play("run 60s").world();
+    let before = ClusterView {
+        state,
+        ..view(world)
+    };
+    host_loss::admit(before, &world.state, false, managers(3).voters)
+        .err()
+        .unwrap_or_default()
+}
+
+#[test]
+fn the_requirement_lets_no_overload_grow() {
+    let mut cluster = cluster("service create a replicas=3");
+    cluster.world().measure("a", 5);
+    says(&mut cluster, &managers(3), "overloads");
+    assert_eq!(rejections(&mut cluster, "service scale a 5").len(), 1);
+    assert_eq!(rejections(&mut cluster, "service scale a 4"), []);
+}
+
 #[test]
 fn the_requirement_rejects_new_gaps_and_admits_repairs() {
-    const NOWHERE: &str = "service create a pinned=data reserve-gib=100";
+    const NOWHERE: &str = "service create a pinned=data; run 10s; service update a reserve-gib=100";
     let cases = [
         ("run 1s", "service create a", None),
         ("run 1s", "service create a replicas=3 reserve-gib=5", None),
@@ -270,6 +332,11 @@ fn the_requirement_rejects_new_gaps_and_admits_repairs() {
         ),
         (NOWHERE, "service update a reserve-gib=1", None),
         (
+            "service create a pinned=data reserve-gib=100",
+            "service update a reserve-gib=1",
+            Some("a stops"),
+        ),
+        (
             "service create a reserve-gib=100; service create b",
             "service update a reserve-gib=1; service update b avoid=n2 avoid=n3",
             Some("b stops"),
@@ -292,21 +359,7 @@ fn the_requirement_rejects_new_gaps_and_admits_repairs() {
     ];
     for (first, change, expected) in cases {
         let mut cluster = cluster(first);
-        let known = cluster.world().state.cluster().expect("a cluster");
-        let (version, mut spec) = (known.version, Box::new(known.spec.clone()));
-        spec.must_survive_host_loss = true;
-        cluster
-            .world()
-            .commit(Command::UpdateCluster { version, spec });
-        let state = &cluster.world().state.clone();
-        let world = cluster.play(change).play("run 60s").world();
-        let before = ClusterView {
-            state,
-            ..view(world)
-        };
-        let errors = host_loss::admit(before, &world.state, false, managers(3).voters)
-            .err()
-            .unwrap_or_default();
+        let errors = rejections(&mut cluster, change);
         assert_eq!(errors.len(), expected.iter().len(), "{change}: {errors:?}");
         assert!(
             expected.is_none_or(|words| errors[0].to_string().contains(words)),

@@ -32,6 +32,7 @@ pub(crate) struct TestCluster {
     world: Option<World>,
     voters: BTreeMap<NodeId, ManagerHealth>,
     closed_ports: BTreeMap<NodeId, Vec<ClosedPort>>,
+    probers: Vec<NodeId>,
 }
 
 impl TestCluster {
@@ -40,6 +41,7 @@ impl TestCluster {
             world: None,
             voters: BTreeMap::new(),
             closed_ports: BTreeMap::new(),
+            probers: Vec::new(),
         };
         cluster
             .play("cluster nodes=3; image bad exit=1 after=1s")
@@ -69,6 +71,7 @@ impl TestCluster {
         let facts = LeaderFacts {
             routes: &Default::default(),
             nodes_without_routes: &[],
+            probers: &self.probers,
             foreign_writers: &Default::default(),
             now: world.now,
             liveness: world.liveness(),
@@ -546,4 +549,43 @@ fn a_service_that_has_run_is_offline_while_its_next_task_starts_slowly() {
         .keeps(&["service-offline db"], 20)
         .play("run 20s")
         .has(&[]);
+}
+
+#[test]
+fn a_node_is_unknown_until_its_first_probes_have_a_result() {
+    let mut cluster = TestCluster::after("run 1s");
+    cluster.probers.push(node_id(1));
+    cluster.has(&["node-unknown n2", "node-unknown n3"]);
+    cluster
+        .world()
+        .report_host(1, |seen| seen.probed = [node_id(2)].into());
+    cluster
+        .has(&["node-unknown n3"])
+        .play("node 3 down")
+        .has(&["node-down n3"]);
+}
+
+#[test]
+fn a_service_is_offline_during_a_slow_stop_and_start() {
+    for times in ["stop=9s start=9s", "stop=30s"] {
+        TestCluster::after(&format!(
+            "image slow {times}; service create db image=slow order=stop-first"
+        ))
+        .play("run 20s; service update db force")
+        .keeps(&[], 8)
+        .play("run 3s")
+        .keeps(&["service-offline db"], 5);
+    }
+}
+
+#[test]
+fn a_service_is_offline_while_all_tasks_fail_their_health_check() {
+    let mut cluster = TestCluster::after("service create web replicas=2; run 5s");
+    for (slot, expected) in [(1, &[][..]), (2, &["service-offline web"])] {
+        let world = cluster.world();
+        world
+            .agents
+            .set_error(slot, world.now, Some("health check failed 1 of 3"));
+        cluster.play("run 1s").has(expected);
+    }
 }

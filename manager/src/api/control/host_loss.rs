@@ -41,7 +41,12 @@ impl Control {
     ) -> Result<v1::CheckClusterResponse, Status> {
         let by = (!request.by.is_empty()).then(|| parse::node_field(&request.by));
         let by = by.transpose().map_err(|error| status::malformed(&error))?;
-        let state = self.state_with_known_nodes().await?;
+        // The quick check follows the list of problems, which has waited for the probes.
+        let state = if request.is_quick {
+            self.state_with_known_nodes().await?
+        } else {
+            self.state_with_probed_nodes().await?
+        };
         if let Some(by) = by.as_ref().filter(|by| !host_loss::can_group(&state, by)) {
             return Err(Status::failed_precondition(format!(
                 "no node has {by}; correct it, or set a label with `muster node update --label-add KEY=VALUE NODE`"
@@ -51,6 +56,7 @@ impl Control {
             by,
             is_quick: request.is_quick,
             voters: self.voters(),
+            unprobed: self.handle.unprobed(&state),
             images: BTreeMap::new(),
         };
         let losses = self.check_with_images(&state, query).await?;

@@ -1,17 +1,21 @@
 //! Dry runs of changes to services and nodes. A request passes the same checks as the real call.
 //! Its commands then go to a [`Simulation`] in place of the log.
 
+use std::collections::BTreeMap;
+
 use muster_core::{
     command::{Command, VolumeCommand},
     formats::{PLATFORMS, VOLUMES},
     host_loss, plan,
     preview::{self, Simulation},
-    rejection::Rejection,
     state::State,
     volumes,
 };
 use muster_proto::v1::{self, service_request};
-use muster_types::{canary::AnalysisState, quorum, rollout::PauseReason, service::Service};
+use muster_types::{
+    canary::AnalysisState, id::NodeId, quorum, rollout::PauseReason, service::Service,
+    version::Version,
+};
 use tonic::{Request, Response, Status};
 
 use super::{
@@ -49,20 +53,23 @@ impl Control {
             services.extend(change.id);
             warnings.append(&mut change.warnings);
         }
-        self.admit_losses(&commands).await?;
+        let is_judged = is_judged(&commands);
+        if is_judged {
+            self.await_loss_check().await?;
+        }
         let voters = self.voters();
         self.simulate(move |mut simulation| {
             for command in commands {
-                simulation.apply(command)?;
+                apply(&mut simulation, command)?;
             }
             let changed = services.iter().map(|id| simulation.state().service(*id));
             let specs = changed.flatten().map(|one| (&one.spec).into()).collect();
             simulation.settle();
-            warnings.extend(host_loss::warnings(
-                simulation.start(),
-                simulation.state(),
-                voters,
-            ));
+            warnings.extend(if is_judged {
+                admit(&simulation, voters)?
+            } else {
+                host_loss::warnings(simulation.start(), simulation.state(), voters)
+            });
             let changed = services.iter().map(|id| simulation.state().service(*id));
             let unfinished: Vec<String> = changed.flatten().filter_map(rollout_warning).collect();
             let preview = simulation.finish();
@@ -78,13 +85,9 @@ impl Control {
         .await
     }
 
-    /// Rejects changes of services that `survives-host-loss` does not allow. Rollbacks and jobs always pass.
+    /// Rejects changes of services that `survives-host-loss` does not allow.
     pub(super) async fn admit_losses(&self, commands: &[Command]) -> Result<(), Status> {
-        let is_judged = commands.iter().any(|command| {
-            matches!(command,
-                Command::CreateService { spec, .. } | Command::UpdateService { spec, .. } if !spec.mode.is_job())
-        });
-        if !is_judged || !self.handle.replica.read(host_loss::is_required) {
+        if !is_judged(commands) || !self.handle.replica.read(host_loss::is_required) {
             return Ok(());
         }
         self.await_loss_check().await?;
@@ -95,21 +98,12 @@ impl Control {
                 .into_iter()
                 .any(|command| simulation.apply(command).is_err())
             {
-                return Ok(None);
+                return Ok(());
             }
             simulation.settle();
-            Ok(host_loss::admit(
-                simulation.start(),
-                simulation.state(),
-                simulation.is_partial(),
-                voters,
-            )
-            .err())
+            admit(&simulation, voters).map(drop)
         });
-        match judged.await?.into_inner() {
-            Some(errors) => Err(changes::unsurvivable(&errors)),
-            None => Ok(()),
-        }
+        judged.await.map(drop)
     }
 
     pub(super) async fn simulate_node(
@@ -133,11 +127,11 @@ impl Control {
         let voters = self.voters();
         self.simulate(move |mut simulation| {
             let version = match update {
-                Some(command) => simulation.apply(command)?,
+                Some(command) => apply(&mut simulation, command)?,
                 None => read,
             };
             if let Some(role) = role {
-                simulation.apply(Command::ChangeRole { id, version, role })?;
+                apply(&mut simulation, Command::ChangeRole { id, version, role })?;
                 warnings.extend(quorum::advice(simulation.state().managers().count()));
             }
             simulation.settle();
@@ -205,7 +199,7 @@ impl Control {
     /// Runs a simulation of the present state on another thread.
     async fn simulate<T: Send + 'static>(
         &self,
-        run: impl FnOnce(Simulation) -> Result<T, Rejection> + Send + 'static,
+        run: impl FnOnce(Simulation) -> Result<T, Status> + Send + 'static,
     ) -> RpcResult<T> {
         let state = self.state_to_simulate();
         let liveness = self.handle.leases.liveness();
@@ -214,10 +208,33 @@ impl Control {
         let outcome = tokio::task::spawn_blocking(work).await.map_err(|_| {
             Status::internal("the dry run failed, and nothing was changed; check the leader's log")
         })?;
-        outcome
-            .map(Response::new)
-            .map_err(|rejection| status::rejected(&rejection))
+        outcome.map(Response::new)
     }
+}
+
+fn apply(simulation: &mut Simulation, command: Command) -> Result<Version, Status> {
+    simulation
+        .apply(command)
+        .map_err(|rejection| status::rejected(&rejection))
+}
+
+/// Rollbacks and jobs always pass `survives-host-loss`.
+fn is_judged(commands: &[Command]) -> bool {
+    commands.iter().any(|command| {
+        matches!(command,
+            Command::CreateService { spec, .. } | Command::UpdateService { spec, .. } if !spec.mode.is_job())
+    })
+}
+
+/// Returns the warnings about the loss of a host.
+fn admit(settled: &Simulation, voters: BTreeMap<NodeId, bool>) -> Result<Vec<String>, Status> {
+    host_loss::admit(
+        settled.start(),
+        settled.state(),
+        settled.is_partial(),
+        voters,
+    )
+    .map_err(|errors| changes::unsurvivable(&errors))
 }
 
 /// Returns the commands that a real admission proposes before `command`.

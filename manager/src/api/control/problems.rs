@@ -3,6 +3,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
+    time::Duration,
 };
 
 use futures_util::future::join_all;
@@ -17,16 +18,26 @@ use muster_types::{
     problem::Problem,
     runs::ServiceRole,
     service::STACK_LABEL,
+    task::SettingsLevel,
 };
+use tokio::time::{Instant, sleep};
 use tonic::{Response, Status};
 
 use super::{Control, RpcResult};
 use crate::{handle::Handle, names::NodeNames};
 
+/// The level of the first version that probes other nodes and measures its host.
+const MEASURES: SettingsLevel = SettingsLevel::Restrictions;
+/// Allows for a heartbeat, with which a node learns of a new peer, and for a second round of probes.
+const FIRST_PROBE_MAX: Duration = Duration::from_secs(6);
+const PROBE_POLL: Duration = Duration::from_millis(100);
+
 impl Control {
     pub(super) async fn all_problems(&self) -> RpcResult<v1::ListProblemsResponse> {
         // The check visits every task, so it reads a copy and does not delay the log.
-        let state = self.state_with_known_nodes().await?;
+        let state = self.state_with_probed_nodes().await?;
+        let settings = self.handle.sessions.settings();
+        let unmeasured = settings.values().filter(|level| **level < MEASURES).count();
         let of_losses = self.loss_problems(&state).await?;
         Ok(Response::new(v1::ListProblemsResponse {
             problems: self
@@ -35,8 +46,19 @@ impl Control {
                 .iter()
                 .map(Into::into)
                 .collect(),
-            checked: Some(counts(&state)),
+            checked: Some(counts(&state, unmeasured)),
         }))
+    }
+
+    /// Also waits for the first probes after a join or a restart.
+    pub(super) async fn state_with_probed_nodes(&self) -> Result<Arc<State>, Status> {
+        let mut state = self.state_with_known_nodes().await?;
+        let deadline = Instant::now() + FIRST_PROBE_MAX;
+        while !self.handle.unprobed(&state).is_empty() && Instant::now() < deadline {
+            sleep(PROBE_POLL).await;
+            state = self.handle.state().await?;
+        }
+        Ok(state)
     }
 
     /// Waits for the nodes that a new leader has not seen yet.
@@ -65,6 +87,17 @@ impl Handle {
         Ok(self.problems_with(state, of_losses))
     }
 
+    fn probers(&self) -> Vec<NodeId> {
+        let settings = self.sessions.settings().into_iter();
+        settings
+            .filter_map(|(node, level)| (level >= MEASURES).then_some(node))
+            .collect()
+    }
+
+    pub(super) fn unprobed(&self, state: &State) -> BTreeSet<NodeId> {
+        problems::unprobed(state, &self.leases.liveness(), &self.probers())
+    }
+
     fn problems_with(&self, state: &State, of_losses: Vec<Problem>) -> Vec<Problem> {
         let names = NodeNames::new(state);
         let node_names = state
@@ -78,6 +111,7 @@ impl Handle {
             closed_ports: &self.closed_ports(),
             node_names: &node_names,
             nodes_without_routes: &self.sessions.nodes_without_routes(),
+            probers: &self.probers(),
             foreign_writers: &self.sessions.foreign_writers(),
             routes: &self.route_table(state),
         };
@@ -109,7 +143,7 @@ impl Handle {
     }
 }
 
-fn counts(state: &State) -> v1::ObjectCounts {
+fn counts(state: &State, unmeasured: usize) -> v1::ObjectCounts {
     let count = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
     let drained = state
         .nodes()
@@ -124,6 +158,7 @@ fn counts(state: &State) -> v1::ObjectCounts {
         held_services: count(held.count()),
         nodes: count(state.nodes().count()),
         drained_nodes: count(drained.count()),
+        unmeasured_nodes: count(unmeasured),
         stacks: count(stacks.collect::<BTreeSet<_>>().len()),
         services: count(state.services().count()),
         volumes: count(state.volumes().pinned().count()),

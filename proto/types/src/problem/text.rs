@@ -63,7 +63,8 @@ impl Problem {
             }
             Cause::NodeDegraded { detail } => (detail.clone(), doctor()),
             Cause::NodeUnknown => (
-                "the leader has not seen it yet, so its state is unknown".to_owned(),
+                "the leader or another node has not reached it yet, so its state is unknown"
+                    .to_owned(),
                 "repeat `muster status` in a moment".to_owned(),
             ),
             Cause::NodeUnreachable { detail, .. } => (
