@@ -50,6 +50,13 @@ pub(super) enum StoreError {
     Damaged(&'static str),
 }
 
+impl StoreError {
+    pub(super) fn is_disk_full(&self) -> bool {
+        matches!(self, Self::Sled(sled::Error::Io(error)) | Self::Io(error)
+            if error.kind() == io::ErrorKind::StorageFull)
+    }
+}
+
 /// Key and value.
 type Row = (Vec<u8>, Vec<u8>);
 
@@ -135,6 +142,20 @@ impl Store {
             read(&value)?;
             store.count(position(&key)?, value.len());
         }
+        Ok(store)
+    }
+
+    /// Opens the database, and stores the events in it that only this store has.
+    pub(super) fn merged_into(&mut self, dir: &Path) -> Result<Self, StoreError> {
+        let mut store = Self::open(dir)?;
+        self.save()?;
+        if store.known() < self.floor.0.command {
+            store.floor = self.floor;
+        }
+        let rows = self.range(Position::default(), usize::MAX)?;
+        let events: Result<Vec<_>, _> = rows.iter().map(|(_, value)| read(value)).collect();
+        store.add(&events?)?;
+        store.keep(self.kept)?;
         Ok(store)
     }
 

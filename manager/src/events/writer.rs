@@ -1,5 +1,6 @@
 //! The thread that owns the history. It carries out one order after the other. If the database fails, it
-//! begins an empty one, and continues in memory if that fails, too.
+//! begins an empty one, and continues in memory if that fails, too. On a full disk, it keeps the files and
+//! returns to them later.
 
 use std::{
     path::{Path, PathBuf},
@@ -23,6 +24,7 @@ use crate::storage::files::remove_dir;
 const WRITE_INTERVAL: Duration = Duration::from_millis(100);
 /// Number of events from which a write does not wait for further ones.
 pub(super) const GATHERED_MAX: usize = 1_000;
+const DISK_RETRY: Duration = Duration::from_secs(10);
 
 pub(super) struct Writer {
     dir: PathBuf,
@@ -30,23 +32,31 @@ pub(super) struct Writer {
     newest: watch::Sender<Position>,
     /// Time of the newest event.
     last: Timestamp,
+    /// Set while the events are in memory because of a full disk.
+    retry_at: Option<Instant>,
 }
 
 impl Writer {
     pub(super) fn open(dir: PathBuf, newest: watch::Sender<Position>) -> Self {
-        let store = survived(|| Store::open(&dir)).unwrap_or_else(|why| renewed(&dir, &why));
-        Self {
+        let mut writer = Self {
             dir,
-            store,
+            store: Store::in_memory(),
             newest,
             last: Timestamp::EPOCH,
+            retry_at: None,
+        };
+        match survived(|| Store::open(&writer.dir)) {
+            Ok(store) => writer.store = store,
+            Err(why) => writer.replace_store(&why),
         }
+        writer
     }
 
     pub(super) fn run(mut self, mut orders: mpsc::Receiver<WriterRequest>, waiting: &AtomicUsize) {
         self.publish();
         let (mut next, mut due) = (None, Instant::now());
         while let Some(order) = next.take().or_else(|| self.next_order(&mut orders, due)) {
+            self.return_to_disk();
             match order {
                 WriterRequest::Add {
                     mut positioned,
@@ -130,6 +140,32 @@ impl Writer {
         self.newest.send_replace(self.store.newest());
     }
 
+    fn replace_store(&mut self, why: &StoreError) {
+        // The database has to be closed before its files are removed.
+        self.store = Store::in_memory();
+        if why.is_disk_full() {
+            tracing::warn!("new events are kept in memory until the disk has room: {why}");
+            self.retry_at = Some(Instant::now() + DISK_RETRY);
+        } else {
+            self.store = renewed(&self.dir, why);
+        }
+    }
+
+    fn return_to_disk(&mut self) {
+        if self.retry_at.take_if(|at| *at <= Instant::now()).is_none() {
+            return;
+        }
+        match survived(|| self.store.merged_into(&self.dir)) {
+            Ok(store) => self.store = store,
+            Err(why) => {
+                if !why.is_disk_full() {
+                    drop(renewed(&self.dir, &why));
+                }
+                self.retry_at = Some(Instant::now() + DISK_RETRY);
+            }
+        }
+    }
+
     /// Repeats the work with an empty store if it fails.
     fn attempt<T: Default>(&mut self, work: impl Fn(&mut Store) -> Result<T, StoreError>) -> T {
         // Work that fails half-way may have counted events that are now repeated.
@@ -138,9 +174,7 @@ impl Writer {
             Ok(done) => return done,
             Err(why) => why,
         };
-        // The database has to be closed before its files are removed.
-        self.store = Store::in_memory();
-        self.store = renewed(&self.dir, &why);
+        self.replace_store(&why);
         let lost = gap(Position::after(newest.command), self.last);
         let again = survived(|| {
             self.store.add(&[lost])?;

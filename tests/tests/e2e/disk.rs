@@ -165,6 +165,23 @@ fn a_single_manager_on_a_full_disk_acknowledges_nothing_keeps_everything_and_hea
     daemon.restart();
     acknowledged.retain(|name| name != "before");
     assert_eq!(names(&daemon), acknowledged);
+
+    disk.free_space();
+    wait::until("the events from before and on the full disk", || {
+        let said = daemon.ok(&[
+            "events",
+            "--since",
+            "1h",
+            "--until",
+            "0s",
+            "--filter",
+            "service=before",
+        ]);
+        (said.contains("create") && said.contains("remove"))
+            .then_some(())
+            .ok_or(said)
+    });
+    assert!(!daemon.log().contains("begins anew"), "{}", daemon.log());
 }
 
 fn wait_status(daemon: &Daemon, words: &str) {
