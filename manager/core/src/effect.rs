@@ -22,6 +22,8 @@ use muster_types::{
     waiting::WaitingOn,
 };
 
+use crate::{members, state::State};
+
 /// Numbers of the cluster that a service holds as long as it has this spec.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Allocation {
@@ -187,12 +189,20 @@ pub(crate) fn begin_rollout(
 
 /// Returns the service with its previous spec as the current one, and without a previous spec.
 pub(crate) fn restore(
+    state: &State,
     service: &Service,
     previous: &PreviousSpec,
     allocation: Allocation,
 ) -> Service {
     let mut spec = previous.spec.clone();
-    keep_in_rollback(&mut spec, &service.spec);
+    keep_newer_credentials(&mut spec, &service.spec);
+    // The earlier budget may be an override for a wait that is over.
+    if previous.template_version != service.template_version
+        && members::max_unavailable(state, service)
+            .is_some_and(|present| Some(present) < spec.update.max_unavailable)
+    {
+        spec.update.max_unavailable = service.spec.update.max_unavailable;
+    }
     Service {
         spec,
         template: Arc::clone(&previous.template),
@@ -205,11 +215,7 @@ pub(crate) fn restore(
 }
 
 /// Gives an earlier spec the present credentials for the same repository, because its own have often expired.
-/// It gets the present disruption budget too, because its own may be an override for an earlier wait.
-pub(crate) fn keep_in_rollback(earlier: &mut ServiceSpec, present: &ServiceSpec) {
-    if earlier.mode.replicas().is_some() && !earlier.mode.is_job() {
-        earlier.update.max_unavailable = present.update.max_unavailable;
-    }
+pub(crate) fn keep_newer_credentials(earlier: &mut ServiceSpec, present: &ServiceSpec) {
     let repository = |spec: &ServiceSpec| {
         parse::image(&spec.task.container.image)
             .ok()

@@ -95,6 +95,8 @@ pub(crate) struct DisruptionBudget<'a> {
     service: String,
     max: u32,
     unavailable: BTreeSet<Slot>,
+    /// Those of them that are ready by rows which their nodes have yet to confirm.
+    unconfirmed: BTreeSet<Slot>,
     /// `None` in `apply`, which takes all nodes for ready.
     view: Option<ClusterView<'a>>,
     /// The next time at which a node that has returned counts again.
@@ -114,6 +116,7 @@ impl<'a> DisruptionBudget<'a> {
             service: service.spec.name.clone(),
             unavailable: BTreeSet::new(),
             view,
+            unconfirmed: BTreeSet::new(),
             changes_at: None,
         };
         let (mut slots, mut available) = (BTreeSet::new(), BTreeSet::new());
@@ -130,9 +133,10 @@ impl<'a> DisruptionBudget<'a> {
                     .filter(|since| task.created_at < *since)?;
                 Some(returned + REPORT_TIME).filter(|at| view.now < *at)
             });
-            if let Some(at) = reported_at {
-                budget.changes_at = Some(budget.changes_at.map_or(at, |other| other.min(at)));
-            } else if budget.state_of(node) == NodeState::Ready && !task.status.is_failing() {
+            budget.changes_at = budget.changes_at.into_iter().chain(reported_at).min();
+            if reported_at.is_some() || budget.state_of(node) == NodeState::Unknown {
+                budget.unconfirmed.insert(task.slot);
+            } else if !task.status.is_failing() {
                 available.insert(task.slot);
             }
         }
@@ -202,17 +206,21 @@ impl<'a> DisruptionBudget<'a> {
                 .map(|task| task.slot),
         );
         let more = count(&(&slots - &self.unavailable));
-        let needed = count(&self.unavailable).saturating_add(more);
-        if slots.is_empty() || needed <= self.max {
+        if slots.is_empty() || count(&self.unavailable).saturating_add(more) <= self.max {
             self.unavailable.extend(slots);
             return Ok(());
         }
-        let mut others = self.unavailable.difference(&slots).copied();
+        let others = &self.unavailable - &slots;
+        let certain = &others - &self.unconfirmed;
+        let needed = count(&certain).saturating_add(count(&slots));
+        let blocker = others
+            .iter()
+            .find(|slot| certain.contains(slot) == (needed > self.max));
         Err(BudgetExceeded {
             service: self.service.clone(),
             max: self.max,
             needed,
-            unavailable: others.next().filter(|_| count(&slots) <= self.max),
+            unavailable: blocker.copied().filter(|_| count(&slots) <= self.max),
         })
     }
 }

@@ -280,21 +280,20 @@ pub(crate) fn resolved(
         spec.mode = existing.mode;
     }
     if is_rollback {
-        effect::keep_in_rollback(&mut spec, existing);
+        effect::keep_newer_credentials(&mut spec, existing);
     }
     spec
 }
 
-/// Returns whether the cluster runs the release, apart from scale, credentials and disruption budgets.
+/// Returns whether the cluster runs the release, apart from scale and credentials.
 pub(crate) fn is_running(state: &State, release: &Release, current: &Release) -> bool {
     let is_same = |service: &Arc<ReleaseService>| {
         current.services.get(&service.spec.name).is_some_and(|now| {
-            let mut spec = ServiceSpec {
+            let spec = ServiceSpec {
                 mode: now.spec.mode,
                 credentials: now.spec.credentials.clone(),
                 ..resolved(state, service, release, false)
             };
-            spec.update.max_unavailable = now.spec.update.max_unavailable;
             // A job gets the newest content whenever it runs again.
             spec == now.spec
                 || spec.mode.is_job() && repinned(&spec, release) == repinned(&now.spec, release)

@@ -112,7 +112,8 @@ pub enum MemberRole {
 pub struct BudgetExceeded {
     pub service: String,
     pub max: u32,
-    /// The number of slots that would be unavailable after the stop.
+    /// The number of slots that would be unavailable after the stop. It leaves out those whose nodes have yet to
+    /// report, so it is within `max` if only they are in the way.
     pub needed: u32,
     /// The first slot that is unavailable already. `None` if the stop alone exceeds the budget.
     pub unavailable: Option<Slot>,
@@ -127,6 +128,12 @@ impl fmt::Display for BudgetExceeded {
             unavailable,
         } = self;
         match unavailable {
+            Some(slot) if needed <= max => {
+                return write!(
+                    out,
+                    "the node of {service}.{slot} has yet to report its tasks"
+                );
+            }
             Some(slot) => write!(
                 out,
                 "{service}.{slot} is not ready, and max_unavailable is {max}; wait for it, or"
@@ -138,7 +145,7 @@ impl fmt::Display for BudgetExceeded {
         }
         write!(
             out,
-            " allow more with `muster service update --max-unavailable {needed} {service}`"
+            " allow more with `muster service update --max-unavailable {needed} {service}` if it may go offline"
         )
     }
 }

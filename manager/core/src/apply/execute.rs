@@ -455,7 +455,7 @@ fn start_rollback(
         return Err(Rejection::StaleTemplate);
     }
     let allocation = allocate::service(state, id, &previous.spec)?;
-    let mut after = effect::restore(&before, previous, allocation);
+    let mut after = effect::restore(state, &before, previous, allocation);
     after.rollout = Some(Box::new(rollout.clone()));
     after.version = stamp.version();
     after.updated_at = stamp.at;

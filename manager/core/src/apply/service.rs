@@ -172,7 +172,7 @@ pub(super) fn roll_back(
     file::pinned(state, &previous.spec)?;
     crate::routing::check_secrets(state, &previous.spec)?;
     let allocation = allocate::service(state, id, &previous.spec)?;
-    let mut after = effect::restore(&before, previous, allocation);
+    let mut after = effect::restore(state, &before, previous, allocation);
     // A further rollback must not start a version whose `before_update` has not succeeded.
     after.previous = before
         .hook()

@@ -421,7 +421,11 @@ pub fn due(view: ClusterView<'_>, ids: &mut dyn IdSource) -> Vec<OperationComman
                 .first()
                 .and_then(|name| state.volumes().get(name)?.node);
             let node = spec.writer().or(own);
-            let services = crate::members::with_volumes(state, own, &spec.volumes);
+            let services = crate::members::with_volumes(
+                state,
+                own.filter(|_| !spec.is_verification()),
+                &spec.volumes,
+            );
             let is_begun = |command: &OperationCommand| {
                 matches!(
                     command,

@@ -320,7 +320,7 @@ fn fail(
     if wants_rollback {
         match way_back(pass, &service) {
             Ok((previous, allocation)) => {
-                let restored = effect::restore(&service, &previous, allocation);
+                let restored = effect::restore(pass.draft.state(), &service, &previous, allocation);
                 return AdvanceResult::RolledBack(start_rollback(pass, restored, &record, reason));
             }
             Err(obstacle) => {

@@ -15,6 +15,13 @@ use crate::{
     world::node_id,
 };
 
+impl Members {
+    fn roll_back(&mut self) {
+        let (id, version) = (self.service().id, self.service().version);
+        self.world.commit(Command::RollbackService { id, version });
+    }
+}
+
 #[test]
 fn a_member_counts_only_after_its_node_had_time_to_report() {
     let mut db = Members::new(KINDS[0]);
@@ -24,6 +31,11 @@ fn a_member_counts_only_after_its_node_had_time_to_report() {
     db.world.set_liveness(node_id(3), NodeState::Ready);
     db.run(4);
     assert!(db.stopped.iter().all(|slot| *slot == 3), "{:?}", db.stopped);
+    assert!(
+        db.reasons().contains("db.3 has yet to report"),
+        "{}",
+        db.reasons()
+    );
     db.run(20);
     assert_eq!(db.rollout(), RolloutState::Completed);
 }
@@ -50,8 +62,7 @@ fn a_rollback_brings_no_override_back() {
     db.run(20);
     db.lose(3);
     db.stopped.clear();
-    let (id, version) = (db.service().id, db.service().version);
-    db.world.commit(Command::RollbackService { id, version });
+    db.roll_back();
     db.run(20);
     assert!(db.stopped.is_empty() && db.reasons().contains("db.3 is not ready"));
 }
@@ -83,4 +94,14 @@ fn scheduled_snapshots_of_members_take_turns() {
         db.run(1);
     }
     assert_eq!(begun.len(), 3);
+}
+
+#[test]
+fn a_rollback_undoes_a_change_of_only_the_budget() {
+    for (first, second) in [(1, 2), (2, 1)] {
+        let mut db = Members::new(&format!("max-unavailable={first}"));
+        db.update(&format!("max-unavailable={second}"));
+        db.roll_back();
+        assert_eq!(db.service().spec.update.max_unavailable, Some(first));
+    }
 }
