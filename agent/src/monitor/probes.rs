@@ -91,9 +91,9 @@ impl HostMonitor {
         };
         let is_silent =
             all().all(|(_, history)| history.broken_path() == Some(TrafficPath::NodePort));
-        self.agent
-            .ingress
-            .set_cut_off((!histories.is_empty() && is_silent).then(|| self.stranded_services()));
+        self.agent.ingress.set_cut_off(
+            (!histories.is_empty() && is_silent).then(|| self.stranded_services(histories.len())),
+        );
         // In this order, no observation shows an unreachable peer as reached.
         let broken = all().filter_map(|(node, history)| Some((node, history.broken_path()?)));
         self.publish(|seen| &mut seen.unreachable, broken.collect());
@@ -101,7 +101,11 @@ impl HostMonitor {
         self.publish(|seen| &mut seen.probed, known.collect());
     }
 
-    fn stranded_services(&self) -> BTreeSet<ServiceId> {
+    fn stranded_services(&self, peers: usize) -> BTreeSet<ServiceId> {
+        // A single peer is more likely dead, and then no other node could take the clients.
+        if peers == 1 {
+            return BTreeSet::new();
+        }
         let view = self.networks.wanted().borrow().view.clone();
         let remote = view.services.iter().filter(|service| {
             let mut ready = service.tasks.iter().filter(|task| task.is_ready).peekable();

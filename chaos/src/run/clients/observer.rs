@@ -63,7 +63,7 @@ pub(super) fn status(run: &Run) {
     };
     if is_failing
         && run.lab.machines[rand::random_range(0..MANAGERS)]
-            .sh("timeout 5 muster status")
+            .sh("timeout 10 muster status")
             .is_ok()
     {
         let sample = (began, run.recorder.now());

@@ -224,7 +224,7 @@ fn changes<'a>(before: ClusterView<'_>, after: &'a State) -> BTreeMap<&'a str, C
         let has_run = tasks().any(|task| task.node_id.is_some());
         let serving = tasks().filter(|task| is_serving(task, &down)).count();
         let wanted = old.spec.mode.replicas().unwrap_or(1) as usize;
-        !old.is_dormant() && serving < wanted && (serving == 0 && has_run || !down.is_empty())
+        !old.is_dormant() && serving < wanted && has_run && (serving == 0 || !down.is_empty())
     };
     let services = after.services().filter(|new| !new.spec.mode.is_job());
     let changes = services.filter_map(|new| {

@@ -332,8 +332,9 @@ impl<'a> LossComparison<'a> {
             .iter()
             .chain(&kept)
             .find_map(|task| self.paths_to(task.node_id?));
-        let (outcome, cause) = match doubts
-            .chain(of_paths)
+        let (outcome, cause) = match of_paths
+            .into_iter()
+            .chain(doubts)
             .filter(|(worse, _)| *worse >= outcome)
             .max_by_key(|(outcome, _)| *outcome)
         {

@@ -87,6 +87,10 @@ fn of_slot(simulation: &Simulation, id: ServiceId, slot: Slot) -> Option<SlotCha
     let (task, effect) = match (stopped, next) {
         (None, None) => return None,
         (None, Some(next)) => (next, TaskEffect::Start),
+        // The slot only loses a successor that has never started.
+        (Some(old), None) if !crate::rows::has_started(old) && after().next().is_some() => {
+            return None;
+        }
         (Some(old), None) => (old, TaskEffect::Stop),
         (Some(old), Some(next))
             if old.node_id != next.node_id

@@ -209,6 +209,9 @@ fn offline(
     // No row has the time of an order to stop. The first successor is no younger.
     let successors = unstarted
         .iter()
+        .filter(|task| {
+            task.is_active() || last.status.state.is_final() && task.status.at >= last.status.at
+        })
         .map(|task| task.created_at)
         .filter(|at| *at >= last.created_at);
     let is_late = now.since(successors.min()?) >= OFFLINE_MAX;

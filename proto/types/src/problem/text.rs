@@ -232,7 +232,9 @@ impl Problem {
             Cause::NoPrimary => (
                 "no task passes its primary check, so its name, ports and routes lead nowhere"
                     .to_owned(),
-                format!("{logs}, and promote a task with the application's own tool"),
+                format!(
+                    "{logs}; if the members elect none, promote a task with the application's own tool"
+                ),
             ),
             Cause::TwoPrimaries { .. } => (
                 format!("{affected} claim to be the primary, and only the first gets the traffic"),

@@ -122,6 +122,7 @@ fn line(step: &v1::StackStep) -> Option<String> {
         (State::Done, _) if !step.rollout.is_empty() => {
             format!("service {name}: {}", one_line(&step.rollout))
         }
+        (State::Done, _) if step.ready < step.slots => format!("service {name}: {}", counts(step)),
         (State::Done, _) => format!("service {name} converged: {tasks} running"),
         (State::Failed, Action::Remove) => format!(
             "warning: {noun} {name} stays: {}",
