@@ -1,6 +1,9 @@
 //! Problems of services: their slots, their rollouts and their published ports.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use muster_types::{
     endpoint::{ClosedPort, PublishMode},
@@ -11,9 +14,10 @@ use muster_types::{
     rollout::{PauseReason, RolloutFailure, RolloutState},
     runs::ServiceRole,
     service::{STACK_LABEL, Service},
-    task::Task,
+    task::{Slot, Task},
     task_state::TaskState,
     time::Timestamp,
+    waiting::FilterFailure,
 };
 
 use super::LeaderFacts;
@@ -60,9 +64,7 @@ pub(super) fn problems(state: &State, facts: &LeaderFacts<'_>, down: &Down) -> V
         // A slot in which any version serves is no problem.
         let slots = slots::of(service, &tasks, down, VersionFilter::Any);
         let mut findings = of_slots(service, &slots, facts.now);
-        if slots.is_empty() {
-            findings.extend(without_node(state, facts, service));
-        }
+        findings.extend(skipped_nodes(state, facts, service, &slots));
         if findings.is_empty() {
             findings.extend(offline(state, service, &slots, &tasks, down, facts.now));
         }
@@ -273,15 +275,37 @@ fn primary(state: &State, tasks: &[&Task], down: &Down, now: Timestamp) -> Optio
     Some((ProblemCause::TwoPrimaries { tasks }, Some(since)))
 }
 
-fn without_node(state: &State, facts: &LeaderFacts<'_>, service: &Service) -> Option<Finding> {
+/// A global service has no slot on a node that cannot run it.
+fn skipped_nodes(
+    state: &State,
+    facts: &LeaderFacts<'_>,
+    service: &Service,
+    slots: &[SlotTasks<'_>],
+) -> Option<Finding> {
     if !service.spec.mode.is_global()
         || service.spec.role == ServiceRole::Held
         || facts.now.since(service.updated_at) < BLOCKED_MAX
     {
         return None;
     }
-    let detail = schedule::none_eligible(state, facts.liveness, service)?.to_string();
-    Some((ProblemCause::NoEligibleNode { detail }, None))
+    if slots.is_empty() {
+        let detail = schedule::none_eligible(state, facts.liveness, service)?.to_string();
+        return Some((ProblemCause::NoEligibleNode { detail }, None));
+    }
+    // Each other reason is the user's choice, or a problem of the node.
+    let too_old = state.nodes().filter(|node| {
+        schedule::eligible(state, facts.liveness, service, node) == Err(FilterFailure::TooOld)
+    });
+    let mut missing = BTreeSet::from_iter(too_old.map(|node| Slot::Node(node.id)));
+    for slot in slots {
+        missing.remove(&slot.slot);
+    }
+    let tasks = missing
+        .iter()
+        .map(|slot| format!("{}.{slot}", service.spec.name))
+        .collect();
+    let detail = "the muster there is too old for the service's settings".to_owned();
+    (!missing.is_empty()).then_some((ProblemCause::TasksUnplaced { tasks, detail }, None))
 }
 
 fn rollout(service: &Service) -> Option<Finding> {

@@ -36,8 +36,6 @@ impl Control {
     pub(super) async fn all_problems(&self) -> RpcResult<v1::ListProblemsResponse> {
         // The check visits every task, so it reads a copy and does not delay the log.
         let state = self.state_with_probed_nodes().await?;
-        let settings = self.handle.sessions.settings();
-        let unmeasured = settings.values().filter(|level| **level < MEASURES).count();
         let of_losses = self.loss_problems(&state).await?;
         Ok(Response::new(v1::ListProblemsResponse {
             problems: self
@@ -46,7 +44,7 @@ impl Control {
                 .iter()
                 .map(Into::into)
                 .collect(),
-            checked: Some(counts(&state, unmeasured)),
+            checked: Some(counts(&state, self.handle.unmeasured_nodes())),
         }))
     }
 
@@ -85,6 +83,11 @@ impl Handle {
         };
         let of_losses = control.recent_loss_problems(state).await?;
         Ok(self.problems_with(state, of_losses))
+    }
+
+    pub(super) fn unmeasured_nodes(&self) -> u32 {
+        let levels = self.sessions.settings().into_values();
+        levels.map(|level| u32::from(level < MEASURES)).sum()
     }
 
     fn probers(&self) -> Vec<NodeId> {
@@ -143,7 +146,7 @@ impl Handle {
     }
 }
 
-fn counts(state: &State, unmeasured: usize) -> v1::ObjectCounts {
+fn counts(state: &State, unmeasured_nodes: u32) -> v1::ObjectCounts {
     let count = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
     let drained = state
         .nodes()
@@ -158,7 +161,7 @@ fn counts(state: &State, unmeasured: usize) -> v1::ObjectCounts {
         held_services: count(held.count()),
         nodes: count(state.nodes().count()),
         drained_nodes: count(drained.count()),
-        unmeasured_nodes: count(unmeasured),
+        unmeasured_nodes,
         stacks: count(stacks.collect::<BTreeSet<_>>().len()),
         services: count(state.services().count()),
         volumes: count(state.volumes().pinned().count()),
