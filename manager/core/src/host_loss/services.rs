@@ -293,11 +293,18 @@ impl<'a> LossComparison<'a> {
             self.replicas(service),
             slot_count(kept.iter().chain(&new).copied()),
         );
+        // A member that restarts without its files has no vote. Without a check, they are more likely a cache.
+        let checks = &service.spec.task.container.checks;
+        let has_check = checks.primary.is_some() || checks.ready.is_some();
+        let voters = if before > 1 && has_check && local_data(later, &new).is_some() {
+            slot_count(kept.iter().copied())
+        } else {
+            after
+        };
         let (outcome, cause) = if after == 0 {
             (Outcome::Stops, self.obstacle(service))
-        } else if after < before
-            && may_have_members(later, service, &kept)
-            && let worse @ (Outcome::Unknown | Outcome::Stops, _) = self.of_members(service, after)
+        } else if (voters < after || after < before && may_have_members(later, service, &kept))
+            && let worse @ (Outcome::Unknown | Outcome::Stops, _) = self.of_members(service, voters)
         {
             worse
         } else if service.spec.mode.is_global() {

@@ -109,6 +109,13 @@ fn each_kind_of_service_has_its_outcome_and_its_next_step() {
             "no majority of its members",
         ),
         ("global avoid=n3 volume=data", 3, "[]"),
+        ("replicas=2 volume=data checks=ready", 3, "no majority"),
+        (
+            "replicas=3 volume=data checks=ready",
+            3,
+            "it gets the files",
+        ),
+        ("replicas=2 volume=cache", 3, "it gets the files"),
         ("", 1, "service a stops: no manager"),
         ("", 2, "lose their quorum with 1 of 2"),
         (
