@@ -324,8 +324,17 @@ impl Replacement<'_> {
                 Slot::Number(_) => format!("muster service scale {service}=0"),
                 Slot::Node(_) => format!("muster service rm {service}"),
             };
+            let has_members = self
+                .state
+                .service(task.service_id)
+                .is_some_and(|one| volumes::has_slot_volumes(self.state, one));
+            let step = if has_members {
+                "to replace a lost member, use the volume that `muster status` names; otherwise stop all members"
+            } else {
+                "stop it"
+            };
             return Err(Status::failed_precondition(format!(
-                "volume {name} is used by task {}; stop it first with `{stop}`",
+                "volume {name} is used by task {}; {step} first with `{stop}`",
                 task.name()
             )));
         }
