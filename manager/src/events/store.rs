@@ -53,7 +53,7 @@ pub(super) enum StoreError {
 impl StoreError {
     pub(super) fn is_disk_full(&self) -> bool {
         matches!(self, Self::Sled(sled::Error::Io(error)) | Self::Io(error)
-            if error.kind() == io::ErrorKind::StorageFull)
+            if matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded))
     }
 }
 
@@ -152,7 +152,11 @@ impl Store {
         if store.known() < self.floor.0.command {
             store.floor = self.floor;
         }
-        let rows = self.range(Position::default(), usize::MAX)?;
+        let next = Position {
+            command: store.known() + 1,
+            number: 0,
+        };
+        let rows = self.range(next, usize::MAX)?;
         let events: Result<Vec<_>, _> = rows.iter().map(|(_, value)| read(value)).collect();
         store.add(&events?)?;
         store.keep(self.kept)?;
@@ -221,7 +225,7 @@ impl Store {
     fn raise_floor(&mut self, position: Position, at: Timestamp, bytes: usize) {
         self.events = self.events.saturating_sub(1);
         self.bytes = self.bytes.saturating_sub(bytes);
-        self.floor = (position, at);
+        self.floor = self.floor.max((position, at));
     }
 
     fn trim_unsaved(&mut self) {

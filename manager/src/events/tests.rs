@@ -190,3 +190,24 @@ fn a_burst_that_was_never_saved_returns_from_the_log() {
     let mut store = store::Store::open(dir.path()).unwrap();
     assert_eq!(first(&mut store), (2_000, 2_001));
 }
+
+#[test]
+fn events_return_to_the_disk_once_and_with_their_floor() {
+    // The disk has the events 1 and 2, and knows that command 3 had none.
+    for (last, first_kept, floor) in [(4, [1, 2, 4], 0), (10_500, [501, 502, 503], 500)] {
+        let dir = tempfile::tempdir().unwrap();
+        let event = |command| gap(Position::after(command), Timestamp::from_millis(command));
+        let mut disk = store::Store::open(dir.path()).unwrap();
+        disk.add(&[1, 2].map(event)).unwrap();
+        disk.keep(3).unwrap();
+        drop(disk);
+        let mut memory = store::Store::in_memory();
+        memory.add(&Vec::from_iter((2..=last).map(event))).unwrap();
+        drop(memory.merged_into(dir.path()).unwrap());
+
+        let mut disk = store::Store::open(dir.path()).unwrap();
+        let page = disk.page(Position::default()).unwrap();
+        assert_eq!(page.events[..3], first_kept.map(event));
+        assert_eq!((page.floor.0.command, disk.known()), (floor, last));
+    }
+}

@@ -89,6 +89,8 @@ impl Writer {
                     let _ = tx.send(self.attempt(|store| store.page(after)));
                 }
                 WriterRequest::Close { tx } => {
+                    self.retry_at = self.retry_at.map(|_| Instant::now());
+                    self.return_to_disk();
                     self.attempt(Store::save);
                     drop(self.store);
                     let _ = tx.send(());
