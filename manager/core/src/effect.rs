@@ -14,7 +14,7 @@ use muster_types::{
     parse,
     restart::RestartRecord,
     rollout::{Rollout, RolloutConfidence, RolloutState},
-    service::{PreviousSpec, Service, ServiceSpec},
+    service::{Mode, PreviousSpec, Service, ServiceSpec},
     task::{Slot, Task, TaskStatus, Template},
     task_state::{DesiredState, TaskState},
     time::Timestamp,
@@ -196,14 +196,7 @@ pub(crate) fn restore(
 ) -> Service {
     let mut spec = previous.spec.clone();
     keep_newer_credentials(&mut spec, &service.spec);
-    // The earlier budget may be an override for a wait that is over.
-    if previous.template_version != service.template_version
-        && members::max_unavailable(state, service)
-            .is_some_and(|present| Some(present) < spec.update.max_unavailable)
-    {
-        spec.update.max_unavailable = service.spec.update.max_unavailable;
-    }
-    Service {
+    let mut restored = Service {
         spec,
         template: Arc::clone(&previous.template),
         template_version: previous.template_version,
@@ -211,7 +204,19 @@ pub(crate) fn restore(
         ports: allocation.ports,
         virtual_addresses: allocation.virtual_addresses,
         ..service.clone()
+    };
+    // The earlier budget may be an override for a wait that is over.
+    if previous.template_version != service.template_version
+        && matches!(restored.spec.mode, Mode::Replicated { .. })
+        && let Some(present) = members::max_unavailable(state, service)
+        && members::max_unavailable(state, &restored)
+            .map_or(service.spec.update.max_unavailable.is_some(), |earlier| {
+                present < earlier
+            })
+    {
+        restored.spec.update.max_unavailable = Some(present);
     }
+    restored
 }
 
 /// Gives an earlier spec the present credentials for the same repository, because its own have often expired.

@@ -145,7 +145,8 @@ impl fmt::Display for BudgetExceeded {
         }
         write!(
             out,
-            " allow more with `muster service update --max-unavailable {needed} {service}` if it may go offline"
+            " allow more with `muster service update --max-unavailable {needed} {service}` \
+             if the service may go offline"
         )
     }
 }

@@ -57,14 +57,19 @@ fn a_member_that_runs_with_an_error_uses_up_the_budget() {
 
 #[test]
 fn a_rollback_brings_no_override_back() {
-    let mut db = Members::new("pinned=data-# max-unavailable=2");
-    db.update("image=v2 max-unavailable=1");
-    db.run(20);
-    db.lose(3);
-    db.stopped.clear();
-    db.roll_back();
-    db.run(20);
-    assert!(db.stopped.is_empty() && db.reasons().contains("db.3 is not ready"));
+    for earlier in [
+        "pinned=data-# max-unavailable=2",
+        "order=stop-first max-per-node=1 avoid=n4",
+    ] {
+        let mut db = Members::new(earlier);
+        db.update("image=v2 max-unavailable=1");
+        db.run(20);
+        db.lose(3);
+        db.stopped.clear();
+        db.roll_back();
+        db.run(20);
+        assert!(db.stopped.is_empty() && db.reasons().contains("db.3 is not ready"));
+    }
 }
 
 #[test]
