@@ -214,7 +214,10 @@ pub(crate) fn restore(
                 present < earlier
             })
     {
-        restored.spec.update.max_unavailable = Some(present);
+        restored.spec.update.max_unavailable = service.spec.update.max_unavailable;
+        if members::max_unavailable(state, &restored).is_none() {
+            restored.spec.update.max_unavailable = Some(present);
+        }
     }
     restored
 }

@@ -12,6 +12,7 @@
 
 mod agents;
 mod changes;
+pub(crate) mod pending;
 mod timers;
 
 use std::{
@@ -24,6 +25,7 @@ use muster_types::{
     id::{NodeId, ServiceId, TaskId},
     preview::Preview,
     runs::HookState,
+    service::Service,
     task::{SettingsLevel, Slot, Task},
     time::Timestamp,
     version::Version,
@@ -85,6 +87,10 @@ pub fn assume_settings(state: &mut State, known: &BTreeMap<NodeId, SettingsLevel
             description.settings = *settings;
         }
     }
+}
+
+fn awaits_hook(service: &Service) -> bool {
+    service.hook() == Some(&HookState::Pending) && !service.is_dormant()
 }
 
 /// A cluster that exists only in memory.
@@ -178,7 +184,7 @@ impl Simulation {
         };
         let targets = Vec::from_iter(touched.services.into_iter().filter(is_target));
         for service in targets.iter().filter_map(|id| self.state.service(*id)) {
-            if service.hook() == Some(&HookState::Pending) && !service.is_dormant() {
+            if awaits_hook(service) {
                 self.hooks.insert(service.id, single::hook_id(service));
             }
         }
@@ -197,8 +203,8 @@ impl Simulation {
         for node in nodes {
             self.liveness.down(*node, self.now);
         }
-        // The state may have the tasks of an earlier simulation.
-        self.ids = SequentialIds(WORK_MAX as u128);
+        // The state may have the tasks of a dry run, and of the changes that were pending after it.
+        self.ids = SequentialIds(2 * WORK_MAX as u128);
         (self.dirty, self.work_left) = (slots_of_nodes(&self.state, nodes), *budget);
         self.settle();
         *budget = self.work_left;

@@ -36,6 +36,8 @@ pub(crate) struct AccessMemory {
     pub(crate) overview: tokio::sync::Mutex<Option<(Instant, Arc<v1::ClusterOverview>)>>,
     /// The last problems of `survives-host-loss`, and the end of their check.
     pub(crate) loss_problems: tokio::sync::Mutex<Option<(Instant, Vec<Problem>)>>,
+    /// Held from the check of a change against `survives-host-loss` until the state has that change.
+    pub(crate) loss_admission: tokio::sync::Mutex<()>,
 }
 
 /// Returns the token unless it was removed or has expired.

@@ -193,3 +193,30 @@ fn a_cluster_can_require_to_survive_each_loss() {
     laptop.ok("admin cluster update --require none");
     laptop.until("admin status");
 }
+
+#[muster_lab::test(full(embedded), lease = 15)]
+fn two_changes_cannot_count_on_the_same_spare_node() {
+    require!(busybox::present());
+    let laptop = Laptop::new(binary(), &engine::real(), 3);
+    laptop.load_busybox(&["app:1"]);
+    // Each service takes a node's port, so two of them leave one spare node.
+    let create = "admin service create -d --publish mode=host,target=80,published=8099";
+    laptop.ok(&format!(
+        "admin cluster update --require survives-host-loss
+        for name in a b c d e; do {create} --name $name app:1 2>>said & done; wait
+        [ $(admin service ls -q | wc -l) = 2 ]; [ $(grep -c 'requires survives-host-loss' said) = 3 ]
+        admin service rm $(admin service ls -q | head -1)"
+    ));
+    laptop.write(
+        "compose.yml",
+        "services:
+  job: {image: 'app:1', command: 'sleep 1000', deploy: {mode: replicated-job}}
+  web: {image: 'app:1', depends_on: [job], ports: [{mode: host, target: 80, published: 8099}]}",
+    );
+    laptop.until("admin stack deploy --detach -c compose.yml slow");
+    laptop.fails(
+        &format!("{create} --name late app:1"),
+        "requires survives-host-loss",
+    );
+    laptop.fails("admin service inspect slow_web", "slow_web");
+}

@@ -9,6 +9,7 @@ use muster_types::{id::NodeId, service::Service, show, waiting::WaitingOn};
 use super::{LossCause, LossEffect, LossQuery, LossSubject, Outcome, check, is_required};
 use crate::{
     liveness::ClusterView,
+    preview::pending,
     progress::{Down, task::is_serving},
     state::State,
 };
@@ -122,6 +123,34 @@ fn wider_gaps(
     Ok(new)
 }
 
+/// Each of two changes may fit alone, and a canary where all tasks do not. But a paused rollout may never complete.
+fn wider_gaps_now_or_later(
+    before: ClusterView<'_>,
+    after: &State,
+    query: &LossQuery,
+) -> Result<BTreeMap<String, LossGap>, Box<LossEffect>> {
+    let mut gaps = wider_gaps(before, after, query)?;
+    let new = pending::completed(ClusterView {
+        state: after,
+        ..before
+    })
+    .ok_or_else(too_large)?;
+    if new.applied().index != after.applied().index {
+        let state = &pending::completed(before).ok_or_else(too_large)?;
+        let mut later = wider_gaps(ClusterView { state, ..before }, &new, query)?;
+        later.retain(|name, gap| gaps.get(name).is_none_or(|now| now.outcome < gap.outcome));
+        gaps.append(&mut later);
+    }
+    Ok(gaps)
+}
+
+fn too_large() -> Box<LossEffect> {
+    Box::new(LossEffect::of_cluster(
+        Outcome::Unknown,
+        LossCause::TooLarge,
+    ))
+}
+
 /// Returns a sentence for each way in which services survive a loss less well in the state `after`.
 #[must_use]
 pub fn warnings(
@@ -155,12 +184,9 @@ pub fn admit(
     };
     let changes = changes(before, after);
     let gaps = if is_partial {
-        Err(Box::new(LossEffect::of_cluster(
-            Outcome::Unknown,
-            LossCause::TooLarge,
-        )))
+        Err(too_large())
     } else {
-        wider_gaps(before, after, &query)
+        wider_gaps_now_or_later(before, after, &query)
     };
     let gaps = match gaps {
         Ok(gaps) => gaps,

@@ -7,7 +7,6 @@ use std::{
 };
 
 use muster_types::{
-    id::ServiceId,
     preview::Preview,
     runs::ServiceRole,
     stack::{
@@ -25,10 +24,10 @@ use crate::release::DeployRequest;
 use crate::release::{self, rotation};
 use crate::{
     change::{Change, PlannedChange},
-    command::{BeginDeployment, Command, ReleaseSource, StackCommand, StepEvent, VolumeCommand},
+    command::{BeginDeployment, Command, ReleaseSource, StackCommand, VolumeCommand},
     liveness::ClusterView,
     plan::IdSource,
-    preview::Simulation,
+    preview::{Simulation, pending::start_step},
     progress::Down,
     state::{ReleasePart, State},
     volumes::effects::{self, DataEffect},
@@ -362,18 +361,7 @@ fn simulate(input: ClusterView<'_>, begin: &BeginDeployment) -> Result<Simulatio
     )?;
     for wave in waves(&begin.schedule.steps) {
         for step in wave {
-            // The same ids in each simulation give the same plan.
-            let id = ServiceId::from_bits(u128::from(deployment.0) << 32 | u128::from(step));
-            let (stack, event) = (stack.clone(), StepEvent::Start(id));
-            apply(
-                &mut simulation,
-                Command::Stack(StackCommand::Step {
-                    stack,
-                    deployment,
-                    step,
-                    event,
-                }),
-            )?;
+            apply(&mut simulation, start_step(stack, deployment, step))?;
         }
         simulation.settle();
     }

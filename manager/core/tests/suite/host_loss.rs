@@ -339,6 +339,11 @@ fn the_requirement_rejects_new_gaps_and_admits_repairs() {
         ),
         (NOWHERE, "service update a reserve-gib=1", None),
         (
+            "service create a replicas=3",
+            "service update a canary=1 avoid=n2 avoid=n3",
+            Some("a stops"),
+        ),
+        (
             "service create a pinned=data reserve-gib=100",
             "service update a reserve-gib=1",
             Some("a stops"),

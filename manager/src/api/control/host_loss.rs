@@ -22,7 +22,10 @@ use muster_types::{
     problem::Problem,
     time::Timestamp,
 };
-use tokio::time::{Instant, timeout};
+use tokio::{
+    sync::MutexGuard,
+    time::{Instant, timeout},
+};
 use tonic::Status;
 
 use super::Control;
@@ -33,6 +36,9 @@ const IMAGE_QUERIES_MAX: usize = 1_000;
 const IMAGE_QUERY_TIMEOUT: Duration = Duration::from_secs(3);
 /// Pause between two checks for the dashboard and for webhooks. A check plans once for each node.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
+
+/// No other change is checked until this is dropped.
+pub(super) type LossAdmission<'a> = Option<MutexGuard<'a, ()>>;
 
 impl Control {
     pub(super) async fn host_losses(
@@ -128,12 +134,13 @@ impl Control {
         Ok(problems)
     }
 
-    /// Waits for unseen nodes if they would make `survives-host-loss` reject a change.
-    pub(super) async fn await_loss_check(&self) -> Result<(), Status> {
-        if self.handle.replica.read(host_loss::is_required) {
-            self.state_with_known_nodes().await?;
+    /// With `survives-host-loss`, waits for unseen nodes and for other changes that are being checked.
+    pub(super) async fn await_loss_check(&self) -> Result<LossAdmission<'_>, Status> {
+        if !self.handle.replica.read(host_loss::is_required) {
+            return Ok(None);
         }
-        Ok(())
+        self.state_with_known_nodes().await?;
+        Ok(Some(self.handle.access.loss_admission.lock().await))
     }
 
     async fn check_with_images(

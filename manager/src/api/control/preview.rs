@@ -19,7 +19,9 @@ use muster_types::{
 use tonic::{Request, Response, Status};
 
 use super::{
-    Control, RpcResult, changes, files, lookup,
+    Control, RpcResult, changes, files,
+    host_loss::LossAdmission,
+    lookup,
     nodes::{self, RoleDue},
     request::{Repetition, RequestContext},
     services::AdmittedChange,
@@ -86,11 +88,14 @@ impl Control {
     }
 
     /// Rejects changes of services that `survives-host-loss` does not allow.
-    pub(super) async fn admit_losses(&self, commands: &[Command]) -> Result<(), Status> {
+    pub(super) async fn admit_losses(
+        &self,
+        commands: &[Command],
+    ) -> Result<LossAdmission<'_>, Status> {
         if !is_judged(commands) || !self.handle.replica.read(host_loss::is_required) {
-            return Ok(());
+            return Ok(None);
         }
-        self.await_loss_check().await?;
+        let admission = self.await_loss_check().await?;
         let (commands, voters) = (commands.to_vec(), self.voters());
         let judged = self.simulate(move |mut simulation| {
             // The log rejects such a command too, unless it is the repetition of a request that was just applied.
@@ -103,7 +108,7 @@ impl Control {
             simulation.settle();
             admit(&simulation, voters).map(drop)
         });
-        judged.await.map(drop)
+        judged.await.map(|_| admission)
     }
 
     pub(super) async fn simulate_node(

@@ -89,7 +89,8 @@ impl Control {
                 if has_runs || change.command.format() >= muster_core::formats::PROVENANCE {
                     self.try_provenance().await?;
                 }
-                self.admit_losses(std::slice::from_ref(&change.command))
+                let _admission = self
+                    .admit_losses(std::slice::from_ref(&change.command))
                     .await?;
                 let version = self.propose(context.first(), change.command).await?;
                 Ok(updated(version, change.warnings))

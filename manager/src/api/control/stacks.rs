@@ -26,7 +26,9 @@ use tokio::time::timeout;
 use tonic::{Request, Response, Status};
 
 use super::{
-    Control, RpcResult, Streamed, changes, lookup,
+    Control, RpcResult, Streamed, changes,
+    host_loss::LossAdmission,
+    lookup,
     request::{Repetition, RequestContext},
     watch::Watch,
 };
@@ -51,7 +53,7 @@ impl Stacks for Control {
         request: Request<v1::DeployStackRequest>,
     ) -> RpcResult<v1::StackPlan> {
         self.up_to_date().await?;
-        let (plan, warnings) = self.planned(request.into_inner(), true).await?;
+        let (plan, warnings, _) = self.planned(request.into_inner(), true).await?;
         let show = |state: &State| show::plan(state, &plan, warnings);
         Ok(Response::new(self.handle.replica.read(show)))
     }
@@ -76,7 +78,7 @@ impl Stacks for Control {
         let (plan, version) = match self.inspect(context.first(), check)? {
             Repetition::Done(version) => (None, Some(version)),
             Repetition::New(()) => {
-                let (mut plan, warnings) = self.planned(request, false).await?;
+                let (mut plan, warnings, _admission) = self.planned(request, false).await?;
                 let version = match plan.begin.take() {
                     Some(begin) => Some(self.begin(context, begin).await?),
                     None => None,
@@ -187,7 +189,7 @@ impl Control {
         &self,
         request: v1::DeployStackRequest,
         is_dry_run: bool,
-    ) -> Result<(StackPlan, Vec<String>), Status> {
+    ) -> Result<(StackPlan, Vec<String>, LossAdmission<'_>), Status> {
         let v1::DeployStackRequest {
             stack,
             target,
@@ -220,9 +222,10 @@ impl Control {
                     .await?,
             )),
         };
-        if matches!(goal, DeployTarget::Spec(_)) {
-            self.await_loss_check().await?;
-        }
+        let admission = match goal {
+            DeployTarget::Spec(_) => self.await_loss_check().await?.filter(|_| !is_dry_run),
+            DeployTarget::Rollback(_) => None,
+        };
         let state = self.state_to_simulate();
         let (liveness, now) = (
             self.handle.leases.liveness(),
@@ -265,7 +268,7 @@ impl Control {
                 warnings.extend(self.handle.replica.read(super::networks::warnings));
             }
         }
-        Ok((plan, warnings))
+        Ok((plan, warnings, admission))
     }
 
     /// Rejects a deployment while a manager could not continue it. That manager's own command line still deploys.
