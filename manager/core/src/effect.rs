@@ -205,21 +205,25 @@ pub(crate) fn restore(
         virtual_addresses: allocation.virtual_addresses,
         ..service.clone()
     };
-    // The earlier budget may be an override for a wait that is over.
-    if previous.template_version != service.template_version
+    keep_smaller_budget(state, &mut restored, service);
+    restored
+}
+
+/// For a rollback that replaces tasks. The earlier budget may be an override for a wait that is over.
+pub(crate) fn keep_smaller_budget(state: &State, restored: &mut Service, service: &Service) {
+    if restored.template_version != service.template_version
         && matches!(restored.spec.mode, Mode::Replicated { .. })
         && let Some(present) = members::max_unavailable(state, service)
-        && members::max_unavailable(state, &restored)
+        && members::max_unavailable(state, restored)
             .map_or(service.spec.update.max_unavailable.is_some(), |earlier| {
                 present < earlier
             })
     {
         restored.spec.update.max_unavailable = service.spec.update.max_unavailable;
-        if members::max_unavailable(state, &restored).is_none() {
+        if members::max_unavailable(state, restored).is_none() {
             restored.spec.update.max_unavailable = Some(present);
         }
     }
-    restored
 }
 
 /// Gives an earlier spec the present credentials for the same repository, because its own have often expired.

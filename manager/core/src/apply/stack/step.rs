@@ -214,6 +214,7 @@ impl StepRun<'_> {
             && self.is_rollback
             && after.run.is_none()
         {
+            effect::keep_smaller_budget(state, &mut after, before);
             let message = format!("rolling back with stack {}", self.stack);
             let rollout = effect::begin_rollout(
                 RolloutState::RollbackStarted,

@@ -57,19 +57,14 @@ fn a_member_that_runs_with_an_error_uses_up_the_budget() {
 
 #[test]
 fn a_rollback_brings_no_override_back() {
-    for earlier in [
-        "pinned=data-# max-unavailable=2",
-        "order=stop-first max-per-node=1 avoid=n4",
-    ] {
-        let mut db = Members::new(earlier);
-        db.update("image=v2 max-unavailable=1");
-        db.run(20);
-        db.lose(3);
-        db.stopped.clear();
-        db.roll_back();
-        db.run(20);
-        assert!(db.stopped.is_empty() && db.reasons().contains("db.3 is not ready"));
-    }
+    let mut db = Members::new("pinned=data-# max-unavailable=2");
+    db.update("image=v2 max-unavailable=1");
+    db.run(20);
+    db.lose(3);
+    db.stopped.clear();
+    db.roll_back();
+    db.run(20);
+    assert!(db.stopped.is_empty() && db.reasons().contains("db.3 is not ready"));
 }
 
 #[test]
@@ -109,4 +104,13 @@ fn a_rollback_undoes_a_change_of_only_the_budget() {
         db.roll_back();
         assert_eq!(db.service().spec.update.max_unavailable, Some(first));
     }
+}
+
+#[test]
+fn a_rollback_keeps_the_budget_that_its_update_has_brought() {
+    let mut db = Members::new("order=stop-first");
+    db.update("image=v2 max-unavailable=1");
+    db.run(20);
+    db.roll_back();
+    assert_eq!(db.service().spec.update.max_unavailable, Some(1));
 }

@@ -101,3 +101,20 @@ fn a_service_outside_the_stack_keeps_its_own_rollback_and_its_pause() {
     assert_eq!(world.deploy(&file("v2", "3")), RevisionStatus::Deployed);
     assert_eq!(world.started, ["web.1 v2 3"]);
 }
+
+#[test]
+fn a_rollback_that_replaces_tasks_brings_no_larger_budget_back() {
+    for (image, budget) in [("v2", 1), ("v1", 2)] {
+        let mut world = StackWorld::new();
+        world.deploy(&StackFile::new(&["db image=v1 max-unavailable=2"]));
+        world.deploy(&StackFile::new(&[&format!(
+            "db image={image} max-unavailable=1"
+        )]));
+        assert_eq!(world.roll_back(None), RevisionStatus::Deployed);
+        assert_eq!(world.running(), ["db.1 v1"]);
+        assert_eq!(
+            world.service("db").spec.update.max_unavailable,
+            Some(budget)
+        );
+    }
+}
