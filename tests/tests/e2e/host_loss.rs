@@ -92,6 +92,7 @@ const FILE: &str = "
 x-app: &app {image: 'app:1', restart: always, deploy: {update_config: {monitor: 1ms}}}
 services:
   web: {<<: *app, depends_on: {migrate: {condition: service_completed_successfully}}}
+  www: {<<: *app, depends_on: [web]}
   migrate: {image: 'app:1', command: 'sleep 0', depends_on: [db], deploy: {mode: replicated-job}}
   db: {<<: *app, volumes: ['db:/db'], x-muster: {may_stop: '${MAY_STOP:-false}'}}
 volumes: {db: }";
@@ -113,6 +114,7 @@ fn the_check_names_each_gap_until_it_is_closed() {
     says("service shop_db stops: it waits for volume shop_db");
     says("volume shop_db is unavailable: it has no backup");
     says("service shop_web is impaired");
+    says("service shop_www is impaired");
     laptop.fails("admin cluster check", "would cause an outage");
     laptop.fails(
         "admin cluster check --by node.labels.typo",
@@ -203,8 +205,8 @@ fn two_changes_cannot_count_on_the_same_spare_node() {
     let create = "admin service create -d --publish mode=host,target=80,published=8099";
     laptop.ok(&format!(
         "admin cluster update --require survives-host-loss
-        for name in a b c d e; do {create} --name $name app:1 2>>said & done; wait
-        [ $(admin service ls -q | wc -l) = 2 ]; [ $(grep -c 'requires survives-host-loss' said) = 3 ]
+        for name in a b c d e; do {create} --name $name app:1 2>said-$name & done; wait
+        [ $(admin service ls -q | wc -l) = 2 ]; [ $(grep -l 'requires survives-host-loss' said-* | wc -l) = 3 ]
         admin service rm $(admin service ls -q | head -1)"
     ));
     laptop.write(
@@ -213,7 +215,9 @@ fn two_changes_cannot_count_on_the_same_spare_node() {
   job: {image: 'app:1', command: 'sleep 1000', deploy: {mode: replicated-job}}
   web: {image: 'app:1', depends_on: [job], ports: [{mode: host, target: 80, published: 8099}]}",
     );
-    laptop.until("admin stack deploy --detach -c compose.yml slow");
+    laptop.until("admin stack deploy --dry-run -c compose.yml slow");
+    let _deployment = laptop.spawn(0, "admin stack deploy -c compose.yml slow");
+    laptop.until("admin service inspect slow_job");
     laptop.fails(
         &format!("{create} --name late app:1"),
         "requires survives-host-loss",

@@ -274,6 +274,7 @@ fn sentences(gaps: &BTreeMap<String, LossGap>) -> Vec<String> {
     let ways = [
         (Outcome::Stops, "stop"),
         (Outcome::Overloads, "leave too little memory for"),
+        (Outcome::Unknown, "leave no majority of the members of"),
         (Outcome::Fewer, "leave no room for some replicas of"),
     ];
     let sentences = ways.into_iter().filter_map(|(outcome, verb)| {

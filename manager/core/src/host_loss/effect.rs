@@ -119,7 +119,9 @@ impl LossEffect {
 
     /// Replicas that are bound to their nodes by design are no gap while one of them runs.
     pub(super) fn certain_gap(&self) -> Option<Outcome> {
-        let failure = Some(self.outcome).filter(|outcome| *outcome >= Outcome::Overloads);
+        let failure = Some(self.outcome).filter(|outcome| {
+            *outcome >= Outcome::Overloads || self.cause == Some(LossCause::NoMajority)
+        });
         failure
             .or(self.lacks_room.then_some(Outcome::Fewer))
             .filter(|_| !self.may_stop)

@@ -125,7 +125,7 @@ pub(super) fn effects(
         (effect.replicas[0] > 0).then_some((service.spec.name.as_str(), effect))
     });
     let mut effects = effects.collect();
-    loss.add_dependents(&mut effects);
+    while loss.add_dependents(&mut effects) {}
     Some(effects.into_values().collect())
 }
 
@@ -354,7 +354,6 @@ impl<'a> LossComparison<'a> {
         })
     }
 
-    /// Two members with a primary cannot vote among themselves, so something else elects it.
     fn of_members(&self, service: &Service, left: u32) -> (Outcome, Option<LossCause>) {
         let primary = members::primary(self.before.state, service.id);
         let is_primary = primary.is_some_and(|task| self.is_lost(task));
@@ -365,7 +364,7 @@ impl<'a> LossComparison<'a> {
             .unwrap_or_else(|| self.replicas(service));
         if is_primary && self.after.is_none() {
             (Outcome::Stops, Some(LossCause::NoLeader))
-        } else if 2 * left <= all && (all > 2 || primary.is_none()) {
+        } else if 2 * left <= all {
             (Outcome::Unknown, Some(LossCause::NoMajority))
         } else {
             (Outcome::Fewer, Some(LossCause::Member { is_primary }))
@@ -463,8 +462,9 @@ impl<'a> LossComparison<'a> {
         Some((Outcome::Unknown, LossCause::Unreachable { node, source }))
     }
 
-    fn add_dependents(&self, effects: &mut BTreeMap<&'a str, LossEffect>) {
-        let state = self.before.state;
+    /// Returns whether it has added any, which may have dependents too.
+    fn add_dependents(&self, effects: &mut BTreeMap<&'a str, LossEffect>) -> bool {
+        let (state, mut has_added) = (self.before.state, false);
         let releases = state.stacks().filter_map(|stack| stack.last_deployed());
         let all = BTreeMap::from_iter(releases.flat_map(|revision| &revision.release.services));
         for (&name, released) in &all {
@@ -478,14 +478,14 @@ impl<'a> LossComparison<'a> {
             let stops = |other: &&String| {
                 effects
                     .get(other.as_str())
-                    .is_some_and(|one| one.outcome == Outcome::Stops)
+                    .is_some_and(|one| matches!(one.outcome, Outcome::Stops | Outcome::Impaired))
             };
             if let Some(other) = needed.find(stops)
                 && let Some(service) = state
                     .service_named(name)
                     .filter(|one| !one.spec.mode.is_job())
                 && let own = effects.get(name.as_str())
-                && own.is_none_or(|own| own.outcome < Outcome::Fewer)
+                && own.is_none_or(|own| own.outcome < Outcome::Impaired && !own.lacks_room)
                 && let replicas @ [1..=u32::MAX, _] =
                     own.map_or_else(|| [self.replicas(service); 2], |own| own.replicas)
             {
@@ -494,8 +494,10 @@ impl<'a> LossComparison<'a> {
                     name,
                     effect(service, Outcome::Impaired, Some(cause), replicas),
                 );
+                has_added = true;
             }
         }
+        has_added
     }
 }
 

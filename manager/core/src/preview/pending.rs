@@ -45,7 +45,7 @@ pub(crate) fn completed(view: ClusterView<'_>) -> Option<State> {
     simulation.dirty = pending.map(|service| service.id).collect();
     for stack in view.state.stacks().filter(|stack| stack.is_active()) {
         for (position, step) in (0..).zip(&stack.deployment.steps) {
-            // A deployment that fails prunes nothing, so that room is not free yet.
+            // A deployment that fails prunes nothing, so the room of those services is not free yet.
             if step.state == StepState::Pending
                 && step.action.stage() < DeploymentStage::PruneServices
             {

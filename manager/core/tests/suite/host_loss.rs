@@ -255,6 +255,11 @@ fn a_change_is_warned_of_only_if_it_makes_a_loss_worse() {
             Some("stop service cache;"),
         ),
         ("service scale api 2", None),
+        ("service create etcd replicas=3 pinned=state-#", None),
+        (
+            "service scale etcd 2",
+            Some("no majority of the members of service etcd;"),
+        ),
     ];
     for (step, expected) in steps {
         let state = &cluster.world().state.clone();
