@@ -127,3 +127,31 @@ impl MemberFlags {
         Ok(())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use clap::{Args, FromArgMatches};
+
+    use super::*;
+
+    #[test]
+    fn each_flag_sets_only_its_own_check() {
+        let ways = [
+            ("cmd", "true", command("true").unwrap()),
+            ("http", "80/up", parse::health_http("80/up").unwrap()),
+            ("tcp", "80", parse::health_tcp("80").unwrap()),
+        ];
+        for kind in CheckKind::ALL {
+            for (way, value, probe) in &ways {
+                let line = ["test", &format!("--{}-{way}", kind.key()), value];
+                let parser = MemberFlags::augment_args(clap::Command::new("test"));
+                let flags = MemberFlags::from_arg_matches(&parser.get_matches_from(line)).unwrap();
+                let mut spec = ServiceSpec::new("db", "db:1");
+                let mut expected = spec.clone();
+                *expected.task.container.checks.get_mut(kind) = Some(kind.check(probe.clone()));
+                flags.apply(&mut spec).unwrap();
+                assert_eq!(spec, expected, "{line:?}");
+            }
+        }
+    }
+}
