@@ -199,15 +199,23 @@ impl Laptop {
         self.ok(&format!("cat {name}"))
     }
 
-    /// Cuts the power of a node, and starts it again after `meanwhile`.
-    pub fn while_powered_off(&mut self, host: usize, meanwhile: impl FnOnce(&Self)) {
+    /// The engines of higher numbers move down by one.
+    pub fn power_off(&mut self, host: usize) {
         self.hosts.power_off(host);
         self.cluster[host].kill();
         self.cluster[host].kill_containers();
-        let had_engine = (host < self.engines.len()).then(|| drop(self.engines.remove(host)));
+        if host < self.engines.len() {
+            drop(self.engines.remove(host));
+        }
+    }
+
+    /// Cuts the power of a node, and starts it again after `meanwhile`.
+    pub fn while_powered_off(&mut self, host: usize, meanwhile: impl FnOnce(&Self)) {
+        let had_engine = host < self.engines.len();
+        self.power_off(host);
         meanwhile(self);
         self.hosts.heal(host);
-        if had_engine.is_some() {
+        if had_engine {
             self.engines
                 .insert(host, DockerEngine::start_with(&self.hosts, host, "{}"));
         }

@@ -120,7 +120,18 @@ fn the_shop_on_patroni_loses_no_row() {
             laptop.ok(&script("timeline"))
         ));
         if step == "power cut" {
-            laptop.while_powered_off(host, |laptop| drop(laptop.until(&has_failed_over)));
+            laptop.until(
+                "admin cluster check >said || true; cat said; grep 'shop_db runs 2 of 3: .* elect a primary' said
+                [ $(grep -cE 'shop_(db|etcd) runs 2 of 3' said) = 6 ]",
+            );
+            let other = (host + 1) % 3;
+            let as_predicted = format!(
+                "[ $(muster -H $SOCKET{other} service ls | grep -cE 'shop_(db|etcd) .* 2/3') = 2 ]"
+            );
+            laptop.while_powered_off(host, |laptop| {
+                laptop.until(&has_failed_over);
+                laptop.until(&as_predicted);
+            });
         } else {
             laptop.hosts.cut(host);
             laptop.until(&has_failed_over);
@@ -133,6 +144,7 @@ fn the_shop_on_patroni_loses_no_row() {
     wait_whole(&laptop);
     report(&laptop, "update");
     follow_the_runbook(&laptop);
+    save_the_last_member(&mut laptop);
 }
 
 fn follow_the_runbook(laptop: &Laptop) {
@@ -150,5 +162,18 @@ fn follow_the_runbook(laptop: &Laptop) {
         admin volume restore $standby --as dump; admin volume export dump dump.tar
         tar -xOf dump.tar ./dump | admin exec -i shop_db.$(primary) pg_restore --single-transaction --clean --if-exists -d shop
         [ $(sql 'select count(*) from orders') = $orders ]"#,
+    ));
+}
+
+fn save_the_last_member(laptop: &mut Laptop) {
+    let last = (1..=3).find(|slot| host_of(laptop, &format!("shop_db-{slot}")) == 0);
+    let exec = format!("admin exec -i shop_db.{}", last.expect("a member"));
+    laptop.power_off(2);
+    laptop.power_off(1);
+    laptop.until("admin recover --yes");
+    laptop.until(&format!(
+        "{exec} pg_dump --format custom shop </dev/null >last.dump
+        {exec} pg_restore --data-only --table rows --file - <last.dump | sort >saved
+        [ -s noted ]; [ $(comm -23 noted saved | wc -l) = 0 ]"
     ));
 }
