@@ -211,8 +211,28 @@ pub(crate) fn restore(
 
 /// For a rollback that replaces tasks. The earlier budget may be an override for a wait that is over.
 pub(crate) fn keep_smaller_budget(state: &State, restored: &mut Service, service: &Service) {
-    if restored.template_version != service.template_version
-        && matches!(restored.spec.mode, Mode::Replicated { .. })
+    let is_rolling = service.rollout.iter().any(|one| !one.state.is_over());
+    if is_rolling || restored.template_version != service.template_version {
+        limit_budget(state, restored, service);
+    }
+}
+
+/// Returns the spec as [`keep_smaller_budget`] leaves it.
+pub(crate) fn with_smaller_budget(
+    state: &State,
+    spec: ServiceSpec,
+    service: &Service,
+) -> ServiceSpec {
+    let mut restored = Service {
+        spec,
+        ..service.clone()
+    };
+    limit_budget(state, &mut restored, service);
+    restored.spec
+}
+
+fn limit_budget(state: &State, restored: &mut Service, service: &Service) {
+    if matches!(restored.spec.mode, Mode::Replicated { .. })
         && let Some(present) = members::max_unavailable(state, service)
         && members::max_unavailable(state, restored)
             .map_or(service.spec.update.max_unavailable.is_some(), |earlier| {

@@ -304,6 +304,18 @@ pub(crate) fn is_running(state: &State, release: &Release, current: &Release) ->
         && release.services.values().all(is_same)
 }
 
+/// Returns the release with the budgets that a rollback to it has kept.
+pub(crate) fn with_smaller_budgets(state: &State, release: &Release) -> Release {
+    let mut release = release.clone();
+    for (name, service) in &mut release.services {
+        if let Some(present) = state.service_named(name) {
+            let spec = effect::with_smaller_budget(state, service.spec.clone(), present);
+            Arc::make_mut(service).spec = spec;
+        }
+    }
+    release
+}
+
 /// Returns whether the releases differ in the replicas that their files name.
 pub(crate) fn has_other_scale(one: &Release, other: &Release) -> bool {
     let scale = |service: &ReleaseService| (!service.keeps_scale).then_some(service.spec.mode);

@@ -10,7 +10,8 @@ use muster_types::{
     preview::Preview,
     runs::ServiceRole,
     stack::{
-        DeploymentStage, DeploymentStep, Release, ReleaseFile, RevisionStatus, Stack, StackRevision,
+        DeploymentStage, DeploymentStep, Release, ReleaseFile, RevisionCause, RevisionStatus,
+        Stack, StackRevision,
     },
     version::Version,
 };
@@ -199,8 +200,16 @@ fn chosen<'a>(
         let mut candidates = newest_first.filter(is_deployed).filter(has_no_held);
         let has_failed = row.latest().is_some_and(|latest| !is_deployed(&latest));
         let found = candidates.find(|one| {
+            let mut target = restored(state, request, one).0;
+            if matches!(one.cause, RevisionCause::Rollback { .. })
+                && row
+                    .latest()
+                    .is_some_and(|latest| latest.number == one.number)
+            {
+                target = release::with_smaller_budgets(state, &target).into();
+            }
             has_failed
-                || !release::is_running(state, &restored(state, request, one).0, current)
+                || !release::is_running(state, &target, current)
                 || row
                     .latest()
                     .is_some_and(|latest| release::has_other_scale(&one.release, &latest.release))

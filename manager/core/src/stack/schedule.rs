@@ -182,8 +182,13 @@ impl Comparison<'_> {
     }
 
     fn service(&self, service: &ReleaseService, difference: &mut Difference) -> PlannedChange {
-        let spec = release::resolved(self.state, service, self.target, self.is_rollback);
+        let mut spec = release::resolved(self.state, service, self.target, self.is_rollback);
         let existing = self.state.service_named(&spec.name);
+        if let Some(replaced) =
+            existing.filter(|one| self.is_rollback && one.spec.task != spec.task)
+        {
+            spec = crate::effect::with_smaller_budget(self.state, spec, replaced);
+        }
         let is_skipped = self.is_rollback && spec.mode.is_job() && spec.runs.schedule().is_none();
         let operation = match existing {
             _ if is_skipped && service.is_unfinished => Operation::Keep,

@@ -201,9 +201,12 @@ impl StepRun<'_> {
         let paused = before.filter(|before| {
             file::is_paused_by_hand(before) && release::repinned(&before.spec, &self.target) == spec
         });
-        if before.is_none() && self.is_rollback {
-            // A rollback runs no `before_update`.
-            after.rollout = None;
+        if self.is_rollback {
+            match before {
+                // A rollback runs no `before_update`.
+                None => after.rollout = None,
+                Some(before) => effect::keep_smaller_budget(state, &mut after, before),
+            }
         }
         if restores_job {
             job::count_as_complete(state, &mut after);
@@ -214,7 +217,6 @@ impl StepRun<'_> {
             && self.is_rollback
             && after.run.is_none()
         {
-            effect::keep_smaller_budget(state, &mut after, before);
             let message = format!("rolling back with stack {}", self.stack);
             let rollout = effect::begin_rollout(
                 RolloutState::RollbackStarted,

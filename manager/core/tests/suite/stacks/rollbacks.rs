@@ -118,3 +118,20 @@ fn a_rollback_that_replaces_tasks_brings_no_larger_budget_back() {
         );
     }
 }
+
+#[test]
+fn a_kept_budget_outlasts_a_repeated_rollback_and_does_not_use_up_the_next() {
+    let mut world = StackWorld::new();
+    world.deploy(&StackFile::new(&["db image=v1 max-unavailable=2"]));
+    world.deploy(&StackFile::new(&["db image=v2 max-unavailable=1"]));
+    let plan = world.plan_rollback(Some(1));
+    let shown = plan.change.services().next();
+    assert_eq!(shown.unwrap().1.update.max_unavailable, Some(1));
+    world.begin(plan);
+    world.run_for(std::time::Duration::from_secs(1));
+    assert!(world.image_of("db") == "v1" && world.row().is_active());
+    assert_eq!(world.roll_back(Some(1)), RevisionStatus::Deployed);
+    assert_eq!(world.service("db").spec.update.max_unavailable, Some(1));
+    world.roll_back(None);
+    assert_eq!(world.running(), ["db.1 v2"]);
+}
