@@ -63,8 +63,8 @@ fn deployed() -> Laptop {
         cd shop; echo first >secrets/db_password; echo second >secrets/admin_password
         admin stack deploy -c compose.yml -c ../postgres/compose.yml -c patroni.yml -c ../postgres/backup.yml -c ../writer.yml shop"#
     ));
-    laptop.ok(&script(
-        "sql 'set role shop; create table rows (id text primary key)'",
+    laptop.until(&script(
+        "sql 'set role shop; create table if not exists rows (id text primary key)'",
     ));
     // The first backup copies the images. After a power cut in it, `status` shows its failure until the retry.
     wait::retry(1_000, || laptop.run("admin backup-store backup offsite")).expect("a backup");
