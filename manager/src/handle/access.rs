@@ -37,7 +37,8 @@ pub(crate) struct AccessMemory {
     /// The last problems of `survives-host-loss`, and the end of their check.
     pub(crate) loss_problems: tokio::sync::Mutex<Option<(Instant, Vec<Problem>)>>,
     /// Held from the check of a change against `survives-host-loss` until the state has that change.
-    pub(crate) loss_admission: tokio::sync::Mutex<()>,
+    /// It is true while the last such change may still commit.
+    pub(crate) loss_admission: tokio::sync::Mutex<bool>,
 }
 
 /// Returns the token unless it was removed or has expired.

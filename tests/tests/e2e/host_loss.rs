@@ -222,5 +222,11 @@ fn two_changes_cannot_count_on_the_same_spare_node() {
         &format!("{create} --name late app:1"),
         "requires survives-host-loss",
     );
+    laptop.ok("admin service rm $(admin service ls --format '{{.Name}}' | grep -v slow)");
+    laptop.until(&format!("{create} --dry-run app:1"));
+    laptop.fails(
+        &format!("{create} --replicas 3 app:1"),
+        "requires survives-host-loss",
+    );
     laptop.fails("admin service inspect slow_web", "slow_web");
 }

@@ -2,7 +2,10 @@
 //!
 //! Losses that take the quorum are left out, because no change of a service causes or cures them.
 
-use std::{collections::BTreeMap, fmt};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+};
 
 use muster_types::{id::NodeId, service::Service, show, waiting::WaitingOn};
 
@@ -130,18 +133,50 @@ fn wider_gaps_now_or_later(
     query: &LossQuery,
 ) -> Result<BTreeMap<String, LossGap>, Box<LossEffect>> {
     let mut gaps = wider_gaps(before, after, query)?;
-    let new = pending::completed(ClusterView {
-        state: after,
-        ..before
-    })
-    .ok_or_else(too_large)?;
-    if new.applied().index != after.applied().index {
-        let state = &pending::completed(before).ok_or_else(too_large)?;
-        let mut later = wider_gaps(ClusterView { state, ..before }, &new, query)?;
-        later.retain(|name, gap| gaps.get(name).is_none_or(|now| now.outcome < gap.outcome));
-        gaps.append(&mut later);
+    let of_others = after.services().filter(|new| {
+        new.rollout.iter().any(|one| !one.state.is_over())
+            && before
+                .state
+                .service(new.id)
+                .is_some_and(|old| old.spec == new.spec)
+    });
+    for held in BTreeSet::from([BTreeSet::new(), of_others.map(|one| one.id).collect()]) {
+        let completed = |state| {
+            pending::completed(ClusterView { state, ..before }, &held).ok_or_else(too_large)
+        };
+        let new = completed(after)?;
+        if new.applied().index != after.applied().index {
+            let state = &completed(before.state)?;
+            let mut later = wider_gaps(ClusterView { state, ..before }, &new, query)?;
+            later.extend(displaced(state, &new));
+            later.retain(|name, gap| gaps.get(name).is_none_or(|now| now.outcome < gap.outcome));
+            gaps.append(&mut later);
+        }
     }
     Ok(gaps)
+}
+
+/// Returns the accepted services whose room the change takes before they have started. No loss shows them.
+fn displaced(before: &State, after: &State) -> impl Iterator<Item = (String, LossGap)> {
+    let node_of = |state: &State, service| {
+        let mut active = state
+            .tasks_of_service(service)
+            .filter(|task| task.is_active());
+        active.find_map(|task| task.node_id)
+    };
+    before.services().filter_map(move |old| {
+        after.service(old.id).filter(|new| {
+            !new.spec.mode.is_job() && node_of(after, new.id).is_none() && new.spec == old.spec
+        })?;
+        let effect = super::services::effect(old, Outcome::Stops, None, [1, 0]);
+        let gap = LossGap {
+            outcome: effect.certain_gap()?,
+            node: crate::volumes::node_name(before, node_of(before, old.id)?),
+            effect,
+            wanted: old.spec.mode.replicas(),
+        };
+        Some((old.spec.name.clone(), gap))
+    })
 }
 
 fn too_large() -> Box<LossEffect> {

@@ -129,7 +129,7 @@ pub(super) fn effects(
     Some(effects.into_values().collect())
 }
 
-fn effect(
+pub(super) fn effect(
     service: &Service,
     outcome: Outcome,
     cause: Option<LossCause>,
@@ -341,7 +341,10 @@ impl<'a> LossComparison<'a> {
             .find_map(|task| self.paths_to(task.node_id?));
         let (outcome, cause) = match of_paths
             .into_iter()
-            .chain(doubts)
+            .chain(
+                doubts
+                    .filter(|(worse, _)| *worse > outcome || cause != Some(LossCause::NoMajority)),
+            )
             .filter(|(worse, _)| *worse >= outcome)
             .max_by_key(|(outcome, _)| *outcome)
         {

@@ -1,6 +1,6 @@
 //! Simulates the rest of the changes that the cluster has accepted: deployments, rollouts and their canaries.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use muster_types::{
     id::ServiceId,
@@ -31,8 +31,9 @@ pub(crate) fn start_step(stack: &str, deployment: Version, step: u32) -> Command
     })
 }
 
-/// Returns the state after all of them have succeeded, or `None` if that is too much work.
-pub(crate) fn completed(view: ClusterView<'_>) -> Option<State> {
+/// Returns the state after all of them have succeeded, or `None` if that is too much work. Nobody resumes or promotes
+/// the rollouts in `held`.
+pub(crate) fn completed(view: ClusterView<'_>, held: &BTreeSet<ServiceId>) -> Option<State> {
     let mut simulation = Simulation::new(view.state.clone(), view.liveness, view.now);
     // The state may have the tasks of a dry run.
     simulation.ids = SequentialIds(WORK_MAX as u128);
@@ -68,7 +69,7 @@ pub(crate) fn completed(view: ClusterView<'_>) -> Option<State> {
     for steer in [RolloutControl::Resume, RolloutControl::Promote] {
         let waiting = simulation.state.services().filter(|service| {
             let mut rollout = service.rollout.iter();
-            rollout.any(|one| !one.state.is_over())
+            rollout.any(|one| !one.state.is_over()) && !held.contains(&service.id)
         });
         for (id, version) in Vec::from_iter(waiting.map(|one| (one.id, one.version))) {
             // A rollout that does not wait for this command rejects it.

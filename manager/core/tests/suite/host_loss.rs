@@ -312,6 +312,16 @@ fn the_requirement_lets_no_overload_grow() {
 }
 
 #[test]
+fn the_requirement_counts_on_no_room_that_a_paused_rollout_would_free() {
+    let mut cluster = cluster(
+        "service create a replicas=2 reserve-gib=5 avoid=n3; service create b replicas=2; run 10s; \
+         service update a reserve-gib=1; service pause a",
+    );
+    let errors = rejections(&mut cluster, "service update b canary=1 reserve-gib=4");
+    assert_eq!(errors.len(), 1, "{errors:?}");
+}
+
+#[test]
 fn the_requirement_rejects_new_gaps_and_admits_repairs() {
     const NOWHERE: &str = "service create a pinned=data; run 10s; service update a reserve-gib=100";
     let cases = [

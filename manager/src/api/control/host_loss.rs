@@ -8,6 +8,7 @@ use std::{
 
 use futures_util::future::join_all;
 use muster_core::{
+    command::Command,
     host_loss::{self, HostLoss, LossCause, LossEffect, LossQuery, LossSubject, Outcome},
     liveness::ClusterView,
     problems::ManagerHealth,
@@ -38,7 +39,19 @@ const IMAGE_QUERY_TIMEOUT: Duration = Duration::from_secs(3);
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// No other change is checked until this is dropped.
-pub(super) type LossAdmission<'a> = Option<MutexGuard<'a, ()>>;
+pub(super) type LossAdmission<'a> = Option<MutexGuard<'a, bool>>;
+
+/// Holds the admission until the change is applied. The entry of a cancelled or failed call may still commit.
+pub(super) async fn commit<T>(
+    mut admission: LossAdmission<'_>,
+    proposal: impl Future<Output = Result<T, Status>>,
+) -> Result<T, Status> {
+    let Some(is_in_doubt) = admission.as_deref_mut() else {
+        return proposal.await;
+    };
+    *is_in_doubt = true;
+    proposal.await.inspect(|_| *is_in_doubt = false)
+}
 
 impl Control {
     pub(super) async fn host_losses(
@@ -140,7 +153,15 @@ impl Control {
             return Ok(None);
         }
         self.state_with_known_nodes().await?;
-        Ok(Some(self.handle.access.loss_admission.lock().await))
+        let mut is_in_doubt = self.handle.access.loss_admission.lock().await;
+        // A full disk admits only changes that free room.
+        if *is_in_doubt && !self.handle.replica.is_disk_full() {
+            // Entries are applied in the order of their proposals.
+            let flushed = self.handle.replica.propose(Command::NOTHING).await;
+            flushed.map_err(|error| crate::status::unproposed(&error))?;
+            *is_in_doubt = false;
+        }
+        Ok(Some(is_in_doubt))
     }
 
     async fn check_with_images(

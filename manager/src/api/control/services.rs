@@ -89,10 +89,11 @@ impl Control {
                 if has_runs || change.command.format() >= muster_core::formats::PROVENANCE {
                     self.try_provenance().await?;
                 }
-                let _admission = self
+                let admission = self
                     .admit_losses(std::slice::from_ref(&change.command))
                     .await?;
-                let version = self.propose(context.first(), change.command).await?;
+                let proposal = self.propose(context.first(), change.command);
+                let version = super::host_loss::commit(admission, proposal).await?;
                 Ok(updated(version, change.warnings))
             }
         }

@@ -78,9 +78,11 @@ impl Stacks for Control {
         let (plan, version) = match self.inspect(context.first(), check)? {
             Repetition::Done(version) => (None, Some(version)),
             Repetition::New(()) => {
-                let (mut plan, warnings, _admission) = self.planned(request, false).await?;
+                let (mut plan, warnings, admission) = self.planned(request, false).await?;
                 let version = match plan.begin.take() {
-                    Some(begin) => Some(self.begin(context, begin).await?),
+                    Some(begin) => {
+                        Some(super::host_loss::commit(admission, self.begin(context, begin)).await?)
+                    }
                     None => None,
                 };
                 let show = |state: &State| show::plan(state, &plan, warnings);
