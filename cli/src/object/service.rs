@@ -87,6 +87,17 @@ pub struct Failure {
     pub evidence: Option<Evidence>,
 }
 
+impl Service {
+    /// Returns the rollout if the analysis of its canaries has ended without a verdict.
+    #[must_use]
+    pub fn undecided_canaries(&self) -> Option<&Rollout> {
+        self.spec.update.analysis?;
+        self.rollout
+            .as_ref()
+            .filter(|rollout| rollout.awaits_promotion)
+    }
+}
+
 impl Rollout {
     /// Returns what identifies the rollout to the managers after a further change.
     #[must_use]

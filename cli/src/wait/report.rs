@@ -61,7 +61,9 @@ pub fn outcome(
         Some(held) => while_held(&text, service, held),
         None => text,
     };
-    Some(if outcome.is_success() {
+    let is_undecided =
+        outcome == ServiceOutcome::RolledOut && service.undecided_canaries().is_some();
+    Some(if outcome.is_success() && !is_undecided {
         Ok(text)
     } else {
         Err(text)

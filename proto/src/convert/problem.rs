@@ -100,7 +100,7 @@ causes! {
     TwoPrimaries { tasks }
     RolloutFailed { detail }
     RolloutPaused {}
-    CanaryWaiting {}
+    CanaryWaiting { detail }
     RolledBack { detail }
     PortClosed { port, nodes }
     VolumeNodeDown { node }

@@ -60,6 +60,6 @@ pub enum AnalysisState {
     },
     Passed(String),
     Failed(String),
-    /// There were too few requests.
+    /// The requests support neither a promotion nor a rollback.
     Inconclusive(String),
 }

@@ -168,7 +168,10 @@ pub enum ProblemCause {
     },
     /// A user has paused the update or the rollback.
     RolloutPaused,
-    CanaryWaiting,
+    CanaryWaiting {
+        /// Why their analysis has no verdict. Empty without an analysis.
+        detail: String,
+    },
     /// The last update failed and was rolled back.
     RolledBack {
         detail: String,
@@ -327,7 +330,7 @@ impl ProblemCause {
             Self::TwoPrimaries { .. } => "two-primaries",
             Self::RolloutFailed { .. } => "rollout-failed",
             Self::RolloutPaused => "rollout-paused",
-            Self::CanaryWaiting => "canary-waiting",
+            Self::CanaryWaiting { .. } => "canary-waiting",
             Self::RolledBack { .. } => "rolled-back",
             Self::PortClosed { .. } => "port-closed",
             Self::VolumeNodeDown { .. } => "volume-node-down",
@@ -404,7 +407,7 @@ impl ProblemCause {
             | Self::RolloutFailed { .. }
             | Self::RolloutPaused
             | Self::NoPrimary
-            | Self::CanaryWaiting
+            | Self::CanaryWaiting { .. }
             | Self::RolledBack { .. }
             | Self::BackupFailed { .. }
             | Self::BackupOverdue { .. }

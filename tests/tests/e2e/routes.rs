@@ -210,14 +210,20 @@ fn requests_decide_about_canaries() {
     let (is_success, failures, message) =
         update("--env-add STATUS=500 --canary-weight 50% --canary-max-errors 1%");
     assert!(
-        !is_success && failures >= 200 && message.starts_with("rolled back: more than 1% errors"),
+        !is_success && failures > 0 && message.starts_with("rolled back: more than 1% errors"),
         "{message}"
     );
-    let (_, failures, message) =
+    let (is_success, failures, message) =
         update("--env-add VERSION=2 --canary-weight 0.01% --canary-duration 1s");
     assert!(
-        failures == 0 && message.starts_with("too few requests"),
+        !is_success && failures == 0 && message.starts_with("too few requests"),
         "{message}"
+    );
+    assert!(
+        site.cluster[0]
+            .run(&["status"])
+            .stdout
+            .contains("have no verdict")
     );
     // New settings resume the rollout. A slow machine needs longer for the requests.
     let (is_success, failures, message) = [8, 30, 120]

@@ -87,7 +87,8 @@ impl Exchange {
             .flat_map(|rule| {
                 [
                     Some(&*rule.counters),
-                    self.task.and_then(|task| rule.counters_of(task)),
+                    self.task
+                        .and_then(|task| Some(&rule.counters_of(task)?.finished)),
                 ]
             })
             .flatten()

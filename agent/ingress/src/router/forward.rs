@@ -87,8 +87,10 @@ impl<'a> TaskChooser<'a> {
     /// Counts a failed attempt against the task's version, although another task may serve the request.
     fn blame(&self, task: TaskId) {
         if let Some(counters) = self.rule.counters_of(task) {
-            counters.add_response(StatusCode::BAD_GATEWAY, std::time::Duration::ZERO);
-            counters.add_error();
+            counters
+                .finished
+                .add_response(StatusCode::BAD_GATEWAY, std::time::Duration::ZERO);
+            counters.finished.add_error();
         }
     }
 
@@ -227,7 +229,12 @@ pub(super) async fn to_task(
         };
         let (copy, task) = (copy_for_retry(&request), upstream.link.key.0);
         exchange.task = Some(task);
-        let mut error = match upstream.link.send(request).await {
+        let response = upstream.link.send(request);
+        let response = match rule.counters_of(task) {
+            Some(counters) => Box::pin(counters.watch(response)).await,
+            None => response.await,
+        };
+        let mut error = match response {
             Ok(mut response) => {
                 chooser.set_cookies(task, exchange.client.scheme, response.headers_mut());
                 if response.status() == StatusCode::SWITCHING_PROTOCOLS {

@@ -19,7 +19,11 @@ use muster_types::{
 };
 use rustls::sign::CertifiedKey;
 
-use super::{Scheme, counters::RequestCounters, tls};
+use super::{
+    Scheme,
+    counters::{RequestCounters, VersionCounters},
+    tls,
+};
 
 #[derive(Debug, Default)]
 pub(crate) struct RouteIndex {
@@ -29,7 +33,7 @@ pub(crate) struct RouteIndex {
     keys: HashMap<String, OnceLock<Option<Arc<CertifiedKey>>>>,
     counters: HashMap<String, Arc<RequestCounters>>,
     /// Those of the old version and of the canaries.
-    split_counters: HashMap<(ServiceId, Timestamp), Arc<[RequestCounters; 2]>>,
+    split_counters: HashMap<(ServiceId, Timestamp), Arc<[VersionCounters; 2]>>,
 }
 
 #[derive(Debug, Default)]
@@ -45,7 +49,7 @@ pub(super) struct IndexedRule {
     pub(super) service: Arc<RoutedService>,
     position: usize,
     pub(super) counters: Arc<RequestCounters>,
-    split_counters: Option<Arc<[RequestCounters; 2]>>,
+    split_counters: Option<Arc<[VersionCounters; 2]>>,
 }
 
 impl std::ops::Deref for IndexedRule {
@@ -66,7 +70,7 @@ impl IndexedRule {
     }
 
     /// Returns the counters of the task's version while the service has canaries.
-    pub(super) fn counters_of(&self, task: TaskId) -> Option<&RequestCounters> {
+    pub(super) fn counters_of(&self, task: TaskId) -> Option<&VersionCounters> {
         Some(
             &self.split_counters.as_ref()?
                 [usize::from(self.service.split.as_ref()?.canaries.contains(&task))],

@@ -387,7 +387,10 @@ async fn an_old_task_serves_at_its_port_and_a_canary_has_time_to_start() {
     for errors in [0, 1] {
         router.expect("POST /", "", "task 1").await;
         assert_eq!(
-            router.proxy.shared.router.report().splits[0].canary.errors,
+            router.proxy.shared.router.report().splits[0]
+                .canary
+                .finished
+                .errors,
             errors
         );
         tokio::time::pause();

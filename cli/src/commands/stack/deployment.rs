@@ -193,17 +193,21 @@ impl Deployment {
         let operations: BTreeMap<&str, Operation> = plan
             .changes
             .iter()
-            .filter(|change| {
-                change.kind() == v1::stack_change::Kind::Service
-                    && change.operation() != Operation::Keep
-            })
+            .filter(|change| change.kind() == v1::stack_change::Kind::Service)
             .map(|change| (change.name.as_str(), change.operation()))
             .collect();
         if operations.is_empty() {
             return Ok(());
         }
         for service in objects::services(daemon).await? {
-            match operations.get(service.spec.name.as_str()) {
+            let operation = operations.get(service.spec.name.as_str());
+            if let Some(rollout) = operation.and(service.undecided_canaries()) {
+                return Err(Error::Failed(format!(
+                    "service {}: {}",
+                    service.spec.name, rollout.message
+                )));
+            }
+            match operation.filter(|operation| **operation != Operation::Keep) {
                 Some(Operation::KeepUnsettled)
                     if owner(&service.spec.labels) == Some(&self.request.stack) =>
                 {

@@ -6,6 +6,7 @@ use std::{
 };
 
 use muster_types::{
+    canary::AnalysisState,
     endpoint::{ClosedPort, PublishMode},
     problem::{Problem, ProblemCause, SubjectKind},
     progress::SlotPhase,
@@ -320,7 +321,14 @@ fn rollout(service: &Service) -> Option<Finding> {
         }
         (RolloutState::Paused | RolloutState::RollbackPaused, hold) => Some(match hold {
             Some(PauseReason::ByHand) => (ProblemCause::RolloutPaused, None),
-            Some(PauseReason::Canary) => (ProblemCause::CanaryWaiting, None),
+            Some(PauseReason::Canary) => {
+                let detail = if let Some(AnalysisState::Inconclusive(figures)) = &rollout.analysis {
+                    figures.clone()
+                } else {
+                    String::new()
+                };
+                (ProblemCause::CanaryWaiting { detail }, None)
+            }
             Some(PauseReason::Failure) | None => {
                 let failure = rollout.failures.last();
                 let detail = detail(failure);

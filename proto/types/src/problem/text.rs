@@ -251,7 +251,16 @@ impl Problem {
                 "its rollout was paused by hand".to_owned(),
                 format!("run `muster service resume {name}`, or `muster service rollback {name}`"),
             ),
-            Cause::CanaryWaiting => (
+            Cause::CanaryWaiting { detail } if !detail.is_empty() => (
+                with(
+                    "its canaries have no verdict, and still get requests",
+                    detail,
+                ),
+                format!(
+                    "run `muster service rollback {name}`, or check them and run `muster service promote {name}`"
+                ),
+            ),
+            Cause::CanaryWaiting { .. } => (
                 "its canaries wait for their promotion".to_owned(),
                 format!("run `muster service promote {name}`, or `muster service rollback {name}`"),
             ),

@@ -1,6 +1,9 @@
 //! What a node reports about its routes. It travels as JSON, like the table.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use serde::{Deserialize, Serialize};
 
@@ -32,8 +35,51 @@ pub struct RequestCounts {
 pub struct SplitCounts {
     pub service: ServiceId,
     pub rollout: Timestamp,
-    pub stable: RequestCounts,
-    pub canary: RequestCounts,
+    pub stable: VersionCounts,
+    pub canary: VersionCounts,
+}
+
+/// Each class of latencies ends at √2 times the end of the one before, from 1 ms on.
+pub const LATENCY_CLASSES: usize = 32;
+
+/// Nodes of version 0.2 report only `finished`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct VersionCounts {
+    #[serde(flatten)]
+    pub finished: RequestCounts,
+    pub latencies: [u64; LATENCY_CLASSES],
+    /// Requests that wait for the head of their response.
+    pub open: u64,
+    /// Open requests that are overdue, and those that their clients have given up.
+    pub unanswered: u64,
+}
+
+impl VersionCounts {
+    #[must_use]
+    pub fn latency_class(wait: Duration) -> usize {
+        let square = wait.as_millis().saturating_pow(2);
+        square
+            .checked_ilog2()
+            .map_or(0, |class| class as usize + 1)
+            .min(LATENCY_CLASSES - 1)
+    }
+
+    pub fn add(&mut self, other: &Self) {
+        self.finished.add(&other.finished);
+        let own = self
+            .latencies
+            .iter_mut()
+            .chain([&mut self.open, &mut self.unanswered]);
+        for (sum, count) in own.zip(
+            other
+                .latencies
+                .into_iter()
+                .chain([other.open, other.unanswered]),
+        ) {
+            *sum = sum.saturating_add(count);
+        }
+    }
 }
 
 impl RequestCounts {

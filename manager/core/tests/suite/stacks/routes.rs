@@ -13,7 +13,7 @@ use muster_types::{
     parse,
     rollout::RolloutState,
     route::{
-        report::{RequestCounts, SplitCounts},
+        report::{RequestCounts, SplitCounts, VersionCounts},
         settings::RoutingSettings,
         table::RouteRule,
     },
@@ -149,19 +149,23 @@ fn old_tasks_keep_their_port_through_an_edit_and_a_rollback() {
 #[test]
 fn canaries_without_a_verdict_fail_once_they_have_enough_requests() {
     let mut world = with_canary(Some(CanaryAnalysis::default()));
+    world.run_for(Duration::from_mins(10));
     for (errors, expected) in [
-        (150, RolloutState::Paused),
-        (200, RolloutState::RollbackCompleted),
+        (10, RolloutState::Paused),
+        (20, RolloutState::RollbackCompleted),
     ] {
         let service = world.service("web");
         let counts = SplitCounts {
             service: service.id,
             rollout: service.rollout.as_ref().unwrap().started_at,
-            stable: RequestCounts::default(),
-            canary: RequestCounts {
-                statuses: [0, 0, 0, 0, errors],
-                errors,
-                ..RequestCounts::default()
+            stable: VersionCounts::default(),
+            canary: VersionCounts {
+                finished: RequestCounts {
+                    statuses: [0, 0, 0, 0, errors],
+                    errors,
+                    ..RequestCounts::default()
+                },
+                ..VersionCounts::default()
             },
         };
         for verdict in canary::verdicts(&world.world.state, &[counts], world.world.now) {
