@@ -24,7 +24,7 @@ use super::{
     shared::ProxyState,
     udp,
 };
-use crate::{hop::HopResult, nodes::Stream, rotation::BackendClaim};
+use crate::{hop::HopResult, nodes::Stream, read_first::ReadFirstStream, rotation::BackendClaim};
 
 /// Maximum time from the connection to a complete header.
 const HEADER_MAX: Duration = Duration::from_secs(5);
@@ -140,8 +140,8 @@ async fn connect(
 /// Forwards bytes until both directions have closed or one has failed. After a failure, both streams
 /// are dropped without a shutdown, which the other end sees as a broken connection instead of a
 /// clean close.
-async fn relay(mut stream: Stream, mut container: TcpStream) -> io::Result<()> {
-    copy_bidirectional(&mut stream, &mut container)
+async fn relay(mut stream: Stream, container: TcpStream) -> io::Result<()> {
+    copy_bidirectional(&mut stream, &mut ReadFirstStream::new(container))
         .await
         .map(drop)
 }

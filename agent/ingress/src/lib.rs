@@ -31,6 +31,7 @@ mod port;
 mod ports;
 pub mod process;
 mod proxy;
+mod read_first;
 mod relay;
 mod rotation;
 mod router;

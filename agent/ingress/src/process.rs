@@ -107,7 +107,7 @@ impl Process {
         shutdown: CancellationToken,
     ) -> io::Result<()> {
         let (mut orders, mut status) = (self.orders.subscribe(), self.status.subscribe());
-        self.proxy.shared.router.access_log.set_directory(directory);
+        self.proxy.shared.router.set_log_directory(directory);
         let listener = discovery::listen(directory, slot)?;
         let path = discovery::socket_path(directory, slot);
         let inode = fs::metadata(&path)?.ino();

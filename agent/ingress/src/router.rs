@@ -16,6 +16,8 @@ mod index;
 mod password_hash;
 mod proxy_protocol;
 mod request;
+mod request_body;
+mod request_line;
 #[cfg(test)]
 mod tests;
 mod tls;
@@ -40,6 +42,9 @@ use self::index::RouteIndex;
 const MAINTENANCE_INTERVAL: Duration = Duration::from_millis(500);
 /// Number of closed or parked connections whose memory is worth returning to the kernel.
 const TRIM_CONNECTIONS: usize = 256;
+const ACCESS_LOG_BYTES_MAX: u64 = 64 << 20;
+/// This log is always on.
+const ERROR_LOG_BYTES_MAX: u64 = 8 << 20;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Scheme {
@@ -53,7 +58,8 @@ pub(super) struct Router {
     tls: OnceLock<Result<Arc<rustls::ServerConfig>, rustls::Error>>,
     pool: backend::ConnectionPool,
     passwords: auth::PasswordChecker,
-    pub(super) access_log: access_log::AccessLog,
+    access_log: access_log::AccessLog,
+    error_log: access_log::AccessLog,
     /// The reason why the health path fails.
     pub(super) obstacle: Mutex<Option<&'static str>>,
     clients: AtomicUsize,
@@ -62,6 +68,30 @@ pub(super) struct Router {
 }
 
 impl Router {
+    pub(super) fn set_log_directory(&self, directory: &std::path::Path) {
+        self.access_log
+            .set_file(directory.join("access.log"), ACCESS_LOG_BYTES_MAX);
+        self.error_log
+            .set_file(directory.join("error.log"), ERROR_LOG_BYTES_MAX);
+    }
+
+    fn log(&self, entry: &access_log::AccessEntry) {
+        if self.index().table.settings.access_log {
+            self.access_log.write(entry);
+        }
+        if entry.error.is_some() {
+            self.error_log.write(entry);
+        }
+    }
+
+    /// Logs the error of a connection that has no readable request.
+    fn log_failure(&self, peer: std::net::IpAddr, cause: String) {
+        self.log(&access_log::AccessEntry {
+            error: Some(access_log::field(cause)),
+            ..access_log::AccessEntry::new(Some(peer), Duration::ZERO)
+        });
+    }
+
     fn index(&self) -> Arc<RouteIndex> {
         self.index.locked().clone()
     }

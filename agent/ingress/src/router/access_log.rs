@@ -1,4 +1,4 @@
-//! One line of JSON for each request. A slow disk costs lines, and delays no request.
+//! One line of JSON for each request, or for each error. A slow disk costs lines, and delays no request.
 
 use std::{
     fs::{self, File},
@@ -6,18 +6,12 @@ use std::{
     net::IpAddr,
     path::{Path, PathBuf},
     sync::{OnceLock, mpsc},
-    time::SystemTime,
+    time::{Duration, SystemTime},
 };
 
-use hyper::{
-    Request,
-    header::{self, HeaderValue},
-};
 use muster_types::time::Timestamp;
 use serde::Serialize;
 
-/// At this size, the file replaces `access.log.1`.
-const FILE_BYTES_MAX: u64 = 64 << 20;
 const QUEUE_LINES_MAX: usize = 8_192;
 const FIELD_BYTES_MAX: usize = 1_024;
 
@@ -35,75 +29,77 @@ pub(super) struct AccessEntry {
     pub(super) duration_ms: u128,
     pub(super) service: Option<String>,
     pub(super) task: Option<String>,
+    /// Why the proxy has responded itself, or has broken off.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) error: Option<String>,
 }
 
 impl AccessEntry {
-    pub(super) fn of<B>(
-        request: &Request<B>,
-        client: Option<IpAddr>,
-        host: Option<&HeaderValue>,
-    ) -> Box<Self> {
-        let cut = |bytes: &[u8]| {
-            String::from_utf8_lossy(&bytes[..bytes.len().min(FIELD_BYTES_MAX)]).into_owned()
-        };
-        Box::new(Self {
-            time: (Timestamp::EPOCH + SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default())
-                .to_string(),
+    pub(super) fn new(client: Option<IpAddr>, duration: Duration) -> Self {
+        let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+        Self {
+            time: (Timestamp::EPOCH + now.saturating_sub(duration)).to_string(),
             client,
-            method: cut(request.method().as_str().as_bytes()),
-            host: host.map(|host| cut(host.as_bytes())),
-            path: cut(request.uri().path().as_bytes()),
-            user_agent: request
-                .headers()
-                .get(header::USER_AGENT)
-                .map(|agent| cut(agent.as_bytes())),
+            duration_ms: duration.as_millis(),
             ..Self::default()
-        })
+        }
     }
 }
 
+pub(super) fn field(bytes: impl AsRef<[u8]>) -> String {
+    let bytes = bytes.as_ref();
+    String::from_utf8_lossy(&bytes[..bytes.len().min(FIELD_BYTES_MAX)]).into_owned()
+}
+
+/// Returns the messages of an error and of its sources.
+pub(super) fn causes(error: &(dyn std::error::Error + 'static)) -> String {
+    let all = std::iter::successors(Some(error), |error| error.source());
+    Vec::from_iter(all.map(ToString::to_string)).join(": ")
+}
+
 #[derive(Debug, Default)]
-pub(crate) struct AccessLog {
+pub(super) struct AccessLog {
     /// A proxy in the daemon has no file, and writes to the daemon's log.
-    path: OnceLock<PathBuf>,
+    file: OnceLock<(PathBuf, u64)>,
     queue: OnceLock<mpsc::SyncSender<String>>,
 }
 
 impl AccessLog {
-    pub(crate) fn set_directory(&self, directory: &Path) {
-        self.path.get_or_init(|| directory.join("access.log"));
+    /// At `bytes_max`, the file replaces the one with the suffix `.1`.
+    pub(super) fn set_file(&self, path: PathBuf, bytes_max: u64) {
+        self.file.get_or_init(|| (path, bytes_max));
     }
 
     pub(super) fn write(&self, entry: &AccessEntry) {
         let line = serde_json::to_string(entry).unwrap_or_default();
-        let Some(path) = self.path.get() else {
+        let Some(&(ref path, bytes_max)) = self.file.get() else {
             return tracing::info!("{line}");
         };
         let queue = self.queue.get_or_init(|| {
             let ((queue, lines), path) = (mpsc::sync_channel(QUEUE_LINES_MAX), path.clone());
-            tokio::task::spawn_blocking(move || write_all(&path, &lines));
+            tokio::task::spawn_blocking(move || write_all(&path, bytes_max, &lines));
             queue
         });
         drop(queue.try_send(line + "\n"));
     }
 }
 
-fn write_all(path: &Path, lines: &mpsc::Receiver<String>) {
+fn write_all(path: &Path, bytes_max: u64, lines: &mpsc::Receiver<String>) {
     let mut has_failed = false;
     while let Ok(mut batch) = lines.recv() {
         batch.extend(lines.try_iter().take(QUEUE_LINES_MAX));
-        let result = append(path, &batch);
+        let result = append(path, bytes_max, &batch);
         if let (false, Err(error)) = (std::mem::replace(&mut has_failed, result.is_err()), result) {
-            tracing::warn!(%error, "cannot write the access log");
+            tracing::warn!(%error, path = %path.display(), "cannot write a log");
         }
     }
 }
 
 /// Opens the file each time, because another process may have rotated it.
-fn append(path: &Path, batch: &str) -> io::Result<()> {
+fn append(path: &Path, bytes_max: u64, batch: &str) -> io::Result<()> {
     let mut file = File::options().append(true).create(true).open(path)?;
     file.write_all(batch.as_bytes())?;
-    if file.metadata()?.len() >= FILE_BYTES_MAX {
+    if file.metadata()?.len() >= bytes_max {
         fs::rename(path, path.with_extension("log.1"))?;
     }
     Ok(())

@@ -16,9 +16,7 @@ use std::{
     time::Duration,
 };
 
-use bytes::Bytes;
 use futures_util::{FutureExt, future::BoxFuture, task::AtomicWaker};
-use http_body_util::{Either, Empty};
 use hyper::{
     Request, Response,
     body::Incoming,
@@ -28,9 +26,11 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use muster_types::{id::TaskId, lock::MutexExt, route::BackendProtocol};
 use tokio::time::Instant;
 
+use super::{headers, request_body::RequestBody};
 use crate::{
     dial::Link,
     nodes::{IdleGrace, Stream},
+    read_first::ReadFirstStream,
 };
 
 /// A hop holds up the drain of its task, and only a new one is refused by it.
@@ -40,13 +40,20 @@ const IDLE_MAX: Duration = Duration::from_millis(1_500);
 /// Number of polls in a row, after which other tasks have their turn.
 const POLLS_MAX: usize = 4;
 
-pub(super) type BackendRequest = Request<Either<Incoming, Empty<Bytes>>>;
-/// The task, its port, and whether it speaks HTTP/2.
-pub(super) type PoolKey = (TaskId, u16, bool);
+pub(super) type BackendRequest = Request<RequestBody>;
+
+/// Requests with the same key share connections.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct PoolKey {
+    pub(super) task: TaskId,
+    pub(super) port: u16,
+    pub(super) is_http2: bool,
+    pub(super) login: Option<u64>,
+}
 
 enum RequestSender {
-    Http1(http1::SendRequest<Either<Incoming, Empty<Bytes>>>),
-    Http2(http2::SendRequest<Either<Incoming, Empty<Bytes>>>),
+    Http1(http1::SendRequest<RequestBody>),
+    Http2(http2::SendRequest<RequestBody>),
 }
 
 /// Passes a wake-up on only while the request waits. Those between hyper's two halves would otherwise reschedule it.
@@ -83,14 +90,19 @@ impl BackendConnection {
         protocol: BackendProtocol,
     ) -> io::Result<Box<Self>> {
         let grace = link.grace().cloned();
-        let stream = TokioIo::new(match link {
+        let stream = TokioIo::new(ReadFirstStream::new(match link {
             Link::Here(socket) => Box::new(socket) as Stream,
             Link::Through(stream, _) => stream,
-        });
+        }));
         let (sender, driver) = match protocol {
             BackendProtocol::Http => {
                 let (sender, driver) = http1::Builder::new()
                     .writev(false)
+                    // Browsers accept such responses.
+                    .allow_obsolete_multiline_headers_in_responses(true)
+                    .allow_spaces_after_header_name_in_responses(true)
+                    .ignore_invalid_headers_in_responses(true)
+                    .max_headers(headers::FIELDS_MAX)
                     .handshake(stream)
                     .await
                     .map_err(io::Error::other)?;
@@ -165,6 +177,10 @@ impl BackendConnection {
         &mut self,
         request: BackendRequest,
     ) -> impl Future<Output = Result<Response<Incoming>, TrySendError<BackendRequest>>> {
+        // The steps of a login have to use one connection.
+        if self.key.login.is_some() && headers::authenticates_connection(request.headers()) {
+            self.opened_at = Instant::now();
+        }
         let mut response = match &mut self.sender {
             RequestSender::Http1(sender) => sender.try_send_request(request).boxed(),
             RequestSender::Http2(sender) => sender.try_send_request(request).boxed(),

@@ -5,19 +5,21 @@ use std::{
     net::IpAddr,
     pin::Pin,
     sync::{
-        Arc,
+        Arc, Mutex, OnceLock,
         atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed},
     },
     task::{Context, Poll},
 };
 
+use bytes::Bytes;
 use hyper::header::HeaderValue;
+use muster_types::id::TaskId;
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
     sync::{Notify, OwnedSemaphorePermit},
 };
 
-use super::Scheme;
+use super::{Scheme, request_line::LinePart};
 use crate::{nodes::Stream, shared::ProxyState, traffic::ClientGuard};
 
 /// hyper drops this header without a sign if there is a `Transfer-Encoding` too, so the stream searches for it.
@@ -35,13 +37,23 @@ pub(super) struct ClientInfo {
     /// The PROXY header names another port than that of this node.
     pub(super) is_port_mapped: bool,
     pub(super) server_name: Option<String>,
+    pub(super) login: OnceLock<ConnectionLogin>,
     pub(super) activity: ClientActivity,
     pub(super) _guards: (ClientGuard, OwnedSemaphorePermit),
+}
+
+/// NTLM and Negotiate authenticate a connection, so their client gets connections of its own to one task.
+#[derive(Debug)]
+pub(super) struct ConnectionLogin {
+    pub(super) id: u64,
+    pub(super) task: Mutex<Option<TaskId>>,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct ClientActivity {
     pub(super) requests_begun: AtomicUsize,
+    /// The number of the last request that was read to its end, and that no other protocol can follow.
+    pub(super) requests_read: AtomicUsize,
     pub(super) requests_open: AtomicUsize,
     /// Requests that the client has given up since the last check, before their response.
     pub(super) requests_cancelled: AtomicUsize,
@@ -61,6 +73,11 @@ pub(super) struct ClientActivity {
 }
 
 impl ClientActivity {
+    /// Returns whether the next byte of an HTTP/1 connection belongs to a new request.
+    pub(super) fn is_read(&self) -> bool {
+        self.requests_read.load(Relaxed) == self.requests_begun.load(Relaxed)
+    }
+
     /// Returns whether the request's head had a `Content-Length`. It is false for a pipelined request.
     pub(super) fn begin_request(&self) -> bool {
         self.requests_begun.fetch_add(1, Relaxed);
@@ -96,9 +113,24 @@ pub(super) struct ClientStream {
     pub(super) is_http2: bool,
     /// The byte that has woken a parked connection.
     pub(super) peeked: Option<u8>,
+    /// The state of the request line that follows this number of requests.
+    pub(super) line: (usize, LinePart),
+    /// Input with an encoded request line.
+    pub(super) encoded: Bytes,
 }
 
 impl ClientStream {
+    fn encode_line(&mut self, bytes: &[u8]) -> Option<Vec<u8>> {
+        let begun = self.client.activity.requests_begun.load(Relaxed);
+        if self.is_http2 || !self.client.activity.is_read() {
+            return None;
+        }
+        if self.line.0 != begun {
+            self.line = (begun, LinePart::Method);
+        }
+        self.line.1.encode(bytes)
+    }
+
     fn note<T>(&self, result: Poll<T>) -> Poll<T> {
         self.client
             .activity
@@ -118,10 +150,18 @@ impl AsyncRead for ClientStream {
         into: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let before = into.filled().len();
-        match self.peeked.take() {
-            Some(byte) => into.put_slice(&[byte]),
-            None => std::task::ready!(Pin::new(&mut self.stream).poll_read(cx, into))?,
+        if self.encoded.is_empty() {
+            match self.peeked.take() {
+                Some(byte) => into.put_slice(&[byte]),
+                None => std::task::ready!(Pin::new(&mut self.stream).poll_read(cx, into))?,
+            }
+            if let Some(encoded) = self.encode_line(&into.filled()[before..]) {
+                self.encoded = encoded.into();
+                into.set_filled(before);
+            }
         }
+        let length = self.encoded.len().min(into.remaining());
+        into.put_slice(&self.encoded.split_to(length));
         if !self.is_http2 && self.client.activity.requests_open.load(Relaxed) == 0 {
             self.client.activity.scan_head(&into.filled()[before..]);
         }

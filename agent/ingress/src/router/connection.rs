@@ -2,6 +2,7 @@
 
 use std::{
     convert::Infallible,
+    error::Error,
     sync::{Arc, atomic::Ordering::Relaxed},
     time::Duration,
 };
@@ -25,9 +26,12 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     Scheme,
+    access_log::causes,
     client::{ClientActivity, ClientInfo, ClientStream},
     exchange::{Exchange, ResponseBody},
-    proxy_protocol, request, tls,
+    proxy_protocol, request,
+    request_line::LinePart,
+    tls,
 };
 use crate::{nodes::Stream, shared::ProxyState, traffic::ClientGuard};
 
@@ -108,7 +112,16 @@ async fn open(
     if table.settings.proxy_protocol
         && AddressRange::any_contains(&table.settings.trusted_proxies, peer)
     {
-        (peer, port) = proxy_protocol::read(&mut socket, (peer, port)).await?;
+        // A health check sends nothing.
+        socket.peek(&mut [0]).await.ok().filter(|read| *read > 0)?;
+        let Some(client) = proxy_protocol::read(&mut socket, (peer, port)).await else {
+            router.log_failure(
+                peer,
+                "the connection of a trusted proxy has no valid PROXY header".to_owned(),
+            );
+            return None;
+        };
+        (peer, port) = client;
     }
     let (is_http2, server_name, stream): (_, _, Stream) = if scheme == Scheme::Https {
         let config = router
@@ -122,6 +135,11 @@ async fn open(
                 TlsAcceptor::from(config).accept(socket),
             )
             .await
+            .inspect_err(|error| {
+                if error.kind() == std::io::ErrorKind::InvalidData {
+                    router.log_failure(peer, format!("the TLS handshake failed: {error}"));
+                }
+            })
             .ok()?;
         let session = stream.get_ref().1;
         if session.alpn_protocol() == Some(tls::ACME_ALPN) {
@@ -145,6 +163,7 @@ async fn open(
         port_header: port.into(),
         is_port_mapped: port != local.port(),
         server_name,
+        login: std::sync::OnceLock::new(),
         activity: ClientActivity::default(),
         _guards: guards,
     };
@@ -153,6 +172,8 @@ async fn open(
         stream,
         client: Arc::new(client),
         peeked: None,
+        line: (0, LinePart::Method),
+        encoded: bytes::Bytes::new(),
         is_http2,
     })
 }
@@ -169,9 +190,17 @@ impl hyper::service::Service<Request<Incoming>> for RequestHandler {
             request.version() != hyper::Version::HTTP_2 && request.body().is_end_stream(),
             Relaxed,
         );
-        request::handle(Exchange::begin(self.0.clone(), request.version()), request)
-            .map(Ok)
-            .boxed()
+        let (exchange, activity) = (
+            Exchange::begin(self.0.clone(), request.version()),
+            &self.0.activity,
+        );
+        if request.body().is_end_stream() && !request.headers().contains_key(hyper::header::UPGRADE)
+        {
+            activity
+                .requests_read
+                .store(activity.requests_begun.load(Relaxed), Relaxed);
+        }
+        request::handle(exchange, request).map(Ok).boxed()
     }
 }
 
@@ -189,7 +218,10 @@ type Alarms<'a> = FuturesUnordered<BoxFuture<'a, Alarm>>;
 /// Returns the stream if it is idle.
 async fn serve_http1(stream: ClientStream, alarms: &mut Alarms<'_>) -> Option<ClientStream> {
     let handler = RequestHandler(stream.client.clone());
+    let client = stream.client.clone();
+    let log = |cause| client.shared.router.log_failure(client.peer, cause);
     let mut connection = http1::Builder::new()
+        .max_headers(super::headers::FIELDS_MAX)
         .max_buf_size(HEAD_BYTES_MAX as usize)
         .header_read_timeout(None)
         .serve_connection(TokioIo::new(stream), handler)
@@ -200,6 +232,7 @@ async fn serve_http1(stream: ClientStream, alarms: &mut Alarms<'_>) -> Option<Cl
             Some(alarm) = alarms.next() => match alarm {
                 Alarm::Finish => std::pin::Pin::new(&mut connection).graceful_shutdown(),
                 Alarm::SlowHead => {
+                    log("the head of a request has not arrived in time".to_owned());
                     break b"HTTP/1.1 408 Request Timeout\r\nconnection: close\r\n\
                             content-length: 0\r\n\r\n";
                 }
@@ -211,7 +244,11 @@ async fn serve_http1(stream: ClientStream, alarms: &mut Alarms<'_>) -> Option<Cl
             },
             result = &mut connection => match result {
                 Err(error) if !error.is_parse() => return None,
-                _ => break b"",
+                Err(error) => {
+                    log(causes(&error));
+                    break b"";
+                }
+                Ok(()) => break b"",
             },
         }
     };
@@ -239,6 +276,7 @@ impl<F: Future<Output = ()> + Send + 'static> hyper::rt::Executor<F> for StreamE
 
 async fn serve_http2(stream: ClientStream, mut alarms: Alarms<'_>) {
     let handler = RequestHandler(stream.client.clone());
+    let client = stream.client.clone();
     let ((executor, mut opened), mut streams) =
         (mpsc::unbounded_channel(), FuturesUnordered::new());
     let mut connection = http2::Builder::new(StreamExecutor(executor))
@@ -254,7 +292,13 @@ async fn serve_http2(stream: ClientStream, mut alarms: Alarms<'_>) {
             },
             Some(stream) = opened.recv() => streams.push(stream),
             Some(()) = streams.next() => {}
-            _ = &mut connection => return,
+            result = &mut connection => {
+                let is_of_socket = |error: &hyper::Error| error.source().is_some_and(<dyn Error>::is::<std::io::Error>);
+                if let Some(error) = result.err().filter(|error| !is_of_socket(error)) {
+                    client.shared.router.log_failure(client.peer, causes(&error));
+                }
+                return;
+            }
         }
     }
 }

@@ -18,8 +18,11 @@ use tokio::time::{Duration, Instant, timeout};
 use tokio_util::sync::WaitForCancellationFutureOwned;
 
 use super::{
-    access_log::AccessEntry, backend::BackendConnection, client::ClientInfo,
-    counters::RequestCounters, index::IndexedRule,
+    access_log::{self, AccessEntry},
+    backend::BackendConnection,
+    client::ClientInfo,
+    counters::RequestCounters,
+    index::IndexedRule,
 };
 use crate::dial::Upstream;
 
@@ -38,10 +41,22 @@ pub(super) struct Exchange {
     pub(super) began: Instant,
     pub(super) rule: Option<Arc<IndexedRule>>,
     pub(super) task: Option<TaskId>,
-    pub(super) log: Option<Box<AccessEntry>>,
+    pub(super) head: Option<LoggedHead>,
+    /// The reason for the proxy's own error, if the client does not get all of it.
+    pub(super) cause: Option<String>,
     status: Option<StatusCode>,
     has_failed: bool,
     bytes: usize,
+}
+
+/// What a log needs of the request as it has arrived.
+pub(super) struct LoggedHead {
+    pub(super) is_always_logged: bool,
+    pub(super) client: Option<std::net::IpAddr>,
+    pub(super) method: hyper::Method,
+    pub(super) uri: hyper::Uri,
+    pub(super) host: Option<HeaderValue>,
+    pub(super) user_agent: Option<HeaderValue>,
 }
 
 pub(super) enum ResponseContent {
@@ -74,7 +89,8 @@ impl Exchange {
             began: Instant::now(),
             rule: None,
             task: None,
-            log: None,
+            head: None,
+            cause: None,
             status: None,
             has_failed: false,
             bytes: 0,
@@ -145,14 +161,21 @@ impl Drop for Exchange {
             }
         }
         self.client.activity.requests_open.fetch_sub(1, Relaxed);
-        if let Some(entry) = self.log.take() {
-            self.client.shared.router.access_log.write(&AccessEntry {
+        if let Some(head) = self
+            .head
+            .take_if(|head| head.is_always_logged || self.cause.is_some())
+        {
+            self.client.shared.router.log(&AccessEntry {
+                method: access_log::field(head.method.as_str()),
+                host: head.host.map(access_log::field),
+                path: access_log::field(head.uri.path()),
+                user_agent: head.user_agent.map(access_log::field),
+                error: self.cause.take().map(access_log::field),
                 status: self.status.map_or(CLIENT_CLOSED, u16::from),
                 bytes: self.bytes,
-                duration_ms: self.began.elapsed().as_millis(),
                 service: self.rule.as_ref().map(|rule| rule.service.name.clone()),
                 task: self.task.map(|task| task.to_string()),
-                ..*entry
+                ..AccessEntry::new(head.client, self.began.elapsed())
             });
         }
     }
@@ -187,7 +210,10 @@ impl Body for ResponseBody {
         };
         match &next {
             None => self.is_complete = true,
-            Some(Err(_)) => self.exchange.fail(),
+            Some(Err(error)) => {
+                self.exchange.cause = Some(access_log::causes(error));
+                self.exchange.fail();
+            }
             Some(Ok(frame)) => {
                 self.exchange.bytes += frame.data_ref().map_or(0, Bytes::len);
                 self.is_complete = frame.is_trailers();

@@ -2,10 +2,13 @@
 //!
 //! A request is repeated only if no byte of it was sent, or if it is idempotent, has no body and got no response.
 
-use std::future::pending;
+use std::{
+    error::Error,
+    future::pending,
+    sync::{Mutex, atomic::Ordering::Relaxed},
+};
 
 use bytes::Bytes;
-use http_body_util::{Either, Empty};
 use hyper::{
     HeaderMap, Request, Response, StatusCode,
     body::{Body, Incoming},
@@ -13,16 +16,19 @@ use hyper::{
     upgrade::{self, OnUpgrade},
 };
 use hyper_util::rt::TokioIo;
-use muster_types::{canary::Percent, id::TaskId, route::BackendProtocol};
+use muster_types::{canary::Percent, id::TaskId, lock::MutexExt, route::BackendProtocol};
 use tokio::{io::copy_bidirectional, time::Instant};
 
 use super::{
     Scheme,
-    backend::{BackendConnection, BackendRequest},
+    access_log::causes,
+    backend::{BackendConnection, BackendRequest, PoolKey},
+    client::{ClientInfo, ConnectionLogin},
     exchange::{Exchange, ResponseContent},
     headers,
     index::IndexedRule,
     request::text,
+    request_body::{self, BodyError, RequestBody},
 };
 use crate::{
     dial::{self, BackendConnector, DialFailure, RoundResult, Upstream},
@@ -41,6 +47,9 @@ struct TaskChooser<'a> {
     bucket: Percent,
     is_new_bucket: bool,
     failed: Vec<TaskId>,
+    login: Option<&'a ConnectionLogin>,
+    /// Why the last task was not reached.
+    obstacle: Mutex<Option<String>>,
 }
 
 fn sticky_cookie(rule: &IndexedRule) -> String {
@@ -48,14 +57,22 @@ fn sticky_cookie(rule: &IndexedRule) -> String {
 }
 
 impl<'a> TaskChooser<'a> {
-    fn new(shared: &'a ProxyState, rule: &'a IndexedRule, headers: &HeaderMap) -> Self {
+    fn new(client: &'a ClientInfo, rule: &'a IndexedRule, headers: &HeaderMap) -> Self {
+        if headers::authenticates_connection(headers) {
+            client.login.get_or_init(|| ConnectionLogin {
+                id: rand::random(),
+                task: Mutex::default(),
+            });
+        }
         let bucket = if rule.service.split.is_some() {
             headers::cookie(headers, CANARY_COOKIE)
         } else {
             Some(0)
         };
         Self {
-            shared,
+            shared: &client.shared,
+            login: client.login.get(),
+            obstacle: Mutex::default(),
             rule,
             sticky_task: rule
                 .sticky
@@ -126,7 +143,11 @@ impl BackendConnector for TaskChooser<'_> {
             || other_version.is_some_and(|split| split.weight == Percent(0))
         {
             3
-        } else if self.sticky_task == Some(task) {
+        } else if self.sticky_task == Some(task)
+            || self
+                .login
+                .is_some_and(|login| *login.task.locked() == Some(task))
+        {
             0
         } else {
             1 + u8::from(other_version.is_some())
@@ -139,11 +160,12 @@ impl BackendConnector for TaskChooser<'_> {
             .task_ports
             .get(&choice.task_id)
             .unwrap_or(&self.rule.port);
-        let key = (
-            choice.task_id,
+        let key = PoolKey {
+            task: choice.task_id,
             port,
-            self.rule.protocol == BackendProtocol::H2c,
-        );
+            is_http2: self.rule.protocol == BackendProtocol::H2c,
+            login: self.login.map(|login| login.id),
+        };
         if let Some(connection) = self.shared.router.pool.take(key) {
             return Ok(connection);
         }
@@ -192,12 +214,15 @@ impl BackendConnector for TaskChooser<'_> {
                 .map_err(DialFailure::Task)
         })
         .await
+        .inspect_err(|failure| {
+            *self.obstacle.locked() = Some(format!("port {port} of task {}: {failure}", key.task))
+        })
     }
 }
 
 fn copy_for_retry(request: &BackendRequest) -> Option<BackendRequest> {
     (request.method().is_idempotent() && request.body().is_end_stream()).then(|| {
-        let mut copy = Request::new(Either::Right(Empty::new()));
+        let mut copy = Request::new(RequestBody::default());
         (*copy.method_mut(), *copy.uri_mut(), *copy.version_mut()) = (
             request.method().clone(),
             request.uri().clone(),
@@ -218,17 +243,22 @@ pub(super) async fn to_task(
         .headers()
         .contains_key(header::UPGRADE)
         .then(|| upgrade::on(&mut request));
-    let mut chooser = TaskChooser::new(shared, rule, request.headers());
-    let mut request = request.map(Either::Left);
+    let mut chooser = TaskChooser::new(&exchange.client, rule, request.headers());
+    let expects_continue = request.headers().contains_key(header::EXPECT);
+    let mut request = request_body::wrap(request, &exchange.client);
     loop {
         let Some(mut upstream) = chooser.connect().await else {
+            exchange.cause = chooser.obstacle.locked().take();
             return text(
                 StatusCode::SERVICE_UNAVAILABLE,
                 "no task of the service accepts requests\n",
             );
         };
-        let (copy, task) = (copy_for_retry(&request), upstream.link.key.0);
+        let (copy, task) = (copy_for_retry(&request), upstream.link.key.task);
         exchange.task = Some(task);
+        if let Some(login) = chooser.login {
+            *login.task.locked() = Some(task);
+        }
         let response = upstream.link.send(request);
         let response = match rule.counters_of(task) {
             Some(counters) => Box::pin(counters.watch(response)).await,
@@ -236,6 +266,10 @@ pub(super) async fn to_task(
         };
         let mut error = match response {
             Ok(mut response) => {
+                // It is unknown whether the client still sends the body.
+                if expects_continue && !exchange.client.activity.is_read() {
+                    exchange.client.activity.is_last.store(true, Relaxed);
+                }
                 chooser.set_cookies(task, exchange.client.scheme, response.headers_mut());
                 if response.status() == StatusCode::SWITCHING_PROTOCOLS {
                     return switch_protocols(shared, upgrade, response, upstream);
@@ -246,15 +280,12 @@ pub(super) async fn to_task(
             Err(error) => error,
         };
         tracing::debug!(%task, error = ?error.error(), "a request to a task failed");
-        // The cause of such an error is that of the client's body.
-        if error.error().is_user()
-            && std::error::Error::source(error.error())
-                .is_some_and(|cause| cause.is::<hyper::Error>())
+        if let Some(cause) = error
+            .error()
+            .source()
+            .and_then(<dyn Error>::downcast_ref::<BodyError>)
         {
-            return text(
-                StatusCode::BAD_REQUEST,
-                "the request's body is incomplete\n",
-            );
+            return text(StatusCode::BAD_REQUEST, format!("{cause}\n"));
         }
         shared.router.pool.forget(upstream.link.key);
         chooser.failed.push(task);
@@ -262,6 +293,7 @@ pub(super) async fn to_task(
             .take_message()
             .or(copy.filter(|_| !error.error().is_parse()));
         let Some(again) = again.filter(|_| chooser.failed.len() < ATTEMPTS_MAX) else {
+            exchange.cause = Some(causes(error.error()));
             return text(StatusCode::BAD_GATEWAY, "the task did not respond\n");
         };
         // A task may close a kept connection at any time. On a new one, the failure counts against its version.

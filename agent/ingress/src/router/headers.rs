@@ -20,6 +20,8 @@ static FORWARDED_PORT: HeaderName = HeaderName::from_static("x-forwarded-port");
 static FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
 static REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");
 
+/// Maximum number of fields in a head of HTTP/1.
+pub(super) const FIELDS_MAX: usize = 512;
 /// Those above, and `Host`.
 const ADDED_HEADERS: usize = 6;
 
@@ -182,10 +184,14 @@ pub(super) fn rewrite(
         .filter(|value| may_upgrade && !is_http2(value) && has_item(header::CONNECTION, b"upgrade"))
         .cloned();
     let takes_trailers = has_item(header::TE, b"trailers");
+    let expects_continue = has_body && may_upgrade && has_item(header::EXPECT, b"100-continue");
     remove_hop_by_hop(headers);
     if let Some(upgrade) = upgrade {
         headers.insert(header::CONNECTION, HeaderValue::from_static("Upgrade"));
         headers.insert(header::UPGRADE, upgrade);
+    }
+    if expects_continue {
+        headers.insert(header::EXPECT, HeaderValue::from_static("100-continue"));
     }
     if takes_trailers {
         headers.insert(header::TE, HeaderValue::from_static("trailers"));
@@ -238,6 +244,17 @@ pub(super) fn rewrite(
             .entry(&FORWARDED_PORT)
             .or_insert_with(|| client.port_header.clone());
     }
+}
+
+pub(super) fn authenticates_connection(headers: &HeaderMap) -> bool {
+    headers.get_all(header::AUTHORIZATION).iter().any(|value| {
+        let scheme = value
+            .as_bytes()
+            .split(u8::is_ascii_whitespace)
+            .next()
+            .unwrap_or_default();
+        scheme.eq_ignore_ascii_case(b"ntlm") || scheme.eq_ignore_ascii_case(b"negotiate")
+    })
 }
 
 /// An empty value removes the header.

@@ -161,6 +161,25 @@ impl RouteIndex {
             .max_by_key(|rule| rule.priority)
     }
 
+    /// Returns whether the rule gets all paths of the host, and treats them alike.
+    pub(super) fn ignores_paths(&self, host: &str, rule: &IndexedRule) -> bool {
+        let has_paths = |rules: &HostRules| {
+            rules.path_bytes_max > 1
+                || rules
+                    .by_priority
+                    .iter()
+                    .any(|rule| rule.matching == PathMatch::Exact)
+        };
+        let mut rules = [host, &rule.host, ""]
+            .into_iter()
+            .filter_map(|host| self.hosts.get(host));
+        !rules.any(has_paths)
+            && !rule
+                .middlewares
+                .iter()
+                .any(|one| matches!(one, Middleware::StripPrefix(_)))
+    }
+
     /// Returns the name under which the table has the host's certificate.
     fn certified_name(&self, host: &str) -> Option<&String> {
         Some(
@@ -245,6 +264,13 @@ impl HostRules {
     }
 }
 
+pub(super) fn without_parameters(path: &str) -> String {
+    let names = path
+        .split('/')
+        .filter_map(|segment| segment.split(';').next());
+    Vec::from_iter(names).join("/")
+}
+
 /// Returns the path as the most lenient server reads it, or `None` if it has a dot segment or a zero byte.
 pub(super) fn normalize(path: &str) -> Option<Cow<'_, str>> {
     let is_plain = !path
@@ -253,15 +279,6 @@ pub(super) fn normalize(path: &str) -> Option<Cow<'_, str>> {
         .any(|pair| matches!(pair, [b'/', b'.' | b'/'] | [_, b'%' | b'\\' | b';']));
     if is_plain {
         return Some(path.into());
-    }
-    // Servers differ in whether they decode before or after they remove parameters.
-    let mut parameters = path
-        .split('/')
-        .filter_map(|segment| segment.split_once(';'));
-    if parameters.any(|(_, rest)| {
-        percent_encoding::percent_decode_str(rest).any(|byte| matches!(byte, b'/' | b'\\'))
-    }) {
-        return None;
     }
     let (decoded, mut normal) = (
         percent_encoding::percent_decode_str(path).decode_utf8_lossy(),

@@ -13,9 +13,8 @@ use muster_types::route::{AddressRange, BackendProtocol, table::Middleware};
 
 use super::{
     Scheme,
-    access_log::AccessEntry,
     client::ClientInfo,
-    exchange::{Exchange, ResponseBody, ResponseContent},
+    exchange::{Exchange, LoggedHead, ResponseBody, ResponseContent},
     forward,
     headers::{self, RequestOrigin},
     index::{self, IndexedRule, RouteIndex},
@@ -42,8 +41,8 @@ fn bad_request(why: &'static str) -> OwnResponse {
     text(StatusCode::BAD_REQUEST, why).into()
 }
 
-fn with_header(status: StatusCode, name: &str, value: &str) -> OwnResponse {
-    let mut response = text(status, "");
+fn with_header(status: StatusCode, why: &'static str, name: &str, value: &str) -> OwnResponse {
+    let mut response = text(status, why);
     headers::set(response.headers_mut(), name, value);
     response.into()
 }
@@ -57,6 +56,11 @@ pub(super) async fn handle(
         Ok(rule) => forward::to_task(&mut exchange, &rule, request).await,
         Err(response) => *response,
     };
+    if let (400.., ResponseContent::Own(text)) = (response.status().as_u16(), response.body()) {
+        exchange
+            .cause
+            .get_or_insert_with(|| String::from_utf8_lossy(text.trim_ascii()).into_owned());
+    }
     if let (true, ResponseContent::Own(text)) = (is_head, response.body_mut()) {
         text.clear();
     }
@@ -89,9 +93,14 @@ async fn admit(
             None => text(StatusCode::OK, "ok\n"),
         }));
     }
-    exchange.log = settings
-        .access_log
-        .then(|| AccessEntry::of(request, origin.address, authority.as_ref()));
+    exchange.head = Some(LoggedHead {
+        is_always_logged: settings.access_log,
+        client: origin.address,
+        method: request.method().clone(),
+        uri: request.uri().clone(),
+        host: authority.clone(),
+        user_agent: request.headers().get(header::USER_AGENT).cloned(),
+    });
     let mut codings = request
         .headers()
         .get_all(header::TRANSFER_ENCODING)
@@ -129,6 +138,7 @@ async fn admit(
         )?)
         .clone();
     if rule.closed.is_some() {
+        exchange.cause.clone_from(&rule.closed);
         return Err(text(
             StatusCode::SERVICE_UNAVAILABLE,
             "this route is closed; `muster route ls` says why\n",
@@ -199,6 +209,7 @@ async fn apply_middlewares(
                     Some(false) => {
                         return Err(with_header(
                             StatusCode::UNAUTHORIZED,
+                            "the password is missing or wrong\n",
                             "www-authenticate",
                             "Basic realm=\"restricted\", charset=\"UTF-8\"",
                         ));
@@ -206,6 +217,7 @@ async fn apply_middlewares(
                     None => {
                         return Err(with_header(
                             StatusCode::TOO_MANY_REQUESTS,
+                            "too many passwords were tried\n",
                             "retry-after",
                             "60",
                         ));
@@ -297,7 +309,12 @@ fn find(
         });
         hides_guard || normal != path && differs(index.find(schemes, host, &normal))
     };
-    if index::normalize(path).is_none_or(is_ambiguous) {
+    // Servers differ in whether they remove parameters before or after they decode.
+    let bare = path.contains(';').then(|| index::without_parameters(path));
+    let mut readings = [path].into_iter().chain(bare.as_deref());
+    if readings.any(|path| index::normalize(path).is_none_or(is_ambiguous))
+        && !rule.is_some_and(|rule| index.ignores_paths(host, rule))
+    {
         return Err(bad_request("the path is ambiguous\n"));
     }
     rule.cloned()
@@ -312,6 +329,7 @@ fn redirect(base: &str, uri: &Uri, is_permanent: bool) -> OwnResponse {
     };
     with_header(
         status,
+        "",
         "location",
         &format!(
             "{base}{}",
