@@ -8,6 +8,7 @@ pub(crate) mod checkup;
 mod http;
 mod judge;
 pub(crate) mod probe;
+pub(crate) mod routed_ports;
 pub(crate) mod traffic;
 
 use std::time::Duration;

@@ -135,9 +135,9 @@ pub(super) async fn wait_for_backend<L>(
             RoundResult::Connected(upstream) => return Some(upstream),
             RoundResult::NoRoute => return None,
             RoundResult::InVain(RoundFailure::NoBackend) => (HOLD_MAX, HOLD_MAX),
-            RoundResult::InVain(RoundFailure::Leaving | RoundFailure::NodeAway) => {
-                (HOLD_MAX, RETRY)
-            }
+            RoundResult::InVain(
+                RoundFailure::Starting | RoundFailure::Leaving | RoundFailure::NodeAway,
+            ) => (HOLD_MAX, RETRY),
             RoundResult::InVain(RoundFailure::Unreachable) => {
                 (HOLD_UNREACHABLE_MAX, HOLD_UNREACHABLE_MAX)
             }
@@ -197,6 +197,8 @@ pub(super) enum RoundFailure {
     /// No listed backend accepts connections. The list is about to change.
     NoBackend,
     Unreachable,
+    /// The task of a route does not listen yet.
+    Starting,
     /// A node does not know the task. The task has left that node, or the node's agent has just
     /// started and has not found it yet.
     Leaving,
@@ -256,7 +258,13 @@ pub(super) async fn round<L>(
             }
             (DialFailure::Task(_) | DialFailure::Node(_), _) => {
                 rotation.failed(task, Instant::now());
-                found = found.max(RoundFailure::Unreachable);
+                let is_starting = matches!(destination.into(), Destination::Routed(..))
+                    && rotation.is_starting(task, Instant::now());
+                found = found.max(if is_starting {
+                    RoundFailure::Starting
+                } else {
+                    RoundFailure::Unreachable
+                });
             }
             (DialFailure::Leaving, _) => {
                 rotation.failed(task, Instant::now());

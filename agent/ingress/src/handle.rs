@@ -65,6 +65,7 @@ pub(super) struct State {
     pub(super) mounts: BTreeMap<TaskId, Vec<PathBuf>>,
     /// The latest status of each proxy. `None` until it has applied an order.
     pub(super) statuses: BTreeMap<Slot, Option<Status>>,
+    dead_ports: std::collections::BTreeSet<(TaskId, u16)>,
     /// The proxy of this version.
     pub(super) current: Option<Slot>,
 }
@@ -128,7 +129,19 @@ impl Handle {
                 sum.challenges.clone_from(&report.challenges);
             }
         }
+        sum.dead_ports.clone_from(&state.dead_ports);
         sum
+    }
+
+    /// Replaces the task's ports in [`Self::route_report`].
+    pub fn set_dead_ports(&self, task: TaskId, ports: impl IntoIterator<Item = u16>) {
+        self.0.state.send_if_modified(|state| {
+            state.dead_ports.retain(|(of, _)| *of != task);
+            state
+                .dead_ports
+                .extend(ports.into_iter().map(|port| (task, port)));
+            false
+        });
     }
 
     /// Fails the health path for good.

@@ -367,7 +367,7 @@ impl Rotation {
         self.suspects.insert(node, now + AVOID_AFTER_FAILURE);
     }
 
-    /// A task without a health check is ready before it listens.
+    /// A task whose checks ignore this port is ready before it listens.
     pub(super) fn is_starting(&self, id: TaskId, now: Instant) -> bool {
         self.members.get(&id).is_none_or(|member| {
             !member.was_reached && member.first_failure.is_none_or(|at| now < at + START_MAX)

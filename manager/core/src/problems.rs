@@ -48,6 +48,7 @@ pub struct LeaderFacts<'a> {
     pub closed_ports: &'a BTreeMap<NodeId, Vec<ClosedPort>>,
     pub routes: &'a muster_types::route::table::RouteTable,
     pub nodes_without_routes: &'a [NodeId],
+    pub dead_ports: &'a std::collections::BTreeSet<(muster_types::id::TaskId, u16)>,
     /// The nodes with a session whose version probes and measures.
     pub probers: &'a [NodeId],
     /// Names of containers that are no tasks, by the node and the volume that they write to.

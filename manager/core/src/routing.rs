@@ -178,7 +178,7 @@ pub fn problem_of(state: &State, service: &str, rule: &RouteRule) -> Option<Prob
     ))
 }
 
-fn of_service(state: &State, name: &str, cause: ProblemCause) -> Problem {
+pub(crate) fn of_service(state: &State, name: &str, cause: ProblemCause) -> Problem {
     let stack = state
         .service_named(name)
         .and_then(|service| service.spec.labels.get(STACK_LABEL))

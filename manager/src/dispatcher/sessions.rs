@@ -139,6 +139,13 @@ impl Sessions {
             .collect()
     }
 
+    pub(crate) fn dead_ports(&self) -> std::collections::BTreeSet<(muster_types::id::TaskId, u16)> {
+        let reports = self.route_reports().into_values().flatten();
+        reports
+            .flat_map(|report| report.dead_ports.clone())
+            .collect()
+    }
+
     pub(crate) fn nodes_without_routes(&self) -> Vec<NodeId> {
         let reports = self.route_reports().into_iter();
         reports

@@ -232,6 +232,11 @@ pub enum ProblemCause {
         route: String,
         detail: String,
     },
+    /// A ready task has never accepted a connection at the route's port.
+    RouteRefused {
+        route: String,
+        detail: String,
+    },
     RoutePortClosed {
         port: ClosedPort,
         nodes: Vec<String>,
@@ -346,6 +351,7 @@ impl ProblemCause {
             Self::VerificationFailed { .. } => "verification-failed",
             Self::StoreInherited { .. } => "store-inherited",
             Self::RouteClosed { .. } => "route-closed",
+            Self::RouteRefused { .. } => "route-refused",
             Self::RoutePortClosed { .. } => "route-port-closed",
             Self::RoutesUnsupported => "routes-unsupported",
             Self::AcmeNotConfigured { .. } => "acme-not-configured",
@@ -414,6 +420,7 @@ impl ProblemCause {
             | Self::VerificationFailed { .. }
             | Self::StoreInherited { .. }
             | Self::RouteClosed { .. }
+            | Self::RouteRefused { .. }
             | Self::AcmeNotConfigured { .. }
             | Self::WildcardNotCertified { .. }
             | Self::OrderFailed { .. }

@@ -232,6 +232,7 @@ impl RouteIndex {
                 .map(|(name, counts)| (name.clone(), counts))
                 .collect(),
             splits: splits.collect(),
+            dead_ports: BTreeSet::new(),
             challenges: self
                 .table
                 .challenges

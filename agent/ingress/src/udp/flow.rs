@@ -132,7 +132,10 @@ impl Flow {
                 RoundResult::NoRoute => return None,
                 RoundResult::InVain(RoundFailure::NoBackend) => HOLD_MAX,
                 RoundResult::InVain(
-                    RoundFailure::Leaving | RoundFailure::NodeAway | RoundFailure::Unreachable,
+                    RoundFailure::Leaving
+                    | RoundFailure::NodeAway
+                    | RoundFailure::Unreachable
+                    | RoundFailure::Starting,
                 ) => RETRY,
             };
             let wait = async {

@@ -13,6 +13,7 @@ use crate::{
     health::{
         checkup::{HealthFinding, HealthMonitor, PriorHealth},
         probe::ProbeTarget,
+        routed_ports::RoutedPortProber,
         traffic,
     },
     ingress,
@@ -84,6 +85,20 @@ impl Actor {
             own.map(move |verdict| ContainerEvent::Checked(kind, verdict))
                 .boxed()
         }));
+        // Simulated containers have no image, and listen nowhere.
+        if let Some(address) = target.address.filter(|_| executor.images().is_some()) {
+            let (ingress, service) = (self.context.ingress.clone(), self.assignment().service_id);
+            let prober = RoutedPortProber::new(ingress, service, self.task(), address);
+            let has_checks = checkup.is_some() || !changes.is_empty();
+            let is_awaited =
+                !has_checks && self.phase != Phase::Running && !prober.unproven().is_empty();
+            verdicts.is_ready &= !is_awaited;
+            let own = prober.verdicts(is_awaited);
+            changes.push(
+                own.map(|verdict| ContainerEvent::Checked(CheckKind::Ready, verdict))
+                    .boxed(),
+            );
+        }
         if checkup.is_none() {
             self.follow(&verdicts).await;
         }

@@ -1,5 +1,7 @@
 //! Problems of routes and their certificates.
 
+use std::collections::BTreeMap;
+
 use muster_types::{
     endpoint::{ClosedPort, Protocol},
     problem::{Problem, ProblemCause, SubjectKind},
@@ -8,7 +10,7 @@ use muster_types::{
 
 use super::LeaderFacts;
 use crate::{
-    routing::{certificates, problem_of},
+    routing::{certificates, of_service, problem_of},
     state::State,
 };
 
@@ -23,6 +25,26 @@ pub(super) fn problems(state: &State, facts: &LeaderFacts<'_>) -> Vec<Problem> {
         );
     }
     problems.dedup();
+    let dead = facts.dead_ports.iter().filter_map(|(task, port)| {
+        let task = state
+            .task(*task)
+            .filter(|task| crate::rows::serving(task).is_some())?;
+        Some(((task.service_id, *port), task.slot))
+    });
+    problems.extend(
+        BTreeMap::from_iter(dead)
+            .into_iter()
+            .filter_map(|((id, port), slot)| {
+                let service = table.services.get(&id)?;
+                let route = service.rules.iter().find(|rule| rule.port == port)?.name();
+                let detail = format!("nothing listens at port {port} in {}.{slot}", service.name);
+                Some(of_service(
+                    state,
+                    &service.name,
+                    ProblemCause::RouteRefused { route, detail },
+                ))
+            }),
+    );
     problems.extend(
         certificates::statuses(state, table, facts.now)
             .into_iter()

@@ -71,6 +71,7 @@ impl TestCluster {
         let facts = LeaderFacts {
             routes: &Default::default(),
             nodes_without_routes: &[],
+            dead_ports: &Default::default(),
             probers: &self.probers,
             foreign_writers: &Default::default(),
             now: world.now,

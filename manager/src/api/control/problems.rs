@@ -114,6 +114,7 @@ impl Handle {
             closed_ports: &self.closed_ports(),
             node_names: &node_names,
             nodes_without_routes: &self.sessions.nodes_without_routes(),
+            dead_ports: &self.sessions.dead_ports(),
             probers: &self.probers(),
             foreign_writers: &self.sessions.foreign_writers(),
             routes: &self.route_table(state),

@@ -240,16 +240,20 @@ impl routes_server::Routes for Control {
             .flat_map(|status| status.hosts.iter().map(move |host| (host, status)))
             .collect();
         let (table, mut routes) = (self.handle.route_table(&state), Vec::new());
+        let dead_ports = self.handle.sessions.dead_ports();
         for listed in assign::ingress(&state, &down) {
             let Some(service) = table.services.get(&listed.service_id) else {
                 continue;
             };
-            let ready = listed
-                .backends
-                .iter()
-                .filter(|backend| !down.contains(&backend.node_id))
-                .count();
             for rule in &service.rules {
+                let ready = listed
+                    .backends
+                    .iter()
+                    .filter(|backend| {
+                        !down.contains(&backend.node_id)
+                            && !dead_ports.contains(&(backend.task_id, rule.port))
+                    })
+                    .count();
                 let mut counts = muster_types::route::report::RequestCounts::default();
                 reports
                     .values()

@@ -380,6 +380,10 @@ impl Problem {
                 with(&format!("its route {route} is closed"), detail),
                 "fix the cause, and check `muster route ls`".to_owned(),
             ),
+            Cause::RouteRefused { route, detail } => (
+                with(&format!("its route {route} leads to a closed port"), detail),
+                "correct the route's port, or let the server listen at 0.0.0.0".to_owned(),
+            ),
             Cause::RoutePortClosed { port, .. } => (
                 with(
                     &format!("port {} of the routes is closed on {affected}", port.port),

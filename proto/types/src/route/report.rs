@@ -7,7 +7,11 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-use crate::{id::ServiceId, time::Timestamp, timings::TimingCounts};
+use crate::{
+    id::{ServiceId, TaskId},
+    time::Timestamp,
+    timings::TimingCounts,
+};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -17,6 +21,8 @@ pub struct RouteReport {
     pub splits: Vec<SplitCounts>,
     /// Key authorizations of the challenges that the node serves.
     pub challenges: BTreeSet<String>,
+    /// Routed ports at which a task of this node has never accepted a connection.
+    pub dead_ports: BTreeSet<(TaskId, u16)>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -195,6 +195,19 @@ impl RouteTable {
     }
 }
 
+impl RoutedService {
+    /// Returns the ports at which the task gets requests.
+    #[must_use]
+    pub fn ports_of(&self, task: TaskId) -> BTreeSet<u16> {
+        let open = self
+            .rules
+            .iter()
+            .filter(|rule| rule.closed.is_none() && rule.port != 0);
+        open.map(|rule| *rule.task_ports.get(&task).unwrap_or(&rule.port))
+            .collect()
+    }
+}
+
 impl RouteRule {
     #[must_use]
     pub fn name(&self) -> String {

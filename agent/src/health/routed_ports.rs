@@ -1,0 +1,117 @@
+//! Finds out whether a task listens at the ports of its routes. A port is probed only until it accepts a connection.
+
+use std::{collections::BTreeSet, net::IpAddr, time::Duration};
+
+use futures_util::{Stream, future::join_all, stream};
+use muster_types::id::{ServiceId, TaskId};
+use tokio::{
+    net::TcpStream,
+    time::{Instant, sleep, timeout},
+};
+
+use crate::ingress;
+
+/// After this time, a task without checks is ready anyway. A wrong route must not keep it from its other clients.
+const START_MAX: Duration = Duration::from_mins(1);
+/// Time for which a port may refuse connections before it is reported.
+const REPORT_AFTER: Duration = Duration::from_secs(10);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+const INTERVAL_STARTING: Duration = Duration::from_millis(100);
+/// Routes change without a new task.
+const INTERVAL: Duration = Duration::from_secs(5);
+
+/// Withdraws its report when it is dropped.
+pub(crate) struct RoutedPortProber {
+    ingress: ingress::Handle,
+    service: ServiceId,
+    task: TaskId,
+    address: IpAddr,
+    open: BTreeSet<u16>,
+    /// The last time at which no port was closed.
+    whole_at: Instant,
+}
+
+impl RoutedPortProber {
+    pub(crate) fn new(
+        ingress: ingress::Handle,
+        service: ServiceId,
+        task: TaskId,
+        address: IpAddr,
+    ) -> Self {
+        Self {
+            ingress,
+            service,
+            task,
+            address,
+            open: BTreeSet::new(),
+            whole_at: Instant::now(),
+        }
+    }
+
+    pub(crate) fn unproven(&self) -> BTreeSet<u16> {
+        let table = self.ingress.routes();
+        let service = table.services.get(&self.service);
+        service
+            .map(|service| &service.ports_of(self.task) - &self.open)
+            .unwrap_or_default()
+    }
+
+    /// Yields the changes of a readiness check if `is_awaited`, up to its first pass. Then it only reports dead ports.
+    pub(crate) fn verdicts(
+        self,
+        is_awaited: bool,
+    ) -> impl Stream<Item = Result<(), String>> + Send {
+        stream::unfold(
+            (self, is_awaited, false),
+            |(mut prober, is_awaited, has_failed)| async move {
+                loop {
+                    let closed = prober.probe().await;
+                    let waited = prober.whole_at.elapsed();
+                    match closed.first().filter(|_| waited < START_MAX) {
+                        None if is_awaited => return Some((Ok(()), (prober, false, false))),
+                        Some(port) if is_awaited && !has_failed && waited >= REPORT_AFTER => {
+                            let why = format!("nothing listens at port {port} of its route");
+                            return Some((Err(why), (prober, true, true)));
+                        }
+                        None | Some(_) => {
+                            sleep(if is_awaited {
+                                INTERVAL_STARTING
+                            } else {
+                                INTERVAL
+                            })
+                            .await
+                        }
+                    }
+                }
+            },
+        )
+    }
+
+    /// Returns the closed ports.
+    async fn probe(&mut self) -> BTreeSet<u16> {
+        let (mut closed, address) = (self.unproven(), self.address);
+        let attempts = closed.iter().copied().map(|port| async move {
+            timeout(CONNECT_TIMEOUT, TcpStream::connect((address, port)))
+                .await
+                .ok()?
+                .ok()
+                .map(|_| port)
+        });
+        let attempts = join_all(attempts);
+        self.open.extend(attempts.await.into_iter().flatten());
+        closed.retain(|port| !self.open.contains(port));
+        if closed.is_empty() {
+            self.whole_at = Instant::now();
+        }
+        let is_dead = self.whole_at.elapsed() >= REPORT_AFTER;
+        self.ingress
+            .set_dead_ports(self.task, closed.iter().copied().filter(|_| is_dead));
+        closed
+    }
+}
+
+impl Drop for RoutedPortProber {
+    fn drop(&mut self) {
+        self.ingress.set_dead_ports(self.task, []);
+    }
+}
