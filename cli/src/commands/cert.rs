@@ -33,7 +33,8 @@ pub enum Command {
     },
     /// Add or replace a certificate of your own, such as a wildcard
     ///
-    /// Every node serves it for its names, in place of an automatic one. It is not renewed.
+    /// Every node serves it for its names, in place of an automatic one. If a host can have an
+    /// automatic certificate, that takes over before this one expires.
     #[command(after_help = "Examples:\n  muster cert add fullchain.pem privkey.pem")]
     Add {
         /// PEM file with the certificate and its chain, or - for standard input
@@ -42,6 +43,12 @@ pub enum Command {
         /// PEM file with the private key, unless the first file has it
         #[arg(value_name = "KEY")]
         key: Option<PathBuf>,
+        /// PEM files with the chain, unless the first file has it
+        #[arg(value_name = "CHAIN")]
+        chain: Vec<PathBuf>,
+        /// Add it although a host loses a certificate that more clients accept
+        #[arg(short, long)]
+        force: bool,
     },
     /// Remove a certificate of your own, so its hosts get automatic ones
     #[command(
@@ -53,7 +60,7 @@ pub enum Command {
         #[arg(value_name = "NAME", value_parser = parse::route_host)]
         name: String,
     },
-    /// Order a host's certificate now, also after a failure
+    /// Order a host's certificate now, also after a failure or beside one of your own
     #[command(after_help = "Examples:\n  muster cert renew shop.example.com")]
     Renew {
         /// Return without waiting for the result
@@ -103,28 +110,37 @@ pub async fn run(command: Command, context: &mut Context<'_>) -> Result<(), Erro
                 context,
             )
         }
-        Command::Add { certificate, key } => {
+        Command::Add {
+            certificate,
+            key,
+            chain,
+            force,
+        } => {
             let key = key.filter(|key| *key != certificate);
             let bundle = key
                 .iter()
                 .chain([&certificate])
+                .chain(&chain)
                 .map(|path| read_text(path, context.environment))
                 .collect::<Result<String, _>>()?;
             let added = daemon
                 .routes()
                 .add_certificate(v1::AddCertificateRequest {
+                    force,
                     bundle: Some(v1::FileContent {
                         bytes: bundle.into(),
                     }),
                 })
                 .await?;
+            context.out.warn(&added.get_ref().warnings);
             print_validity(added.get_ref(), context)
         }
         Command::Rm { name } => {
-            daemon
+            let removed = daemon
                 .routes()
                 .remove_certificate(v1::CertificateRequest { name: name.clone() })
                 .await?;
+            context.out.warn(&removed.get_ref().warnings);
             context.out.line(name)
         }
         Command::Renew { detach, name } => {
@@ -167,7 +183,7 @@ async fn ordered(daemon: &Daemon, name: &str) -> Result<v1::CertificateInfo, Err
         match list(daemon)
             .await?
             .into_iter()
-            .find(|one| one.is_used && one.names == [name])
+            .find(|one| one.issuer() != Issuer::Own && one.names == [name])
         {
             None => {
                 return Err(Error::Failed(format!(

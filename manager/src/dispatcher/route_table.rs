@@ -7,7 +7,7 @@ use std::{
 
 use muster_core::{
     routing::{self, certificates},
-    state::{CertificateIssuer, LogPosition, State},
+    state::{LogPosition, State},
 };
 use muster_types::{
     file::{FileKind, SealedContent},
@@ -89,26 +89,26 @@ impl RouteTables {
         let served = |chain: &String, key: &SealedContent| {
             Some(ServedCertificate {
                 chain: chain.clone(),
+                successor: None,
                 key: SecretString(ca::routes::open(&self.cluster_key, key).ok()?),
             })
         };
-        let managed = certificates::needs(routing, &table)
+        table.certificates = certificates::served(routing, &table)
             .into_iter()
-            .filter(|(_, need)| need.issuer != CertificateIssuer::Own);
-        let stored = managed
-            .filter_map(|(host, need)| Some((host, need.present?)))
-            .chain(certificates::own_by_name(routing));
-        table.certificates = stored
-            .filter_map(|(name, stored)| {
-                let known = before
-                    .certificates
-                    .get(name)
-                    .filter(|known| known.chain == stored.chain)
-                    .cloned();
-                Some((
-                    name.to_owned(),
-                    known.or_else(|| served(&stored.chain, &stored.key).map(Arc::new))?,
-                ))
+            .filter_map(|(name, (stored, next))| {
+                let known = before.certificates.get(name).filter(|known| {
+                    let known_next = known.successor.as_ref().map(|(_, next)| &next.chain);
+                    known.chain == stored.chain && known_next == next.map(|(_, next)| &next.chain)
+                });
+                let opened = || {
+                    Some(Arc::new(ServedCertificate {
+                        successor: next.and_then(|(at, next)| {
+                            Some((at, served(&next.chain, &next.key)?.into()))
+                        }),
+                        ..served(&stored.chain, &stored.key)?
+                    }))
+                };
+                Some((name.to_owned(), known.cloned().or_else(opened)?))
             })
             .collect();
         table.challenges = routing

@@ -40,6 +40,10 @@ const REPORTS_WAIT: Duration = Duration::from_secs(5);
 /// Maximum number of jobs at a time, and of those that talk to the authority.
 const JOBS_MAX: usize = 128;
 const ACME_JOBS_MAX: usize = 4;
+/// Time between two lookups of a name whose validation has failed.
+const LOOKUP_INTERVAL: Duration = Duration::from_secs(15);
+/// The same after new addresses have started an attempt. Some names have others in each response.
+const LOOKUP_INTERVAL_AFTER_CHANGE: Duration = Duration::from_hours(1);
 
 #[derive(Debug)]
 pub(crate) struct RouteKeeper {
@@ -97,8 +101,12 @@ impl RouteKeeper {
     async fn lead(self: &Arc<Self>) {
         let (began, mut jobs) = (Instant::now(), JoinSet::new());
         let mut running: BTreeMap<String, (bool, AbortHandle)> = BTreeMap::new();
+        let mut next_lookups = BTreeMap::<String, Instant>::new();
         while self.replica.leading().is_some() {
-            while jobs.try_join_next().is_some() {}
+            while let Some(finished) = jobs.try_join_next() {
+                next_lookups.extend(finished.ok().flatten());
+            }
+            next_lookups.retain(|_, at| Instant::now() < *at);
             running.retain(|_, (_, job)| !job.is_finished());
             let (state, now) = (self.replica.read(State::clone), self.platform.clock.now());
             let mut acme_jobs = running.values().filter(|(is_acme, _)| *is_acme).count();
@@ -109,6 +117,8 @@ impl RouteKeeper {
                     matches!(work, CertificateWork::Order | CertificateWork::CheckRenewal);
                 if running.len() < JOBS_MAX
                     && !running.contains_key(&host)
+                    && (work != CertificateWork::CheckAddresses
+                        || !next_lookups.contains_key(&host))
                     && (!is_acme || acme_jobs < ACME_JOBS_MAX)
                 {
                     acme_jobs += usize::from(is_acme);
@@ -142,12 +152,14 @@ impl RouteKeeper {
         }
     }
 
+    /// After a lookup, returns the host with the time of its next one.
     async fn carry_out(
         self: Arc<Self>,
         work: CertificateWork,
         host: String,
         mut row: ManagedCertificate,
-    ) {
+    ) -> Option<(String, Instant)> {
+        let mut lookup_interval = None;
         let result = async {
             let cluster_key = &self.tables.cluster_key;
             match work {
@@ -162,15 +174,29 @@ impl RouteKeeper {
                     .await
                     .map(drop);
                 }
-                CertificateWork::SignLocally => {
+                CertificateWork::CheckAddresses => {
+                    let found = order::addresses_of(&host).await;
+                    if found.is_empty() || found == row.addresses {
+                        lookup_interval = Some(LOOKUP_INTERVAL);
+                        return Ok(());
+                    }
+                    lookup_interval = Some(LOOKUP_INTERVAL_AFTER_CHANGE);
+                    row.backoff = row
+                        .backoff
+                        .take()
+                        .map(|(error, _)| (error, self.platform.clock.now()));
+                }
+                CertificateWork::SignLocally | CertificateWork::SignStandIn => {
                     let (root, now) = (
                         local_root(&self.replica, cluster_key, &self.platform).await?,
                         self.platform.clock.now(),
                     );
-                    row.succeed(
-                        ca::routes::sign_locally(cluster_key, &root, &host, now)?,
-                        now,
-                    );
+                    let signed = ca::routes::sign_locally(cluster_key, &root, &host, now)?;
+                    if work == CertificateWork::SignStandIn {
+                        row.issued = Some(signed);
+                    } else {
+                        row.succeed(signed, now);
+                    }
                 }
                 CertificateWork::Order => order::AcmeJob::new(&self, &host, &mut row).order().await,
                 CertificateWork::CheckRenewal => {
@@ -185,6 +211,7 @@ impl RouteKeeper {
             tracing::warn!(host, %error, "the state of a certificate was not saved; trying again");
             sleep(INTERVAL_MAX).await;
         }
+        lookup_interval.map(|interval| (host, Instant::now() + interval))
     }
 
     async fn save(&self, host: &str, row: &mut ManagedCertificate) -> Result<(), CertificateError> {

@@ -213,6 +213,14 @@ fn failures_are_explained_and_tls_alpn_takes_over_from_a_blocked_port_80() {
     site.resolve_to("192.0.2.1");
     site.add_route("elsewhere.example.com");
     site.wait_listed("has to lead to ports 80 and 443");
+    site.wait_listed("failed: HTTP-01: ");
+    site.wait_listed("; TLS-ALPN-01: ");
+    // A CDN needs a handshake to pass the challenge on, and a load balancer sends no name.
+    site.wait_listed("elsewhere.example.com missing");
+    let node = site.hosts.address(1);
+    HttpsClient::new(&site.muster("cert root"), "elsewhere.example.com", node)
+        .wait_for("/.well-known/muster/health");
+    site.curl(&[&format!("https://{node}/.well-known/muster/health")]);
     fs::write(site.file("limit"), "").unwrap();
     let said = site.cluster[0].rejected(&["cert", "renew", "shop.example.com"]);
     assert!(
@@ -261,4 +269,40 @@ fn a_certificate_is_renewed_early_if_the_authority_suggests_it() {
 fn a_certificate_is_renewed_without_a_suggestion() {
     require!(present());
     assert!(!wait_renewed("plain", 30));
+}
+
+#[muster_lab::test(full(embedded))]
+fn nodes_replace_an_expiring_certificate_without_a_manager() {
+    require!(present());
+    const HOST: &str = "shop.example.com";
+    let mut site = AcmeSite::start(1, 80, 86_400);
+    fs::write(site.file("patient"), "").unwrap();
+    let mut params = rcgen::CertificateParams::new([HOST.to_owned()]).unwrap();
+    params.not_before = std::time::SystemTime::now().into();
+    params.not_after = params.not_before + std::time::Duration::from_mins(1);
+    let key = rcgen::KeyPair::generate().unwrap();
+    let own = params.self_signed(&key).unwrap().pem();
+    fs::write(site.file("own.pem"), own.clone() + &key.serialize_pem()).unwrap();
+    site.muster(&format!("cert add {}", site.file("own.pem").display()));
+    site.muster("cluster update --acme-email ops@example.com");
+    site.add_route(HOST);
+    let node = site.hosts.address(1);
+    let wait_for = |root: &str, host| {
+        HttpsClient::new(root, host, node).wait_for("/.well-known/muster/health")
+    };
+    wait_for(&own, HOST);
+    site.muster(&format!("cert renew {HOST}"));
+    // The node has the successor once it has a later route.
+    site.add_route("later.test");
+    wait_for(&site.muster("cert root"), "later.test");
+    site.cluster[0].kill();
+    wait_for(&site.root, HOST);
+    site.cluster[0].restart();
+    site.wait_served(HOST);
+    let [certificate, key] = self_signed(site.hosts.dir(), "other", &format!("DNS:{HOST}"));
+    let said = site.cluster[0].rejected(&["cert", "add", &certificate, &key]);
+    assert!(
+        said.contains("would lose a certificate that clients accept"),
+        "{said}"
+    );
 }

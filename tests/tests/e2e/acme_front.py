@@ -4,6 +4,7 @@ hold     a path; the response to a request below it waits until the file is empt
 limit    new orders are rate-limited
 early    the suggested window for renewals is in the past
 plain    the directory offers no renewal information
+patient  each successful response asks to wait for a day
 """
 import base64
 import http.client
@@ -33,7 +34,8 @@ class Front(http.server.BaseHTTPRequestHandler):
         if response.status < 400:
             with open("requests", "a") as log:
                 print(self.path, "replaces" if added.get("replaces") else "", file=log)
-        return response.status, response.getheaders(), content
+        delay = [("Retry-After", "86400")] if response.status < 400 and Path("patient").exists() else []
+        return response.status, delay + response.getheaders(), content
 
     def do_GET(self):
         status, headers, content = self.response_to(self.rfile.read(int(self.headers.get("Content-Length", 0))))

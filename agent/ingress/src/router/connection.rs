@@ -129,9 +129,9 @@ async fn open(
             .get_or_init(|| tls::config(router.index.clone()))
             .clone()
             .ok()?;
-        let stream = tls::LOCAL_ADDRESS
+        let stream = tls::ADDRESSES
             .scope(
-                local.ip().to_canonical(),
+                (peer, local.ip().to_canonical()),
                 TlsAcceptor::from(config).accept(socket),
             )
             .await

@@ -6,6 +6,7 @@ use std::{
     cmp::Reverse,
     collections::{BTreeSet, HashMap},
     sync::{Arc, OnceLock},
+    time::SystemTime,
 };
 
 use muster_types::{
@@ -29,8 +30,8 @@ use super::{
 pub(crate) struct RouteIndex {
     pub(super) table: Arc<RouteTable>,
     hosts: HashMap<String, HostRules>,
-    /// A key is parsed at its first use.
-    keys: HashMap<String, OnceLock<Option<Arc<CertifiedKey>>>>,
+    /// A key is parsed at its first use. The second is that of the successor.
+    keys: HashMap<String, [OnceLock<Option<Arc<CertifiedKey>>>; 2]>,
     counters: HashMap<String, Arc<RequestCounters>>,
     /// Those of the old version and of the canaries.
     split_counters: HashMap<(ServiceId, Timestamp), Arc<[VersionCounters; 2]>>,
@@ -84,7 +85,7 @@ impl RouteIndex {
         let keys = table
             .certificates
             .keys()
-            .map(|name| (name.clone(), OnceLock::new()))
+            .map(|name| (name.clone(), Default::default()))
             .collect();
         let mut index = Self {
             table: table.clone(),
@@ -192,10 +193,13 @@ impl RouteIndex {
 
     pub(super) fn key_for(&self, host: &str) -> Option<Arc<CertifiedKey>> {
         let name = self.certified_name(host)?;
-        self.keys
-            .get(name)?
-            .get_or_init(|| tls::certified_key(self.table.certificates.get(name)?))
-            .clone()
+        let ([first, second], served) = (self.keys.get(name)?, self.table.certificates.get(name)?);
+        let now = || Timestamp::EPOCH + SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+        let (key, served) = match &served.successor {
+            Some((at, next)) if *at <= now() => (second, &**next),
+            Some(_) | None => (first, &**served),
+        };
+        key.get_or_init(|| tls::certified_key(served)).clone()
     }
 
     /// Browsers use one connection for all names of a certificate.

@@ -5,7 +5,13 @@ use std::{
     sync::{Arc, Mutex},
 };
 
-use muster_types::{lock::MutexExt, route::table::ServedCertificate};
+use muster_types::{
+    lock::MutexExt,
+    route::{
+        AddressRange,
+        table::{SecretString, ServedCertificate},
+    },
+};
 use rustls::{
     ServerConfig,
     crypto::ring,
@@ -19,16 +25,32 @@ use super::index::RouteIndex;
 pub(super) const ACME_ALPN: &[u8] = b"acme-tls/1";
 
 tokio::task_local! {
-    /// The address that the client of a handshake has connected to. TLS has no server name for it.
-    pub(super) static LOCAL_ADDRESS: IpAddr;
+    /// The client of a handshake, and the address that it has connected to. TLS has no server name for that.
+    pub(super) static ADDRESSES: (IpAddr, IpAddr);
 }
 
 #[derive(Debug)]
-struct CertificateResolver(Arc<Mutex<Arc<RouteIndex>>>);
+struct CertificateResolver {
+    index: Arc<Mutex<Arc<RouteIndex>>>,
+    /// For load balancers and their health checks, which send no name of a route and verify nothing.
+    nameless: Option<Arc<CertifiedKey>>,
+}
+
+fn nameless() -> Option<Arc<CertifiedKey>> {
+    let made = rcgen::generate_simple_self_signed(["muster.invalid".to_owned()]).ok()?;
+    certified_key(&ServedCertificate {
+        chain: made.cert.pem(),
+        key: SecretString(made.signing_key.serialize_pem()),
+        successor: None,
+    })
+}
 
 impl ResolvesServerCert for CertificateResolver {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        let index = self.0.locked().clone();
+        let (index, (peer, local)) = (
+            self.index.locked().clone(),
+            ADDRESSES.try_with(|both| *both).ok()?,
+        );
         let Some(name) = hello.server_name() else {
             // Behind NAT, the client knows another address.
             let any_address = || {
@@ -39,8 +61,9 @@ impl ResolvesServerCert for CertificateResolver {
                     .find(|name| name.parse::<IpAddr>().is_ok())
             };
             return index
-                .key_for(&LOCAL_ADDRESS.try_with(IpAddr::to_string).ok()?)
-                .or_else(|| index.key_for(any_address()?));
+                .key_for(&local.to_string())
+                .or_else(|| index.key_for(any_address()?))
+                .or_else(|| self.nameless.clone());
         };
         if hello
             .alpn()
@@ -48,7 +71,10 @@ impl ResolvesServerCert for CertificateResolver {
         {
             return certified_key(index.table.challenges.get(name)?.certificate.as_ref()?);
         }
-        index.key_for(name)
+        let is_trusted = || AddressRange::any_contains(&index.table.settings.trusted_proxies, peer);
+        index
+            .key_for(name)
+            .or_else(|| self.nameless.clone().filter(|_| is_trusted()))
     }
 }
 
@@ -58,7 +84,10 @@ pub(super) fn config(
     let mut config = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
         .with_safe_default_protocol_versions()?
         .with_no_client_auth()
-        .with_cert_resolver(Arc::new(CertificateResolver(index)));
+        .with_cert_resolver(Arc::new(CertificateResolver {
+            index,
+            nameless: nameless(),
+        }));
     config.alpn_protocols = [&b"h2"[..], b"http/1.1", b"http/1.0", ACME_ALPN]
         .map(Vec::from)
         .into();

@@ -57,7 +57,12 @@ pub(super) fn apply(
         RoutingCommand::PutManaged { host, row } => {
             let before = routing.managed.get(host).cloned().unwrap_or_default();
             unchanged(row.version, before.version)?;
-            if let Some(issued) = row.issued.as_ref().filter(|_| row.issued != before.issued) {
+            let is_stand_in = row.renew_at == before.renew_at;
+            if let Some(issued) = row
+                .issued
+                .as_ref()
+                .filter(|_| row.issued != before.issued && !is_stand_in)
+            {
                 touched.events.push(
                     Event::new(cluster, Action::Certify, host).with("expires", issued.not_after),
                 );

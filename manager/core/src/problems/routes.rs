@@ -48,7 +48,7 @@ pub(super) fn problems(state: &State, facts: &LeaderFacts<'_>) -> Vec<Problem> {
     problems.extend(
         certificates::statuses(state, table, facts.now)
             .into_iter()
-            .filter_map(|status| status.problem),
+            .filter_map(|status| status.problem.filter(|_| !status.is_optional)),
     );
     for number in table.ports() {
         let is_it = |port: &&ClosedPort| (port.protocol, port.port) == (Protocol::Tcp, number);

@@ -11,10 +11,12 @@ use muster_types::{
 use crate::state::{CertificateIssuer, ManagedCertificate, Routing, State, StoredCertificate};
 
 /// Delays in minutes after failed attempts. The last one repeats. Let's Encrypt allows five failed
-/// validations in an hour.
-const BACKOFF: [u64; 10] = [1, 1, 10, 30, 60, 60, 60, 60, 60, 360];
-/// An added certificate is a problem for this long before it expires, or for the last third of its life.
+/// validations at once and another every 12 minutes, and an attempt can have two.
+const BACKOFF: [u64; 9] = [1, 15, 30, 60, 60, 60, 60, 60, 360];
+/// An added certificate needs a successor for this long before it expires, or for the last third of its life.
 const EXPIRY_NOTICE: Duration = Duration::from_hours(14 * 24);
+/// A public successor takes over this long before the expiry, because the clocks of clients differ.
+const HANDOVER_MAX: Duration = Duration::from_hours(24);
 
 /// Returns the added certificate for each name. Of several, the one that is valid longest counts.
 #[must_use]
@@ -42,9 +44,100 @@ pub fn own_by_name(routing: &Routing) -> BTreeMap<&str, &StoredCertificate> {
 pub struct CertificateNeed<'a> {
     /// One of the services with a route for the host.
     service: &'a str,
-    pub issuer: CertificateIssuer,
-    /// The certificate that nodes serve.
-    pub present: Option<&'a StoredCertificate>,
+    mode: TlsMode,
+    /// The source of the host's automatic certificate.
+    issuer: CertificateIssuer,
+    pub own: Option<&'a StoredCertificate>,
+    row: Option<&'a Arc<ManagedCertificate>>,
+}
+
+impl<'a> CertificateNeed<'a> {
+    /// Leaves out the local certificate that stands in for the first one of an ACME authority.
+    #[must_use]
+    pub fn automatic(&self) -> Option<&'a StoredCertificate> {
+        let issued = self.row?.issued.as_ref();
+        issued.filter(|issued| {
+            issued.issuer != CertificateIssuer::Local || self.issuer == CertificateIssuer::Local
+        })
+    }
+
+    /// Returns the automatic certificate that outlasts the added one, and when it takes over.
+    fn successor(&self) -> Option<(Timestamp, &'a StoredCertificate)> {
+        let (own, next) = (self.own?, self.automatic()?);
+        let lifetime = own.not_after.since(own.not_before);
+        let lead = if next.issuer == CertificateIssuer::Local {
+            Duration::ZERO
+        } else {
+            HANDOVER_MAX.min(lifetime / 10)
+        };
+        (own.not_after < next.not_after).then_some((own.not_before + (lifetime - lead), next))
+    }
+
+    /// Returns the end of the host's last certificate, without a successor that clients may not trust.
+    #[must_use]
+    pub fn expires_at(&self) -> Option<Timestamp> {
+        let automatic = self
+            .automatic()
+            .filter(|_| self.own.is_none() || self.trusts_issuer());
+        self.own
+            .into_iter()
+            .chain(automatic)
+            .map(|one| one.not_after)
+            .max()
+    }
+
+    fn trusts_issuer(&self) -> bool {
+        self.issuer != CertificateIssuer::Local || self.mode == TlsMode::Local
+    }
+
+    fn wants_automatic(&self, now: Timestamp) -> bool {
+        let is_requested = self
+            .row
+            .is_some_and(|row| row.renew_at == Timestamp::EPOCH && row.backoff.is_none());
+        is_requested
+            || self.mode == TlsMode::Acme
+            || self.own.is_none_or(|own| own.is_expiring(now))
+    }
+
+    /// Returns why the host can get no automatic certificate.
+    #[must_use]
+    pub fn obstacle(&self, state: &State, host: &str) -> Option<Problem> {
+        let cause = next_attempt(
+            state.routing(),
+            host,
+            &self.issuer,
+            &ManagedCertificate::default(),
+        )
+        .err()?;
+        Some(super::of_service(state, self.service, cause))
+    }
+}
+
+/// A certificate, and the one that takes over at some time.
+pub type CertificateSequence<'a> = (
+    &'a StoredCertificate,
+    Option<(Timestamp, &'a StoredCertificate)>,
+);
+
+/// Returns what nodes serve for each host or wildcard.
+#[must_use]
+pub fn served<'a>(
+    routing: &'a Routing,
+    table: &'a RouteTable,
+) -> BTreeMap<&'a str, CertificateSequence<'a>> {
+    let own = own_by_name(routing);
+    let mut all = BTreeMap::from_iter(own.iter().map(|(name, own)| (*name, (*own, None))));
+    for (host, need) in needs(routing, table) {
+        let has_wildcard =
+            route::wildcard_of(host).is_some_and(|name| own.contains_key(name.as_str()));
+        let stand_in = || need.row.filter(|_| !has_wildcard)?.issued.as_ref();
+        let sequence = match need.own {
+            Some(own) => need.successor().map(|next| (own, Some(next))),
+            None => need.automatic().or_else(stand_in).map(|one| (one, None)),
+        };
+        all.extend(sequence.map(|sequence| (host, sequence)));
+    }
+    all
 }
 
 /// Returns the hosts that have TLS. An added certificate takes precedence, but a wildcard not over a named issuer.
@@ -78,21 +171,22 @@ pub fn needs<'a>(
                     )
                 })
                 .copied();
-            let issuer = if added.is_some() {
-                CertificateIssuer::Own
-            } else if mode == TlsMode::Local || mode == TlsMode::Auto && route::is_private(host) {
-                CertificateIssuer::Local
-            } else {
-                CertificateIssuer::Acme {
-                    directory: routing.settings.acme.directory.clone(),
-                }
-            };
+            let issuer =
+                if mode == TlsMode::Local || mode == TlsMode::Auto && route::is_private(host) {
+                    CertificateIssuer::Local
+                } else {
+                    CertificateIssuer::Acme {
+                        directory: routing.settings.acme.directory.clone(),
+                    }
+                };
             (
                 host,
                 CertificateNeed {
                     service,
                     issuer,
-                    present: added.or_else(|| routing.managed.get(host)?.issued.as_ref()),
+                    mode,
+                    own: added,
+                    row: routing.managed.get(host),
                 },
             )
         })
@@ -136,6 +230,10 @@ fn next_attempt(
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CertificateWork {
     SignLocally,
+    /// A CDN passes the challenge on only after a handshake.
+    SignStandIn,
+    /// After a failed validation, other addresses of the name are a reason for another attempt.
+    CheckAddresses,
     Order,
     CheckRenewal,
     Forget,
@@ -148,10 +246,19 @@ pub fn due(
     table: &RouteTable,
     now: Timestamp,
 ) -> Vec<(CertificateWork, String, Arc<ManagedCertificate>)> {
-    let (mut needs, mut due) = (needs(routing, table), Vec::new());
-    needs.retain(|_, need| need.issuer != CertificateIssuer::Own);
-    for (host, need) in &needs {
-        let row = routing.managed.get(*host).cloned().unwrap_or_default();
+    let (needs, mut due) = (needs(routing, table), Vec::new());
+    for (host, need) in needs.iter().filter(|(_, need)| need.wants_automatic(now)) {
+        let row = need.row.cloned().unwrap_or_default();
+        if need.issuer != CertificateIssuer::Local
+            && need.own.or(need.automatic()).is_none()
+            && row
+                .issued
+                .as_ref()
+                .is_none_or(|stand_in| stand_in.last_third() <= now)
+        {
+            due.push((CertificateWork::SignStandIn, (*host).to_owned(), row));
+            continue;
+        }
         let Ok(at) = next_attempt(routing, host, &need.issuer, &row) else {
             continue;
         };
@@ -161,6 +268,7 @@ pub fn due(
             (false, false) if row.backoff.is_none() && row.check_at <= now => {
                 CertificateWork::CheckRenewal
             }
+            (false, false) if row.check_at <= now => CertificateWork::CheckAddresses,
             (false, _) => continue,
         };
         due.push((work, (*host).to_owned(), row));
@@ -186,6 +294,10 @@ pub fn due(
 }
 
 impl StoredCertificate {
+    fn is_expiring(&self, now: Timestamp) -> bool {
+        self.not_after <= now + EXPIRY_NOTICE && self.last_third() <= now
+    }
+
     /// Returns the time at which a third of the lifetime is left.
     fn last_third(&self) -> Timestamp {
         self.not_before + self.not_after.since(self.not_before) / 3 * 2
@@ -207,7 +319,6 @@ impl ManagedCertificate {
         ) = (Some(issued), now, None, 0, None);
     }
 
-    /// After a failed validation, the other challenge has its turn: the first time at once.
     pub fn fail(
         &mut self,
         error: String,
@@ -215,14 +326,11 @@ impl ManagedCertificate {
         retry_after: Duration,
         now: Timestamp,
     ) {
-        let minutes = if is_validation && self.failures == 0 {
-            0
-        } else {
-            BACKOFF[(self.failures as usize).min(BACKOFF.len() - 1)]
-        };
-        self.backoff = Some((error, now + Duration::from_mins(minutes).max(retry_after)));
+        let minutes = BACKOFF[(self.failures as usize).min(BACKOFF.len() - 1)];
+        let retry_at = now + Duration::from_mins(minutes).max(retry_after);
+        self.backoff = Some((error, retry_at));
+        self.check_at = if is_validation { now } else { retry_at };
         self.failures = self.failures.saturating_add(1);
-        self.prefers_alpn ^= is_validation;
         // The order itself may be what fails.
         self.order.take_if(|_| self.failures.is_multiple_of(3));
     }
@@ -238,6 +346,8 @@ pub struct CertificateStatus {
     pub hosts: Vec<String>,
     pub addresses: Vec<String>,
     pub problem: Option<Problem>,
+    /// The cluster does not need it yet, so its problem is none of the cluster.
+    pub is_optional: bool,
 }
 
 impl From<&StoredCertificate> for CertificateStatus {
@@ -250,6 +360,7 @@ impl From<&StoredCertificate> for CertificateStatus {
             hosts: Vec::new(),
             addresses: Vec::new(),
             problem: None,
+            is_optional: false,
         }
     }
 }
@@ -274,41 +385,52 @@ pub fn statuses(state: &State, table: &RouteTable, now: Timestamp) -> Vec<Certif
     );
     for (host, need) in needs(routing, table) {
         let problem = |cause| super::of_service(state, need.service, cause);
-        if let Some(own) = need
-            .present
-            .filter(|_| need.issuer == CertificateIssuer::Own)
-        {
+        let is_used = need.own.is_none() || need.successor().is_some_and(|(at, _)| at <= now);
+        if let Some(own) = need.own {
             let name = own.names.first().map_or("", String::as_str);
             let status = all.entry((name, true)).or_insert_with(|| own.into());
-            status.hosts.push(host.to_owned());
-            let is_expiring = own.not_after <= now + EXPIRY_NOTICE && own.last_third() <= now;
-            status.problem = is_expiring.then(|| {
-                problem(ProblemCause::OwnCertificateExpires {
+            status.hosts.extend((!is_used).then(|| host.to_owned()));
+            if own.is_expiring(now) && need.expires_at() == Some(own.not_after) {
+                status.problem = Some(problem(ProblemCause::OwnCertificateExpires {
                     route: name.to_owned(),
                     expires_at: own.not_after,
-                })
-            });
-            continue;
+                }));
+            }
         }
-        let row = routing.managed.get(host).cloned().unwrap_or_default();
+        let (row, is_wanted) = (
+            need.row.cloned().unwrap_or_default(),
+            need.wants_automatic(now),
+        );
         let next = next_attempt(routing, host, &need.issuer, &row);
-        let failure = row
+        let backoff = row
             .backoff
             .clone()
-            .map(|(detail, retry_at)| ProblemCause::OrderFailed {
-                route: host.to_owned(),
-                detail,
-                retry_at,
-            });
+            .filter(|(_, retry_at)| is_wanted || now < *retry_at);
+        if !is_used && (next.is_err() || !is_wanted && backoff.is_none()) {
+            if need.automatic().is_none() {
+                all.remove(&(host, false));
+            }
+            continue;
+        }
+        let failure = backoff.map(|(detail, retry_at)| ProblemCause::OrderFailed {
+            route: host.to_owned(),
+            detail,
+            retry_at,
+        });
         all.insert(
             (host, false),
             CertificateStatus {
                 names: vec![host.to_owned()],
-                expires_at: need.present.map(|present| present.not_after),
-                next_attempt_at: next.as_ref().ok().map(|at| now.max(*at)),
-                hosts: vec![host.to_owned()],
+                expires_at: need.automatic().map(|present| present.not_after),
+                next_attempt_at: next
+                    .as_ref()
+                    .ok()
+                    .filter(|_| is_wanted)
+                    .map(|at| now.max(*at)),
+                hosts: Vec::from_iter(is_used.then(|| host.to_owned())),
                 addresses: row.addresses.clone(),
                 problem: next.err().or(failure).map(problem),
+                is_optional: !is_wanted,
                 issuer: need.issuer,
             },
         );
@@ -317,30 +439,4 @@ pub fn statuses(state: &State, table: &RouteTable, now: Timestamp) -> Vec<Certif
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn failed_validations_alternate_and_stay_within_the_hourly_limit() {
-        let (mut row, mut now, mut attempts) =
-            (ManagedCertificate::default(), Timestamp::EPOCH, Vec::new());
-        for _ in 0..6 {
-            attempts.push((now.millis() / 60_000, row.prefers_alpn));
-            row.fail(String::new(), true, Duration::ZERO, now);
-            now = row.backoff.as_ref().unwrap().1;
-        }
-        assert_eq!(
-            attempts,
-            [
-                (0, false),
-                (0, true),
-                (1, false),
-                (11, true),
-                (41, false),
-                (101, true)
-            ]
-        );
-        row.fail(String::new(), false, Duration::from_hours(30), now);
-        assert_eq!(row.backoff.unwrap().1, now + Duration::from_hours(30));
-    }
-}
+mod tests;

@@ -1,5 +1,6 @@
 //! The service `Routes`, and the checks of a spec's routes for which the state is not enough.
 
+mod replacement;
 mod settings;
 
 use std::collections::BTreeMap;
@@ -11,7 +12,7 @@ use muster_core::{
         self,
         certificates::{self, CertificateStatus},
     },
-    state::{CertificateIssuer, State},
+    state::{CertificateIssuer, State, StoredCertificate},
 };
 use muster_proto::v1::{self, certificate_info::Issuer, routes_server};
 use muster_types::{
@@ -22,6 +23,7 @@ use muster_types::{
         table::{Middleware, RouteTable, RoutedService},
     },
     service::{Service, ServiceSpec},
+    show,
     task::SettingsLevel,
     time::Timestamp,
 };
@@ -29,6 +31,9 @@ use tonic::{Request, Response, Status};
 
 use super::{Control, RpcResult, lookup, request::RequestContext};
 use crate::{ca, leader, platform::preflight::Preflight, status};
+
+/// Maximum number of hosts in a message.
+const HOSTS_SHOWN_MAX: usize = 4;
 
 impl Control {
     pub(super) fn check_passwords<'a>(
@@ -168,7 +173,32 @@ impl Control {
         self.check_first(&command)?;
         Ok(Response::new(v1::RoutingChanged {
             version: self.propose(context.first(), command).await?.0,
+            warnings: Vec::new(),
         }))
+    }
+
+    /// Returns the hosts that would have a worse certificate with `added` under this name, and the flaw of `added`.
+    async fn judge_replacement(
+        &self,
+        name: &str,
+        added: Option<&StoredCertificate>,
+    ) -> Result<(Option<String>, Option<replacement::ChainFlaw>), Status> {
+        let (state, now) = (self.handle.state().await?, self.handle.platform.clock.now());
+        let (mut after, roots) = (state.routing().clone(), muster_dial::tls::host_roots());
+        after.own.remove(name);
+        after
+            .own
+            .extend(added.map(|added| (name.to_owned(), added.clone().into())));
+        let hosts = replacement::harmed_hosts(
+            [state.routing(), &after],
+            &self.handle.route_table(&state),
+            &roots,
+            now,
+        );
+        Ok((
+            (!hosts.is_empty()).then(|| show::listed(&hosts, HOSTS_SHOWN_MAX)),
+            added.and_then(|added| replacement::flaw(added, &roots, now)),
+        ))
     }
 
     fn certificates(&self, state: &State) -> Vec<CertificateStatus> {
@@ -195,6 +225,7 @@ impl Control {
                 .is_some_and(|at| at <= self.handle.platform.clock.now()),
             is_used: !status.hosts.is_empty(),
             addresses: status.addresses.clone(),
+            warnings: Vec::new(),
             problem: status.problem.as_ref().map(Into::into),
         }
     }
@@ -310,7 +341,10 @@ impl routes_server::Routes for Control {
         )
         .map_err(|error| Status::invalid_argument(error.to_string()))?;
         if settings == *before {
-            return Ok(Response::new(v1::RoutingChanged { version: version.0 }));
+            return Ok(Response::new(v1::RoutingChanged {
+                version: version.0,
+                warnings: Vec::new(),
+            }));
         }
         if settings.traefik_labels && !before.traefik_labels {
             self.check_nodes_serve_routes()?;
@@ -344,6 +378,7 @@ impl routes_server::Routes for Control {
         request: Request<v1::AddCertificateRequest>,
     ) -> RpcResult<v1::CertificateInfo> {
         let (context, now) = (self.context(&request)?, self.handle.platform.clock.now());
+        let is_forced = request.get_ref().force;
         let bundle = request.into_inner().bundle.unwrap_or_default().bytes;
         let certificate = ca::routes::read(
             &self.handle.config.cluster_key,
@@ -364,7 +399,21 @@ impl routes_server::Routes for Control {
                 certificate.not_before
             )));
         }
-        let info = self.certificate_info(&(&certificate).into());
+        let (harmed, flaw) = self
+            .judge_replacement(&certificate.names[0], Some(&certificate))
+            .await?;
+        if let Some(hosts) = harmed.filter(|_| !is_forced) {
+            let flaw = flaw.map(|flaw| format!(", and {flaw}")).unwrap_or_default();
+            return Err(Status::failed_precondition(format!(
+                "{hosts} would lose a certificate that clients accept: the new one is for {}{flaw}; add one with \
+                 all names and its whole chain, or use --force",
+                show::listed(&certificate.names, HOSTS_SHOWN_MAX)
+            )));
+        }
+        let mut info = self.certificate_info(&(&certificate).into());
+        info.warnings.extend(
+            flaw.map(|flaw| format!("clients may reject it: {flaw}; check it with `curl`")),
+        );
         self.change_routing(context, RoutingCommand::AddOwn(certificate))
             .await
             .map(|_| Response::new(info))
@@ -374,14 +423,15 @@ impl routes_server::Routes for Control {
         &self,
         request: Request<v1::CertificateRequest>,
     ) -> RpcResult<v1::RoutingChanged> {
-        self.up_to_date().await?;
-        self.change_routing(
-            self.context(&request)?,
-            RoutingCommand::RemoveOwn {
-                name: name_in(&request)?,
-            },
-        )
-        .await
+        let (context, name) = (self.context(&request)?, name_in(&request)?);
+        let (harmed, _) = self.judge_replacement(&name, None).await?;
+        let mut response = self
+            .change_routing(context, RoutingCommand::RemoveOwn { name })
+            .await?;
+        response.get_mut().warnings.extend(harmed.map(|hosts| {
+            format!("there is no public certificate for {hosts} now; check `muster cert ls`")
+        }));
+        Ok(response)
     }
 
     async fn renew_certificate(
@@ -389,27 +439,17 @@ impl routes_server::Routes for Control {
         request: Request<v1::CertificateRequest>,
     ) -> RpcResult<v1::RoutingChanged> {
         let (context, host) = (self.context(&request)?, name_in(&request)?);
-        let status = self
-            .certificates(&*self.handle.state().await?)
-            .into_iter()
-            .find(|status| status.hosts.contains(&host))
+        let state = self.handle.state().await?;
+        let table = self.handle.route_table(&state);
+        let need = certificates::needs(state.routing(), &table)
+            .remove(host.as_str())
             .ok_or_else(|| {
                 Status::not_found(format!(
                     "no route with TLS has the host {host}; `muster route ls` lists them"
                 ))
             })?;
-        if status.next_attempt_at.is_none() {
-            let added = || {
-                format!(
-                    "the certificate of {host} was added by hand; replace it with \
-                     `muster cert add`"
-                )
-            };
-            return Err(Status::failed_precondition(
-                status
-                    .problem
-                    .map_or_else(added, |problem| problem.to_string()),
-            ));
+        if let Some(problem) = need.obstacle(&state, &host) {
+            return Err(Status::failed_precondition(problem.to_string()));
         }
         self.change_routing(context, RoutingCommand::Renew { host })
             .await

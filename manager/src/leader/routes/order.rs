@@ -1,6 +1,7 @@
 //! One attempt to get a host's certificate from the ACME authority (RFC 8555). It continues an order in any state.
 
 use std::{
+    collections::BTreeSet,
     sync::{Arc, Mutex},
     time::Duration,
 };
@@ -33,9 +34,15 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum wait for the nodes to serve a challenge.
 const DISTRIBUTION_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-const RENEWAL_CHECK_INTERVAL: Duration = Duration::from_hours(12);
+/// Some authorities ask for a day while they validate within seconds.
+const POLL_INTERVAL_MAX: Duration = Duration::from_secs(15);
+/// Bounds of the time between two requests for renewal information.
+const RENEWAL_CHECK_MIN: Duration = Duration::from_hours(1);
+const RENEWAL_CHECK_MAX: Duration = Duration::from_hours(6);
+/// Let's Encrypt certifies IP addresses only with this profile.
+const ADDRESS_PROFILE: &str = "shortlived";
 /// Limits for what the state keeps of an attempt.
-const ERROR_CHARS_MAX: usize = 500;
+const ERROR_CHARS_MAX: usize = 1_000;
 const ADDRESSES_MAX: usize = 8;
 
 #[derive(Debug, thiserror::Error)]
@@ -66,6 +73,23 @@ fn describe(problem: &Problem) -> String {
         kind_of(problem),
         problem.detail.as_deref().unwrap_or("no details")
     )
+}
+
+/// The authority may see other addresses, so an order does not depend on them.
+pub(super) async fn addresses_of(host: &str) -> Vec<String> {
+    let found = timeout(LOOKUP_TIMEOUT, tokio::net::lookup_host((host, 0))).await;
+    let sorted = BTreeSet::from_iter(
+        found
+            .into_iter()
+            .flatten()
+            .flatten()
+            .map(|address| address.ip()),
+    );
+    sorted
+        .iter()
+        .take(ADDRESSES_MAX)
+        .map(ToString::to_string)
+        .collect()
 }
 
 impl<'a> AcmeJob<'a> {
@@ -103,19 +127,15 @@ impl<'a> AcmeJob<'a> {
 
     /// Leaves the result in the row. An order stays unless the authority has rejected it.
     pub(super) async fn order(mut self) {
-        // The result only explains a failure, because the authority may see other addresses.
-        let found = timeout(LOOKUP_TIMEOUT, tokio::net::lookup_host((self.host, 0))).await;
-        self.row.addresses = found
-            .into_iter()
-            .flatten()
-            .flatten()
-            .take(ADDRESSES_MAX)
-            .map(|address| address.ip().to_string())
-            .collect();
-        let error = match timeout(ATTEMPT_TIMEOUT, self.obtain()).await {
+        self.row.addresses = addresses_of(self.host).await;
+        let error = match timeout(ATTEMPT_TIMEOUT, self.try_challenges()).await {
             Ok(Ok(issued)) => return self.row.succeed(issued, self.keeper.platform.clock.now()),
             Ok(Err(error)) => error,
-            Err(_elapsed) => "the authority has not finished the order in time".into(),
+            Err(_elapsed) => {
+                // It was advice for the next poll, and no rate limit.
+                *self.retry_after.locked() = Duration::ZERO;
+                "the authority has not finished the order in time".into()
+            }
         };
         let (is_validation, mut message) = (error.is::<ValidationFailure>(), error.to_string());
         match error.downcast_ref() {
@@ -143,14 +163,13 @@ impl<'a> AcmeJob<'a> {
             .take(ERROR_CHARS_MAX)
             .collect();
         if is_validation {
-            self.row.order = None;
             let addresses = if self.row.addresses.is_empty() {
                 "no address".to_owned()
             } else {
                 self.row.addresses.join(", ")
             };
             message = format!(
-                "{message}; the name resolves to {addresses}, and has to lead to ports 80 and 443 of a node"
+                "{message}; the name resolves to {addresses}, and each address has to lead to ports 80 and 443 of a node"
             );
         }
         let (retry_after, now) = (
@@ -164,21 +183,44 @@ impl<'a> AcmeJob<'a> {
         self.row.fail(message, is_validation, retry_after, now);
     }
 
+    /// A failed validation ends its order, so the other challenge gets a new one.
+    async fn try_challenges(&mut self) -> Result<StoredCertificate> {
+        let mut failures = Vec::new();
+        for _ in 0..2 {
+            let name = if self.row.prefers_alpn {
+                "TLS-ALPN-01"
+            } else {
+                "HTTP-01"
+            };
+            match self.obtain().await {
+                Err(error) if error.is::<ValidationFailure>() => {
+                    failures.push(format!("{name}: {error}"))
+                }
+                result => return result,
+            }
+            (self.row.order, self.row.prefers_alpn) = (None, !self.row.prefers_alpn);
+        }
+        failures.sort();
+        Err(ValidationFailure(failures.join("; ")).into())
+    }
+
     /// Moves the renewal into the window that the authority suggests, if it does (RFC 9773).
     pub(super) async fn check_renewal(self) {
-        let window = async {
+        let response = async {
             Some(
                 self.account()
                     .await
                     .ok()?
                     .renewal_info(&self.replaced()?)
-                    .await
-                    .ok()?
-                    .0
-                    .suggested_window,
+                    .await,
             )
         }
         .await;
+        let (window, interval) = match response {
+            Some(Ok((info, retry_after))) => (Some(info.suggested_window), retry_after),
+            Some(Err(Error::Unsupported(_))) => (None, RENEWAL_CHECK_MAX),
+            Some(Err(_)) | None => (None, RENEWAL_CHECK_MIN),
+        };
         if let Some((window, issued)) = window.zip(self.row.issued.as_ref()) {
             let [start, end] = [window.start, window.end].map(|time| {
                 u64::try_from(time.unix_timestamp())
@@ -192,9 +234,9 @@ impl<'a> AcmeJob<'a> {
             let lifetime = issued.not_after.since(issued.not_before);
             self.row.renew_at = chosen
                 .min(issued.not_before + lifetime / 10 * 9)
-                .max(self.row.check_at + (lifetime / 10).min(Duration::from_hours(1)));
+                .max(self.row.check_at + (lifetime / 10).min(RENEWAL_CHECK_MIN / 2));
         }
-        self.row.check_at = self.now() + RENEWAL_CHECK_INTERVAL;
+        self.row.check_at = self.now() + interval.clamp(RENEWAL_CHECK_MIN, RENEWAL_CHECK_MAX);
     }
 
     fn replaced(&self) -> Option<CertificateIdentifier<'static>> {
@@ -280,19 +322,27 @@ impl<'a> AcmeJob<'a> {
             .host
             .parse()
             .map_or_else(|_| Identifier::Dns(self.host.to_owned()), Identifier::Ip)];
-        let renewal = match self.replaced() {
-            Some(replaced) => {
-                account
-                    .new_order(&NewOrder::new(&identifiers).replaces(replaced))
-                    .await
+        let has_profile = matches!(identifiers, [Identifier::Ip(_)])
+            && account
+                .profiles()
+                .any(|profile| profile.name == ADDRESS_PROFILE);
+        let request = || {
+            let request = NewOrder::new(&identifiers);
+            if has_profile {
+                request.profile(ADDRESS_PROFILE)
+            } else {
+                request
             }
+        };
+        let renewal = match self.replaced() {
+            Some(replaced) => account.new_order(&request().replaces(replaced)).await,
             None => Err(Error::Unsupported("there is no certificate to replace")),
         };
         let order = match renewal {
             Err(Error::Api(problem)) if kind_of(&problem) == "rateLimited" => {
                 return Err(Error::Api(problem).into());
             }
-            Err(_) => account.new_order(&NewOrder::new(&identifiers)).await?,
+            Err(_) => account.new_order(&request()).await?,
             Ok(order) => order,
         };
         let key = KeyPair::generate()?;
@@ -349,7 +399,7 @@ impl<'a> AcmeJob<'a> {
                 }
             }
             let requested = *self.retry_after.locked();
-            sleep(delay.max(requested)).await;
+            sleep(delay.max(requested).min(POLL_INTERVAL_MAX)).await;
             delay += POLL_INTERVAL;
         }
     }

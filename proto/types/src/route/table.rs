@@ -115,6 +115,9 @@ pub enum Middleware {
 pub struct ServedCertificate {
     pub chain: String,
     pub key: SecretString,
+    /// Takes its place at this time, also while the managers are away.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub successor: Option<(Timestamp, Box<Self>)>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

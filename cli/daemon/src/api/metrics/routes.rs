@@ -51,7 +51,7 @@ pub(super) fn write_certificates(
 ) {
     let needs = certificates::needs(state.routing(), table).into_iter();
     let mut hosts: Vec<_> = needs
-        .map(|(host, need)| (need.present.map_or(now, |present| present.not_after), host))
+        .map(|(host, need)| (need.expires_at().unwrap_or(now), host))
         .collect();
     hosts.sort_unstable();
     let mut remaining = out.gauge(
