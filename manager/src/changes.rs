@@ -137,6 +137,7 @@ pub(crate) fn merge_touched(held: &mut TouchedObjects, new: &TouchedObjects, pla
         nodes,
         capacity,
         ingress,
+        backends,
         networks,
         orders,
         stacks,
@@ -150,6 +151,7 @@ pub(crate) fn merge_touched(held: &mut TouchedObjects, new: &TouchedObjects, pla
     held.nodes.extend(nodes);
     held.capacity |= capacity;
     held.ingress |= ingress;
+    held.backends |= backends;
     held.networks |= networks;
     held.orders |= orders;
     held.stacks |= stacks;

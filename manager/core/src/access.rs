@@ -52,7 +52,7 @@ pub(crate) fn add_route(state: &State, routed: &mut BTreeMap<ServiceId, RoutedSe
         RoutedService {
             name: "(managers)".to_owned(),
             rules: vec![pages, calls],
-            split: None,
+            ..RoutedService::default()
         },
     );
 }

@@ -51,9 +51,10 @@ pub fn assignments(state: &State, node: NodeId) -> BTreeMap<TaskId, Assignment> 
 /// service has no others: the requesting node may reach a node that the managers cannot.
 #[must_use]
 pub fn ingress(state: &State, down: &BTreeSet<NodeId>) -> Vec<IngressService> {
-    let services = state
-        .services()
-        .filter(|service| has_ingress(state, service));
+    let authenticators = crate::routing::authenticators(state);
+    let services = state.services().filter(|service| {
+        has_ingress(state, service) || authenticators.contains(&service.spec.name)
+    });
     services
         .map(|service| ingress_of(state, service, down))
         .chain(crate::access::backends(state))

@@ -16,7 +16,7 @@ use muster_types::{
     problem::{Problem, ProblemCause, SubjectKind},
     route::{
         settings::RoutingSettings,
-        table::{RouteRule, RoutedService},
+        table::{Middleware, RouteRule, RoutedService},
     },
     service::{STACK_LABEL, ServiceSpec},
 };
@@ -82,14 +82,18 @@ pub(crate) fn check(
     check_ports(settings, &all)
 }
 
-pub(crate) fn check_secrets(state: &State, spec: &ServiceSpec) -> Result<(), RoutingError> {
-    let mut names = spec
-        .endpoint
-        .routes
-        .iter()
-        .filter_map(|route| route.basic_auth.as_ref());
-    let missing = names.find(|name| state.file_named(FileKind::Secret, name).is_none());
-    missing.map_or(Ok(()), |name| Err(RoutingError::NoSecret(name.clone())))
+pub(crate) fn check_files(state: &State, spec: &ServiceSpec) -> Result<(), RoutingError> {
+    let mut files = spec.endpoint.routes.iter().flat_map(|route| route.files());
+    let missing = files.find(|(kind, name)| state.file_named(*kind, name).is_none());
+    missing.map_or(Ok(()), |(kind, name)| Err(missing_file(kind, name)))
+}
+
+#[must_use]
+pub fn missing_file(kind: FileKind, name: &str) -> RoutingError {
+    match kind {
+        FileKind::Secret => RoutingError::NoSecret(name.to_owned()),
+        FileKind::Config => RoutingError::NoPage(name.to_owned()),
+    }
 }
 
 fn route_port(settings: &RoutingSettings, ports: &[PortConfig]) -> Option<u16> {
@@ -122,13 +126,7 @@ pub(crate) fn check_ports(
 pub fn services(state: &State) -> BTreeMap<ServiceId, RoutedService> {
     let settings = &state.routing().settings;
     let is_labelled = |spec: &&ServiceSpec| settings.traefik_labels && spec.enables_traefik();
-    let middlewares = traefik::Middlewares::of(
-        state
-            .services()
-            .map(|service| &service.spec)
-            .filter(is_labelled)
-            .map(|spec| &spec.labels),
-    );
+    let middlewares = labelled_middlewares(state, settings);
     let retained = transition::all_retained(state);
     let mut routed = BTreeMap::new();
     for service in state.services() {
@@ -152,9 +150,18 @@ pub fn services(state: &State) -> BTreeMap<ServiceId, RoutedService> {
         if is_labelled(&&service.spec) {
             rules.extend(traefik::rules(&service.spec.labels, &middlewares));
         }
+        find_authenticators(&mut rules, |name| Some(state.service_named(name)?.id));
         if !rules.is_empty() || has_routes(settings, &service.spec) {
             let (name, split) = (service.spec.name.clone(), canary::split(state, service));
-            routed.insert(service.id, RoutedService { name, rules, split });
+            routed.insert(
+                service.id,
+                RoutedService {
+                    name,
+                    rules,
+                    split,
+                    ..RoutedService::default()
+                },
+            );
         }
     }
     if settings.traefik_labels {
@@ -162,6 +169,42 @@ pub fn services(state: &State) -> BTreeMap<ServiceId, RoutedService> {
     }
     crate::access::add_route(state, &mut routed);
     routed
+}
+
+fn labelled_middlewares(state: &State, settings: &RoutingSettings) -> traefik::Middlewares {
+    let specs = state.services().map(|service| &service.spec);
+    traefik::Middlewares::of(specs.take_while(|_| settings.traefik_labels), |name| {
+        state.service_named(name).is_some()
+    })
+}
+
+fn find_authenticators(rules: &mut [RouteRule], id_of: impl Fn(&str) -> Option<ServiceId>) {
+    for rule in rules {
+        for middleware in &mut rule.middlewares {
+            if let Middleware::ForwardAuth(auth, id) = middleware {
+                *id = id_of(&auth.service);
+                if id.is_none() {
+                    rule.closed = Some(format!(
+                        "there is no service {} for its forward authentication",
+                        auth.service
+                    ));
+                }
+            }
+        }
+    }
+}
+
+/// Returns the names of the services that routes may ask about their requests.
+pub(crate) fn authenticators(state: &State) -> BTreeSet<String> {
+    let routes = state
+        .services()
+        .flat_map(|service| &service.spec.endpoint.routes);
+    let of_specs = routes.filter_map(|route| route.options.forward_auth.as_ref());
+    let of_labels = labelled_middlewares(state, &state.routing().settings);
+    of_specs
+        .chain(of_labels.authenticators())
+        .map(|auth| auth.service.clone())
+        .collect()
 }
 
 /// Returns the problem of a closed rule.

@@ -1,8 +1,11 @@
 //! Builds the route table with its decrypted keys and passwords, once for all sessions.
 
 use std::{
-    collections::BTreeMap,
-    sync::{Arc, Mutex},
+    collections::{BTreeMap, BTreeSet},
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicBool, Ordering::SeqCst},
+    },
 };
 
 use muster_core::{
@@ -14,12 +17,18 @@ use muster_types::{
     lock::MutexExt,
     route::{
         htpasswd,
-        table::{AcmeChallenge, Middleware, RouteTable, SecretString, ServedCertificate},
+        options::ERROR_PAGE_BYTES_MAX,
+        table::{
+            AcmeChallenge, Middleware, RouteTable, RoutedService, SecretString, ServedCertificate,
+        },
     },
 };
 use tokio::sync::Notify;
 
 use crate::ca::{self, ClusterKey};
+
+/// Maximum size of the error pages of all services. The table has to fit into one message.
+const ERROR_PAGES_BYTES_MAX: usize = 4 << 20;
 
 #[derive(Debug)]
 pub(crate) struct RouteTables {
@@ -27,6 +36,7 @@ pub(crate) struct RouteTables {
     latest: Mutex<(LogPosition, Arc<RouteTable>)>,
     /// Notified when a session has read a table with routes.
     pub(crate) in_use: Notify,
+    has_forward_auth: AtomicBool,
 }
 
 impl RouteTables {
@@ -35,7 +45,13 @@ impl RouteTables {
             cluster_key,
             latest: Mutex::default(),
             in_use: Notify::new(),
+            has_forward_auth: AtomicBool::new(false),
         }
+    }
+
+    /// Returns whether a rule of the latest table asks another service.
+    pub(crate) fn may_authenticate(&self) -> bool {
+        self.has_forward_auth.load(SeqCst)
     }
 
     /// Returns the same `Arc` while the table is the same.
@@ -45,6 +61,12 @@ impl RouteTables {
             *position = state.applied();
             let next = self.build(state, table);
             if next != **table {
+                let rules = next.services.values().flat_map(|service| &service.rules);
+                let mut middlewares = rules.flat_map(|rule| &rule.middlewares);
+                self.has_forward_auth.store(
+                    middlewares.any(|one| matches!(one, Middleware::ForwardAuth(..))),
+                    SeqCst,
+                );
                 *table = Arc::new(next);
             }
         }
@@ -58,7 +80,9 @@ impl RouteTables {
             settings: routing.settings.proxy.clone(),
             ..RouteTable::default()
         };
+        let mut room = ERROR_PAGES_BYTES_MAX;
         for (id, mut service) in routing::services(state) {
+            service.error_pages = self.error_pages(state, &service, &mut room);
             for rule in &mut service.rules {
                 for middleware in &mut rule.middlewares {
                     if let Middleware::BasicAuth {
@@ -132,20 +156,52 @@ impl RouteTables {
         table
     }
 
-    /// Returns the users in the newest content of a secret.
-    pub(crate) fn users(
+    /// Without its page, a route has the plain text.
+    fn error_pages(
         &self,
         state: &State,
-        secret: &str,
-    ) -> Result<BTreeMap<String, SecretString>, String> {
-        let file = state.file_named(FileKind::Secret, secret);
-        let (pin, sealed) = file
-            .and_then(|file| Some((file.newest_pin(), file.revisions.get(&file.newest())?)))
-            .ok_or_else(|| {
-                muster_core::rejection::RoutingError::NoSecret(secret.to_owned()).to_string()
-            })?;
-        let content =
-            ca::files::open(&self.cluster_key, pin, sealed).map_err(|error| error.to_string())?;
-        htpasswd::parse(&content).map_err(|why| format!("secret {secret}: {why}"))
+        service: &RoutedService,
+        room: &mut usize,
+    ) -> BTreeMap<String, String> {
+        let names = BTreeSet::from_iter(
+            service
+                .rules
+                .iter()
+                .filter_map(|rule| rule.forward.error_page.as_ref()),
+        );
+        let pages = names.into_iter().filter_map(|name| {
+            let page = read_page(&self.content(state, FileKind::Config, name).ok()?).ok()?;
+            *room = room.checked_sub(page.len())?;
+            Some((name.clone(), page))
+        });
+        pages.collect()
     }
+
+    fn users(&self, state: &State, secret: &str) -> Result<BTreeMap<String, SecretString>, String> {
+        htpasswd::parse(&self.content(state, FileKind::Secret, secret)?)
+            .map_err(|why| format!("secret {secret}: {why}"))
+    }
+
+    /// Returns the newest content of a secret or config.
+    pub(crate) fn content(
+        &self,
+        state: &State,
+        kind: FileKind,
+        name: &str,
+    ) -> Result<Vec<u8>, String> {
+        let (pin, sealed) = state
+            .file_named(kind, name)
+            .and_then(|file| Some((file.newest_pin(), file.revisions.get(&file.newest())?)))
+            .ok_or_else(|| routing::missing_file(kind, name).to_string())?;
+        ca::files::open(&self.cluster_key, pin, sealed).map_err(|error| error.to_string())
+    }
+}
+
+pub(crate) fn read_page(content: &[u8]) -> Result<String, String> {
+    let page = muster_types::parse::decode(content)
+        .ok()
+        .filter(|page| page.len() <= ERROR_PAGE_BYTES_MAX);
+    Ok(page
+        .ok_or("it is not a text of up to 64KiB; save a smaller page in UTF-8")?
+        .to_string())
 }

@@ -150,6 +150,7 @@ impl Session {
         let grace = dispatcher.leases.promise_grace();
         let (welcome, orders, timing) =
             replica.read(|state| welcome(state, node, has_routes, grace))?;
+        let tables = dispatcher.route_tables.clone();
         let mut session = Self {
             node,
             quorum_contact: dispatcher.quorum_contact.clone(),
@@ -180,6 +181,7 @@ impl Session {
             debounce: Debouncer::new(
                 replica.watch_for(move |touched| {
                     touched.ingress
+                        || touched.backends && tables.may_authenticate()
                         || touched.networks
                         || touched.orders
                         || touched.nodes.contains(&node)

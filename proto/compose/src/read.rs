@@ -145,6 +145,7 @@ impl Project {
         }
         backups::attach(&backups, &mut stack, findings);
         ports::conflicts(&stack, findings);
+        routes::name_authenticators(&mut stack);
         routes::conflicts(&stack, findings);
         networks::conflicts(&stack, findings);
         stack

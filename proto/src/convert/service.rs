@@ -29,6 +29,14 @@ impl From<&ServiceSpec> for v1::ServiceSpec {
             // No client sees them.
             credentials: _,
         } = domain;
+        let texts = endpoint.routes.iter().cloned().map(|mut route| {
+            let options = std::mem::take(&mut route.options);
+            (route.to_string(), options.to_string())
+        });
+        let (routes, mut route_options): (_, Vec<_>) = texts.unzip();
+        if route_options.iter().all(String::is_empty) {
+            route_options.clear();
+        }
         Self {
             name: name.clone(),
             labels: domain.all_labels().into_owned(),
@@ -44,7 +52,8 @@ impl From<&ServiceSpec> for v1::ServiceSpec {
             },
             as_written: Some(as_written.0.clone()),
             routing: Some(v1::ServiceRouting {
-                routes: endpoint.routes.iter().map(ToString::to_string).collect(),
+                routes,
+                route_options,
                 analysis: update.analysis.as_ref().map(Into::into),
             }),
         }
@@ -54,7 +63,16 @@ impl From<&ServiceSpec> for v1::ServiceSpec {
 impl TryFrom<v1::ServiceSpec> for ServiceSpec {
     type Error = ConvertError;
     fn try_from(wire: v1::ServiceSpec) -> Result<Self> {
-        let routing = wire.routing.unwrap_or_default();
+        let mut routing = wire.routing.unwrap_or_default();
+        if ![0, routing.routes.len()].contains(&routing.route_options.len()) {
+            return Err(ConvertError::new(
+                "routing.route_options",
+                "needs one entry for each route".to_owned(),
+            ));
+        }
+        for (route, options) in routing.routes.iter_mut().zip(&routing.route_options) {
+            route.push_str(options);
+        }
         let spec = Self {
             name: wire.name,
             labels: wire.labels,

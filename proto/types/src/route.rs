@@ -1,6 +1,7 @@
 //! Routes: the hosts and paths at which every node passes HTTP requests to a service.
 
 pub mod htpasswd;
+pub mod options;
 pub mod report;
 pub mod settings;
 pub mod table;
@@ -9,7 +10,8 @@ use std::{fmt, net::IpAddr};
 
 use serde::{Deserialize, Serialize};
 
-use crate::parse;
+use self::options::RouteOptions;
+use crate::{file::FileKind, parse};
 
 /// A route as a spec has it. [`parse::route`] creates valid ones.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -31,6 +33,8 @@ pub struct Route {
     /// Empty allows every client.
     pub allow: Vec<AddressRange>,
     pub sticky: bool,
+    #[serde(skip_serializing_if = "RouteOptions::is_empty")]
+    pub options: RouteOptions,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -61,6 +65,16 @@ pub enum TlsMode {
 pub struct AddressRange(pub(crate) ipnet::IpNet);
 
 impl Route {
+    /// Returns the secret and the config that the route uses.
+    pub fn files(&self) -> impl Iterator<Item = (FileKind, &str)> {
+        let both = [
+            (FileKind::Secret, &self.basic_auth),
+            (FileKind::Config, &self.options.error_page),
+        ];
+        both.into_iter()
+            .filter_map(|(kind, name)| Some((kind, name.as_deref()?)))
+    }
+
     /// Returns host and path, which identify the route in the cluster.
     #[must_use]
     pub fn name(&self) -> String {
@@ -105,6 +119,7 @@ impl fmt::Display for Route {
             basic_auth,
             allow,
             sticky,
+            options,
         } = self;
         if host.contains(':') {
             write!(out, "[{host}]{path}")?;
@@ -115,7 +130,7 @@ impl fmt::Display for Route {
             Some(target) => write!(out, ",redirect={target}")?,
             None => write!(out, ":{port}")?,
         }
-        let options = [
+        let flags = [
             (*protocol == BackendProtocol::H2c, "protocol=h2c"),
             (*strip_path, "strip-path"),
             (*tls == TlsMode::Off, "tls=off"),
@@ -123,7 +138,7 @@ impl fmt::Display for Route {
             (*tls == TlsMode::Acme, "tls=acme"),
             (*sticky, "sticky"),
         ];
-        options
+        flags
             .iter()
             .filter(|(is_set, _)| *is_set)
             .try_for_each(|(_, option)| write!(out, ",{option}"))?;
@@ -132,7 +147,8 @@ impl fmt::Display for Route {
             .try_for_each(|secret| write!(out, ",basic-auth={secret}"))?;
         allow
             .iter()
-            .try_for_each(|range| write!(out, ",allow={range}"))
+            .try_for_each(|range| write!(out, ",allow={range}"))?;
+        options.fmt(out)
     }
 }
 

@@ -157,7 +157,11 @@ impl ServiceSpec {
             as_written: _,
             credentials: _,
         } = self;
-        if endpoint.has_ingress_address() || task.is_lenient || update.max_unavailable.is_some() {
+        if endpoint.has_ingress_address()
+            || self.has_route_options()
+            || task.is_lenient
+            || update.max_unavailable.is_some()
+        {
             return SettingsLevel::Restrictions;
         }
         let of_mode = if *runs != RunSettings::default() || *role != ServiceRole::Ordinary {
@@ -174,6 +178,14 @@ impl ServiceSpec {
     #[must_use]
     pub fn uses_routing(&self) -> bool {
         !self.endpoint.routes.is_empty() || self.update.analysis.is_some()
+    }
+
+    #[must_use]
+    pub fn has_route_options(&self) -> bool {
+        self.endpoint
+            .routes
+            .iter()
+            .any(|route| !route.options.is_empty())
     }
 
     /// Returns whether the labels expose the service to Traefik.

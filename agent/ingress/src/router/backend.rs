@@ -9,7 +9,7 @@ use std::{
     io,
     pin::pin,
     sync::{
-        Arc, Mutex,
+        Arc, LazyLock, Mutex,
         atomic::{AtomicBool, Ordering::SeqCst},
     },
     task::{Context, Poll, Wake, Waker},
@@ -23,8 +23,11 @@ use hyper::{
     client::conn::{TrySendError, http1, http2},
 };
 use hyper_util::rt::{TokioExecutor, TokioIo};
+use muster_dial::tls;
 use muster_types::{id::TaskId, lock::MutexExt, route::BackendProtocol};
-use tokio::time::Instant;
+use rustls::pki_types::ServerName;
+use tokio::time::{Instant, timeout};
+use tokio_rustls::TlsConnector;
 
 use super::{headers, request_body::RequestBody};
 use crate::{
@@ -39,6 +42,15 @@ const AGE_MAX: Duration = Duration::from_secs(5);
 const IDLE_MAX: Duration = Duration::from_millis(1_500);
 /// Number of polls in a row, after which other tasks have their turn.
 const POLLS_MAX: usize = 4;
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The task's own node has chosen the container, so its certificate would prove nothing more.
+static TASK_TLS: LazyLock<TlsConnector> = LazyLock::new(|| {
+    let config = tls::client()
+        .dangerous()
+        .with_custom_certificate_verifier(tls::no_verifier());
+    Arc::new(config.with_no_client_auth()).into()
+});
 
 pub(super) type BackendRequest = Request<RequestBody>;
 
@@ -49,6 +61,8 @@ pub(super) struct PoolKey {
     pub(super) port: u16,
     pub(super) is_http2: bool,
     pub(super) login: Option<u64>,
+    /// Its hash. A server may reject a host that the handshake has not named.
+    pub(super) server_name: Option<u64>,
 }
 
 enum RequestSender {
@@ -88,12 +102,17 @@ impl BackendConnection {
         link: Link,
         key: PoolKey,
         protocol: BackendProtocol,
+        server_name: Option<ServerName<'static>>,
     ) -> io::Result<Box<Self>> {
         let grace = link.grace().cloned();
-        let stream = TokioIo::new(ReadFirstStream::new(match link {
+        let mut stream = match link {
             Link::Here(socket) => Box::new(socket) as Stream,
             Link::Through(stream, _) => stream,
-        }));
+        };
+        if let Some(name) = server_name {
+            stream = Box::new(timeout(HANDSHAKE_TIMEOUT, TASK_TLS.connect(name, stream)).await??);
+        }
+        let stream = TokioIo::new(ReadFirstStream::new(stream));
         let (sender, driver) = match protocol {
             BackendProtocol::Http => {
                 let (sender, driver) = http1::Builder::new()

@@ -28,7 +28,8 @@ use super::{
     Scheme,
     access_log::causes,
     client::{ClientActivity, ClientInfo, ClientStream},
-    exchange::{Exchange, ResponseBody},
+    compression::ClientBody,
+    exchange::Exchange,
     proxy_protocol, request,
     request_line::LinePart,
     tls,
@@ -181,7 +182,7 @@ async fn open(
 struct RequestHandler(Arc<ClientInfo>);
 
 impl hyper::service::Service<Request<Incoming>> for RequestHandler {
-    type Response = Response<ResponseBody>;
+    type Response = Response<ClientBody>;
     type Error = Infallible;
     type Future = BoxFuture<'static, Result<Self::Response, Infallible>>;
 

@@ -5,6 +5,7 @@
 use std::{
     error::Error,
     future::pending,
+    hash::{BuildHasher, BuildHasherDefault, DefaultHasher},
     sync::{Mutex, atomic::Ordering::Relaxed},
 };
 
@@ -17,6 +18,7 @@ use hyper::{
 };
 use hyper_util::rt::TokioIo;
 use muster_types::{canary::Percent, id::TaskId, lock::MutexExt, route::BackendProtocol};
+use rustls::pki_types::ServerName;
 use tokio::{io::copy_bidirectional, time::Instant};
 
 use super::{
@@ -27,8 +29,8 @@ use super::{
     exchange::{Exchange, ResponseContent},
     headers,
     index::IndexedRule,
-    request::text,
-    request_body::{self, BodyError, RequestBody},
+    own_response::text,
+    request_body::{self, BodyError, RequestBody, TaskWait},
 };
 use crate::{
     dial::{self, BackendConnector, DialFailure, RoundResult, Upstream},
@@ -47,6 +49,8 @@ struct TaskChooser<'a> {
     bucket: Percent,
     is_new_bucket: bool,
     failed: Vec<TaskId>,
+    /// Set for tasks that speak HTTPS.
+    server_name: Option<ServerName<'static>>,
     login: Option<&'a ConnectionLogin>,
     /// Why the last task was not reached.
     obstacle: Mutex<Option<String>>,
@@ -54,6 +58,22 @@ struct TaskChooser<'a> {
 
 fn sticky_cookie(rule: &IndexedRule) -> String {
     format!("muster_task_{}", rule.service_id)
+}
+
+/// A handshake for an address names no server.
+fn server_name(headers: &HeaderMap) -> ServerName<'static> {
+    let host = || {
+        headers
+            .get(header::HOST)?
+            .to_str()
+            .ok()?
+            .split(':')
+            .next()?
+            .to_owned()
+            .try_into()
+            .ok()
+    };
+    host().unwrap_or_else(|| std::net::Ipv4Addr::UNSPECIFIED.into())
 }
 
 impl<'a> TaskChooser<'a> {
@@ -81,6 +101,7 @@ impl<'a> TaskChooser<'a> {
             bucket: Percent(bucket.unwrap_or_else(|| rand::random_range(0..Percent::ALL.0))),
             is_new_bucket: bucket.is_none(),
             failed: Vec::new(),
+            server_name: rule.forward.task_tls.then(|| server_name(headers)),
         }
     }
 
@@ -165,6 +186,10 @@ impl BackendConnector for TaskChooser<'_> {
             port,
             is_http2: self.rule.protocol == BackendProtocol::H2c,
             login: self.login.map(|login| login.id),
+            server_name: self
+                .server_name
+                .as_ref()
+                .map(|name| BuildHasherDefault::<DefaultHasher>::new().hash_one(name)),
         };
         if let Some(connection) = self.shared.router.pool.take(key) {
             return Ok(connection);
@@ -189,6 +214,7 @@ impl BackendConnector for TaskChooser<'_> {
                     dial::Link::Through(stream, Default::default()),
                     key,
                     self.rule.protocol,
+                    None,
                 )
                 .await
                 .map_err(DialFailure::Task);
@@ -209,8 +235,9 @@ impl BackendConnector for TaskChooser<'_> {
                     self.blame(choice.task_id);
                 }
             })?;
-            BackendConnection::open(link, key, self.rule.protocol)
+            BackendConnection::open(link, key, self.rule.protocol, self.server_name.clone())
                 .await
+                .inspect_err(|_| self.blame(choice.task_id))
                 .map_err(DialFailure::Task)
         })
         .await
@@ -238,14 +265,34 @@ pub(super) async fn to_task(
     rule: &IndexedRule,
     mut request: Request<Incoming>,
 ) -> Response<ResponseContent> {
-    let shared = &*exchange.client.shared;
     let upgrade = request
         .headers()
         .contains_key(header::UPGRADE)
         .then(|| upgrade::on(&mut request));
+    let wait = rule.forward.timeout.map(|_| TaskWait::default());
+    let request = request_body::wrap(request, &exchange.client, rule, wait.clone());
+    let Some((wait, limit)) = wait.zip(rule.forward.timeout) else {
+        return send(exchange, rule, request, upgrade).await;
+    };
+    Box::pin(async {
+        tokio::select! {
+            biased;
+            () = wait.exceeds(limit) => text(StatusCode::GATEWAY_TIMEOUT, "the task did not respond in time\n"),
+            response = send(exchange, rule, request, upgrade) => response,
+        }
+    })
+    .await
+}
+
+pub(super) async fn send(
+    exchange: &mut Exchange,
+    rule: &IndexedRule,
+    mut request: BackendRequest,
+    upgrade: Option<OnUpgrade>,
+) -> Response<ResponseContent> {
+    let shared = &*exchange.client.shared;
     let mut chooser = TaskChooser::new(&exchange.client, rule, request.headers());
     let expects_continue = request.headers().contains_key(header::EXPECT);
-    let mut request = request_body::wrap(request, &exchange.client);
     loop {
         let Some(mut upstream) = chooser.connect().await else {
             exchange.cause = chooser.obstacle.locked().take();
@@ -285,7 +332,7 @@ pub(super) async fn to_task(
             .source()
             .and_then(<dyn Error>::downcast_ref::<BodyError>)
         {
-            return text(StatusCode::BAD_REQUEST, format!("{cause}\n"));
+            return cause.response();
         }
         shared.router.pool.forget(upstream.link.key);
         chooser.failed.push(task);

@@ -34,7 +34,7 @@ pub(super) struct RequestOrigin {
     pub(super) is_peer_trusted: bool,
 }
 
-fn items<'a>(
+pub(super) fn items<'a>(
     headers: &'a HeaderMap,
     name: &HeaderName,
     separator: u8,
@@ -91,7 +91,7 @@ impl RequestOrigin {
     }
 }
 
-fn remove_if(headers: &mut HeaderMap, is_unwanted: impl Fn(&str) -> bool) {
+pub(super) fn remove_if(headers: &mut HeaderMap, is_unwanted: impl Fn(&str) -> bool) {
     for name in headers
         .keys()
         .filter(|name| is_unwanted(name.as_str()))

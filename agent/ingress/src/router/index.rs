@@ -62,12 +62,30 @@ impl std::ops::Deref for IndexedRule {
 }
 
 impl IndexedRule {
+    /// Returns a rule that leads to the service for forward authentication.
+    pub(super) fn plain(service_id: ServiceId, port: u16) -> Self {
+        let rules = vec![RouteRule {
+            port,
+            ..RouteRule::default()
+        }];
+        Self {
+            service_id,
+            service: Arc::new(RoutedService {
+                rules,
+                ..RoutedService::default()
+            }),
+            position: 0,
+            counters: Arc::default(),
+            split_counters: None,
+        }
+    }
+
     pub(super) fn is_guarded(&self) -> bool {
         self.closed.is_some()
             || self
                 .middlewares
                 .iter()
-                .any(|one| matches!(one, Middleware::Allow(_) | Middleware::BasicAuth { .. }))
+                .any(|one| one.protection().is_some())
     }
 
     /// Returns the counters of the task's version while the service has canaries.
@@ -140,6 +158,7 @@ impl RouteIndex {
                 .iter()
                 .flat_map(|rule| rule.task_ports.values().chain([&rule.port]))
                 .map(|port| (*id, *port))
+                .chain(service.authenticators())
         });
         ports.filter(|(_, port)| *port != 0).collect()
     }
@@ -175,10 +194,14 @@ impl RouteIndex {
             .into_iter()
             .filter_map(|host| self.hosts.get(host));
         !rules.any(has_paths)
-            && !rule
-                .middlewares
-                .iter()
-                .any(|one| matches!(one, Middleware::StripPrefix(_)))
+            && !rule.middlewares.iter().any(|one| {
+                matches!(
+                    one,
+                    Middleware::StripPrefix(_)
+                        | Middleware::Rewrite(_)
+                        | Middleware::ForwardAuth(..)
+                )
+            })
     }
 
     /// Returns the name under which the table has the host's certificate.

@@ -2,64 +2,64 @@
 
 use std::{borrow::Cow, net::IpAddr, sync::Arc};
 
-use bytes::Bytes;
+use http_body_util::Either;
 use hyper::{
     Method, Request, Response, StatusCode, Uri, Version,
     body::Incoming,
     header::{self, HeaderValue},
 };
 use muster_types::lock::MutexExt;
-use muster_types::route::{AddressRange, BackendProtocol, table::Middleware};
+use muster_types::route::{BackendProtocol, table::Middleware};
 
 use super::{
     Scheme,
-    client::ClientInfo,
-    exchange::{Exchange, LoggedHead, ResponseBody, ResponseContent},
+    compression::{self, ClientBody},
+    exchange::{Exchange, LoggedHead, ResponseContent},
     forward,
     headers::{self, RequestOrigin},
     index::{self, IndexedRule, RouteIndex},
+    middleware,
+    own_response::{OwnResponse, bad_request, text},
 };
 
 /// Every node responds to it at any host, for load balancers.
 const HEALTH_PATH: &str = "/.well-known/muster/health";
 const CHALLENGE_PATH: &str = "/.well-known/acme-challenge/";
 
-/// A response for which no task is needed.
-type OwnResponse = Box<Response<ResponseContent>>;
-
-pub(super) fn text(status: StatusCode, text: impl Into<Bytes>) -> Response<ResponseContent> {
-    let mut response = Response::new(ResponseContent::Own(text.into()));
-    *response.status_mut() = status;
-    response.headers_mut().insert(
-        header::CONTENT_TYPE,
-        HeaderValue::from_static("text/plain; charset=utf-8"),
-    );
-    response
-}
-
-fn bad_request(why: &'static str) -> OwnResponse {
-    text(StatusCode::BAD_REQUEST, why).into()
-}
-
-fn with_header(status: StatusCode, why: &'static str, name: &str, value: &str) -> OwnResponse {
-    let mut response = text(status, why);
-    headers::set(response.headers_mut(), name, value);
-    response.into()
-}
-
 pub(super) async fn handle(
     mut exchange: Exchange,
     mut request: Request<Incoming>,
-) -> Response<ResponseBody> {
+) -> Response<ClientBody> {
     let is_head = request.method() == Method::HEAD;
+    let mut encodings = None;
     let mut response = match admit(&mut exchange, &mut request).await {
-        Ok(rule) => forward::to_task(&mut exchange, &rule, request).await,
+        Ok(rule) => {
+            if !is_head && rule.middlewares.contains(&Middleware::Compress) {
+                encodings = Some(compression::accepted(request.headers()));
+            }
+            forward::to_task(&mut exchange, &rule, request).await
+        }
         Err(response) => *response,
     };
     if let (400.., ResponseContent::Own(text)) = (response.status().as_u16(), response.body()) {
         exchange
             .cause
             .get_or_insert_with(|| String::from_utf8_lossy(text.trim_ascii()).into_owned());
+    }
+    if let (502..=504, ResponseContent::Own(_), Some(rule)) =
+        (response.status().as_u16(), response.body(), &exchange.rule)
+        && let Some(page) = rule
+            .forward
+            .error_page
+            .as_ref()
+            .and_then(|name| rule.service.error_pages.get(name))
+    {
+        *response.body_mut() = ResponseContent::Own(page.clone().into());
+        headers::set(
+            response.headers_mut(),
+            "content-type",
+            "text/html; charset=utf-8",
+        );
     }
     if let (true, ResponseContent::Own(text)) = (is_head, response.body_mut()) {
         text.clear();
@@ -73,7 +73,11 @@ pub(super) async fn handle(
             headers::set(response.headers_mut(), name, value);
         }
     }
-    exchange.respond(response)
+    let response = exchange.respond(response);
+    match encodings {
+        Some(encodings) => Box::pin(compression::apply(encodings, response)).await,
+        None => response.map(Either::Left),
+    }
 }
 
 /// Leaves the request as its task gets it.
@@ -146,95 +150,16 @@ async fn admit(
         .into());
     }
     headers::rewrite(request, client, origin, authority, rule.protocol);
-    apply_middlewares(&rule, request, client, origin, (&host, settings.https_port)).await?;
+    middleware::apply(
+        &rule,
+        request,
+        exchange,
+        origin,
+        (&host, settings.https_port),
+    )
+    .await?;
     address_task(request, rule.protocol).ok_or_else(|| bad_request("the host is invalid\n"))?;
     Ok(rule)
-}
-
-async fn apply_middlewares(
-    rule: &IndexedRule,
-    request: &mut Request<Incoming>,
-    client: &ClientInfo,
-    origin: RequestOrigin,
-    (host, https_port): (&str, u16),
-) -> Result<(), OwnResponse> {
-    let https_at = |host: &str| match https_port {
-        // A proxy in front has its own ports.
-        port if port == 443 || origin.is_peer_trusted || client.is_port_mapped => {
-            format!("https://{host}")
-        }
-        port => format!("https://{host}:{port}"),
-    };
-    for middleware in &rule.middlewares {
-        match middleware {
-            Middleware::Allow(ranges)
-                if !origin
-                    .address
-                    .is_some_and(|address| AddressRange::any_contains(ranges, address)) =>
-            {
-                return Err(text(StatusCode::FORBIDDEN, "this address is not allowed\n").into());
-            }
-            Middleware::RedirectToHttps { is_permanent } if origin.scheme == Scheme::Http => {
-                let host = if host.contains(':') {
-                    format!("[{host}]")
-                } else {
-                    host.to_owned()
-                };
-                return Err(redirect(&https_at(&host), request.uri(), *is_permanent));
-            }
-            Middleware::Redirect(target) => {
-                let base = match target.split_at(target.find('/').unwrap_or(target.len())) {
-                    ("http:" | "https:", _) => target.clone(),
-                    (host, _) if host.contains(':') => format!("https://{target}"),
-                    (host, path) => https_at(host) + path,
-                };
-                return Err(redirect(&base, request.uri(), true));
-            }
-            Middleware::BasicAuth {
-                users,
-                removes_header,
-                ..
-            } => {
-                match Box::pin(client.shared.router.passwords.check(
-                    origin.address,
-                    users,
-                    request.headers().get(header::AUTHORIZATION).cloned(),
-                ))
-                .await
-                {
-                    Some(true) if *removes_header => {
-                        drop(request.headers_mut().remove(header::AUTHORIZATION))
-                    }
-                    Some(true) => {}
-                    Some(false) => {
-                        return Err(with_header(
-                            StatusCode::UNAUTHORIZED,
-                            "the password is missing or wrong\n",
-                            "www-authenticate",
-                            "Basic realm=\"restricted\", charset=\"UTF-8\"",
-                        ));
-                    }
-                    None => {
-                        return Err(with_header(
-                            StatusCode::TOO_MANY_REQUESTS,
-                            "too many passwords were tried\n",
-                            "retry-after",
-                            "60",
-                        ));
-                    }
-                }
-            }
-            Middleware::StripPrefix(prefixes) => strip_prefix(request, prefixes)
-                .ok_or_else(|| bad_request("the path is invalid\n"))?,
-            Middleware::RequestHeader(name, value) => {
-                headers::set(request.headers_mut(), name, value)
-            }
-            Middleware::Allow(_)
-            | Middleware::RedirectToHttps { .. }
-            | Middleware::ResponseHeader(..) => {}
-        }
-    }
-    Ok(())
 }
 
 fn authority(request: &Request<Incoming>) -> Option<HeaderValue> {
@@ -319,38 +244,6 @@ fn find(
     }
     rule.cloned()
         .ok_or_else(|| text(StatusCode::NOT_FOUND, "no route has this host and path\n").into())
-}
-
-fn redirect(base: &str, uri: &Uri, is_permanent: bool) -> OwnResponse {
-    let status = if is_permanent {
-        StatusCode::PERMANENT_REDIRECT
-    } else {
-        StatusCode::TEMPORARY_REDIRECT
-    };
-    with_header(
-        status,
-        "",
-        "location",
-        &format!(
-            "{base}{}",
-            uri.path_and_query().map_or("/", |rest| rest.as_str())
-        ),
-    )
-}
-
-/// Returns `None` if the rest has a dot segment, as that of `/api../a` does.
-fn strip_prefix(request: &mut Request<Incoming>, prefixes: &[String]) -> Option<()> {
-    let target = request.uri().path_and_query()?.as_str();
-    if let Some((prefix, rest)) = prefixes
-        .iter()
-        .find_map(|prefix| Some((prefix, target.strip_prefix(prefix)?)))
-    {
-        *request.uri_mut() = format!("/{}", rest.trim_start_matches('/'))
-            .try_into()
-            .ok()?;
-        headers::set(request.headers_mut(), "x-forwarded-prefix", prefix);
-    }
-    index::normalize(request.uri().path()).map(drop)
 }
 
 /// HTTP/1 has the host in a header, and HTTP/2 in the URI.

@@ -2,7 +2,7 @@
 
 use std::{
     pin::Pin,
-    sync::{Arc, atomic::Ordering::Relaxed},
+    sync::{Arc, Mutex, atomic::Ordering::Relaxed},
     task::{Context, Poll, ready},
     time::Duration,
 };
@@ -10,14 +10,19 @@ use std::{
 use bytes::Bytes;
 use futures_util::{FutureExt, future::BoxFuture};
 use hyper::{
-    Request, StatusCode,
+    Request, Response, StatusCode,
     body::{Body, Frame, Incoming, SizeHint},
     header,
 };
-use tokio::time::timeout;
+use muster_types::{
+    lock::MutexExt,
+    route::table::{Middleware, RouteRule},
+    show,
+};
+use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::client::ClientInfo;
+use super::{client::ClientInfo, exchange::ResponseContent, own_response::text};
 
 /// Time after which a task that ignores `Expect` gets the body anyway. curl and Go wait as long.
 const CONTINUE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -26,6 +31,42 @@ const CONTINUE_TIMEOUT: Duration = Duration::from_secs(1);
 pub(super) enum BodyError {
     #[error("the request's body is incomplete")]
     Incomplete(#[from] hyper::Error),
+    #[error("the request's body is larger than {}", show::bytes(*.0))]
+    TooLarge(u64),
+}
+
+impl BodyError {
+    pub(super) fn response(&self) -> Response<ResponseContent> {
+        let status = match self {
+            Self::Incomplete(_) => StatusCode::BAD_REQUEST,
+            Self::TooLarge(_) => StatusCode::PAYLOAD_TOO_LARGE,
+        };
+        text(status, format!("{self}\n"))
+    }
+}
+
+/// The time since which the proxy waits for the task. `None` while it waits for the client.
+#[derive(Clone, Default)]
+pub(super) struct TaskWait(Arc<Mutex<Option<Instant>>>);
+
+impl TaskWait {
+    pub(super) async fn exceeds(&self, limit: Duration) {
+        self.set(true);
+        loop {
+            let waited = self
+                .0
+                .locked()
+                .map_or(Duration::ZERO, |since| since.elapsed());
+            if waited >= limit {
+                return;
+            }
+            sleep(limit - waited).await;
+        }
+    }
+
+    fn set(&self, is_waiting: bool) {
+        *self.0.locked() = is_waiting.then(Instant::now);
+    }
 }
 
 #[derive(Default)]
@@ -33,6 +74,9 @@ pub(super) struct RequestBody(Option<Box<Upload>>);
 
 struct Upload {
     body: Incoming,
+    bytes: u64,
+    bytes_max: u64,
+    wait: Option<TaskWait>,
     client: Arc<ClientInfo>,
     /// The request's number in its connection. Zero if an upgrade can follow it.
     number: usize,
@@ -43,6 +87,8 @@ struct Upload {
 pub(super) fn wrap(
     mut request: Request<Incoming>,
     client: &Arc<ClientInfo>,
+    rule: &RouteRule,
+    wait: Option<TaskWait>,
 ) -> Request<RequestBody> {
     if request.body().is_end_stream() {
         return request.map(|_| RequestBody::default());
@@ -62,10 +108,20 @@ pub(super) fn wrap(
     } else {
         client.activity.requests_begun.load(Relaxed)
     };
+    let bytes_max = rule.middlewares.iter().fold(u64::MAX, |max, middleware| {
+        if let Middleware::MaxBody(limit) = middleware {
+            max.min(*limit)
+        } else {
+            max
+        }
+    });
     let client = client.clone();
     request.map(|body| {
         RequestBody(Some(Box::new(Upload {
             body,
+            bytes: 0,
+            bytes_max,
+            wait,
             client,
             number,
             invitation,
@@ -88,7 +144,18 @@ impl Body for RequestBody {
             ready!(invitation.poll_unpin(cx));
             upload.invitation = None;
         }
-        let frame = ready!(Pin::new(&mut upload.body).poll_frame(cx)).transpose()?;
+        let polled = Pin::new(&mut upload.body).poll_frame(cx);
+        if let Some(wait) = &upload.wait {
+            wait.set(polled.is_ready());
+        }
+        let frame = ready!(polled).transpose()?;
+        upload.bytes += frame
+            .as_ref()
+            .and_then(Frame::data_ref)
+            .map_or(0, Bytes::len) as u64;
+        if upload.bytes > upload.bytes_max {
+            return Poll::Ready(Some(Err(BodyError::TooLarge(upload.bytes_max))));
+        }
         if frame.is_none() || upload.body.is_end_stream() {
             upload
                 .client

@@ -1,6 +1,7 @@
 //! A proxy with real sockets before two tasks of this node.
 
 mod messages;
+mod options;
 mod requests;
 
 use std::{

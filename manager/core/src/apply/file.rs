@@ -169,21 +169,24 @@ pub(super) fn check_unused(state: &State, file: &StoredFile) -> Result<(), Rejec
         .into());
     }
     let protects = |spec: &ServiceSpec| {
-        kind == FileKind::Secret
-            && spec
-                .endpoint
-                .routes
-                .iter()
-                .any(|route| route.basic_auth.as_ref() == Some(&name))
+        let mut files = spec.endpoint.routes.iter().flat_map(|route| route.files());
+        files.any(|file| file == (kind, &*name))
     };
     if let Some(spec) = state
         .services()
         .flat_map(Service::specs_in_use)
         .find(|spec| protects(spec))
     {
-        return Err(crate::rejection::RoutingError::SecretInUse {
-            secret: name,
-            service: spec.name.clone(),
+        let service = spec.name.clone();
+        return Err(match kind {
+            FileKind::Secret => crate::rejection::RoutingError::SecretInUse {
+                secret: name,
+                service,
+            },
+            FileKind::Config => crate::rejection::RoutingError::PageInUse {
+                config: name,
+                service,
+            },
         }
         .into());
     }

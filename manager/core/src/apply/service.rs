@@ -170,7 +170,7 @@ pub(super) fn roll_back(
     }
     stack::check_unscheduled(state, &before.spec.labels, |name| name == before.spec.name)?;
     file::pinned(state, &previous.spec)?;
-    crate::routing::check_secrets(state, &previous.spec)?;
+    crate::routing::check_files(state, &previous.spec)?;
     let allocation = allocate::service(state, id, &previous.spec)?;
     let mut after = effect::restore(state, &before, previous, allocation);
     // A further rollback must not start a version whose `before_update` has not succeeded.

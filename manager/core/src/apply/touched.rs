@@ -33,6 +33,8 @@ pub struct TouchedObjects {
     /// Ports or backends of a service, or the address of a node, changed. This can affect every
     /// node's ingress.
     pub ingress: bool,
+    /// The ready tasks of some service changed. Any service can authenticate the requests of a route.
+    pub backends: bool,
     /// Nodes, addresses, names or ready tasks of a network changed. This can affect each of its
     /// nodes.
     pub networks: bool,
@@ -148,6 +150,7 @@ impl TouchedObjects {
             )
         };
         if backend(before) != backend(after) {
+            self.backends = true;
             self.ingress |= state
                 .service(service_id)
                 .is_some_and(|service| assign::has_ingress(state, service));

@@ -44,4 +44,13 @@ pub enum RoutingError {
     AccessHost(String),
     #[error("another change came first; repeat the command")]
     Changed,
+    #[error(
+        "config {config} is the error page of service {service}; change that route first with \
+         `muster service update --route-add ROUTE {service}`"
+    )]
+    PageInUse { config: String, service: String },
+    #[error(
+        "there is no config {0} for the error page; create it with `muster config create {0} FILE`"
+    )]
+    NoPage(String),
 }

@@ -11,8 +11,11 @@ use muster_types::{
     parse::{self, QuotedInput},
     route::{
         BackendProtocol, TlsMode,
+        options::ForwardAuth,
         table::{Middleware, PathMatch, RouteRule, RoutedService},
     },
+    service::ServiceSpec,
+    stack::owner,
 };
 
 type Labels = BTreeMap<String, String>;
@@ -69,10 +72,36 @@ fn unsupported(option: &str) -> String {
 pub(super) struct Middlewares(BTreeMap<String, Result<Vec<Middleware>, String>>);
 
 impl Middlewares {
-    pub(super) fn of<'a>(services: impl Iterator<Item = &'a Labels>) -> Self {
+    pub(super) fn authenticators(&self) -> impl Iterator<Item = &ForwardAuth> {
+        self.0
+            .values()
+            .flatten()
+            .flatten()
+            .filter_map(|middleware| {
+                let Middleware::ForwardAuth(auth, _) = middleware else {
+                    return None;
+                };
+                Some(auth)
+            })
+    }
+
+    /// An address names a service of its own stack, if that `exists`.
+    pub(super) fn of<'a>(
+        specs: impl Iterator<Item = &'a ServiceSpec>,
+        exists: impl Fn(&str) -> bool,
+    ) -> Self {
         let mut all = BTreeMap::new();
-        for (name, options) in services.flat_map(|labels| objects(labels, "middlewares")) {
-            let read = middleware::read(&options);
+        let defined = specs
+            .filter(|spec| spec.enables_traefik())
+            .flat_map(|spec| {
+                objects(&spec.labels, "middlewares")
+                    .into_iter()
+                    .map(|one| (owner(&spec.labels), one))
+            });
+        for (stack, (name, options)) in defined {
+            let in_stack =
+                |service: &str| Some(format!("{}_{service}", stack?)).filter(|name| exists(name));
+            let read = middleware::read(&options, in_stack);
             let known = all.entry(name).or_insert_with(|| read.clone());
             if *known != read {
                 *known = Err("two services define it differently".to_owned());
@@ -247,6 +276,7 @@ fn read_service(
         ) {
             ("server.port", _) => rule.port = value.parse().map_err(|_| unsupported(option))?,
             ("server.scheme", "h2c") => rule.protocol = BackendProtocol::H2c,
+            ("server.scheme", "https") => rule.forward.task_tls = true,
             ("server.scheme", "http") => {}
             ("passhostheader", _) if is_on(value) => {}
             ("sticky" | "sticky.cookie", _) => rule.sticky = is_on(value),
@@ -275,7 +305,9 @@ mod tests {
             .filter_map(|line| line.split_once('='))
             .map(|(key, value)| (format!("traefik.http.{key}"), value.to_owned()))
             .collect();
-        rules(&labels, &Middlewares::of([&labels].into_iter()))
+        let defined = objects(&labels, "middlewares").into_iter();
+        let read = defined.map(|(name, options)| (name, middleware::read(&options, |_| None)));
+        rules(&labels, &Middlewares(read.collect()))
     }
 
     #[test]
@@ -325,9 +357,9 @@ mod tests {
             (
                 &[
                     "routers.r.middlewares=m",
-                    "middlewares.m.forwardauth.address=x",
+                    "middlewares.m.digestauth.users=x",
                 ],
-                "forwardauth",
+                "digestauth",
             ),
             (
                 &[

@@ -139,9 +139,9 @@ impl Control {
             content: self.compared(file, request.content.clone())?,
         };
         self.handle.replica.read(|state| {
-            if let (FileKind::Secret, Some(content)) = (spec.kind, &request.content) {
+            if let Some(content) = &request.content {
                 let services = state.services().map(|service| &service.spec);
-                super::routes::check_secret(services, &spec.name, &content.bytes)?;
+                super::routes::check_content(services, (spec.kind, &spec.name), &content.bytes)?;
             }
             changes::admit_command(state, &command)
         })?;

@@ -8,8 +8,11 @@
 //! service has and that the client's spec leaves out is therefore kept, unless the client knows it.
 //! New settings need no code here.
 
+use std::collections::BTreeMap;
+
 use muster_types::{
     health::{HealthPolicy, HealthTiming},
+    route::{BackendProtocol, Route},
     service::{Mode, ServiceSpec},
     task::SettingsLevel,
 };
@@ -110,6 +113,27 @@ pub(super) fn complete(
     }
     spec.task.keep_restrictions(&current.task);
     spec.update.max_unavailable = current.update.max_unavailable;
+    let forwarding = |route: &Route| (route.name(), route.port == 0);
+    let known = BTreeMap::from_iter(
+        current
+            .endpoint
+            .routes
+            .iter()
+            .map(|route| (forwarding(route), &route.options)),
+    );
+    for route in spec
+        .endpoint
+        .routes
+        .iter_mut()
+        .filter(|route| route.options.is_empty())
+    {
+        route.options = known
+            .get(&forwarding(route))
+            .copied()
+            .cloned()
+            .unwrap_or_default();
+        route.options.task_tls &= route.protocol == BackendProtocol::Http;
+    }
     if knows == KnownFields::UpToPrivileges {
         return Ok(spec);
     }

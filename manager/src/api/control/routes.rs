@@ -3,7 +3,7 @@
 mod replacement;
 mod settings;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use muster_core::{
     assign,
@@ -17,6 +17,7 @@ use muster_core::{
 use muster_proto::v1::{self, certificate_info::Issuer, routes_server};
 use muster_types::{
     endpoint::Protocol,
+    file::FileKind,
     parse,
     route::{
         Route, TlsMode, htpasswd,
@@ -30,27 +31,33 @@ use muster_types::{
 use tonic::{Request, Response, Status};
 
 use super::{Control, RpcResult, lookup, request::RequestContext};
-use crate::{ca, leader, platform::preflight::Preflight, status};
+use crate::{
+    ca, dispatcher::route_table::read_page, leader, platform::preflight::Preflight, status,
+};
 
 /// Maximum number of hosts in a message.
 const HOSTS_SHOWN_MAX: usize = 4;
 
 impl Control {
-    pub(super) fn check_passwords<'a>(
+    pub(super) fn check_route_files(
         &self,
         state: &State,
-        routes: impl IntoIterator<Item = &'a Route>,
+        spec: &ServiceSpec,
+        is_uploaded: impl Fn((FileKind, &str)) -> bool,
     ) -> Result<(), Status> {
-        let mut secrets = routes
+        let files = BTreeSet::from_iter(spec.endpoint.routes.iter().flat_map(Route::files));
+        files
             .into_iter()
-            .filter_map(|route| route.basic_auth.as_ref());
-        secrets.try_for_each(|secret| {
-            self.handle
-                .route_tables
-                .users(state, secret)
-                .map(drop)
-                .map_err(Status::failed_precondition)
-        })
+            .filter(|file| !is_uploaded(*file))
+            .try_for_each(|(kind, name)| {
+                let content = self
+                    .handle
+                    .route_tables
+                    .content(state, kind, name)
+                    .map_err(Status::failed_precondition)?;
+                check_content([spec].into_iter(), (kind, name), &content)
+                    .map_err(|status| Status::failed_precondition(status.message()))
+            })
     }
 
     /// Returns a warning if a host can get no certificate.
@@ -81,7 +88,7 @@ impl Control {
         let service = RoutedService {
             name: spec.name.clone(),
             rules: routes.iter().map(Into::into).collect(),
-            split: None,
+            ..RoutedService::default()
         };
         let table = RouteTable {
             services: [(muster_types::id::ServiceId::from_bits(0), service.into())].into(),
@@ -112,23 +119,28 @@ impl Control {
         })
     }
 
-    /// An older node would also reject the connections of a port that has an address.
-    pub(super) fn check_nodes_know_addresses(
+    /// An older node would also reject the connections of a port that has an address, and close a route with options.
+    pub(super) fn check_nodes_know_endpoint(
         &self,
         spec: &ServiceSpec,
         current: Option<&Service>,
     ) -> Result<(), Status> {
-        let has_address = |spec: &ServiceSpec| spec.endpoint.has_ingress_address();
-        if !has_address(spec) || current.is_some_and(|current| has_address(&current.spec)) {
+        let gains = |has: fn(&ServiceSpec) -> bool| {
+            has(spec) && !current.is_some_and(|current| has(&current.spec))
+        };
+        let lack = if gains(|spec| spec.endpoint.has_ingress_address()) {
+            "cannot limit a port to one address; upgrade it first, or publish the port with mode: host"
+        } else if gains(ServiceSpec::has_route_options) {
+            "lacks these options of routes; upgrade it first"
+        } else {
             return Ok(());
-        }
+        };
         let mut nodes = self.handle.sessions.settings().into_iter();
         let older = nodes.find(|(_, known)| *known < SettingsLevel::Restrictions);
         let name = |state: &State| Some(lookup::name(state, state.node(older?.0)?));
         self.handle.replica.read(name).map_or(Ok(()), |name| {
             Err(Status::failed_precondition(format!(
-                "node {name} runs a version of muster that cannot limit a port to one address; \
-                 upgrade it first, or publish the port with mode: host"
+                "node {name} runs a version of muster that {lack}"
             )))
         })
     }
@@ -231,21 +243,23 @@ impl Control {
     }
 }
 
-/// Rejects content that would close a route of these specs.
-pub(super) fn check_secret<'a>(
+/// Rejects content that a route of these specs cannot use.
+pub(super) fn check_content<'a>(
     specs: impl Iterator<Item = &'a ServiceSpec>,
-    name: &str,
+    (kind, name): (FileKind, &str),
     content: &[u8],
 ) -> Result<(), Status> {
-    let Some(route) = specs
-        .flat_map(|spec| &spec.endpoint.routes)
-        .find(|route| route.basic_auth.as_deref() == Some(name))
-    else {
+    let mut routes = specs.flat_map(|spec| &spec.endpoint.routes);
+    let Some(route) = routes.find(|route| route.files().any(|file| file == (kind, name))) else {
         return Ok(());
     };
-    htpasswd::parse(content).map(drop).map_err(|why| {
+    let (role, read) = match kind {
+        FileKind::Secret => ("protects", htpasswd::parse(content).map(drop)),
+        FileKind::Config => ("is the error page of", read_page(content).map(drop)),
+    };
+    read.map_err(|why| {
         Status::invalid_argument(format!(
-            "secret {name} protects the route {}, but {why}",
+            "{kind} {name} {role} the route {}, but {why}",
             route.name()
         ))
     })

@@ -123,7 +123,7 @@ impl Control {
                     })),
                     None => {
                         files::check_named(state, &spec)?;
-                        self.check_passwords(state, &spec.endpoint.routes)?;
+                        self.check_route_files(state, &spec, |_| false)?;
                         changes::screen(state, &Change::of_service(None, &spec))?;
                         Ok(networks::named(state, &spec.task.networks))
                     }
@@ -169,7 +169,7 @@ impl Control {
         let read = Version(request.version);
         let inspect = |state: &State| {
             files::check_named(state, &spec)?;
-            self.check_passwords(state, &spec.endpoint.routes)?;
+            self.check_route_files(state, &spec, |_| false)?;
             let networks = networks::named(state, &spec.task.networks);
             let current = current(state, &request.id, read)?;
             Ok((current, networks))
@@ -265,7 +265,7 @@ impl Control {
         } = candidate;
         let replica = &self.handle.replica;
         let of_privileges = replica.read(|state| settings::complete(state, &mut spec, current));
-        self.check_nodes_know_addresses(&spec, current)?;
+        self.check_nodes_know_endpoint(&spec, current)?;
         let of_routes = self.admit_routes(&spec, current, preflight).await?;
         let mut warnings = self.admit_volumes(id, &spec, current, is_dry_run).await?;
         let credentials = self

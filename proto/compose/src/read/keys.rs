@@ -66,6 +66,17 @@ pub(super) const ROUTE: Keys = &[
     ("basic_auth", Read),
     ("allow", Read),
     ("sticky", Read),
+    ("compress", Read),
+    ("hsts", Read),
+    ("request_headers", Read),
+    ("response_headers", Read),
+    ("forward_auth", Read),
+    ("auth_headers", Read),
+    ("redirect_paths", Read),
+    ("rewrites", Read),
+    ("error_page", Read),
+    ("max_body", Read),
+    ("timeout", Read),
 ];
 
 pub(super) const CANARY: Keys = &[

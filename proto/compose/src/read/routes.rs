@@ -6,6 +6,7 @@ use muster_types::{
     canary::CanaryAnalysis,
     file::FileKind,
     parse,
+    route::options,
     service::{MAY_STOP_LABEL, REPLICAS_MAX, ServiceSpec},
 };
 
@@ -38,17 +39,19 @@ pub(super) fn read(
         };
         match parse::route(&text) {
             Ok(mut route) => {
-                if let Some(secret) = &mut route.basic_auth {
-                    match known.files.get(&(FileKind::Secret, secret.clone())) {
-                        Some(name) => secret.clone_from(name),
-                        None => findings.error(
-                            node.at,
-                            &path,
-                            format!(
-                                "there is no secret {secret}; add it below secrets: at the top \
-                                 level"
-                            ),
-                        ),
+                for (kind, key) in [
+                    (FileKind::Secret, &mut route.basic_auth),
+                    (FileKind::Config, &mut route.options.error_page),
+                ] {
+                    let Some(key) = key else { continue };
+                    match known.files.get(&(kind, key.clone())) {
+                        Some(name) => key.clone_from(name),
+                        None => {
+                            let text = format!(
+                                "there is no {kind} {key}; add it below {kind}s: at the top level"
+                            );
+                            findings.error(node.at, &path, text);
+                        }
                     }
                 }
                 spec.endpoint.routes.push(route);
@@ -88,28 +91,54 @@ fn long_form(node: &Node, path: &str, findings: &mut Findings) -> Option<String>
     );
     for (key, _) in keys::ROUTE {
         let mut values = match *key {
-            "allow" if node.text_of(key).is_none() => fields.words(key, findings),
-            "strip_path" | "sticky" => {
+            "allow" | "auth_headers" if node.text_of(key).is_none() => fields.words(key, findings),
+            "request_headers" | "response_headers" | "redirect_paths" | "rewrites" => fields
+                .pairs(key, findings)
+                .iter()
+                .map(|(name, value)| format!("{name}={value}"))
+                .collect(),
+            "strip_path" | "sticky" | "compress" | "hsts" => {
                 Vec::from_iter(fields.truth(key, findings).map(|is_on| is_on.to_string()))
             }
             _ => Vec::from_iter(fields.text(key, findings).map(str::to_owned)),
         };
         // The parser rejects an empty value, which must not open the route to everybody.
         if values.is_empty()
-            && matches!(*key, "allow" | "basic_auth")
+            && matches!(*key, "allow" | "basic_auth" | "forward_auth" | "max_body")
             && node.as_map()?.contains_key(*key)
         {
             values.push(String::new());
         }
-        parts.extend(values.iter().map(|value| {
-            if value.contains([',', '"']) {
-                format!("{key}=\"{}\"", value.replace('"', "\"\""))
-            } else {
-                format!("{key}={value}")
-            }
-        }));
+        let option = match *key {
+            "request_headers" => "request-header",
+            "response_headers" => "response-header",
+            "auth_headers" => "auth-header",
+            "redirect_paths" => "redirect-path",
+            "rewrites" => "rewrite",
+            same => same,
+        };
+        parts.extend(values.iter().map(|value| options::field(option, value)));
     }
     Some(parts.join(","))
+}
+
+/// Replaces the keys in `forward_auth` by the names of their services. Any other value is a name in the cluster.
+pub(super) fn name_authenticators(stack: &mut Stack) {
+    let names = BTreeMap::from_iter(
+        stack
+            .services
+            .iter()
+            .map(|(key, service)| (key.clone(), service.spec.name.clone())),
+    );
+    let routes = stack
+        .services
+        .values_mut()
+        .flat_map(|service| &mut service.spec.endpoint.routes);
+    for auth in routes.filter_map(|route| route.options.forward_auth.as_mut()) {
+        if let Some(name) = names.get(&auth.service) {
+            auth.service.clone_from(name);
+        }
+    }
 }
 
 /// Reports the routes that two services have.

@@ -41,6 +41,8 @@ fn a_protection_without_effect_is_an_error() {
     for key in [
         "allow: []",
         "basic_auth: null",
+        "forward_auth: null",
+        "error_page: other",
         "basic_auth: other",
         "basicauth: users",
     ] {

@@ -46,6 +46,7 @@ named_enum! {
         Subnets = "subnets",
         Aliases = "aliases",
         TraefikLabels = "traefik-labels",
+        ForwardAuth = "forward-auth",
         Resources = "generic-resources",
         Privileged = "privileged",
         SecurityOptions = "security-opt",

@@ -1,16 +1,18 @@
 //! Routes: `shop.example.com/api:8000,strip-path`, or `host=shop.example.com,path=/api,port=8000`.
 
+mod options;
+
 use std::net::IpAddr;
 
+pub use self::options::forward_auth;
 use super::{ParseError, is_dns_name, options::LongFormFields};
 use crate::{
     canary::Percent,
     route::{AddressRange, BackendProtocol, Route, TlsMode},
 };
 
-const ACCEPTED: &str = "write HOST[/PATH]:PORT, like shop.example.com:8000, and after commas any \
-                        of strip-path, sticky, protocol=h2c, tls=auto|acme|local|off, \
-                        basic-auth=SECRET, allow=SUBNET and redirect=HOST";
+const ACCEPTED: &str = "write HOST[/PATH]:PORT, like shop.example.com:8000, and after commas options \
+                        such as compress, tls=off or response-header=NAME=VALUE; docs/routes.md lists them";
 const PATH_BYTES_MAX: usize = 255;
 
 pub fn route(text: &str) -> Result<Route, ParseError> {
@@ -61,6 +63,7 @@ fn long_form(text: &str) -> Result<Route, ParseError> {
             .filter(|port| *port != 0)
             .ok_or_else(|| reject("its port is not from 1 to 65535"))
     };
+    let protocol = fields.take(&["protocol"])?;
     let route = Route {
         host: route_host(&host)
             .map_err(|_| reject("its host is neither a DNS name in ASCII nor an IP address"))?,
@@ -74,10 +77,10 @@ fn long_form(text: &str) -> Result<Route, ParseError> {
             .map(port)
             .transpose()?
             .unwrap_or_default(),
-        protocol: match fields.take(&["protocol"])?.as_deref() {
-            None | Some("http") => BackendProtocol::Http,
+        protocol: match protocol.as_deref() {
+            None | Some("http" | "https") => BackendProtocol::Http,
             Some("h2c") => BackendProtocol::H2c,
-            Some(_) => return Err(reject("its protocol is neither http nor h2c")),
+            Some(_) => return Err(reject("its protocol is not http, https or h2c")),
         },
         strip_path: fields.take_flag(&["strip-path", "strip_path"])?,
         redirect: fields
@@ -98,6 +101,7 @@ fn long_form(text: &str) -> Result<Route, ParseError> {
             .collect::<Result<_, _>>()
             .map_err(|_| reject("allow is neither an IP address nor a subnet"))?,
         sticky: fields.take_flag(&["sticky"])?,
+        options: options::read(&mut fields, protocol.as_deref() == Some("https"))?,
     };
     fields.finish()?;
     mistake(&route).map_or(Ok(route), |wrong| Err(reject(wrong)))
@@ -119,6 +123,15 @@ fn mistake(route: &Route) -> Option<&'static str> {
     {
         return Some("basic-auth is not the name of a secret");
     }
+    let options = &route.options;
+    let is_below = |path: &String| {
+        path.strip_prefix(&route.path)
+            .is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+    };
+    let mut sources = options.redirects.0.keys().chain(options.rewrites.0.keys());
+    if !sources.all(is_below) {
+        return Some("a path to redirect or rewrite is not below its own path");
+    }
     let Some(target) = &route.redirect else {
         return (route.port == 0).then_some("it has no port of the container");
     };
@@ -130,6 +143,12 @@ fn mistake(route: &Route) -> Option<&'static str> {
     let (host, _, port) = split(authority);
     if route.port != 0 || route.sticky || route.protocol != BackendProtocol::Http {
         Some("a redirect reaches no task, so it cannot have port, protocol or sticky")
+    } else if options.task_tls
+        || options.compress
+        || options.timeout.is_some()
+        || !options.request_headers.is_empty()
+    {
+        Some("a redirect reaches no task, so it cannot have options for one")
     } else if route_host(host).is_err()
         || host.starts_with('*')
         || !is_path(path)
@@ -250,6 +269,17 @@ mod tests {
                 "a.test:80,redirect=b.test",
                 "a.test,redirect=a.test",
                 "a.test:80,x",
+                "a.test:80,response-header=a=b\r\nc: d",
+                "a.test:80,response-header=a",
+                "a.test:80,request-header=Content-Length=0",
+                "a.test:80,forward-auth=https://auth.example.com/",
+                "a.test:80,auth-header=a",
+                "a.test:80,rewrite=/a=/b/*",
+                "a.test:80,rewrite=/a=https://b.test/",
+                "a.test:80,redirect-path=/a/*=https://b.test*",
+                "a.test/b:80,redirect-path=/a=/c",
+                "a.test:80,max-body=0",
+                "a.test:80,timeout=5",
             ],
         );
     }
@@ -257,7 +287,7 @@ mod tests {
     proptest! {
         #[test]
         fn a_route_reads_back_as_it_is_shown(
-            text in r#"(a\.test|\*\.B|\[::1\]|\PC{0,4})(/[ab.:/"]{0,3})?(:80)?(,(sticky|strip-path|tls=off|protocol=h2c|allow=::1/8|basic-auth=\PC|redirect=(http://)?b(:1)?/?\PC?)){0,3}"#
+            text in r#"(a\.test|\*\.B|\[::1\]|\PC{0,4})(/[ab.:/"]{0,3})?(:80)?(,(compress|hsts|protocol=https|max-body=[0-9]{1,7}|timeout=[0-9]{1,6}[um]s|response-header="A=(\PC|,|""|=){0,3}"|rewrite=/a/\*=/\PC?|forward-auth=a/\PC,auth-header=A|sticky|strip-path|tls=off|protocol=h2c|allow=::1/8|basic-auth=\PC|redirect=(http://)?b(:1)?/?\PC?)){0,3}"#
         ) {
             if let Ok(parsed) = route(&text) {
                 prop_assert_eq!(route(&parsed.to_string()), Ok(parsed));

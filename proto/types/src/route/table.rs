@@ -3,15 +3,22 @@
 //! The leader sends it to the agents, which store it and pass it to their ingress processes, all as
 //! JSON. Versions differ along that way, so fields may be added, but never changed or removed.
 
+mod earlier;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt,
     sync::Arc,
+    time::Duration,
 };
 
 use serde::{Deserialize, Serialize};
 
-use super::{AddressRange, BackendProtocol, Route, TlsMode, settings::ProxySettings};
+use super::{
+    AddressRange, BackendProtocol, Route, TlsMode,
+    options::{ForwardAuth, PathMap, RouteOptions},
+    settings::ProxySettings,
+};
 use crate::{
     canary::Percent,
     id::{ServiceId, TaskId},
@@ -40,11 +47,13 @@ pub struct RouteTableDelta {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
+#[serde(from = "earlier::WireService", into = "earlier::WireService")]
 pub struct RoutedService {
     pub name: String,
     pub rules: Vec<RouteRule>,
     pub split: Option<TrafficSplit>,
+    /// The contents of the configs that its rules name.
+    pub error_pages: BTreeMap<String, String>,
 }
 
 /// The share of a service's requests that goes to its canaries.
@@ -76,8 +85,25 @@ pub struct RouteRule {
     pub task_ports: BTreeMap<TaskId, u16>,
     pub protocol: BackendProtocol,
     pub sticky: bool,
+    #[serde(skip_serializing_if = "ForwardSettings::is_empty")]
+    pub forward: ForwardSettings,
     /// The reason why the rule serves no request, and the next step.
     pub closed: Option<String>,
+}
+
+/// How a rule reaches its tasks. [`super::options::RouteOptions`] explains them.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ForwardSettings {
+    pub task_tls: bool,
+    pub error_page: Option<String>,
+    pub timeout: Option<Duration>,
+}
+
+impl ForwardSettings {
+    fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -108,6 +134,12 @@ pub enum Middleware {
     /// An empty value removes the header.
     RequestHeader(String, String),
     ResponseHeader(String, String),
+    /// The leader finds the id of the service.
+    ForwardAuth(ForwardAuth, Option<ServiceId>),
+    RedirectPaths(PathMap),
+    Rewrite(PathMap),
+    MaxBody(u64),
+    Compress,
 }
 
 /// Both are in PEM.
@@ -198,7 +230,41 @@ impl RouteTable {
     }
 }
 
+impl Middleware {
+    /// Returns the name of the option if it keeps clients out.
+    #[must_use]
+    pub fn protection(&self) -> Option<&'static str> {
+        match self {
+            Self::Allow(_) => Some("allow"),
+            Self::BasicAuth { .. } => Some("basic-auth"),
+            Self::ForwardAuth(..) => Some("forward-auth"),
+            Self::RedirectToHttps { .. }
+            | Self::Redirect(_)
+            | Self::StripPrefix(_)
+            | Self::RequestHeader(..)
+            | Self::ResponseHeader(..)
+            | Self::RedirectPaths(_)
+            | Self::Rewrite(_)
+            | Self::MaxBody(_)
+            | Self::Compress => None,
+        }
+    }
+}
+
 impl RoutedService {
+    /// Returns the services and ports that authenticate its requests.
+    pub fn authenticators(&self) -> impl Iterator<Item = (ServiceId, u16)> {
+        self.rules
+            .iter()
+            .flat_map(|rule| &rule.middlewares)
+            .filter_map(|middleware| {
+                let Middleware::ForwardAuth(auth, id) = middleware else {
+                    return None;
+                };
+                Some(((*id)?, auth.port))
+            })
+    }
+
     /// Returns the ports at which the task gets requests.
     #[must_use]
     pub fn ports_of(&self, task: TaskId) -> BTreeSet<u16> {
@@ -226,6 +292,9 @@ impl RouteRule {
     }
 }
 
+/// One year.
+const HSTS: &str = "max-age=31536000";
+
 impl From<&Route> for RouteRule {
     fn from(route: &Route) -> Self {
         let Route {
@@ -239,8 +308,27 @@ impl From<&Route> for RouteRule {
             basic_auth,
             allow,
             sticky,
+            options:
+                RouteOptions {
+                    task_tls,
+                    compress,
+                    hsts,
+                    request_headers,
+                    mut response_headers,
+                    forward_auth,
+                    redirects,
+                    rewrites,
+                    error_page,
+                    max_body,
+                    timeout,
+                },
         } = route.clone();
-        let middlewares = [
+        if hsts {
+            response_headers
+                .entry("strict-transport-security".to_owned())
+                .or_insert_with(|| HSTS.to_owned());
+        }
+        let first = [
             (!allow.is_empty()).then_some(Middleware::Allow(allow)),
             (tls != TlsMode::Off).then_some(Middleware::RedirectToHttps { is_permanent: true }),
             basic_auth.map(|secret| Middleware::BasicAuth {
@@ -248,14 +336,37 @@ impl From<&Route> for RouteRule {
                 users: BTreeMap::new(),
                 removes_header: false,
             }),
+            forward_auth.map(|auth| Middleware::ForwardAuth(auth, None)),
+            max_body.map(Middleware::MaxBody),
+            compress.then_some(Middleware::Compress),
+            (!redirects.0.is_empty()).then_some(Middleware::RedirectPaths(redirects)),
+            (!rewrites.0.is_empty()).then_some(Middleware::Rewrite(rewrites)),
             strip_path.then(|| Middleware::StripPrefix(vec![path.clone()])),
-            redirect.map(Middleware::Redirect),
         ];
+        let middlewares = first
+            .into_iter()
+            .flatten()
+            .chain(
+                request_headers
+                    .into_iter()
+                    .map(|(name, value)| Middleware::RequestHeader(name, value)),
+            )
+            .chain(
+                response_headers
+                    .into_iter()
+                    .map(|(name, value)| Middleware::ResponseHeader(name, value)),
+            )
+            .chain(redirect.map(Middleware::Redirect));
         Self {
             host,
             path,
             tls,
-            middlewares: middlewares.into_iter().flatten().collect(),
+            middlewares: middlewares.collect(),
+            forward: ForwardSettings {
+                task_tls,
+                error_page,
+                timeout,
+            },
             port,
             protocol,
             sticky,

@@ -5,7 +5,6 @@ use muster_types::{
     access::{Grant, GrantKind, GuardedSetting},
     backup,
     endpoint::EndpointSpec,
-    file::FileKind,
     route::Route,
     service::ServiceSpec,
 };
@@ -105,7 +104,9 @@ impl PolicyCheck<'_> {
         // The other fields apply within the host.
         let Route {
             host,
-            basic_auth,
+            options,
+            // Checked as one of its files.
+            basic_auth: _,
             path: _,
             port: _,
             protocol: _,
@@ -115,9 +116,19 @@ impl PolicyCheck<'_> {
             allow: _,
             sticky: _,
         } = route;
-        basic_auth
-            .iter()
-            .for_each(|secret| self.file(stack, FileKind::Secret, secret));
+        route
+            .files()
+            .for_each(|(kind, name)| self.file(stack, kind, name));
+        // Clients get the responses of that service, which may have no route.
+        let is_foreign = options.forward_auth.as_ref().is_some_and(|auth| {
+            match self.state.service_named(&auth.service) {
+                Some(service) => !self
+                    .token
+                    .covers(muster_types::stack::owner(&service.spec.labels)),
+                None => !self.may_name(stack, &auth.service),
+            }
+        });
+        self.need_if(is_foreign, stack, GuardedSetting::ForwardAuth);
         // A wildcard does not grant the hosts of other stacks, because a longer path would take their requests.
         let shared = self.foreign.hosts_shared_with(host).into_iter();
         for grant in Vec::from_iter(shared.map(|host| Grant::new(GrantKind::Route, host))) {

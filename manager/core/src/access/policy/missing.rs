@@ -84,6 +84,7 @@ fn key_of_setting(setting: GuardedSetting) -> &'static str {
         GuardedSetting::Subnets => "networks",
         GuardedSetting::Aliases => "its name, hostname or aliases",
         GuardedSetting::TraefikLabels => "labels",
+        GuardedSetting::ForwardAuth => "x-muster.routes",
         GuardedSetting::Resources => "resources",
         GuardedSetting::Privileged => "privileged",
         GuardedSetting::HostPid => "pid",

@@ -2,7 +2,7 @@
 
 use muster_types::{
     parse,
-    route::{htpasswd, table::Middleware},
+    route::{htpasswd, options, table::Middleware},
 };
 
 use super::{Options, is_on, list, unsupported};
@@ -26,12 +26,33 @@ const SECURITY_HEADERS: [(&str, &str, Option<&str>); 7] = [
     ("referrerpolicy", "referrer-policy", None),
 ];
 
-pub(super) fn read(options: &Options<'_>) -> Result<Vec<Middleware>, String> {
+/// `in_stack` returns the full name of a service.
+pub(super) fn read(
+    options: &Options<'_>,
+    in_stack: impl Fn(&str) -> Option<String>,
+) -> Result<Vec<Middleware>, String> {
     let value_of = |option: &str| options.get(option).copied().unwrap_or_default();
     let mut all = Vec::new();
     for (option, value) in options {
         all.extend(match option.split_once('.').unwrap_or((option, "")) {
-            ("compress", _) => None,
+            ("compress", _) => (parse::truth(value) != Ok(false) || option != "compress")
+                .then_some(Middleware::Compress),
+            // Only trusted proxies can send the forwarded headers anyway.
+            ("forwardauth", "address" | "authresponseheaders" | "trustforwardheader") => {
+                let headers = list(value_of("forwardauth.authresponseheaders"));
+                let mut auth = parse::forward_auth(value_of("forwardauth.address"), headers)?;
+                auth.service = in_stack(&auth.service).unwrap_or(auth.service);
+                Some(Middleware::ForwardAuth(auth, None))
+            }
+            ("buffering", "maxrequestbodybytes") => {
+                let bytes = value.parse().map_err(|_| unsupported(option))?;
+                (bytes > 0).then_some(Middleware::MaxBody(bytes))
+            }
+            ("addprefix", "prefix") => Some(rewrite(
+                option,
+                &format!("{}/*", value.trim_end_matches('/')),
+            )?),
+            ("replacepath", "path") => Some(rewrite(option, value)?),
             ("basicauth", "users" | "removeheader") => Some(Middleware::BasicAuth {
                 secret: None,
                 users: htpasswd::parse(value_of("basicauth.users").replace(',', "\n").as_bytes())?,
@@ -84,18 +105,22 @@ pub(super) fn read(options: &Options<'_>) -> Result<Vec<Middleware>, String> {
     Ok(all)
 }
 
+fn rewrite(option: &str, target: &str) -> Result<Middleware, String> {
+    let route = parse::route(&format!(
+        "any:1,{}",
+        options::field("rewrite", &format!("/*={target}"))
+    ));
+    Ok(Middleware::Rewrite(
+        route.map_err(|_| unsupported(option))?.options.rewrites,
+    ))
+}
+
 fn header(option: &str, value: &str) -> Result<Option<Middleware>, ()> {
-    // The proxy alone frames messages.
-    let may_be_set = |name: &str| {
-        !matches!(
-            name,
-            "" | "content-length" | "transfer-encoding" | "connection" | "upgrade"
-        ) && name
-            .bytes()
-            .all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
-    };
     Ok(
-        match option.split_once('.').filter(|(_, name)| may_be_set(name)) {
+        match option
+            .split_once('.')
+            .filter(|(_, name)| options::is_settable_header(name))
+        {
             Some(("customrequestheaders", name)) => {
                 Some(Middleware::RequestHeader(name.to_owned(), value.to_owned()))
             }

@@ -122,31 +122,22 @@ impl Control {
         }
         let is_project = services.iter().any(|(one, _)| one.spec.task.is_lenient);
         for file in spec.files {
-            if let (Some(named), Some(content)) = (&file.spec, &file.content)
-                && named.kind() == v1::FileKind::Secret
-            {
-                super::super::routes::check_secret(
+            if let (Some(named), Some(content)) = (&file.spec, &file.content) {
+                super::super::routes::check_content(
                     services.iter().map(|(service, _)| &service.spec),
-                    &named.name,
+                    (super::super::files::kind(named.kind)?, &named.name),
                     &content.bytes,
                 )?;
             }
             self.admit_file(file, is_project, &mut request)?;
         }
         self.handle.replica.read(|state| {
-            let routes = services
-                .iter()
-                .flat_map(|(service, _)| &service.spec.endpoint.routes);
-            let is_uploaded = |name: &str| {
-                request
-                    .files
-                    .iter()
-                    .any(|file| file.key() == (muster_types::file::FileKind::Secret, name))
+            let is_uploaded = |key: (muster_types::file::FileKind, &str)| {
+                request.files.iter().any(|file| file.key() == key)
             };
-            self.check_passwords(
-                state,
-                routes.filter(|route| !route.basic_auth.as_deref().is_some_and(is_uploaded)),
-            )
+            services.iter().try_for_each(|(service, _)| {
+                self.check_route_files(state, &service.spec, is_uploaded)
+            })
         })?;
         let preflight = SharedResolutions {
             host: Arc::clone(&self.handle.config.preflight),
