@@ -89,6 +89,7 @@ rights! {
     Stacks/ForgetStack: Deployer, Change, "stack rm";
     Stacks/FindProject: Deployer, Read, "up";
     Routes/ListRoutes: Viewer, Read, "route ls";
+    Routes/MoveRoute: Admin, Change, "route move";
     Routes/GetRoutingSettings: Viewer, Read, "cluster inspect";
     Routes/UpdateRoutingSettings: Admin, Change, "cluster update";
     Routes/ListCertificates: Viewer, Read, "cert ls";

@@ -1,4 +1,4 @@
-//! `muster route ls`.
+//! `muster route …`.
 
 use muster_proto::v1;
 
@@ -14,6 +14,19 @@ use crate::{
 pub enum Command {
     #[command(visible_alias = "list")]
     Ls(ListArgs),
+    /// Give a route with its options to another service, without a failed request
+    #[command(after_help = "Examples:\n  muster route move shop.example.com/api api2")]
+    Move {
+        /// Port in the other service's containers, if it differs
+        #[arg(long, value_name = "PORT", value_parser = crate::flags::whole(1..=u16::MAX))]
+        port: Option<u16>,
+        /// Host and path of the route
+        #[arg(value_name = "ROUTE", value_parser = bare_route)]
+        route: String,
+        /// Name or id of the service that gets it
+        #[arg(value_name = "SERVICE")]
+        service: String,
+    },
 }
 
 /// List the routes with their ready tasks, certificates and requests
@@ -28,6 +41,9 @@ pub struct ListArgs {
     /// Show only those that match: host=PREFIX or service=PREFIX
     #[arg(short, long, value_name = "KEY=VALUE")]
     pub filter: Vec<Filter>,
+    /// Show the routes that Traefik's labels would give, while they are still off
+    #[arg(long)]
+    pub traefik_labels: bool,
     #[command(flatten)]
     pub shape: ListFlags,
 }
@@ -44,16 +60,57 @@ const COLUMNS: &[Column] = &[
     Column::on_request("Problem", "PROBLEM"),
 ];
 
-pub async fn run(Command::Ls(args): Command, context: &mut Context<'_>) -> Result<(), Error> {
+fn bare_route(text: &str) -> Result<String, &'static str> {
+    let is_bare = !text.contains(',') && muster_types::parse::route(text).is_err();
+    is_bare
+        .then(|| text.to_owned())
+        .ok_or("write only HOST[/PATH], and give another port with --port")
+}
+
+pub async fn run(command: Command, context: &mut Context<'_>) -> Result<(), Error> {
+    match command {
+        Command::Ls(args) => list(args, context).await,
+        Command::Move {
+            port,
+            route,
+            service,
+        } => {
+            let request = v1::MoveRouteRequest {
+                route: route.clone(),
+                service,
+                port: port.unwrap_or_default().into(),
+            };
+            context
+                .connect()
+                .await?
+                .routes()
+                .move_route(request)
+                .await?;
+            context.out.line(route)
+        }
+    }
+}
+
+async fn list(args: ListArgs, context: &mut Context<'_>) -> Result<(), Error> {
     let filters = Filters::new(&args.filter, &["host", "service"])?;
-    let mut routes = context
+    let request = v1::ListRoutesRequest {
+        with_traefik_labels: args.traefik_labels,
+    };
+    let v1::ListRoutesResponse {
+        mut routes,
+        with_traefik_labels,
+    } = context
         .connect()
         .await?
         .routes()
-        .list_routes(v1::ListRoutesRequest {})
+        .list_routes(request)
         .await?
-        .into_inner()
-        .routes;
+        .into_inner();
+    if with_traefik_labels != args.traefik_labels {
+        return Err(Error::Failed(
+            "the leader's version cannot check labels that are off; upgrade it".to_owned(),
+        ));
+    }
     routes.retain(|route| {
         filters.any("host", |host| route.host.starts_with(host))
             && filters.any("service", |name| route.service.starts_with(name))

@@ -14,6 +14,7 @@ use muster_types::{
 
 use crate::{
     command::Command,
+    routing::review::{self, RouteReview},
     state::State,
     volumes::effects::{self, DataEffect},
 };
@@ -152,6 +153,26 @@ impl Change {
     pub fn services(&self) -> impl Iterator<Item = (Option<&ServiceSpec>, &ServiceSpec)> {
         let objects = self.objects.iter();
         objects.filter_map(|one| Some((one.before.as_deref(), one.after.as_deref()?)))
+    }
+
+    /// A rollback and a mere removal always pass, so they get only warnings.
+    #[must_use]
+    pub fn route_review(&self, state: &State) -> RouteReview {
+        let services = self.objects.iter().filter(|one| {
+            one.kind == ObjectKind::Service
+                && (one.after.is_some()
+                    || matches!(one.operation, Operation::Remove | Operation::Vacate))
+        });
+        let mut review = review::of_services(
+            state,
+            &services
+                .map(|one| (&*one.name, one.after.as_deref()))
+                .collect(),
+        );
+        if self.is_rollback || self.services().next().is_none() {
+            review.warnings.append(&mut review.errors);
+        }
+        review
     }
 
     /// Returns what the updates of services do to their data.

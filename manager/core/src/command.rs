@@ -368,6 +368,7 @@ impl Command {
             Command::Images(_) | Command::Run { .. } => RUNS,
             command if runs::are_in(command) => RUNS,
             Command::Access(_) => ACCESS,
+            Command::Routing(command) if command.needs_provenance() => PROVENANCE,
             Command::Routing(_) => ROUTES,
             command if services::any(command, ServiceSpec::uses_routing) => ROUTES,
             Command::Stack(_) => STACKS,

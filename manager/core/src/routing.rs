@@ -4,6 +4,7 @@
 
 pub mod canary;
 pub mod certificates;
+pub mod review;
 mod traefik;
 pub(crate) mod transition;
 
@@ -16,7 +17,7 @@ use muster_types::{
     problem::{Problem, ProblemCause, SubjectKind},
     route::{
         settings::RoutingSettings,
-        table::{Middleware, RouteRule, RoutedService},
+        table::{LabelRemark, Middleware, RouteRule, RoutedService},
     },
     service::{STACK_LABEL, ServiceSpec},
 };
@@ -124,7 +125,14 @@ pub(crate) fn check_ports(
 /// Returns the rules of each service that has some. The users in secrets are missing, because they are encrypted.
 #[must_use]
 pub fn services(state: &State) -> BTreeMap<ServiceId, RoutedService> {
-    let settings = &state.routing().settings;
+    services_with(state, &state.routing().settings)
+}
+
+#[must_use]
+pub fn services_with(
+    state: &State,
+    settings: &RoutingSettings,
+) -> BTreeMap<ServiceId, RoutedService> {
     let is_labelled = |spec: &&ServiceSpec| settings.traefik_labels && spec.enables_traefik();
     let middlewares = labelled_middlewares(state, settings);
     let retained = transition::all_retained(state);
@@ -148,7 +156,7 @@ pub fn services(state: &State) -> BTreeMap<ServiceId, RoutedService> {
             })
             .collect();
         if is_labelled(&&service.spec) {
-            rules.extend(traefik::rules(&service.spec.labels, &middlewares));
+            rules.extend(traefik::rules(&service.spec.labels, &middlewares, settings));
         }
         find_authenticators(&mut rules, |name| Some(state.service_named(name)?.id));
         if !rules.is_empty() || has_routes(settings, &service.spec) {
@@ -215,6 +223,22 @@ pub fn problem_of(state: &State, service: &str, rule: &RouteRule) -> Option<Prob
         state,
         service,
         ProblemCause::RouteClosed {
+            route: rule.name(),
+            detail,
+        },
+    ))
+}
+
+/// Returns the problem of a rule that is public only because version 0.2 has served it.
+pub(crate) fn exposure_of(state: &State, service: &str, rule: &RouteRule) -> Option<Problem> {
+    let detail = rule.remarks.iter().find_map(|remark| match remark {
+        LabelRemark::PublicEntryPoint(name) => Some(name.clone()),
+        LabelRemark::IgnoredOption(_) => None,
+    })?;
+    Some(of_service(
+        state,
+        service,
+        ProblemCause::RouteExposed {
             route: rule.name(),
             detail,
         },

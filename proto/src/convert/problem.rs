@@ -116,6 +116,7 @@ causes! {
     VolumeInaccessible { node }
     VolumeForeignWriter { node, detail }
     RouteClosed { route, detail }
+    RouteExposed { route, detail }
     RouteRefused { route, detail }
     RoutePortClosed { port, nodes }
     RoutesUnsupported {}

@@ -237,6 +237,11 @@ pub enum ProblemCause {
         route: String,
         detail: String,
     },
+    /// The route is public, although its entry point in `detail` may have been private.
+    RouteExposed {
+        route: String,
+        detail: String,
+    },
     RoutePortClosed {
         port: ClosedPort,
         nodes: Vec<String>,
@@ -352,6 +357,7 @@ impl ProblemCause {
             Self::StoreInherited { .. } => "store-inherited",
             Self::RouteClosed { .. } => "route-closed",
             Self::RouteRefused { .. } => "route-refused",
+            Self::RouteExposed { .. } => "route-exposed",
             Self::RoutePortClosed { .. } => "route-port-closed",
             Self::RoutesUnsupported => "routes-unsupported",
             Self::AcmeNotConfigured { .. } => "acme-not-configured",
@@ -420,6 +426,7 @@ impl ProblemCause {
             | Self::VerificationFailed { .. }
             | Self::StoreInherited { .. }
             | Self::RouteClosed { .. }
+            | Self::RouteExposed { .. }
             | Self::RouteRefused { .. }
             | Self::AcmeNotConfigured { .. }
             | Self::WildcardNotCertified { .. }

@@ -1,5 +1,8 @@
 //! Routes on real hosts: through changes and failures, with canaries, and with wrong input.
 
+mod changes;
+mod peers;
+
 use std::{fs, path::Path, sync::atomic::AtomicBool, thread};
 
 use muster_lab::{require, wait};

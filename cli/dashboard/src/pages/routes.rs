@@ -22,7 +22,7 @@ fn certificate_state<'a>(view: &View<'_>, certificate: &v1::CertificateInfo) -> 
 
 pub(super) fn list(view: &View<'_>) -> Markup {
     let routes = view.load(
-        v1::ListRoutesRequest {},
+        v1::ListRoutesRequest::default(),
         ON_CHANGE,
         |daemon, request| async move {
             Ok(daemon

@@ -44,6 +44,9 @@ pub struct RoutingFlags {
     /// Serve the routers of services with the label traefik.enable=true: true or false
     #[arg(long, value_name = "BOOL", value_parser = BoolishValueParser::new())]
     pub traefik_labels: Option<bool>,
+    /// Ports for all further entry points in those labels, like secure=https,vpn=none, or none
+    #[arg(long, value_name = "MAPPINGS")]
+    pub traefik_entrypoints: Option<String>,
 }
 
 impl RoutingFlags {
@@ -74,6 +77,7 @@ impl RoutingFlags {
             proxy_protocol: self.proxy_protocol,
             access_log: self.access_log,
             traefik_labels: self.traefik_labels,
+            traefik_entry_points: value(&self.traefik_entrypoints),
             acme_email: value(&self.acme_email),
             acme_directory: value(&self.acme_directory),
             acme_roots: value(&self.acme_ca_file)
@@ -97,6 +101,7 @@ pub(super) fn show(settings: &v1::RoutingSettings, shown: &mut Value, lines: &mu
         "ProxyProtocol": settings.proxy_protocol,
         "AccessLog": settings.access_log,
         "TraefikLabels": settings.traefik_labels,
+        "TraefikEntryPoints": settings.traefik_entry_points,
         "ACMEEmail": settings.acme_email,
         "ACMEDirectory": settings.acme_directory,
         "ACMERoots": settings.acme_roots,
@@ -113,6 +118,7 @@ pub(super) fn show(settings: &v1::RoutingSettings, shown: &mut Value, lines: &mu
         .under("PROXY protocol", switch(settings.proxy_protocol()))
         .under("Access log", switch(settings.access_log()))
         .under("Traefik labels", switch(settings.traefik_labels()))
+        .under("Entry points", settings.traefik_entry_points())
         .under("ACME directory", settings.acme_directory())
         .under("ACME email", settings.acme_email());
 }

@@ -162,15 +162,19 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     let id = retry::when_overtaken(async || {
         let before = daemon.cluster().await?;
         let spec = args.changed(before.spec)?;
-        if args.keep_for.is_some() || spec.must_survive_host_loss {
+        let maps_entry_points = routing
+            .iter()
+            .any(|change| change.traefik_entry_points.is_some());
+        if maps_entry_points || args.keep_for.is_some() || spec.must_survive_host_loss {
             managers::check_settings(&daemon, SettingsLevel::Restrictions).await?;
         }
         if let Some(change) = &routing {
             managers::check_routes(&daemon).await?;
-            daemon
+            let changed = daemon
                 .routes()
                 .update_routing_settings(change.clone())
                 .await?;
+            context.out.warn(&changed.get_ref().warnings);
         }
         if let Some(change) = &access {
             if change.privileges.is_some() {

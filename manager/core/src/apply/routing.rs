@@ -8,6 +8,7 @@ use muster_types::{
     id::ServiceId,
     rollout::RolloutConfidence,
     route::settings::RoutingSettings,
+    service::ServiceSpec,
     time::Timestamp,
     version::Version,
 };
@@ -129,8 +130,25 @@ pub(super) fn apply(
             rollout,
             verdict,
         } => judge(state, stamp, *service, *rollout, verdict, touched)?,
+        RoutingCommand::MoveRoute(updates) => update_all(state, stamp, updates, touched)?,
     }
     Ok(stamp.version())
+}
+
+fn update_all(
+    state: &mut State,
+    stamp: EntryStamp,
+    updates: &[(ServiceId, Version, ServiceSpec)],
+    touched: &mut TouchedObjects,
+) -> Result<(), Rejection> {
+    let apply = |state: &mut State, touched: &mut TouchedObjects| {
+        updates.iter().try_for_each(|(id, read, spec)| {
+            super::service::update(state, stamp, *id, *read, spec, touched).map(drop)
+        })
+    };
+    // A rejection of the second update must not leave the first.
+    apply(&mut state.clone(), &mut TouchedObjects::default())?;
+    apply(state, touched)
 }
 
 fn configure(

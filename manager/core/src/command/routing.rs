@@ -1,8 +1,8 @@
 //! Commands about the settings and certificates of routes, and about canaries.
 
 use muster_types::{
-    canary::AnalysisState, id::ServiceId, route::settings::RoutingSettings, time::Timestamp,
-    version::Version,
+    canary::AnalysisState, id::ServiceId, route::settings::RoutingSettings, service::ServiceSpec,
+    time::Timestamp, version::Version,
 };
 use serde::{Deserialize, Serialize};
 
@@ -45,6 +45,15 @@ pub enum RoutingCommand {
         rollout: Timestamp,
         verdict: AnalysisState,
     },
+    /// Updates the service that gives up a route and the one that gets it, or neither.
+    MoveRoute(Vec<(ServiceId, Version, ServiceSpec)>),
+}
+
+impl RoutingCommand {
+    pub(super) fn needs_provenance(&self) -> bool {
+        matches!(self, Self::MoveRoute(_))
+            || matches!(self, Self::Configure { settings, .. } if settings.entry_points.is_some())
+    }
 }
 
 impl From<RoutingCommand> for Command {

@@ -10,19 +10,17 @@ use muster_types::{
 
 use super::LeaderFacts;
 use crate::{
-    routing::{certificates, of_service, problem_of},
+    routing::{certificates, exposure_of, of_service, problem_of},
     state::State,
 };
 
 pub(super) fn problems(state: &State, facts: &LeaderFacts<'_>) -> Vec<Problem> {
     let (table, mut problems): (&RouteTable, _) = (facts.routes, Vec::new());
     for service in table.services.values() {
-        problems.extend(
-            service
-                .rules
-                .iter()
-                .filter_map(|rule| problem_of(state, &service.name, rule)),
-        );
+        problems.extend(service.rules.iter().filter_map(|rule| {
+            problem_of(state, &service.name, rule)
+                .or_else(|| exposure_of(state, &service.name, rule))
+        }));
     }
     problems.dedup();
     let dead = facts.dead_ports.iter().filter_map(|(task, port)| {

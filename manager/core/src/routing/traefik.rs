@@ -7,12 +7,12 @@ mod rule;
 use std::collections::BTreeMap;
 
 use muster_types::{
-    id::ServiceId,
     parse::{self, QuotedInput},
     route::{
         BackendProtocol, TlsMode,
         options::ForwardAuth,
-        table::{Middleware, PathMatch, RouteRule, RoutedService},
+        settings::{EntryPointPort, RoutingSettings},
+        table::{LabelRemark, Middleware, PathMatch, RouteRule, RoutedService},
     },
     service::ServiceSpec,
     stack::owner,
@@ -21,6 +21,35 @@ use muster_types::{
 type Labels = BTreeMap<String, String>;
 /// The options of one router, service or middleware. Their names are in lower case.
 type Options<'a> = BTreeMap<String, &'a str>;
+
+/// Beginnings of the options that keep no client out, so a route works without them.
+const HARMLESS: &[&str] = &[
+    "tls.domains",
+    "observability.",
+    "rulesyntax",
+    "loadbalancer.healthcheck.",
+    "loadbalancer.passhostheader",
+    "loadbalancer.responseforwarding.",
+    "loadbalancer.serverstransport",
+    "loadbalancer.sticky.cookie.",
+    "loadbalancer.strategy",
+    "basicauth.realm",
+    "buffering.mem",
+    "buffering.retryexpression",
+    "circuitbreaker.",
+    "compress.",
+    "errors.",
+    "retry.",
+    "stripprefix.forceslash",
+];
+
+fn ignored(option: &str) -> Result<LabelRemark, String> {
+    if HARMLESS.iter().any(|start| option.starts_with(start)) {
+        Ok(LabelRemark::IgnoredOption(option.to_owned()))
+    } else {
+        Err(unsupported(option))
+    }
+}
 
 /// Returns the objects below `traefik.http.KIND` by name.
 fn objects<'a>(labels: &'a Labels, kind: &str) -> BTreeMap<String, Options<'a>> {
@@ -69,14 +98,14 @@ fn unsupported(option: &str) -> String {
 }
 
 /// The middlewares of all services, because a router may use those of another one.
-pub(super) struct Middlewares(BTreeMap<String, Result<Vec<Middleware>, String>>);
+pub(super) struct Middlewares(BTreeMap<String, Result<middleware::MiddlewareSteps, String>>);
 
 impl Middlewares {
     pub(super) fn authenticators(&self) -> impl Iterator<Item = &ForwardAuth> {
         self.0
             .values()
             .flatten()
-            .flatten()
+            .flat_map(|(steps, _)| steps)
             .filter_map(|middleware| {
                 let Middleware::ForwardAuth(auth, _) = middleware else {
                     return None;
@@ -111,7 +140,11 @@ impl Middlewares {
     }
 }
 
-pub(super) fn rules(labels: &Labels, middlewares: &Middlewares) -> Vec<RouteRule> {
+pub(super) fn rules(
+    labels: &Labels,
+    middlewares: &Middlewares,
+    settings: &RoutingSettings,
+) -> Vec<RouteRule> {
     let (routers, services, mut rules) = (
         objects(labels, "routers"),
         objects(labels, "services"),
@@ -145,7 +178,12 @@ pub(super) fn rules(labels: &Labels, middlewares: &Middlewares) -> Vec<RouteRule
             ..RouteRule::default()
         };
         let (matchers, rule_error) = rule::parse(text);
+        let has_port = read_entry_points(router, settings, &mut base);
+        if has_port == Ok(false) {
+            continue;
+        }
         let read = read_router(router, middlewares, &mut base)
+            .and(has_port.map(drop))
             .and_then(|()| read_service(router, &services, &mut base));
         base.closed = rule_error
             .or(read.err())
@@ -169,7 +207,7 @@ pub(super) fn rules(labels: &Labels, middlewares: &Middlewares) -> Vec<RouteRule
 
 /// Closes the rules whose requests another service gets: through a route of its spec, or through an
 /// equal, earlier rule.
-pub(super) fn close_shadowed(services: &mut BTreeMap<ServiceId, RoutedService>) {
+pub(super) fn close_shadowed<K>(services: &mut BTreeMap<K, RoutedService>) {
     let (mut of_specs, mut of_labels) = (BTreeMap::new(), BTreeMap::new());
     for service in services.values() {
         let rules = service
@@ -202,23 +240,55 @@ pub(super) fn close_shadowed(services: &mut BTreeMap<ServiceId, RoutedService>) 
     }
 }
 
+/// Returns whether the router is served at any port. An unknown entry point may have had a private address.
+fn read_entry_points(
+    router: &Options<'_>,
+    settings: &RoutingSettings,
+    rule: &mut RouteRule,
+) -> Result<bool, String> {
+    let (mut ports, mut unknown) = (Vec::new(), None);
+    for name in list(router.get("entrypoints").unwrap_or(&"")) {
+        let mapped = settings
+            .entry_points
+            .as_ref()
+            .and_then(|all| all.get(name).copied());
+        ports.push(mapped.unwrap_or_else(|| match name {
+            "web" | "http" => EntryPointPort::Http,
+            "websecure" | "https" => EntryPointPort::Https,
+            _ => {
+                unknown = Some(QuotedInput(name).to_string());
+                EntryPointPort::Https
+            }
+        }));
+    }
+    let has_tls = router
+        .iter()
+        .any(|(option, value)| option.starts_with("tls.") || option == "tls" && is_on(value));
+    // A router that names no entry point has all of them, and TLS is often set there.
+    let [is_plain, is_secure] = [EntryPointPort::Http, EntryPointPort::Https]
+        .map(|port| ports.is_empty() || ports.contains(&port));
+    rule.tls = if has_tls || is_secure {
+        TlsMode::Auto
+    } else {
+        TlsMode::Off
+    };
+    rule.is_https_only = has_tls || !is_plain;
+    if let Some(name) = unknown.as_ref().filter(|_| settings.entry_points.is_some()) {
+        return Err(format!(
+            "its entry point {name} may be private, and `muster cluster update --traefik-entrypoints` has not \
+             mapped it"
+        ));
+    }
+    rule.remarks
+        .extend(unknown.map(LabelRemark::PublicEntryPoint));
+    Ok(is_plain || is_secure)
+}
+
 fn read_router(
     router: &Options<'_>,
     middlewares: &Middlewares,
     rule: &mut RouteRule,
 ) -> Result<(), String> {
-    let has_tls = router
-        .iter()
-        .any(|(option, value)| option.starts_with("tls.") || option == "tls" && is_on(value));
-    let (plain, secure): (Vec<_>, Vec<_>) = list(router.get("entrypoints").unwrap_or(&""))
-        .partition(|name| matches!(*name, "web" | "http"));
-    // A router that names no entry point has all of them, and TLS is often set there.
-    rule.tls = if has_tls || !secure.is_empty() || plain.is_empty() {
-        TlsMode::Auto
-    } else {
-        TlsMode::Off
-    };
-    rule.is_https_only = has_tls || plain.is_empty() && !secure.is_empty();
     match router.get("priority").map(|value| value.parse()) {
         None | Some(Ok(0)) => {}
         Some(priority) => rule.priority = priority.map_err(|_| unsupported("priority"))?,
@@ -232,11 +302,11 @@ fn read_router(
         "service",
         "priority",
     ];
-    if let Some(option) = router
+    for option in router
         .keys()
-        .find(|option| !KNOWN.contains(&option.as_str()))
+        .filter(|option| !KNOWN.contains(&option.as_str()))
     {
-        return Err(unsupported(option));
+        rule.remarks.push(ignored(option)?);
     }
     for name in list(router.get("middlewares").unwrap_or(&"")) {
         let found = middlewares
@@ -244,8 +314,10 @@ fn read_router(
             .get(&local_name(name))
             .cloned()
             .unwrap_or_else(|| Err("it is not defined in labels".to_owned()));
-        rule.middlewares
-            .extend(found.map_err(|why| format!("middleware {}: {why}", QuotedInput(name)))?);
+        let (steps, remarks) =
+            found.map_err(|why| format!("middleware {}: {why}", QuotedInput(name)))?;
+        rule.middlewares.extend(steps);
+        rule.remarks.extend(remarks);
     }
     Ok(())
 }
@@ -280,7 +352,10 @@ fn read_service(
             ("server.scheme", "http") => {}
             ("passhostheader", _) if is_on(value) => {}
             ("sticky" | "sticky.cookie", _) => rule.sticky = is_on(value),
-            (_, _) => return Err(unsupported(option)),
+            (other, _) => {
+                rule.sticky |= other.starts_with("sticky.cookie.");
+                rule.remarks.push(ignored(option)?);
+            }
         }
     }
     if rule.port == 0 {
@@ -307,7 +382,11 @@ mod tests {
             .collect();
         let defined = objects(&labels, "middlewares").into_iter();
         let read = defined.map(|(name, options)| (name, middleware::read(&options, |_| None)));
-        rules(&labels, &Middlewares(read.collect()))
+        rules(
+            &labels,
+            &Middlewares(read.collect()),
+            &RoutingSettings::default().with_labels(),
+        )
     }
 
     #[test]
@@ -373,6 +452,7 @@ mod tests {
                 "Method",
             ),
             (&["routers.r.rule=Host(`a.test`) && !Path(`/a`)"], "!"),
+            (&["routers.r.entrypoints=vpn"], "vpn"),
             (&["routers.r.tls.options=mtls"], "tls.options"),
             (&["routers.r.service=api@internal"], "api@internal"),
         ] {
@@ -380,6 +460,32 @@ mod tests {
             assert!(
                 rules[0].name() == "a.test" && rules[0].closed.as_ref().unwrap().contains(named),
                 "{rules:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn labels_give_the_options_of_a_route() {
+        for (label, option, remarks) in [
+            ("compress=true", "compress", 0),
+            ("compress.minResponseBodyBytes=9", "compress", 1),
+            ("retry.attempts=3", "sticky", 1),
+            ("addPrefix.prefix=/a", "rewrite=/*=/a/*", 0),
+            ("replacePath.path=/a", "rewrite=/*=/a", 0),
+            ("buffering.maxRequestBodyBytes=1024", "max-body=1k", 0),
+            (
+                "forwardAuth.address=http://auth:9091/a?b",
+                "forward-auth=auth:9091/a?b",
+                0,
+            ),
+        ] {
+            let rule =
+                read(&["routers.r.middlewares=m", &format!("middlewares.m.{label}")]).remove(0);
+            let own =
+                RouteRule::from(&parse::route(&format!("a.test:80,tls=off,{option}")).unwrap());
+            assert_eq!(
+                (rule.middlewares, rule.remarks.len(), rule.closed),
+                (own.middlewares, remarks, None)
             );
         }
     }

@@ -227,6 +227,7 @@ fn dispatch(check: &mut RequestCheck<'_>, message: &mut Bytes) -> Verdict {
         Rpc::RemoveCertificate | Rpc::RenewCertificate => {
             with!(|it: CertificateRequest| check.name(&it.name))
         }
+        Rpc::MoveRoute => with!(|it: MoveRouteRequest| check.name(&it.route)),
         Rpc::UpdateRoutingSettings => check.name("routes")?,
         Rpc::ReplaceVolume => with!(|it: ReplaceVolumeRequest| check.volume(&it.name)),
         Rpc::UpdateVolumes => {

@@ -243,6 +243,7 @@ fn each_method_lists_its_allowed_callers() {
         Routes/GetRoutingSettings: manager, local
         Routes/ListCertificates: manager, local
         Routes/ListRoutes: manager, local
+        Routes/MoveRoute: manager, local
         Routes/RemoveCertificate: manager, local
         Routes/RenewCertificate: manager, local
         Routes/UpdateRoutingSettings: manager, local

@@ -6,6 +6,7 @@ use muster_core::{
     command::Command,
     formats::PROVENANCE,
     host_loss::LossError,
+    routing::review::RouteReview,
     state::State,
     volumes::effects::DataEffect,
 };
@@ -17,18 +18,29 @@ use crate::{replica::current_call, status};
 /// Maximum number of reasons in an error. gRPC carries the message in a header of limited size.
 const REASONS_SHOWN_MAX: usize = 12;
 
-/// Judges the change for the current caller, and describes it in the call's audit record.
-pub(super) fn admit(state: &State, change: &Change) -> Result<(), Status> {
+/// Judges the change for the current caller, and describes it in the call's audit record. Returns warnings.
+pub(super) fn admit(state: &State, change: &Change) -> Result<Vec<String>, Status> {
     admission::admit(state, change, current_call::token().as_ref())
         .map_err(|denials| denied(change.stack.is_some(), &denials))?;
+    let warnings = reviewed(change.route_review(state))?;
     current_call::describe(change.summary());
-    Ok(())
+    Ok(warnings)
+}
+
+pub(super) fn reviewed(review: RouteReview) -> Result<Vec<String>, Status> {
+    if review.errors.is_empty() {
+        Ok(Vec::from_iter(review.warnings))
+    } else {
+        Err(Status::failed_precondition(nothing_changed(
+            &Vec::from_iter(review.errors),
+        )))
+    }
 }
 
 /// Like [`admit`], for the command about one object. Returns warnings about its effects.
 pub(super) fn admit_command(state: &State, command: &Command) -> Result<Vec<String>, Status> {
     let change = Change::of_command(state, command);
-    admit(state, &change)?;
+    let of_routes = admit(state, &change)?;
     let effects = change.data_effects(state);
     let replaced = change.services().filter_map(|(before, after)| {
         let (secret, name) = (
@@ -40,7 +52,10 @@ pub(super) fn admit_command(state: &State, command: &Command) -> Result<Vec<Stri
              replaced; repeat that update if the content has leaked"
         ))
     });
-    Ok(data_warnings(state, &effects).chain(replaced).collect())
+    Ok(data_warnings(state, &effects)
+        .chain(replaced)
+        .chain(of_routes)
+        .collect())
 }
 
 /// Describes the effects that the current caller may see.

@@ -1,5 +1,6 @@
 //! The service `Routes`, and the checks of a spec's routes for which the state is not enough.
 
+mod moves;
 mod replacement;
 mod settings;
 
@@ -180,12 +181,13 @@ impl Control {
         &self,
         context: RequestContext,
         command: RoutingCommand,
+        warnings: Vec<String>,
     ) -> RpcResult<v1::RoutingChanged> {
         let command = command.into();
         self.check_first(&command)?;
         Ok(Response::new(v1::RoutingChanged {
             version: self.propose(context.first(), command).await?.0,
-            warnings: Vec::new(),
+            warnings,
         }))
     }
 
@@ -273,7 +275,7 @@ fn name_in(request: &Request<v1::CertificateRequest>) -> Result<String, Status> 
 impl routes_server::Routes for Control {
     async fn list_routes(
         &self,
-        _: Request<v1::ListRoutesRequest>,
+        request: Request<v1::ListRoutesRequest>,
     ) -> RpcResult<v1::ListRoutesResponse> {
         let (state, down) = (self.handle.state().await?, self.handle.leases.down_now());
         let (statuses, reports) = (
@@ -284,16 +286,32 @@ impl routes_server::Routes for Control {
             .iter()
             .flat_map(|status| status.hosts.iter().map(move |host| (host, status)))
             .collect();
-        let (table, mut routes) = (self.handle.route_table(&state), Vec::new());
+        let (mut services, mut routes) =
+            (self.handle.route_table(&state).services.clone(), Vec::new());
+        let (with_traefik_labels, settings) = (
+            request.get_ref().with_traefik_labels,
+            &state.routing().settings,
+        );
+        if with_traefik_labels && !settings.traefik_labels {
+            let assumed = routing::services_with(&state, &settings.clone().with_labels());
+            services.extend(
+                assumed
+                    .into_iter()
+                    .map(|(id, service)| (id, service.into())),
+            );
+        }
+        let backends = BTreeMap::from_iter(
+            assign::ingress(&state, &down)
+                .into_iter()
+                .map(|one| (one.service_id, one.backends)),
+        );
         let dead_ports = self.handle.sessions.dead_ports();
-        for listed in assign::ingress(&state, &down) {
-            let Some(service) = table.services.get(&listed.service_id) else {
-                continue;
-            };
+        for (id, service) in &services {
             for rule in &service.rules {
-                let ready = listed
-                    .backends
-                    .iter()
+                let ready = backends
+                    .get(id)
+                    .into_iter()
+                    .flatten()
                     .filter(|backend| {
                         !down.contains(&backend.node_id)
                             && !dead_ports.contains(&(backend.task_id, rule.port))
@@ -329,7 +347,24 @@ impl routes_server::Routes for Control {
             }
         }
         routes.sort_by(|one, other| (&one.host, &one.path).cmp(&(&other.host, &other.path)));
-        Ok(Response::new(v1::ListRoutesResponse { routes }))
+        Ok(Response::new(v1::ListRoutesResponse {
+            routes,
+            with_traefik_labels,
+        }))
+    }
+
+    async fn move_route(
+        &self,
+        request: Request<v1::MoveRouteRequest>,
+    ) -> RpcResult<v1::RoutingChanged> {
+        let (context, state) = (self.context(&request)?, self.handle.state().await?);
+        match moves::admit(&state, request.get_ref())? {
+            Some(command) => self.change_routing(context, command, Vec::new()).await,
+            None => Ok(Response::new(v1::RoutingChanged {
+                version: state.applied().index,
+                warnings: Vec::new(),
+            })),
+        }
     }
 
     async fn get_routing_settings(
@@ -348,7 +383,7 @@ impl routes_server::Routes for Control {
     ) -> RpcResult<v1::RoutingChanged> {
         let (context, state) = (self.context(&request)?, self.handle.state().await?);
         let (before, version) = (&state.routing().settings, state.routing().settings_version);
-        let settings = settings::changed(
+        let mut settings = settings::changed(
             before.clone(),
             request.into_inner(),
             &self.handle.config.cluster_key,
@@ -362,7 +397,9 @@ impl routes_server::Routes for Control {
         }
         if settings.traefik_labels && !before.traefik_labels {
             self.check_nodes_serve_routes()?;
+            settings.entry_points.get_or_insert_default();
         }
+        let warnings = super::changes::reviewed(routing::review::of_settings(&state, &settings))?;
         let new_ports: Vec<u16> = settings
             .proxy
             .ports()
@@ -371,8 +408,12 @@ impl routes_server::Routes for Control {
             .collect();
         self.check_route_ports(&*self.handle.config.preflight, &new_ports)
             .await?;
-        self.change_routing(context, RoutingCommand::Configure { version, settings })
-            .await
+        self.change_routing(
+            context,
+            RoutingCommand::Configure { version, settings },
+            warnings,
+        )
+        .await
     }
 
     async fn list_certificates(
@@ -428,7 +469,7 @@ impl routes_server::Routes for Control {
         info.warnings.extend(
             flaw.map(|flaw| format!("clients may reject it: {flaw}; check it with `curl`")),
         );
-        self.change_routing(context, RoutingCommand::AddOwn(certificate))
+        self.change_routing(context, RoutingCommand::AddOwn(certificate), Vec::new())
             .await
             .map(|_| Response::new(info))
     }
@@ -439,13 +480,15 @@ impl routes_server::Routes for Control {
     ) -> RpcResult<v1::RoutingChanged> {
         let (context, name) = (self.context(&request)?, name_in(&request)?);
         let (harmed, _) = self.judge_replacement(&name, None).await?;
-        let mut response = self
-            .change_routing(context, RoutingCommand::RemoveOwn { name })
-            .await?;
-        response.get_mut().warnings.extend(harmed.map(|hosts| {
+        let warning = harmed.map(|hosts| {
             format!("there is no public certificate for {hosts} now; check `muster cert ls`")
-        }));
-        Ok(response)
+        });
+        self.change_routing(
+            context,
+            RoutingCommand::RemoveOwn { name },
+            Vec::from_iter(warning),
+        )
+        .await
     }
 
     async fn renew_certificate(
@@ -465,7 +508,7 @@ impl routes_server::Routes for Control {
         if let Some(problem) = need.obstacle(&state, &host) {
             return Err(Status::failed_precondition(problem.to_string()));
         }
-        self.change_routing(context, RoutingCommand::Renew { host })
+        self.change_routing(context, RoutingCommand::Renew { host }, Vec::new())
             .await
     }
 

@@ -258,7 +258,7 @@ impl Control {
             .await
             .map_err(|error| Status::internal(error.to_string()))?;
         let mut plan = planned?;
-        changes::admit(&state, &plan.change)?;
+        warnings.extend(changes::admit(&state, &plan.change)?);
         if let Some(admitted) = of_losses {
             warnings.extend(admitted.map_err(|errors| changes::unsurvivable(&errors))?);
         }

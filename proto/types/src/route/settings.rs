@@ -1,5 +1,7 @@
 //! The cluster's settings for routes and certificates.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
 use super::AddressRange;
@@ -65,4 +67,39 @@ pub struct RoutingSettings {
     pub proxy: ProxySettings,
     pub acme: AcmeSettings,
     pub traefik_labels: bool,
+    /// `None` in a cluster that has turned the labels on under version 0.2. Its unknown entry points stay open.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub entry_points: Option<BTreeMap<String, EntryPointPort>>,
+}
+
+/// Where the routers of one of Traefik's entry points are served.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum EntryPointPort {
+    Http,
+    Https,
+    None,
+}
+
+impl EntryPointPort {
+    pub const ALL: [Self; 3] = [Self::Http, Self::Https, Self::None];
+
+    #[must_use]
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Http => "http",
+            Self::Https => "https",
+            Self::None => "none",
+        }
+    }
+}
+
+impl RoutingSettings {
+    /// Returns the settings as they are once the labels are on.
+    #[must_use]
+    pub fn with_labels(mut self) -> Self {
+        if !std::mem::replace(&mut self.traefik_labels, true) {
+            self.entry_points.get_or_insert_default();
+        }
+        self
+    }
 }

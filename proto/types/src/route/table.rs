@@ -89,6 +89,16 @@ pub struct RouteRule {
     pub forward: ForwardSettings,
     /// The reason why the rule serves no request, and the next step.
     pub closed: Option<String>,
+    #[serde(skip)]
+    pub remarks: Vec<LabelRemark>,
+}
+
+/// A way in which an open rule differs from its router in Traefik. Only the leader knows it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum LabelRemark {
+    IgnoredOption(String),
+    /// An entry point without a mapping is served at the HTTPS port.
+    PublicEntryPoint(String),
 }
 
 /// How a rule reaches its tasks. [`super::options::RouteOptions`] explains them.

@@ -2,10 +2,13 @@
 
 use muster_types::{
     parse,
-    route::{htpasswd, options, table::Middleware},
+    route::{
+        htpasswd, options,
+        table::{LabelRemark, Middleware},
+    },
 };
 
-use super::{Options, is_on, list, unsupported};
+use super::{Options, ignored, is_on, list, unsupported};
 
 /// Options of `headers` that set a response header: to a fixed value, or else to their own.
 const SECURITY_HEADERS: [(&str, &str, Option<&str>); 7] = [
@@ -26,11 +29,13 @@ const SECURITY_HEADERS: [(&str, &str, Option<&str>); 7] = [
     ("referrerpolicy", "referrer-policy", None),
 ];
 
+pub(super) type MiddlewareSteps = (Vec<Middleware>, Vec<LabelRemark>);
+
 /// `in_stack` returns the full name of a service.
 pub(super) fn read(
     options: &Options<'_>,
     in_stack: impl Fn(&str) -> Option<String>,
-) -> Result<Vec<Middleware>, String> {
+) -> Result<MiddlewareSteps, String> {
     let value_of = |option: &str| options.get(option).copied().unwrap_or_default();
     let mut all = Vec::new();
     for (option, value) in options {
@@ -98,11 +103,14 @@ pub(super) fn read(
             ("headers", name) if !value.contains(char::is_control) => {
                 header(name, value).map_err(|()| unsupported(option))?
             }
-            (_, _) => return Err(unsupported(option)),
+            (_, _) => ignored(option).map(|_| None)?,
         });
     }
     all.dedup();
-    Ok(all)
+    Ok((
+        all,
+        options.keys().flat_map(|option| ignored(option)).collect(),
+    ))
 }
 
 fn rewrite(option: &str, target: &str) -> Result<Middleware, String> {

@@ -1,11 +1,13 @@
 //! Converts and validates the settings of routes.
 
+use std::collections::BTreeMap;
+
 use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
 use muster_proto::v1;
 use muster_types::{
     file::SealedContent,
     parse::{self, QuotedInput},
-    route::settings::{AcmeSettings, RoutingSettings},
+    route::settings::{AcmeSettings, EntryPointPort, RoutingSettings},
     validate::LIST_MAX,
 };
 
@@ -22,7 +24,12 @@ pub(super) fn to_wire(settings: &RoutingSettings) -> v1::RoutingSettings {
         proxy,
         acme,
         traefik_labels,
+        entry_points,
     } = settings.clone();
+    let entry_points = entry_points
+        .iter()
+        .flatten()
+        .map(|(name, port)| format!("{name}={}", port.as_str()));
     v1::RoutingSettings {
         http_port: Some(proxy.http_port.into()),
         https_port: Some(proxy.https_port.into()),
@@ -32,6 +39,7 @@ pub(super) fn to_wire(settings: &RoutingSettings) -> v1::RoutingSettings {
         proxy_protocol: Some(proxy.proxy_protocol),
         access_log: Some(proxy.access_log),
         traefik_labels: Some(traefik_labels),
+        traefik_entry_points: Some(Vec::from_iter(entry_points).join(",")),
         acme_email: Some(acme.email),
         acme_directory: Some(acme.directory),
         acme_roots: Some(acme.roots),
@@ -50,6 +58,7 @@ pub(super) fn changed(
         proxy,
         acme,
         traefik_labels,
+        entry_points,
     } = &mut settings;
     let port =
         |new: Option<u32>, old| new.map_or(old, |port| u16::try_from(port).unwrap_or_default());
@@ -83,6 +92,9 @@ pub(super) fn changed(
     }
     proxy.access_log = change.access_log.unwrap_or(proxy.access_log);
     *traefik_labels = change.traefik_labels.unwrap_or(*traefik_labels);
+    if let Some(list) = &change.traefik_entry_points {
+        *entry_points = Some(read_entry_points(list)?);
+    }
     let is_word = |text: &str| {
         (1..=VALUE_BYTES_MAX).contains(&text.len())
             && text.bytes().all(|byte| byte.is_ascii_graphic())
@@ -132,6 +144,23 @@ pub(super) fn changed(
         )?;
     }
     Ok(settings)
+}
+
+fn read_entry_points(list: &str) -> Result<BTreeMap<String, EntryPointPort>, String> {
+    let pairs = list.split_terminator(',').map(|pair| {
+        let (name, port) = pair.trim().split_once('=')?;
+        let port = EntryPointPort::ALL
+            .into_iter()
+            .find(|known| known.as_str() == port)?;
+        let is_name = !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_graphic());
+        (is_name && list.len() <= VALUE_BYTES_MAX).then(|| (name.to_owned(), port))
+    });
+    pairs.collect::<Option<_>>().ok_or_else(|| {
+        format!(
+            "{} is not a list of entry points; write it like plain=http,secure=https,vpn=none",
+            QuotedInput(list)
+        )
+    })
 }
 
 /// Keeps an unchanged binding as it is, because another one would register another account.

@@ -258,6 +258,7 @@ async fn every_rpc_by_every_caller() {
         Stacks/ForgetStack: manager, local
         Stacks/FindProject: manager, local
         Routes/ListRoutes: manager, local
+        Routes/MoveRoute: manager, local
         Routes/GetRoutingSettings: manager, local
         Routes/UpdateRoutingSettings: manager, local
         Routes/ListCertificates: manager, local

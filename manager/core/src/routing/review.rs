@@ -1,0 +1,296 @@
+//! Compares the cluster's rules before and after a change of services or settings: what closes, opens or loops.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use muster_types::{
+    id::ServiceId,
+    parse::QuotedInput,
+    route::{
+        self,
+        settings::RoutingSettings,
+        table::{LabelRemark, Middleware, PathMatch, RouteRule, RoutedService},
+    },
+    service::ServiceSpec,
+};
+
+use super::{find_authenticators, traefik};
+use crate::state::State;
+
+/// Browsers give up after this many redirects.
+const REDIRECTS_MAX: usize = 20;
+
+#[derive(Debug, Default)]
+pub struct RouteReview {
+    pub errors: BTreeSet<String>,
+    pub warnings: BTreeSet<String>,
+}
+
+/// The rules with the names of their services, by host and path.
+struct RuleSet(BTreeMap<String, Vec<(String, RouteRule)>>);
+
+impl RuleSet {
+    fn of(specs: &[&ServiceSpec], settings: &RoutingSettings) -> Self {
+        let names = BTreeSet::from_iter(specs.iter().map(|spec| spec.name.as_str()));
+        let middlewares =
+            traefik::Middlewares::of(specs.iter().copied(), |name| names.contains(name));
+        let services = specs.iter().map(|spec| {
+            let mut rules = Vec::from_iter(spec.endpoint.routes.iter().map(RouteRule::from));
+            if settings.traefik_labels && spec.enables_traefik() {
+                rules.extend(traefik::rules(&spec.labels, &middlewares, settings));
+            }
+            find_authenticators(&mut rules, |name| {
+                names.contains(name).then_some(ServiceId::from_bits(0))
+            });
+            RoutedService {
+                name: spec.name.clone(),
+                rules,
+                ..RoutedService::default()
+            }
+        });
+        let (mut services, mut set) = (services.enumerate().collect(), Self(BTreeMap::new()));
+        traefik::close_shadowed(&mut services);
+        for RoutedService { name, rules, .. } in services.into_values() {
+            for rule in rules {
+                set.0
+                    .entry(rule.name())
+                    .or_default()
+                    .push((name.clone(), rule));
+            }
+        }
+        set
+    }
+
+    fn open(&self, name: &str) -> impl Iterator<Item = &RouteRule> + use<'_> {
+        let rules = self.0.get(name).into_iter().flatten().map(|(_, rule)| rule);
+        rules.filter(|rule| rule.closed.is_none())
+    }
+
+    fn without<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = &'a (String, RouteRule)> {
+        self.0.iter().flat_map(|(name, rules)| {
+            rules
+                .iter()
+                .filter(|one| other.0.get(name).is_none_or(|known| !known.contains(one)))
+        })
+    }
+
+    /// Returns the open rules with the longest path that covers this one.
+    fn serving(&self, host: &str, path: &str) -> Vec<&RouteRule> {
+        let hosts = [host.to_owned()]
+            .into_iter()
+            .chain(route::wildcard_of(host));
+        let ends = || {
+            [path.len()]
+                .into_iter()
+                .chain(path.rmatch_indices('/').flat_map(|(end, _)| [end + 1, end]))
+        };
+        let mut names =
+            hosts.flat_map(|host| ends().map(move |end| format!("{host}{}", &path[..end])));
+        names
+            .find(|name| self.0.contains_key(name))
+            .map_or_else(Vec::new, |name| self.open(&name).collect())
+    }
+
+    /// Returns the host and path to which a request is redirected. A target with a port matches no rule.
+    fn redirect(&self, host: &str, path: &str) -> Option<(String, String)> {
+        let mut rest = path.to_owned();
+        let target = self
+            .serving(host, path)
+            .first()?
+            .middlewares
+            .iter()
+            .find_map(|middleware| {
+                if let Middleware::StripPrefix(prefixes) = middleware {
+                    rest = prefixes
+                        .iter()
+                        .find_map(|prefix| rest.strip_prefix(prefix))?
+                        .to_owned();
+                } else if let Middleware::Rewrite(paths) = middleware {
+                    rest = paths.target_of(&rest)?;
+                } else if let Middleware::RedirectPaths(paths) = middleware {
+                    return paths.target_of(path);
+                } else if let Middleware::Redirect(target) = middleware {
+                    return Some(format!("{target}{rest}"));
+                }
+                None
+            })?;
+        let target = target
+            .trim_start_matches("https://")
+            .trim_start_matches("http://")
+            .split(['?', '#'])
+            .next()?;
+        let (next, path) = target.split_once('/').unwrap_or((target, ""));
+        Some((
+            if next.is_empty() { host } else { next }.to_ascii_lowercase(),
+            format!("/{path}"),
+        ))
+    }
+
+    /// Returns the hosts and paths whose redirects never end.
+    fn loops(&self) -> BTreeSet<String> {
+        let mut starts = Vec::new();
+        for (_, rule) in self.0.values().flatten() {
+            for middleware in &rule.middlewares {
+                if let Middleware::RedirectPaths(paths) = middleware {
+                    starts.extend(paths.0.keys().map(|path| (rule.host.clone(), path.clone())));
+                } else if let Middleware::Redirect(_) = middleware {
+                    starts.push((rule.host.clone(), format!("{}/", rule.path)));
+                }
+            }
+        }
+        starts.retain(|start| {
+            let mut chain = std::iter::successors(Some(start.clone()), |(host, path)| {
+                self.redirect(host, path)
+            });
+            chain.nth(REDIRECTS_MAX).is_some()
+        });
+        starts
+            .into_iter()
+            .map(|(host, path)| host + &path)
+            .collect()
+    }
+}
+
+fn labels_of(labels: &BTreeMap<String, String>) -> Vec<(&String, &String)> {
+    labels
+        .iter()
+        .filter(|(key, _)| key.starts_with("traefik."))
+        .collect()
+}
+
+fn routing_part(spec: &ServiceSpec) -> impl PartialEq + Default {
+    (
+        &spec.endpoint.routes[..],
+        labels_of(&spec.labels),
+        labels_of(&spec.task.container.labels),
+    )
+}
+
+/// `changes` has the new spec of each service, or `None` for its removal.
+#[must_use]
+pub fn of_services(state: &State, changes: &BTreeMap<&str, Option<&ServiceSpec>>) -> RouteReview {
+    let is_relevant = |(name, spec): &(&&str, &Option<&ServiceSpec>)| {
+        let before = state
+            .service_named(name)
+            .map(|service| routing_part(&service.spec));
+        spec.is_none_or(|spec| routing_part(spec) != before.unwrap_or_default())
+    };
+    let relevant = Vec::from_iter(changes.iter().filter(is_relevant));
+    if relevant.is_empty() {
+        return RouteReview::default();
+    }
+    let (before, settings) = (
+        Vec::from_iter(state.services().map(|service| &service.spec)),
+        &state.routing().settings,
+    );
+    let kept = before
+        .iter()
+        .filter_map(|spec| changes.get(&*spec.name).copied().unwrap_or(Some(*spec)));
+    let new = changes
+        .values()
+        .flatten()
+        .copied()
+        .filter(|spec| state.service_named(&spec.name).is_none());
+    let mut review = compare(
+        &RuleSet::of(&before, settings),
+        &RuleSet::of(&Vec::from_iter(kept.chain(new)), settings),
+    );
+    if settings.traefik_labels {
+        review.warnings.extend(
+            relevant
+                .into_iter()
+                .filter_map(|(_, spec)| unread_labels((*spec)?)),
+        );
+    }
+    review
+}
+
+#[must_use]
+pub fn of_settings(state: &State, next: &RoutingSettings) -> RouteReview {
+    let specs = Vec::from_iter(state.services().map(|service| &service.spec));
+    let mut review = compare(
+        &RuleSet::of(&specs, &state.routing().settings),
+        &RuleSet::of(&specs, next),
+    );
+    if next.traefik_labels && !state.routing().settings.traefik_labels {
+        review
+            .warnings
+            .extend(specs.into_iter().filter_map(unread_labels));
+    }
+    review
+}
+
+fn unread_labels(spec: &ServiceSpec) -> Option<String> {
+    let has_router = |labels: &BTreeMap<String, String>| {
+        labels
+            .keys()
+            .any(|key| key.starts_with("traefik.http.routers."))
+    };
+    let advice = if has_router(&spec.labels) {
+        (!spec.labels.contains_key("traefik.enable"))
+            .then_some("add the label traefik.enable=true")?
+    } else {
+        has_router(&spec.task.container.labels)
+            .then_some("move them from its containers to deploy.labels")?
+    };
+    Some(format!(
+        "Traefik's labels give service {} no route; {advice}",
+        spec.name
+    ))
+}
+
+fn compare(before: &RuleSet, after: &RuleSet) -> RouteReview {
+    let mut review = RouteReview::default();
+    let has_lost = |name: &str| after.open(name).count() < before.open(name).count();
+    let mut losers = BTreeSet::new();
+    for (service, rule) in before
+        .without(after)
+        .filter(|(_, rule)| rule.closed.is_none())
+    {
+        let (name, next) = (rule.name(), after.serving(&rule.host, &rule.path));
+        losers.extend(has_lost(&name).then_some(service));
+        for option in rule.middlewares.iter().filter_map(Middleware::protection) {
+            let mut middlewares = next.iter().flat_map(|rule| &rule.middlewares);
+            if !next.is_empty() && middlewares.all(|one| one.protection() != Some(option)) {
+                review.warnings.insert(format!(
+                    "{name} is no longer protected by {option}; name that option again to keep it"
+                ));
+            }
+        }
+    }
+    for (service, rule) in after.without(before) {
+        let name = rule.name();
+        let subject = format!("the route {name} of service {service}");
+        if let Some(why) = &rule.closed {
+            let is_error = match rule.matching {
+                PathMatch::Segments => true,
+                PathMatch::Prefix | PathMatch::Exact => has_lost(&name),
+                PathMatch::Never => losers.contains(service),
+            };
+            let list = if is_error {
+                &mut review.errors
+            } else {
+                &mut review.warnings
+            };
+            list.insert(format!(
+                "this closes {subject}: {why}; fix the cause, or remove the route"
+            ));
+        }
+        review
+            .warnings
+            .extend(rule.remarks.iter().map(|remark| match remark {
+                LabelRemark::IgnoredOption(option) => format!(
+                    "Traefik's option {} has no effect for service {service}",
+                    QuotedInput(option)
+                ),
+                LabelRemark::PublicEntryPoint(point) => format!(
+                    "{subject} is public despite its entry point {point}; map that with \
+                 `muster cluster update --traefik-entrypoints`"
+                ),
+            }));
+    }
+    let loops = (&after.loops() - &before.loops()).into_iter();
+    review.errors.extend(loops.map(|start| {
+        format!("the redirects from {start} never end; give their target a route with a port")
+    }));
+    review
+}

@@ -1,0 +1,206 @@
+//! Changes of routes as a user makes them: options, labels, moves and certificates.
+
+use muster_lab::require;
+use muster_tests::{
+    binary, busybox, engine,
+    laptop::Laptop,
+    released::{self, ReleasedBinary},
+};
+
+/// The tasks run on the first host, so each request has a hop.
+const CURL: &str = "curl -skm 30 --connect-to ::$HOST1:";
+const CREATE: &str = "admin service create -q --init --constraint node.role==manager";
+
+const STACK: &str = r#"
+services:
+  web:
+    image: app:1
+    command: sh -c 'seq 9999 >/tmp/long.txt; exec serve'
+    x-muster:
+      routes:
+        - host: a.test
+          port: 80
+          compress: true
+          response_headers: {Cache-Control: "private, max-age=9"}
+          rewrites: {/numbers: /long.txt}
+          forward_auth: auth:80/allowed
+          error_page: sorry
+  auth: {image: "app:1", command: serve, deploy: {placement: {constraints: [node.role==manager]}}}
+configs: {sorry: {file: sorry.html}}
+"#;
+
+fn start(binary: &str) -> Laptop {
+    let laptop = Laptop::with_nodes(binary, &engine::real(), 2, 1);
+    laptop.load_busybox(&["app:1"]);
+    laptop
+}
+
+#[muster_lab::test(full(embedded, docker))]
+fn options_outlast_a_rollback_and_the_last_release_cannot_skip_them() {
+    require!(busybox::present());
+    let release = require!(ReleasedBinary::of(released::BEFORE_PROVENANCE));
+    let mut laptop = start(release.path().to_str().expect("UTF-8"));
+    let upgrade = |laptop: &mut Laptop, host: usize| {
+        laptop.cluster[host].stop();
+        laptop.cluster[host].install(binary().as_ref());
+        laptop.cluster[host].restart();
+    };
+    upgrade(&mut laptop, 0);
+    laptop.write("compose.yml", STACK);
+    laptop.ok(&format!(
+        "mv muster old; ln -s {} muster; echo Sorry >sorry.html",
+        binary()
+    ));
+    let deploy = "admin stack deploy -c compose.yml s";
+    laptop.until(&format!(
+        "({deploy} --dry-run || true) |& grep 'lacks these options'"
+    ));
+    laptop.cluster[1].stop();
+    laptop.until(deploy);
+    laptop.cluster[1].restart();
+    laptop.until(&format!("{CURL} https://a.test/ | grep 'route is closed'"));
+    upgrade(&mut laptop, 1);
+    laptop.ok("./old -H $SOCKET0 service update -q --label-add a=b s_web");
+    let denied = format!("{CURL} https://a.test/ | grep 404");
+    laptop.until(&denied);
+    laptop.until(&format!(
+        "admin exec s_auth touch /tmp/allowed; {CURL} --compressed -D head https://a.test/numbers | cmp - <(seq 9999)
+        grep 'content-encoding: gzip' head; grep 'private, max-age=9' head"
+    ));
+    laptop.fails(
+        "admin config rm s_sorry",
+        "is the error page of service s_web",
+    );
+    laptop.ok("admin service scale -q s_auth=0");
+    laptop.until(&format!("{CURL} https://a.test/ | grep Sorry; grep 'authentication by s_auth' $DATA1/agent/error.log"));
+    laptop.ok(&format!(
+        "sed -i /forward_auth/d compose.yml; {deploy} |& grep 'no longer protected by forward-auth'"
+    ));
+    laptop.until(&format!("{CURL} -f https://a.test/"));
+    laptop.ok("admin stack rollback s; admin service scale -q s_auth=1");
+    laptop.until(&denied);
+}
+
+#[muster_lab::test(full(embedded, docker))]
+fn no_request_fails_at_a_slow_start_or_a_move_and_a_closed_port_is_reported() {
+    require!(busybox::present());
+    let laptop = start(binary());
+    laptop.ok(&format!(
+        "{CREATE} --name web --route a.test:80 app:1 sh -c 'sleep 4; exec serve'; {CREATE} --name next app:1 serve
+        admin exec web wget -qO- localhost; admin exec next sh -c 'echo next >/tmp/index.html'"
+    ));
+    laptop.until(&format!("{CURL} -f https://a.test/"));
+    let client = laptop.spawn(
+        2,
+        &format!("for _ in $(seq 9999); do {CURL} -f https://a.test/ || echo failed; done >said"),
+    );
+    laptop.ok("admin service update -q --force web; admin route move a.test next; admin route move a.test next");
+    laptop.until("grep next said");
+    drop(client);
+    laptop.ok("! grep failed said");
+    laptop.fails("admin service rollback web", "belongs to service next");
+    laptop.ok("admin service update -q --route-add b.test:81 web");
+    laptop.until("(admin status || true) | grep 'nothing listens at port 81 in web.1'");
+    assert_eq!(laptop.ok("admin route ls --format '{{.Ready}}'"), "1\n0");
+    laptop.ok("admin service update -q --route-rm b.test web; admin service scale -q web=0");
+    laptop.fails("admin route move a.test web", "no ready task");
+    laptop.until("admin status");
+}
+
+#[muster_lab::test(gate(embedded))]
+fn a_change_says_beforehand_what_it_closes_and_opens() {
+    require!(busybox::present());
+    let laptop = start(binary());
+    let (update, label) = (
+        "admin service update -d web",
+        "admin service update -d web --label-add traefik.http.",
+    );
+    laptop.ok(&format!(
+        "{CREATE} --name web --route p.test:80 --route p.test/a:80,allow=10.0.0.1 -l traefik.enable=true \
+         -l 'traefik.http.routers.r.rule=Host(`a.test`)' -l traefik.http.routers.r.entrypoints=vpn \
+         -l traefik.http.services.s.loadbalancer.server.port=80 app:1 serve"
+    ));
+    for (command, expected) in [
+        ("admin route ls --traefik-labels", "may be private"),
+        (
+            "admin cluster update --traefik-labels true",
+            "this closes the route a.test",
+        ),
+        (
+            &format!("{update} --route-add p.test/a:80,sticky --dry-run"),
+            "no longer protected by allow",
+        ),
+        (
+            &format!("{update} --route-rm p.test/a"),
+            "no longer protected by allow",
+        ),
+        (
+            "admin service create --dry-run --container-label traefik.http.routers.a.rule=a app:1",
+            "deploy.labels",
+        ),
+    ] {
+        let said = laptop.ok(&format!("{command} 2>&1"));
+        assert!(said.contains(expected), "{command}: {said}");
+    }
+    laptop.until(&format!("{CURL} https://a.test/ | grep 'route is closed'"));
+    laptop.ok(&format!(
+        "admin cluster update --traefik-entrypoints vpn=https
+        {label}services.s.loadbalancer.healthcheck.path=/ |& grep 'has no effect'
+        {update} --route-add l.test,redirect=l.test/app --route-add l.test/app:80"
+    ));
+    for (command, expected) in [
+        (
+            "admin cluster update --traefik-entrypoints none",
+            "this closes",
+        ),
+        (
+            &format!("{label}routers.r.middlewares=auth@file"),
+            "this closes",
+        ),
+        (
+            &format!("{label}'routers.r.rule=HostRegexp(`a`)'"),
+            "this closes",
+        ),
+        (
+            &format!("{update} --route-add f.test:80,forward-auth=typo:80"),
+            "no service typo",
+        ),
+        (
+            &format!("{update} --route-add f.test:80,error-page=typo"),
+            "no config typo",
+        ),
+        (&format!("{update} --route-rm l.test/app"), "never end"),
+        (
+            &format!("{update} --route-add 'm.test:80,redirect-path=/a/*=/a/b/*'"),
+            "never end",
+        ),
+        (
+            &format!(
+                "{update} --route-add m.test,redirect=n.test --route-add n.test,redirect=m.test"
+            ),
+            "never end",
+        ),
+    ] {
+        laptop.fails(command, expected);
+    }
+    laptop.until(&format!("{CURL} -f https://a.test/"));
+    replace_certificates(&laptop);
+}
+
+fn replace_certificates(laptop: &Laptop) {
+    laptop.ok(
+        r#"make() { openssl req -x509 -newkey ed25519 -nodes -subj /CN=$1 -keyout $1.key -out $1.crt "${@:2}"; }
+        leaf() { make $1 -CA mid.crt -CAkey mid.key -addext basicConstraints=CA:FALSE -addext subjectAltName=$2; }
+        make root; make mid -CA root.crt -CAkey root.key
+        leaf wide 'DNS:example.org,DNS:*.example.org'; leaf narrow DNS:example.org
+        admin service update -d --route-add '*.example.org:80' web
+        admin cert add wide.crt wide.key mid.crt |& grep 'does not trust'"#,
+    );
+    laptop.fails("admin cert add wide.crt wide.key", "neither in the files");
+    laptop.fails(
+        "admin cert add narrow.crt narrow.key mid.crt",
+        "*.example.org would lose",
+    );
+    laptop.until("curl -fsS --cacert root.crt --connect-to ::$HOST1: https://a.example.org/");
+    laptop.ok("admin cert add --force narrow.crt narrow.key");
+}
