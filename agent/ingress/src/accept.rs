@@ -11,7 +11,7 @@ use std::{io, time::Duration};
 
 use muster_types::{endpoint::Protocol, id::NodeId};
 use tokio::{
-    io::copy_bidirectional,
+    io::{AsyncWriteExt, copy_bidirectional},
     net::{TcpStream, UdpSocket},
     sync::OwnedSemaphorePermit,
     time::{Instant, timeout, timeout_at},
@@ -34,6 +34,9 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// node may have been notified first, or this agent may have just started. The limit is well below the
 /// time that the other node waits for a response.
 const UNKNOWN_MAX: Duration = Duration::from_millis(500);
+
+/// Time for the response to a rejected upload to leave. A close with unread input discards what is not sent yet.
+const LINGER_MAX: Duration = Duration::from_millis(250);
 
 /// Time after its start in which a proxy may not know all tasks of its node.
 const FINDING_MAX: Duration = Duration::from_secs(15);
@@ -141,7 +144,14 @@ async fn connect(
 /// are dropped without a shutdown, which the other end sees as a broken connection instead of a
 /// clean close.
 async fn relay(mut stream: Stream, container: TcpStream) -> io::Result<()> {
-    copy_bidirectional(&mut stream, &mut ReadFirstStream::new(container))
-        .await
-        .map(drop)
+    let mut container = ReadFirstStream::new(container);
+    let result = copy_bidirectional(&mut stream, &mut container).await;
+    if container.write_error.is_some() {
+        let linger = async {
+            stream.flush().await?;
+            tokio::io::copy(&mut stream, &mut tokio::io::sink()).await
+        };
+        drop(timeout(LINGER_MAX, linger).await);
+    }
+    result.map(drop)
 }

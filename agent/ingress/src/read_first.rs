@@ -12,7 +12,9 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 pub(super) struct ReadFirstStream<S> {
     stream: S,
-    write_error: Option<io::ErrorKind>,
+    /// Many HTTPS servers close without `close_notify`.
+    pub(super) accepts_bare_close: bool,
+    pub(super) write_error: Option<io::ErrorKind>,
     is_read: bool,
 }
 
@@ -20,6 +22,7 @@ impl<S: Unpin> ReadFirstStream<S> {
     pub(super) fn new(stream: S) -> Self {
         Self {
             stream,
+            accepts_bare_close: false,
             write_error: None,
             is_read: false,
         }
@@ -64,7 +67,14 @@ impl<S: AsyncRead + Unpin> AsyncRead for ReadFirstStream<S> {
         if self.is_read && self.write_error == Some(io::ErrorKind::ConnectionReset) {
             return Poll::Ready(Err(io::ErrorKind::ConnectionReset.into()));
         }
-        Poll::Ready(result)
+        Poll::Ready(match result {
+            Err(error)
+                if self.accepts_bare_close && error.kind() == io::ErrorKind::UnexpectedEof =>
+            {
+                Ok(())
+            }
+            result => result,
+        })
     }
 }
 

@@ -95,6 +95,8 @@ pub(super) struct BackendConnection {
     opened_at: Instant,
     /// `None` until the connection has been in the pool.
     pub(super) expires_at: Option<Instant>,
+    /// The rest of its request is not sent.
+    pub(super) is_abandoned: bool,
 }
 
 impl BackendConnection {
@@ -112,7 +114,9 @@ impl BackendConnection {
         if let Some(name) = server_name {
             stream = Box::new(timeout(HANDSHAKE_TIMEOUT, TASK_TLS.connect(name, stream)).await??);
         }
-        let stream = TokioIo::new(ReadFirstStream::new(stream));
+        let mut stream = ReadFirstStream::new(stream);
+        stream.accepts_bare_close = key.server_name.is_some();
+        let stream = TokioIo::new(stream);
         let (sender, driver) = match protocol {
             BackendProtocol::Http => {
                 let (sender, driver) = http1::Builder::new()
@@ -152,6 +156,7 @@ impl BackendConnection {
             filter,
             opened_at: Instant::now(),
             expires_at: None,
+            is_abandoned: false,
         }))
     }
 
@@ -253,7 +258,7 @@ impl ConnectionPool {
                 .push_back(connection);
             return None;
         }
-        connection.driver
+        connection.driver.filter(|_| !connection.is_abandoned)
     }
 
     pub(super) fn forget(&self, key: PoolKey) {

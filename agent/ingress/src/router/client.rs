@@ -1,6 +1,7 @@
 //! What the requests of one connection know about it, and the stream that records its activity.
 
 use std::{
+    collections::BTreeMap,
     io,
     net::IpAddr,
     pin::Pin,
@@ -13,7 +14,7 @@ use std::{
 
 use bytes::Bytes;
 use hyper::header::HeaderValue;
-use muster_types::id::TaskId;
+use muster_types::id::{ServiceId, TaskId};
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
     sync::{Notify, OwnedSemaphorePermit},
@@ -46,7 +47,7 @@ pub(super) struct ClientInfo {
 #[derive(Debug)]
 pub(super) struct ConnectionLogin {
     pub(super) id: u64,
-    pub(super) task: Mutex<Option<TaskId>>,
+    pub(super) tasks: Mutex<BTreeMap<ServiceId, TaskId>>,
 }
 
 #[derive(Debug, Default)]

@@ -80,9 +80,7 @@ impl VersionCounters {
             response
         } else {
             self.unanswered.fetch_add(1, Relaxed);
-            let late = response.await;
-            self.unanswered.fetch_sub(1, Relaxed);
-            late
+            response.await
         };
         drop(request);
         self.latencies[VersionCounts::latency_class(began.elapsed())].fetch_add(1, Relaxed);
@@ -106,8 +104,8 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_request_is_unanswered_while_it_is_overdue_and_after_its_client_has_left() {
-        for (seconds, meanwhile, afterwards) in [(1, (1, 0), 1), (15, (1, 1), 1), (30, (0, 0), 0)] {
+    async fn a_request_is_unanswered_once_it_is_overdue_and_after_its_client_has_left() {
+        for (seconds, meanwhile) in [(1, (1, 0)), (15, (1, 1)), (30, (0, 1))] {
             let counters = VersionCounters::default();
             let mut request = Box::pin(counters.watch(sleep(OVERDUE * 2)));
             let _timed_out = timeout(Duration::from_secs(seconds), &mut request).await;
@@ -116,10 +114,7 @@ mod tests {
                 meanwhile
             );
             drop(request);
-            assert_eq!(
-                (counters.read().open, counters.read().unanswered),
-                (0, afterwards)
-            );
+            assert_eq!((counters.read().open, counters.read().unanswered), (0, 1));
         }
     }
 }

@@ -3,7 +3,6 @@
 //! A request is repeated only if no byte of it was sent, or if it is idempotent, has no body and got no response.
 
 use std::{
-    error::Error,
     future::pending,
     hash::{BuildHasher, BuildHasherDefault, DefaultHasher},
     sync::{Mutex, atomic::Ordering::Relaxed},
@@ -30,7 +29,7 @@ use super::{
     headers,
     index::IndexedRule,
     own_response::text,
-    request_body::{self, BodyError, RequestBody, TaskWait},
+    request_body::{self, RequestBody, TaskWait},
 };
 use crate::{
     dial::{self, BackendConnector, DialFailure, RoundResult, Upstream},
@@ -81,7 +80,7 @@ impl<'a> TaskChooser<'a> {
         if headers::authenticates_connection(headers) {
             client.login.get_or_init(|| ConnectionLogin {
                 id: rand::random(),
-                task: Mutex::default(),
+                tasks: Mutex::default(),
             });
         }
         let bucket = if rule.service.split.is_some() {
@@ -167,7 +166,7 @@ impl BackendConnector for TaskChooser<'_> {
         } else if self.sticky_task == Some(task)
             || self
                 .login
-                .is_some_and(|login| *login.task.locked() == Some(task))
+                .is_some_and(|login| login.tasks.locked().get(&self.rule.service_id) == Some(&task))
         {
             0
         } else {
@@ -293,6 +292,7 @@ pub(super) async fn send(
     let shared = &*exchange.client.shared;
     let mut chooser = TaskChooser::new(&exchange.client, rule, request.headers());
     let expects_continue = request.headers().contains_key(header::EXPECT);
+    let upload = request.body().state();
     loop {
         let Some(mut upstream) = chooser.connect().await else {
             exchange.cause = chooser.obstacle.locked().take();
@@ -304,7 +304,7 @@ pub(super) async fn send(
         let (copy, task) = (copy_for_retry(&request), upstream.link.key.task);
         exchange.task = Some(task);
         if let Some(login) = chooser.login {
-            *login.task.locked() = Some(task);
+            login.tasks.locked().insert(rule.service_id, task);
         }
         let response = upstream.link.send(request);
         let response = match rule.counters_of(task) {
@@ -316,6 +316,8 @@ pub(super) async fn send(
                 // It is unknown whether the client still sends the body.
                 if expects_continue && !exchange.client.activity.is_read() {
                     exchange.client.activity.is_last.store(true, Relaxed);
+                    upstream.link.is_abandoned = response.status().as_u16() >= 300
+                        && upload.is_some_and(|upload| upload.withhold());
                 }
                 chooser.set_cookies(task, exchange.client.scheme, response.headers_mut());
                 if response.status() == StatusCode::SWITCHING_PROTOCOLS {
@@ -327,11 +329,7 @@ pub(super) async fn send(
             Err(error) => error,
         };
         tracing::debug!(%task, error = ?error.error(), "a request to a task failed");
-        if let Some(cause) = error
-            .error()
-            .source()
-            .and_then(<dyn Error>::downcast_ref::<BodyError>)
-        {
+        if let Some(cause) = upload.as_ref().and_then(|upload| upload.error.get()) {
             return cause.response();
         }
         shared.router.pool.forget(upstream.link.key);

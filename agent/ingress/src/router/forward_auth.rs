@@ -74,6 +74,13 @@ pub(super) async fn check(
         .into());
     };
     if !head.status.is_success() {
+        if request.method() == hyper::Method::HEAD {
+            return Err(hyper::Response::from_parts(
+                head,
+                ResponseContent::Own(bytes::Bytes::new()),
+            )
+            .into());
+        }
         return Err(
             hyper::Response::from_parts(head, ResponseContent::Forwarded(body, upstream)).into(),
         );
@@ -82,12 +89,9 @@ pub(super) async fn check(
     if matches!(upstream.link.wait(rest).now_or_never(), Some(Ok(_))) {
         drop(exchange.client.shared.router.pool.put(upstream.link));
     }
-    // Servers in the tradition of CGI read all punctuation as `_`.
-    let as_variable = |name: &str| name.replace(|c: char| !c.is_ascii_alphanumeric(), "_");
-    let own = Vec::from_iter(auth.headers.iter().map(|name| as_variable(name)));
-    headers::remove_if(request.headers_mut(), |name| {
-        own.contains(&as_variable(name))
-    });
+    for name in &auth.headers {
+        headers::remove_spellings(request.headers_mut(), name);
+    }
     let is_copied = |name: &HeaderName| auth.headers.iter().any(|own| own == name.as_str());
     for (name, value) in head.headers.iter().filter(|(name, _)| is_copied(name)) {
         request.headers_mut().append(name, value.clone());

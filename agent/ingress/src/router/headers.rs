@@ -102,6 +102,14 @@ pub(super) fn remove_if(headers: &mut HeaderMap, is_unwanted: impl Fn(&str) -> b
     }
 }
 
+/// Servers in the tradition of CGI read all punctuation as `_`. `name` is in lower case.
+pub(super) fn remove_spellings(headers: &mut HeaderMap, name: &str) {
+    let letter = |byte: u8| byte.is_ascii_alphanumeric().then_some(byte);
+    remove_if(headers, |other| {
+        other.bytes().map(letter).eq(name.bytes().map(letter))
+    });
+}
+
 pub(super) fn remove_hop_by_hop(headers: &mut HeaderMap) {
     let named = items(headers, &header::CONNECTION, b',')
         .filter(|name| !name.eq_ignore_ascii_case(b"keep-alive"));

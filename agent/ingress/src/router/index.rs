@@ -190,7 +190,10 @@ impl RouteIndex {
                     .iter()
                     .any(|rule| rule.matching == PathMatch::Exact)
         };
-        let mut rules = [host, &rule.host, ""]
+        let wildcard = route::wildcard_of(host)
+            .filter(|_| rule.host != host)
+            .unwrap_or_default();
+        let mut rules = [host, &wildcard, ""]
             .into_iter()
             .filter_map(|host| self.hosts.get(host));
         !rules.any(has_paths)
@@ -199,6 +202,7 @@ impl RouteIndex {
                     one,
                     Middleware::StripPrefix(_)
                         | Middleware::Rewrite(_)
+                        | Middleware::RedirectPaths(_)
                         | Middleware::ForwardAuth(..)
                 )
             })

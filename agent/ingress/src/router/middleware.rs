@@ -97,7 +97,8 @@ pub(super) async fn apply(
             Middleware::StripPrefix(prefixes) => strip_prefix(request, prefixes)
                 .ok_or_else(|| bad_request("the path is invalid\n"))?,
             Middleware::RequestHeader(name, value) => {
-                headers::set(request.headers_mut(), name, value)
+                headers::remove_spellings(request.headers_mut(), name);
+                headers::set(request.headers_mut(), name, value);
             }
             Middleware::Allow(_)
             | Middleware::RedirectToHttps { .. }

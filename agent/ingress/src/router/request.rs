@@ -41,7 +41,9 @@ pub(super) async fn handle(
         }
         Err(response) => *response,
     };
-    if let (400.., ResponseContent::Own(text)) = (response.status().as_u16(), response.body()) {
+    if let (400.., ResponseContent::Own(text)) = (response.status().as_u16(), response.body())
+        && !text.is_empty()
+    {
         exchange
             .cause
             .get_or_insert_with(|| String::from_utf8_lossy(text.trim_ascii()).into_owned());

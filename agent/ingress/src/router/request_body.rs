@@ -2,7 +2,7 @@
 
 use std::{
     pin::Pin,
-    sync::{Arc, Mutex, atomic::Ordering::Relaxed},
+    sync::{Arc, Mutex, OnceLock, atomic::Ordering::Relaxed},
     task::{Context, Poll, ready},
     time::Duration,
 };
@@ -27,18 +27,18 @@ use super::{client::ClientInfo, exchange::ResponseContent, own_response::text};
 /// Time after which a task that ignores `Expect` gets the body anyway. curl and Go wait as long.
 const CONTINUE_TIMEOUT: Duration = Duration::from_secs(1);
 
-#[derive(Debug, thiserror::Error)]
+#[derive(Clone, Copy, Debug, thiserror::Error)]
 pub(super) enum BodyError {
     #[error("the request's body is incomplete")]
-    Incomplete(#[from] hyper::Error),
+    Incomplete,
     #[error("the request's body is larger than {}", show::bytes(*.0))]
     TooLarge(u64),
 }
 
 impl BodyError {
-    pub(super) fn response(&self) -> Response<ResponseContent> {
+    pub(super) fn response(self) -> Response<ResponseContent> {
         let status = match self {
-            Self::Incomplete(_) => StatusCode::BAD_REQUEST,
+            Self::Incomplete => StatusCode::BAD_REQUEST,
             Self::TooLarge(_) => StatusCode::PAYLOAD_TOO_LARGE,
         };
         text(status, format!("{self}\n"))
@@ -72,7 +72,30 @@ impl TaskWait {
 #[derive(Default)]
 pub(super) struct RequestBody(Option<Box<Upload>>);
 
+/// What the sender of a request knows about the body that its connection polls.
+#[derive(Default)]
+pub(super) struct UploadState {
+    /// HTTP/2 reports it only as a reset.
+    pub(super) error: OnceLock<BodyError>,
+    is_released: OnceLock<bool>,
+}
+
+impl UploadState {
+    /// Returns whether the body still waited for its invitation. The task could read it as another request, so it
+    /// is never sent.
+    pub(super) fn withhold(&self) -> bool {
+        !self.is_released.get_or_init(|| false)
+    }
+}
+
+impl RequestBody {
+    pub(super) fn state(&self) -> Option<Arc<UploadState>> {
+        self.0.as_ref().map(|upload| upload.state.clone())
+    }
+}
+
 struct Upload {
+    state: Arc<UploadState>,
     body: Incoming,
     bytes: u64,
     bytes_max: u64,
@@ -119,6 +142,7 @@ pub(super) fn wrap(
     request.map(|body| {
         RequestBody(Some(Box::new(Upload {
             body,
+            state: Arc::default(),
             bytes: 0,
             bytes_max,
             wait,
@@ -127,6 +151,20 @@ pub(super) fn wrap(
             invitation,
         })))
     })
+}
+
+impl Upload {
+    fn poll_client(&mut self, cx: &mut Context<'_>) -> Poll<Option<hyper::Result<Frame<Bytes>>>> {
+        if let Some(invitation) = &mut self.invitation {
+            ready!(invitation.poll_unpin(cx));
+            self.invitation = None;
+        }
+        if *self.state.is_released.get_or_init(|| true) {
+            Pin::new(&mut self.body).poll_frame(cx)
+        } else {
+            Poll::Pending
+        }
+    }
 }
 
 impl Body for RequestBody {
@@ -140,21 +178,20 @@ impl Body for RequestBody {
         let Some(upload) = &mut self.0 else {
             return Poll::Ready(None);
         };
-        if let Some(invitation) = &mut upload.invitation {
-            ready!(invitation.poll_unpin(cx));
-            upload.invitation = None;
-        }
-        let polled = Pin::new(&mut upload.body).poll_frame(cx);
+        let polled = upload.poll_client(cx);
         if let Some(wait) = &upload.wait {
             wait.set(polled.is_ready());
         }
-        let frame = ready!(polled).transpose()?;
+        let fail = |error| *upload.state.error.get_or_init(|| error);
+        let frame = ready!(polled)
+            .transpose()
+            .map_err(|_| fail(BodyError::Incomplete))?;
         upload.bytes += frame
             .as_ref()
             .and_then(Frame::data_ref)
             .map_or(0, Bytes::len) as u64;
         if upload.bytes > upload.bytes_max {
-            return Poll::Ready(Some(Err(BodyError::TooLarge(upload.bytes_max))));
+            return Poll::Ready(Some(Err(fail(BodyError::TooLarge(upload.bytes_max)))));
         }
         if frame.is_none() || upload.body.is_end_stream() {
             upload

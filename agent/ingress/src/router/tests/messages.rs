@@ -55,6 +55,10 @@ async fn a_path_passes_unless_it_could_reach_another_route() {
         one.expect(&format!("GET {path}"), "", path).await;
         two.expect(&format!("GET {path}"), "", with_two).await;
     }
+    let wild = TestRouter::start(&["any.test", "*.test/admin"]).await;
+    wild.edit(|table| service(table).rules[0].host.clear())
+        .await;
+    wild.expect("GET /%61dmin", "", " 400 ").await;
 }
 
 #[tokio::test]
@@ -113,10 +117,13 @@ async fn the_task_decides_on_an_upload() {
         let mut stream = task.accept().await.unwrap().0;
         read_until(&mut stream, "expect: 100-continue").await;
         stream
-            .write_all(format!("HTTP/1.1 {status} \r\n\r\n").as_bytes())
+            .write_all(format!("HTTP/1.1 {status} \r\nContent-Length: 0\r\n\r\n").as_bytes())
             .await
             .unwrap();
         read_until(&mut client, &format!(" {status} ")).await;
+        read_until(&mut stream, "\r\n\r\n").await;
+        client.write_all(b"a").await.unwrap();
+        assert_eq!(stream.read_u8().await.is_ok(), status == 100);
     }
     for _ in 0..20 {
         let (mut from, mut to) = router.open(&format!("{head}\n")).await.into_split();

@@ -7,7 +7,7 @@ use super::{messages::next_request, *};
 #[tokio::test]
 async fn headers_redirects_and_rewrites_apply() {
     let router = TestRouter::start(&[
-        "a.test,hsts,request-header=A=b,request-header=C=,response-header=\"D=e, f\",redirect-path=/=/app?a#b,\
+        "a.test,hsts,request-header=A=b,request-header=C-D=,response-header=\"D=e, f\",redirect-path=/=/app?a#b,\
          redirect-path=/old/*=/*,rewrite=/v1/*=/api/*,rewrite=/v1/me=/users/me",
     ])
     .await;
@@ -23,7 +23,11 @@ async fn headers_redirects_and_rewrites_apply() {
         ("/v1/../a", " 400 "),
     ] {
         let response = router
-            .expect(&format!("GET {target}"), "A: sent\nC: sent\n", expected)
+            .expect(
+                &format!("GET {target}"),
+                "A: sent\nC-D: sent\nC_D: sent\n",
+                expected,
+            )
             .await;
         assert!(!response.contains("sent"));
     }
