@@ -138,7 +138,10 @@ pub async fn run(command: Command, context: &mut Context<'_>) -> Result<(), Erro
         Command::Rm { name } => {
             let removed = daemon
                 .routes()
-                .remove_certificate(v1::CertificateRequest { name: name.clone() })
+                .remove_certificate(v1::CertificateRequest {
+                    name: name.clone(),
+                    beside_own: false,
+                })
                 .await?;
             context.out.warn(&removed.get_ref().warnings);
             context.out.line(name)
@@ -146,7 +149,10 @@ pub async fn run(command: Command, context: &mut Context<'_>) -> Result<(), Erro
         Command::Renew { detach, name } => {
             daemon
                 .routes()
-                .renew_certificate(v1::CertificateRequest { name: name.clone() })
+                .renew_certificate(v1::CertificateRequest {
+                    name: name.clone(),
+                    beside_own: true,
+                })
                 .await?;
             if detach {
                 return context.out.line(name);

@@ -14,7 +14,7 @@ use crate::{
 pub enum Command {
     #[command(visible_alias = "list")]
     Ls(ListArgs),
-    /// Give a route with its options to another service, without a failed request
+    /// Give a route with its options to another service, in one step
     #[command(after_help = "Examples:\n  muster route move shop.example.com/api api2")]
     Move {
         /// Port in the other service's containers, if it differs
@@ -80,12 +80,13 @@ pub async fn run(command: Command, context: &mut Context<'_>) -> Result<(), Erro
                 service,
                 port: port.unwrap_or_default().into(),
             };
-            context
+            let moved = context
                 .connect()
                 .await?
                 .routes()
                 .move_route(request)
                 .await?;
+            context.out.warn(&moved.get_ref().warnings);
             context.out.line(route)
         }
     }

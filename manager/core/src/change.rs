@@ -155,7 +155,7 @@ impl Change {
         objects.filter_map(|one| Some((one.before.as_deref(), one.after.as_deref()?)))
     }
 
-    /// A rollback and a mere removal always pass, so they get only warnings.
+    /// A rollback always passes, so it gets only warnings.
     #[must_use]
     pub fn route_review(&self, state: &State) -> RouteReview {
         let services = self.objects.iter().filter(|one| {
@@ -169,7 +169,13 @@ impl Change {
                 .map(|one| (&*one.name, one.after.as_deref()))
                 .collect(),
         );
-        if self.is_rollback || self.services().next().is_none() {
+        if self.is_rollback {
+            review.warnings.extend(
+                review
+                    .removed
+                    .iter()
+                    .map(|name| format!("the rollback removes the route {name}")),
+            );
             review.warnings.append(&mut review.errors);
         }
         review

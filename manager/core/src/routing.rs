@@ -207,7 +207,10 @@ pub(crate) fn authenticators(state: &State) -> BTreeSet<String> {
     let routes = state
         .services()
         .flat_map(|service| &service.spec.endpoint.routes);
-    let of_specs = routes.filter_map(|route| route.options.forward_auth.as_ref());
+    let retained = transition::all_retained(state);
+    let of_specs = routes
+        .chain(retained.values().map(|(_, route)| route))
+        .filter_map(|route| route.options.forward_auth.as_ref());
     let of_labels = labelled_middlewares(state, &state.routing().settings);
     of_specs
         .chain(of_labels.authenticators())

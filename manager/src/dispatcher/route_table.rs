@@ -119,7 +119,11 @@ impl RouteTables {
         };
         table.certificates = certificates::served(routing, &table)
             .into_iter()
-            .filter_map(|(name, (stored, next))| {
+            .filter_map(|(name, (stored, mut next))| {
+                // Nodes of version 0.2 do not switch by themselves.
+                let stored = next
+                    .take_if(|(at, _)| *at <= state.stamped())
+                    .map_or(stored, |(_, next)| next);
                 let known = before.certificates.get(name).filter(|known| {
                     let known_next = known.successor.as_ref().map(|(_, next)| &next.chain);
                     known.chain == stored.chain && known_next == next.map(|(_, next)| &next.chain)

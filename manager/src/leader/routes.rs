@@ -193,7 +193,7 @@ impl RouteKeeper {
                     );
                     let signed = ca::routes::sign_locally(cluster_key, &root, &host, now)?;
                     if work == CertificateWork::SignStandIn {
-                        row.issued = Some(signed);
+                        (row.renew_at, row.issued) = (signed.not_before, Some(signed));
                     } else {
                         row.succeed(signed, now);
                     }

@@ -58,7 +58,10 @@ pub(super) fn apply(
         RoutingCommand::PutManaged { host, row } => {
             let before = routing.managed.get(host).cloned().unwrap_or_default();
             unchanged(row.version, before.version)?;
-            let is_stand_in = row.renew_at == before.renew_at;
+            let is_stand_in = row
+                .issued
+                .iter()
+                .any(|issued| issued.not_before == row.renew_at);
             if let Some(issued) = row
                 .issued
                 .as_ref()

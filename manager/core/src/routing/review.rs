@@ -23,6 +23,8 @@ const REDIRECTS_MAX: usize = 20;
 pub struct RouteReview {
     pub errors: BTreeSet<String>,
     pub warnings: BTreeSet<String>,
+    /// Names of the routes that no service has any more.
+    pub removed: BTreeSet<String>,
 }
 
 /// The rules with the names of their services, by host and path.
@@ -238,6 +240,23 @@ fn unread_labels(spec: &ServiceSpec) -> Option<String> {
     ))
 }
 
+/// Labels often have one rule for each port. The one for the same port counts.
+fn lost_protections(name: &str, old: &RouteRule, next: &[&RouteRule]) -> Vec<String> {
+    let is_alike =
+        |rule: &&RouteRule| (rule.tls == old.tls, rule.is_https_only == old.is_https_only);
+    let Some(next) = next.iter().copied().max_by_key(is_alike) else {
+        return Vec::new();
+    };
+    let [had, has] = [old, next].map(|rule| {
+        BTreeSet::from_iter(rule.middlewares.iter().filter_map(Middleware::protection))
+    });
+    let lost = had.difference(&has);
+    lost.map(|option| {
+        format!("{name} is no longer protected by {option}; name that option to keep it")
+    })
+    .collect()
+}
+
 fn compare(before: &RuleSet, after: &RuleSet) -> RouteReview {
     let mut review = RouteReview::default();
     let has_lost = |name: &str| after.open(name).count() < before.open(name).count();
@@ -248,18 +267,23 @@ fn compare(before: &RuleSet, after: &RuleSet) -> RouteReview {
     {
         let (name, next) = (rule.name(), after.serving(&rule.host, &rule.path));
         losers.extend(has_lost(&name).then_some(service));
-        for option in rule.middlewares.iter().filter_map(Middleware::protection) {
-            let mut middlewares = next.iter().flat_map(|rule| &rule.middlewares);
-            if !next.is_empty() && middlewares.all(|one| one.protection() != Some(option)) {
-                review.warnings.insert(format!(
-                    "{name} is no longer protected by {option}; name that option again to keep it"
-                ));
-            }
-        }
+        review.warnings.extend(lost_protections(&name, rule, &next));
+        review
+            .removed
+            .extend((!after.0.contains_key(&name)).then_some(name));
     }
     for (service, rule) in after.without(before) {
         let name = rule.name();
         let subject = format!("the route {name} of service {service}");
+        if !before.0.contains_key(&name) {
+            for wider in before.serving(&rule.host, &rule.path) {
+                review.warnings.extend(lost_protections(
+                    &name,
+                    wider,
+                    &Vec::from_iter(after.open(&name)),
+                ));
+            }
+        }
         if let Some(why) = &rule.closed {
             let is_error = match rule.matching {
                 PathMatch::Segments => true,

@@ -184,9 +184,11 @@ impl Comparison<'_> {
     fn service(&self, service: &ReleaseService, difference: &mut Difference) -> PlannedChange {
         let mut spec = release::resolved(self.state, service, self.target, self.is_rollback);
         let existing = self.state.service_named(&spec.name);
-        if let Some(replaced) =
-            existing.filter(|one| self.is_rollback && one.spec.task != spec.task)
-        {
+        if let Some(replaced) = existing.filter(|one| {
+            self.is_rollback
+                && (one.spec.task != spec.task
+                    || one.rollout.iter().any(|open| !open.state.is_over()))
+        }) {
             spec = crate::effect::with_smaller_budget(self.state, spec, replaced);
         }
         let is_skipped = self.is_rollback && spec.mode.is_job() && spec.runs.schedule().is_none();

@@ -57,8 +57,8 @@ pub struct ManagedCertificate {
     pub version: Version,
     pub issued: Option<StoredCertificate>,
     pub renew_at: Timestamp,
-    /// Time of the next request for renewal information (RFC 9773). After a failure, the time from which new addresses of
-    /// the name start another attempt.
+    /// Time of the next request for renewal information (RFC 9773). After a failure, the time from which new
+    /// addresses of the name start another attempt.
     pub check_at: Timestamp,
     pub order: Option<AcmeOrder>,
     /// The next order uses TLS-ALPN-01 instead of HTTP-01. An attempt tries both.

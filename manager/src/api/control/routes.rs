@@ -359,7 +359,7 @@ impl routes_server::Routes for Control {
     ) -> RpcResult<v1::RoutingChanged> {
         let (context, state) = (self.context(&request)?, self.handle.state().await?);
         match moves::admit(&state, request.get_ref())? {
-            Some(command) => self.change_routing(context, command, Vec::new()).await,
+            Some((command, warnings)) => self.change_routing(context, command, warnings).await,
             None => Ok(Response::new(v1::RoutingChanged {
                 version: state.applied().index,
                 warnings: Vec::new(),
@@ -505,6 +505,11 @@ impl routes_server::Routes for Control {
                     "no route with TLS has the host {host}; `muster route ls` lists them"
                 ))
             })?;
+        if need.own.is_some() && !request.get_ref().beside_own {
+            return Err(Status::failed_precondition(format!(
+                "the certificate of {host} was added by hand; replace it with `muster cert add`"
+            )));
+        }
         if let Some(problem) = need.obstacle(&state, &host) {
             return Err(Status::failed_precondition(problem.to_string()));
         }

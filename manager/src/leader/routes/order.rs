@@ -128,7 +128,8 @@ impl<'a> AcmeJob<'a> {
     /// Leaves the result in the row. An order stays unless the authority has rejected it.
     pub(super) async fn order(mut self) {
         self.row.addresses = addresses_of(self.host).await;
-        let error = match timeout(ATTEMPT_TIMEOUT, self.try_challenges()).await {
+        let mut failures = Vec::new();
+        let error = match timeout(ATTEMPT_TIMEOUT, self.try_challenges(&mut failures)).await {
             Ok(Ok(issued)) => return self.row.succeed(issued, self.keeper.platform.clock.now()),
             Ok(Err(error)) => error,
             Err(_elapsed) => {
@@ -157,7 +158,9 @@ impl<'a> AcmeJob<'a> {
             }
             _ => {}
         }
-        message = message
+        failures.push(message);
+        message = failures
+            .join("; ")
             .chars()
             .filter(|c| !c.is_control())
             .take(ERROR_CHARS_MAX)
@@ -169,7 +172,8 @@ impl<'a> AcmeJob<'a> {
                 self.row.addresses.join(", ")
             };
             message = format!(
-                "{message}; the name resolves to {addresses}, and each address has to lead to ports 80 and 443 of a node"
+                "{message}; the name resolves to {addresses}, and each address has to lead to \
+                 ports 80 and 443 of a node"
             );
         }
         let (retry_after, now) = (
@@ -184,8 +188,7 @@ impl<'a> AcmeJob<'a> {
     }
 
     /// A failed validation ends its order, so the other challenge gets a new one.
-    async fn try_challenges(&mut self) -> Result<StoredCertificate> {
-        let mut failures = Vec::new();
+    async fn try_challenges(&mut self, failures: &mut Vec<String>) -> Result<StoredCertificate> {
         for _ in 0..2 {
             let name = if self.row.prefers_alpn {
                 "TLS-ALPN-01"
@@ -201,7 +204,7 @@ impl<'a> AcmeJob<'a> {
             (self.row.order, self.row.prefers_alpn) = (None, !self.row.prefers_alpn);
         }
         failures.sort();
-        Err(ValidationFailure(failures.join("; ")).into())
+        Err(ValidationFailure(failures.pop().unwrap_or_default()).into())
     }
 
     /// Moves the renewal into the window that the authority suggests, if it does (RFC 9773).

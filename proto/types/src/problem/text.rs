@@ -384,8 +384,12 @@ impl Problem {
                 with(&format!("its route {route} leads to a closed port"), detail),
                 "correct the route's port, or let the server listen at 0.0.0.0".to_owned(),
             ),
-Cause::RouteExposed { route, detail } => (format!("its route {route} is public, although its entry point {detail} may have been private"),
-"map each entry point with `muster cluster update --traefik-entrypoints NAME=https,NAME=none`".to_owned()),
+            Cause::RouteExposed { route, detail } => (
+                format!("its route {route} is public despite its entry point {detail}"),
+                "map each entry point with \
+                 `muster cluster update --traefik-entrypoints NAME=https,NAME=none`"
+                    .to_owned(),
+            ),
             Cause::RoutePortClosed { port, .. } => (
                 with(
                     &format!("port {} of the routes is closed on {affected}", port.port),

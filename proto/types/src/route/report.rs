@@ -57,7 +57,7 @@ pub struct VersionCounts {
     pub latencies: [u64; LATENCY_CLASSES],
     /// Requests that wait for the head of their response.
     pub open: u64,
-    /// Open requests that are overdue, and those that their clients have given up.
+    /// Requests that have become overdue, and those that their clients have given up.
     pub unanswered: u64,
 }
 

@@ -72,7 +72,10 @@ fn options_outlast_a_rollback_and_the_last_release_cannot_skip_them() {
         "is the error page of service s_web",
     );
     laptop.ok("admin service scale -q s_auth=0");
-    laptop.until(&format!("{CURL} https://a.test/ | grep Sorry; grep 'authentication by s_auth' $DATA1/agent/error.log"));
+    laptop.until(&format!(
+        "{CURL} https://a.test/ | grep Sorry
+        grep 'authentication by s_auth' $DATA1/agent/error.log"
+    ));
     laptop.ok(&format!(
         "sed -i /forward_auth/d compose.yml; {deploy} |& grep 'no longer protected by forward-auth'"
     ));

@@ -69,6 +69,15 @@ impl PolicyCheck<'_> {
             stack,
             GuardedSetting::TraefikLabels,
         );
+        let asks_service = spec
+            .labels
+            .keys()
+            .any(|key| key.to_ascii_lowercase().ends_with(".forwardauth.address"));
+        self.need_if(
+            asks_service && self.state.routing().settings.traefik_labels && differs("traefik."),
+            stack,
+            GuardedSetting::ForwardAuth,
+        );
         let mounts = &spec.task.container.mounts;
         if differs(backup::LABEL_PREFIX)
             || before.is_some_and(|before| before.task.container.mounts != *mounts)

@@ -1,9 +1,9 @@
 //! A sequential test of whether an event is more likely in one sample than in another.
 //!
-//! An ordinary test that is repeated each second rejects equal samples sooner or later. This one uses an e-process: the
-//! likelihood of the counts under a uniform prior for each rate, divided by their likelihood under the best common rate.
-//! If the rates are equal, a martingale with mean 1 bounds it. By Ville's inequality, it then ever reaches `1 / alpha` with
-//! a probability of at most `alpha`. It depends only on the counts, so a new leader needs no history.
+//! An ordinary test that is repeated each second rejects equal samples sooner or later. This one uses an e-process:
+//! the likelihood of the counts under a uniform prior for each rate, divided by that under the best common rate. If
+//! the rates are equal, a martingale with mean 1 bounds it. By Ville's inequality, it then ever reaches `1 / alpha`
+//! with a probability of at most `alpha`. It depends only on the counts, so a new leader needs no history.
 
 use std::f64::consts::TAU;
 

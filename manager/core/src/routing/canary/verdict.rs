@@ -18,7 +18,7 @@ const ALPHA: f64 = 0.003;
 const REQUESTS_MIN: u64 = 20;
 /// Canaries that fail this many requests and serve none need no comparison. With a high weight there is none yet.
 const ALL_FAILED_MIN: u64 = 14;
-/// If the canaries have this many requests and the old version none, they have replaced it.
+/// If the canaries have this many times the requests of the old version, they have replaced it.
 const ALONE_MIN: u64 = 100;
 /// An analysis without a verdict continues up to this multiple of its duration.
 const EXTENSION: u32 = 2;
@@ -89,10 +89,11 @@ pub(super) fn judge(
         if new.rate() <= limit {
             continue;
         }
+        let is_over_limit = old.rate() <= limit && new.exceeds_rate(limit, ALPHA);
         let is_total = measure(canary) >= canary.finished.requests();
         let is_proven = new.exceeds(old, ALPHA)
             || is_total && measure(canary) >= ALL_FAILED_MIN && old.rate() <= new.rate() / 2.0
-            || is_alone && requests(canary) >= ALONE_MIN && new.exceeds_rate(limit, ALPHA);
+            || is_over_limit && requests(canary) / ALONE_MIN > requests(stable);
         let what = || {
             format!(
                 "more than {} {name} ({} against {})",
@@ -106,7 +107,12 @@ pub(super) fn judge(
             return Some(AnalysisState::Failed(format!("{}: {}", what(), figures())));
         }
         if elapsed >= analysis.duration
-            && (new.may_exceed(old) || is_fatal && (is_alone || is_total) || is_alone && is_total)
+            && (new.may_exceed(old)
+                || if is_fatal {
+                    is_alone || is_total || is_over_limit
+                } else {
+                    is_total && old.rate() <= limit
+                })
         {
             doubt.get_or_insert_with(|| format!("no verdict because of {}", what()));
         }

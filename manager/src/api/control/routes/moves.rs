@@ -15,7 +15,7 @@ use crate::{
 pub(super) fn admit(
     state: &State,
     request: &v1::MoveRouteRequest,
-) -> Result<Option<RoutingCommand>, Status> {
+) -> Result<Option<(RoutingCommand, Vec<String>)>, Status> {
     let name = parse::route_name(&request.route).map_err(|error| status::malformed(&error))?;
     let to = lookup::service(state, &request.service)?;
     let holder = state.services().find_map(|service| {
@@ -59,6 +59,19 @@ pub(super) fn admit(
             with.name
         )));
     }
+    let is_known = route.port == 0
+        || request.port != 0
+        || with
+            .endpoint
+            .routes
+            .iter()
+            .any(|other| other.port == route.port);
+    let doubt = (!is_known).then(|| {
+        format!(
+            "service {} has to listen at port {}; `muster status` reports it if not",
+            with.name, route.port
+        )
+    });
     with.endpoint.routes.push(route);
     let (updates, mut change) = ([(from, without), (to, with)], Change::default());
     for (service, spec) in &updates {
@@ -69,10 +82,10 @@ pub(super) fn admit(
             .objects
             .extend(Change::of_service(Some(&service.spec), spec).objects);
     }
-    changes::admit(state, &change)?;
-    Ok(Some(RoutingCommand::MoveRoute(
-        updates
-            .map(|(service, spec)| (service.id, service.version, spec))
-            .into(),
-    )))
+    let warnings = changes::admit(state, &change)?
+        .into_iter()
+        .chain(doubt)
+        .collect();
+    let updates = updates.map(|(service, spec)| (service.id, service.version, spec));
+    Ok(Some((RoutingCommand::MoveRoute(updates.into()), warnings)))
 }

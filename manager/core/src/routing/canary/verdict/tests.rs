@@ -37,6 +37,8 @@ fn proof_fails_canaries_and_doubt_holds_them() {
         (flaky(0, 200), flaky(0, 200), "--i"),
         (flaky(0, 0), flaky(90, 10), "fff"),
         (flaky(0, 0), flaky(20, 10), "--i"),
+        (flaky(5, 0), flaky(800, 200), "fff"),
+        (flaky(5, 0), flaky(80, 20), "--i"),
         (good(), flaky(19, 0), "--i"),
         (good(), counts(&[(231, 404, 30)]), "--i"),
         (good(), VersionCounts { open: 58, ..good() }, "--i"),
