@@ -3,7 +3,7 @@
 use std::{
     fs,
     path::PathBuf,
-    process::{Child, Stdio},
+    process::{Child, Command, Stdio},
 };
 
 use muster_lab::{
@@ -304,5 +304,49 @@ fn nodes_replace_an_expiring_certificate_without_a_manager() {
     assert!(
         said.contains("would lose a certificate that clients accept"),
         "{said}"
+    );
+}
+
+/// Passes the authority's requests on by TLS, without a check of the node's certificate.
+const CDN: &str = "daemon off; master_process off; pid cdn.pid; error_log stderr; events {}
+http { access_log off; server { listen 81; location / {
+    proxy_pass https://127.0.0.1; proxy_ssl_server_name on; proxy_ssl_name $host; proxy_set_header Host $host;
+} } }";
+
+#[muster_lab::test(full(embedded))]
+fn a_new_record_starts_an_attempt_whose_challenge_passes_a_cdn() {
+    require!(present().and(require::command(&["nginx", "-v"])));
+    let mut site = AcmeSite::start(1, 81, 86_400);
+    let (node, records) = (site.hosts.address(1), site.file("records"));
+    fs::write(site.file("cdn.conf"), CDN).unwrap();
+    let cdn = site
+        .hosts
+        .command(1, "nginx")
+        .args(["-p.", "-ccdn.conf"])
+        .current_dir(site.hosts.dir())
+        .spawn();
+    site.servers.push(cdn.unwrap());
+    fs::write(&records, "").unwrap();
+    let leader = format!("-t{}", site.cluster[0].pid().unwrap());
+    let mounted = Command::new("nsenter")
+        .args([&leader, "-m", "mount", "--bind"])
+        .arg(&records)
+        .arg("/etc/hosts")
+        .status();
+    assert!(mounted.unwrap().success());
+    site.resolve_to("192.0.2.1");
+    site.muster("cluster update --acme-email ops@example.com");
+    site.add_route("shop.example.com");
+    site.wait_listed("resolves to no address");
+    // After a second failure, the next attempt is beyond the longest wait of a test.
+    site.cluster[0].rejected(&["cert", "renew", "shop.example.com"]);
+    let orders = site.requests("/order-plz");
+    site.resolve_to(&node.to_string());
+    fs::write(&records, format!("{node} shop.example.com\n")).unwrap();
+    site.wait_served("shop.example.com");
+    assert_eq!(
+        site.requests("/order-plz"),
+        orders + 1,
+        "HTTP-01 has passed"
     );
 }
