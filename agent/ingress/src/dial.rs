@@ -342,7 +342,7 @@ pub(super) async fn through(
         HopResult::Connected => Ok((stream, grace)),
         HopResult::NotHere => Err(DialFailure::Leaving),
         HopResult::Unreachable => Err(DialFailure::Task(io::Error::other(
-            "its node cannot reach it",
+            "the port is closed on its node",
         ))),
         HopResult::Full => Err(rejected("its node accepts no more connections")),
         HopResult::OtherVersion => Err(rejected("its node runs another version of muster")),

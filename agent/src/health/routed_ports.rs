@@ -50,10 +50,17 @@ impl RoutedPortProber {
 
     pub(crate) fn unproven(&self) -> BTreeSet<u16> {
         let table = self.ingress.routes();
-        let service = table.services.get(&self.service);
-        service
-            .map(|service| &service.ports_of(self.task) - &self.open)
-            .unwrap_or_default()
+        let own = table
+            .services
+            .get(&self.service)
+            .into_iter()
+            .flat_map(|service| service.ports_of(self.task));
+        let asked = table
+            .services
+            .values()
+            .flat_map(|service| service.authenticators());
+        let all = own.chain(asked.filter_map(|(id, port)| (id == self.service).then_some(port)));
+        all.filter(|port| !self.open.contains(port)).collect()
     }
 
     /// Yields the changes of a readiness check if `is_awaited`, up to its first pass. Then it only reports dead ports.

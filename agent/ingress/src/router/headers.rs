@@ -122,6 +122,13 @@ pub(super) fn remove_hop_by_hop(headers: &mut HeaderMap) {
     if headers.remove(header::TRANSFER_ENCODING).is_some() {
         headers.remove(header::CONTENT_LENGTH);
     }
+    // hyper has checked that repeated lengths are equal. Clients of HTTP/2 reject them.
+    let repeated = items(headers, &header::CONTENT_LENGTH, b',')
+        .nth(1)
+        .and_then(parsed::<u64>);
+    if let Some(length) = repeated {
+        headers.insert(header::CONTENT_LENGTH, length.into());
+    }
     remove_if(headers, |name| {
         matches!(
             name,

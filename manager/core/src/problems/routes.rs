@@ -29,20 +29,22 @@ pub(super) fn problems(state: &State, facts: &LeaderFacts<'_>) -> Vec<Problem> {
             .filter(|task| crate::rows::serving(task).is_some())?;
         Some(((task.service_id, *port), task.slot))
     });
-    problems.extend(
-        BTreeMap::from_iter(dead)
-            .into_iter()
-            .filter_map(|((id, port), slot)| {
-                let service = table.services.get(&id)?;
-                let route = service.rules.iter().find(|rule| rule.port == port)?.name();
-                let detail = format!("nothing listens at port {port} in {}.{slot}", service.name);
-                Some(of_service(
-                    state,
-                    &service.name,
-                    ProblemCause::RouteRefused { route, detail },
-                ))
-            }),
-    );
+    let dead = BTreeMap::from_iter(dead);
+    for (id, service) in table.services.iter().filter(|_| !dead.is_empty()) {
+        let cause = service.rules.iter().find_map(|rule| {
+            let mut targets = [(*id, rule.port)].into_iter().chain(rule.authenticators());
+            let ((id, port), slot) = targets.find_map(|target| dead.get_key_value(&target))?;
+            let detail = format!(
+                "nothing listens at port {port} in {}.{slot}",
+                state.service(*id)?.spec.name
+            );
+            Some(ProblemCause::RouteRefused {
+                route: rule.name(),
+                detail,
+            })
+        });
+        problems.extend(cause.map(|cause| of_service(state, &service.name, cause)));
+    }
     problems.extend(
         certificates::statuses(state, table, facts.now)
             .into_iter()

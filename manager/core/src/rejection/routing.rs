@@ -8,8 +8,8 @@ pub(crate) const ROUTES_MAX: usize = 10_000;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum RoutingError {
     #[error(
-        "the route {route} belongs to service {by}; choose another host or path, or run \
-         `muster service update --route-rm '{route}' {by}`"
+        "the route {route} belongs to service {by}; choose another host or path, or move it \
+         with `muster route move '{route}' SERVICE`"
     )]
     RouteTaken { route: String, by: String },
     #[error(

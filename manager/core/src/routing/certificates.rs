@@ -86,6 +86,12 @@ impl<'a> CertificateNeed<'a> {
             .max()
     }
 
+    #[must_use]
+    pub fn served_at(&self, now: Timestamp) -> Option<&'a StoredCertificate> {
+        let next = self.successor().filter(|(at, _)| *at <= now);
+        next.map(|(_, next)| next).or(self.own).or(self.automatic())
+    }
+
     fn trusts_issuer(&self) -> bool {
         self.issuer != CertificateIssuer::Local || self.mode == TlsMode::Local
     }

@@ -25,6 +25,8 @@ pub struct RouteReview {
     pub warnings: BTreeSet<String>,
     /// Names of the routes that no service has any more.
     pub removed: BTreeSet<String>,
+    /// For each service, a route of its labels that is no longer open.
+    lost: BTreeMap<String, String>,
 }
 
 /// The rules with the names of their services, by host and path.
@@ -92,7 +94,7 @@ impl RuleSet {
             .map_or_else(Vec::new, |name| self.open(&name).collect())
     }
 
-    /// Returns the host and path to which a request is redirected. A target with a port matches no rule.
+    /// Returns the host and path to which a request is redirected. A target with another port matches no rule.
     fn redirect(&self, host: &str, path: &str) -> Option<(String, String)> {
         let mut rest = path.to_owned();
         let target = self
@@ -121,6 +123,7 @@ impl RuleSet {
             .split(['?', '#'])
             .next()?;
         let (next, path) = target.split_once('/').unwrap_or((target, ""));
+        let next = next.trim_end_matches(":443").trim_end_matches(":80");
         Some((
             if next.is_empty() { host } else { next }.to_ascii_lowercase(),
             format!("/{path}"),
@@ -197,11 +200,15 @@ pub fn of_services(state: &State, changes: &BTreeMap<&str, Option<&ServiceSpec>>
         &RuleSet::of(&Vec::from_iter(kept.chain(new)), settings),
     );
     if settings.traefik_labels {
-        review.warnings.extend(
-            relevant
-                .into_iter()
-                .filter_map(|(_, spec)| unread_labels((*spec)?)),
-        );
+        for (name, spec) in relevant {
+            let why = spec.and_then(unread_labels);
+            match review.lost.get(*name) {
+                Some(route) => review
+                    .errors
+                    .extend(why.map(|why| format!("this closes the route {route}: {why}"))),
+                None => review.warnings.extend(why),
+            }
+        }
     }
     review
 }
@@ -260,13 +267,14 @@ fn lost_protections(name: &str, old: &RouteRule, next: &[&RouteRule]) -> Vec<Str
 fn compare(before: &RuleSet, after: &RuleSet) -> RouteReview {
     let mut review = RouteReview::default();
     let has_lost = |name: &str| after.open(name).count() < before.open(name).count();
-    let mut losers = BTreeSet::new();
     for (service, rule) in before
         .without(after)
         .filter(|(_, rule)| rule.closed.is_none())
     {
         let (name, next) = (rule.name(), after.serving(&rule.host, &rule.path));
-        losers.extend(has_lost(&name).then_some(service));
+        if rule.matching != PathMatch::Segments && has_lost(&name) {
+            review.lost.insert(service.clone(), name.clone());
+        }
         review.warnings.extend(lost_protections(&name, rule, &next));
         review
             .removed
@@ -274,7 +282,11 @@ fn compare(before: &RuleSet, after: &RuleSet) -> RouteReview {
     }
     for (service, rule) in after.without(before) {
         let name = rule.name();
-        let subject = format!("the route {name} of service {service}");
+        let lost = review
+            .lost
+            .get(service)
+            .filter(|_| rule.matching == PathMatch::Never);
+        let subject = format!("the route {} of service {service}", lost.unwrap_or(&name));
         if !before.0.contains_key(&name) {
             for wider in before.serving(&rule.host, &rule.path) {
                 review.warnings.extend(lost_protections(
@@ -288,7 +300,7 @@ fn compare(before: &RuleSet, after: &RuleSet) -> RouteReview {
             let is_error = match rule.matching {
                 PathMatch::Segments => true,
                 PathMatch::Prefix | PathMatch::Exact => has_lost(&name),
-                PathMatch::Never => losers.contains(service),
+                PathMatch::Never => lost.is_some(),
             };
             let list = if is_error {
                 &mut review.errors
@@ -314,7 +326,7 @@ fn compare(before: &RuleSet, after: &RuleSet) -> RouteReview {
     }
     let loops = (&after.loops() - &before.loops()).into_iter();
     review.errors.extend(loops.map(|start| {
-        format!("the redirects from {start} never end; give their target a route with a port")
+        format!("the redirects from {start} never end; lead them to a path that a task serves")
     }));
     review
 }

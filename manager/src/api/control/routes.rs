@@ -461,7 +461,7 @@ impl routes_server::Routes for Control {
             let flaw = flaw.map(|flaw| format!(", and {flaw}")).unwrap_or_default();
             return Err(Status::failed_precondition(format!(
                 "{hosts} would lose a certificate that clients accept: the new one is for {}{flaw}; add one with \
-                 all names and its whole chain, or use --force",
+                 all names and a valid chain, or use --force",
                 show::listed(&certificate.names, HOSTS_SHOWN_MAX)
             )));
         }

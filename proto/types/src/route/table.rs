@@ -264,15 +264,7 @@ impl Middleware {
 impl RoutedService {
     /// Returns the services and ports that authenticate its requests.
     pub fn authenticators(&self) -> impl Iterator<Item = (ServiceId, u16)> {
-        self.rules
-            .iter()
-            .flat_map(|rule| &rule.middlewares)
-            .filter_map(|middleware| {
-                let Middleware::ForwardAuth(auth, id) = middleware else {
-                    return None;
-                };
-                Some(((*id)?, auth.port))
-            })
+        self.rules.iter().flat_map(RouteRule::authenticators)
     }
 
     /// Returns the ports at which the task gets requests.
@@ -288,6 +280,15 @@ impl RoutedService {
 }
 
 impl RouteRule {
+    pub fn authenticators(&self) -> impl Iterator<Item = (ServiceId, u16)> {
+        self.middlewares.iter().filter_map(|middleware| {
+            let Middleware::ForwardAuth(auth, id) = middleware else {
+                return None;
+            };
+            Some(((*id)?, auth.port))
+        })
+    }
+
     #[must_use]
     pub fn name(&self) -> String {
         format!(

@@ -105,6 +105,8 @@ fn no_request_fails_at_a_slow_start_or_a_move_and_a_closed_port_is_reported() {
     laptop.ok("admin service update -q --route-add b.test:81 web");
     laptop.until("(admin status || true) | grep 'nothing listens at port 81 in web.1'");
     assert_eq!(laptop.ok("admin route ls --format '{{.Ready}}'"), "1\n0");
+    laptop.ok("admin service update -q --route-add b.test:80,forward-auth=next:82 web");
+    laptop.until("(admin status || true) | grep 'nothing listens at port 82 in next.1'");
     laptop.ok("admin service update -q --route-rm b.test web; admin service scale -q web=0");
     laptop.fails("admin route move a.test web", "no ready task");
     laptop.until("admin status");
@@ -157,6 +159,10 @@ fn a_change_says_beforehand_what_it_closes_and_opens() {
             "this closes",
         ),
         (
+            &format!("{update} --label-rm traefik.enable"),
+            "this closes the route a.test",
+        ),
+        (
             &format!("{label}routers.r.middlewares=auth@file"),
             "this closes",
         ),
@@ -179,7 +185,7 @@ fn a_change_says_beforehand_what_it_closes_and_opens() {
         ),
         (
             &format!(
-                "{update} --route-add m.test,redirect=n.test --route-add n.test,redirect=m.test"
+                "{update} --route-add m.test,redirect=n.test --route-add n.test,redirect=m.test:443"
             ),
             "never end",
         ),

@@ -82,7 +82,7 @@ pub(super) fn judge(
         )
     };
     let (limit, is_alone) = (share(analysis.max_errors), requests(stable) == 0);
-    let mut doubt = None;
+    let mut doubts = Vec::new();
     for (position, (name, measure)) in SIGNS.into_iter().enumerate() {
         let [old, new] =
             [stable, canary].map(|counts| Sample::new(measure(counts), requests(counts)));
@@ -114,7 +114,7 @@ pub(super) fn judge(
                     is_total && old.rate() <= limit
                 })
         {
-            doubt.get_or_insert_with(|| format!("no verdict because of {}", what()));
+            doubts.push(what());
         }
     }
     if elapsed < analysis.duration {
@@ -133,8 +133,10 @@ pub(super) fn judge(
                 figures()
             )));
         }
-        doubt.get_or_insert_with(|| "no verdict because of a few slow requests".to_owned());
+        doubts.push("a few slow requests".to_owned());
     }
+    let mut doubt =
+        (!doubts.is_empty()).then(|| format!("no verdict because of {}", doubts.join(", and ")));
     if canary.finished.requests() < REQUESTS_MIN {
         doubt.get_or_insert_with(|| {
             format!("too few requests for a verdict, which needs {REQUESTS_MIN}")

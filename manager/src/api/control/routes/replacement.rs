@@ -85,10 +85,7 @@ pub(super) fn harmed_hosts(
     let [old, new] = [before, after].map(|routing| {
         let needs = certificates::needs(routing, table).into_iter();
         Vec::from_iter(needs.map(|(host, need)| {
-            let served = need
-                .own
-                .filter(|own| now < own.not_after)
-                .or(need.automatic());
+            let served = need.served_at(now);
             let flaw = served.map_or(Some(ChainFlaw::Unusable), |one| {
                 *known
                     .entry(&one.chain)

@@ -36,7 +36,7 @@ pub(super) fn read(
         let span = parse::duration(&span)
             .ok()
             .filter(|span| (Duration::from_millis(1)..=TIMEOUT_MAX).contains(span));
-        span.ok_or_else(|| fields.reject("timeout is not a duration from 1ms to 1h"))
+        span.ok_or_else(|| fields.reject("timeout is not a duration like 30s, from 1ms to 1h"))
     });
     let error_page = fields.take(&["error-page", "error_page"])?;
     if error_page.as_deref().is_some_and(|name| !is_segment(name)) {
