@@ -101,6 +101,20 @@ fn wait_for_rules(lab: &BusyboxCluster) {
     }
 }
 
+/// A hop is idle only once its last response is acknowledged, which the kernel delays.
+fn wait_for_acknowledgements(lab: &BusyboxCluster) {
+    for host in 0..HOSTS {
+        wait::until("no retransmission timer", || {
+            let listed = lab.hosts.command(host, "ss").arg("-tno").output();
+            let sockets = String::from_utf8(listed.expect("ss runs").stdout).expect("text");
+            let is_waiting = |line: &str| line.starts_with("ESTAB") && line.contains("timer:(on,");
+            (!sockets.lines().any(is_waiting))
+                .then_some(())
+                .ok_or(sockets)
+        });
+    }
+}
+
 fn use_all(pools: &mut [TcpStream], context: &str) {
     for stream in pools {
         let echo = stream
@@ -136,6 +150,7 @@ fn containers_and_idle_connections_outlast_cuts_of_6_and_20_seconds() {
                 tasks(&lab, ""),
                 format!("a cut of {seconds} s of the {kind}"),
             );
+            wait_for_acknowledgements(&lab);
             lab.hosts.cut_for(host, Duration::from_secs(seconds));
             lab.cluster.wait_managers(0, MANAGERS);
             lab.cluster.wait_ready(0);
@@ -200,7 +215,12 @@ fn only_idle_connections_through_another_node_outlast_a_cut() {
     let plain = (7, "ping\n");
     let mut expiring = open(plain);
     lab.muster("cluster update --keep-for 1h");
-    // The nodes have the setting by the time that they have started and checked a task.
+    // The leader sends the setting after a node's next heartbeat, with which the node reports its requests.
+    for host in 0..2 {
+        exchange(&mut connect_at(&lab, host, 80), socket);
+    }
+    lab.until_shown("route ls --format {{.Requests}}", "2");
+    // It has arrived by the time that the nodes have started and checked a task.
     lab.create(
         "probe",
         "--mode global --init --health-cmd true IMAGE sleep 1000",
