@@ -84,7 +84,7 @@ pub struct Config {
     pub files: PathBuf,
     pub api_sockets: ApiSockets,
     /// IP address on which published ports are opened.
-    pub ingress_ip: IpAddr,
+    pub ingress_ips: Vec<IpAddr>,
     /// `None` if the containers are simulated, and exit with this process.
     pub ingress_process: Option<ingress::process::Config>,
     pub hostname: String,
@@ -230,7 +230,7 @@ impl Agent {
         let ingress = Ingress::open(ingress::Config {
             node: config.identity.node_id,
             dial: config.dial.clone(),
-            ip: config.ingress_ip,
+            ips: config.ingress_ips.clone(),
             removed_nodes: known_managers.removed.subscribe(),
             process: config.ingress_process,
         })

@@ -39,7 +39,7 @@ pub struct Handle(pub(super) Arc<Inner>);
 #[derive(Debug)]
 pub(super) struct Inner {
     pub(super) node: NodeId,
-    pub(super) ip: IpAddr,
+    pub(super) ips: Vec<IpAddr>,
     pub(super) location: ProxyLocation,
     pub(super) state: watch::Sender<State>,
     pub(super) closed_ports: watch::Sender<Vec<ClosedPort>>,
@@ -307,8 +307,10 @@ impl Handle {
         if self.0.open_ports.locked().contains(&port) {
             return Ok(());
         }
-        ports::bind((port, ip.unwrap_or(self.0.ip)))
-            .map(drop)
+        ip.as_ref()
+            .map_or(&self.0.ips[..], std::slice::from_ref)
+            .iter()
+            .try_for_each(|ip| ports::bind((port, *ip)).map(drop))
             .map_err(|closed| closed.to_string())
     }
 }

@@ -32,7 +32,7 @@ pub(super) fn bind(ip: IpAddr, port: u16) -> io::Result<OwnedFd> {
     // Accepted sockets inherit the keep-alive, which eventually detects a client whose host has
     // vanished.
     socket.set_keepalive(true)?;
-    super::ports::allow_any_address(&socket)?;
+    super::ports::allow_any_address(&socket, ip)?;
     socket.bind(SocketAddr::new(ip, port))?;
     Ok(socket.listen(BACKLOG)?.into_std()?.into())
 }

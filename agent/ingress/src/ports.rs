@@ -38,8 +38,11 @@ pub(super) fn bind(((protocol, port), ip): Endpoint) -> Result<OwnedFd, ClosedPo
 }
 
 /// Lets a socket be bound to an address that the host does not have. Such a port opens when the address arrives, as
-/// that of a VPN does.
-pub(super) fn allow_any_address(socket: &impl AsFd) -> io::Result<()> {
+/// that of a VPN does. `::` includes IPv4, whatever `net.ipv6.bindv6only` says.
+pub(super) fn allow_any_address(socket: &impl AsFd, ip: IpAddr) -> io::Result<()> {
+    if ip.is_ipv6() {
+        setsockopt(socket, sockopt::Ipv6V6Only, &false)?;
+    }
     Ok(setsockopt(socket, sockopt::IpFreebind, &true)?)
 }
 

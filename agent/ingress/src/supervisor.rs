@@ -48,9 +48,8 @@ pub struct Config {
     pub node: NodeId,
     /// Connects a proxy in the daemon to other nodes.
     pub dial: Arc<dyn DialNode>,
-    /// Address of the published ports that name none. The unspecified address stands for all
-    /// addresses of the host.
-    pub ip: IpAddr,
+    /// Addresses of the published ports that name none. `::` stands for all of both families.
+    pub ips: Vec<IpAddr>,
     pub removed_nodes: watch::Receiver<BTreeSet<NodeId>>,
     /// `None` runs the proxy in the daemon.
     pub process: Option<process::Config>,
@@ -90,7 +89,7 @@ impl Ingress {
         Self {
             handle: Handle(Arc::new(Inner {
                 node: config.node,
-                ip: config.ip,
+                ips: config.ips,
                 location,
                 state: watch::Sender::default(),
                 closed_ports: watch::Sender::default(),
@@ -179,7 +178,7 @@ impl Ingress {
         for (task, offer) in &state.inherited_offers {
             view.offers.entry(*task).or_insert(*offer);
         }
-        let wanted = published(&view, handle.0.ip);
+        let wanted = published(&view, &handle.0.ips);
         let statuses = state.statuses.values().flatten();
         let in_use = statuses.flat_map(|it| it.ports.iter().copied()).collect();
         let (mut sockets, mut closed) = self.ports.update(&wanted, &in_use);
@@ -347,13 +346,19 @@ impl Ingress {
     }
 }
 
-/// `ip` is the address of the ports that name none.
-fn published(view: &View, ip: IpAddr) -> BTreeSet<Endpoint> {
+/// `ips` are the addresses of the ports that name none.
+fn published(view: &View, ips: &[IpAddr]) -> BTreeSet<Endpoint> {
     let ports = view.services.iter().flat_map(|service| &service.ports);
-    let of_routes = view.routes.ports().map(|port| ((Protocol::Tcp, port), ip));
+    let of_routes = view.routes.ports().map(|port| ((Protocol::Tcp, port), ips));
     ports
-        .map(|port| ((port.protocol, port.published), port.host_ip.unwrap_or(ip)))
+        .map(|port| {
+            (
+                (port.protocol, port.published),
+                port.host_ip.as_ref().map_or(ips, std::slice::from_ref),
+            )
+        })
         .chain(of_routes)
+        .flat_map(|(port, ips)| ips.iter().map(move |ip| (port, *ip)))
         .filter(|_| !view.is_closing)
         .collect()
 }

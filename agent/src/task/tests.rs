@@ -157,7 +157,7 @@ impl TaskHarness {
         let ingress = Ingress::new(ingress::Config {
             node: NODE,
             dial: Arc::new(NoOtherNodes),
-            ip: [127, 0, 0, 1].into(),
+            ips: vec![[127, 0, 0, 1].into()],
             removed_nodes: watch::Sender::default().subscribe(),
             process: None,
         })

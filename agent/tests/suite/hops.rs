@@ -112,7 +112,7 @@ async fn start(nodes: &FakeNetwork, node: NodeId, last: u8, dir: &Path, manager:
         identity,
         dial: nodes.seen_from(node),
         advertise_addr: String::new(),
-        ingress_ip: address(last).into(),
+        ingress_ips: vec![address(last).into()],
         ..config(dir, &sim, vec![manager.address.to_string()])
     };
     let agent = Node::start_with(config).await;

@@ -100,11 +100,14 @@ impl Daemon {
             .map_err(cannot("write the daemon's log"))?;
         let program = [self.program.as_os_str(), OsStr::new("daemon")];
         let mut words = self.place.prefix.iter().map(OsStr::new).chain(program);
+        // The daemon's default includes IPv6.
+        let listen =
+            (self.place.listen != ([0; 4], PORT).into()).then(|| self.place.listen.to_string());
         let child = self
             .command(words.next().unwrap_or_default())
             .args(words)
             .args(&self.flags)
-            .args(["--listen-addr", &self.place.listen.to_string()])
+            .args(listen.iter().flat_map(|address| ["--listen-addr", address]))
             .arg("--data-dir")
             .arg(self.data_dir())
             .arg("--socket")

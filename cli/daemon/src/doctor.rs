@@ -23,7 +23,7 @@ use muster_agent::executor::{
 };
 use muster_network::plumbing::{self, Firewalls};
 use muster_proto::v1::{self, Finding, HostCheck, Severity, doctor_server::Doctor};
-use muster_types::node::{EngineHealth, NodeDescription};
+use muster_types::node::{EngineHealth, ListenAddress, NodeDescription};
 use tokio::time::timeout;
 use tonic::{Request, Response, Status};
 
@@ -31,8 +31,9 @@ use crate::{
     engine::{self, ChoiceReason, EngineKind, HostSetup},
     host::{Host, locking::LOCKED, membership::Membership},
     identity::record::{Phase, Record},
-    settings::Engine,
+    settings::{Engine, IpFamilies},
     storage::data_dir,
+    transport::advertise,
 };
 
 /// Maximum time for one check of the host itself, and the same for `init` and `join`.
@@ -43,7 +44,7 @@ const QUICK_CHECK_MAX: Duration = Duration::from_secs(3);
 #[derive(Clone, Debug)]
 pub struct Options {
     pub data_dir: PathBuf,
-    pub listen_addr: SocketAddr,
+    pub listen_addr: ListenAddress,
     pub engine: Engine,
     pub docker_socket: PathBuf,
 }
@@ -111,7 +112,9 @@ impl Doctor for Service {
         };
         let subject = ExaminedHost {
             data_dir: settings.data_dir.clone(),
-            listen_addr: settings.listen_addr,
+            listen_addr: self
+                .0
+                .listen_addr(membership.as_ref().map(|member| &member.record)),
             kind: if has_no_engine {
                 EngineKind::Embedded
             } else {
@@ -151,7 +154,10 @@ pub async fn examine_without_daemon(options: Options, request: v1::ExamineReques
     };
     let subject = ExaminedHost {
         data_dir: options.data_dir,
-        listen_addr: options.listen_addr,
+        listen_addr: record
+            .as_ref()
+            .map_or(IpFamilies::Both, |record| record.families)
+            .resolve(options.listen_addr),
         kind,
         engine,
         waits_for_docker: None,
@@ -325,6 +331,13 @@ impl ExaminedHost {
         let right = format!("blocks neither port {port} nor containers");
         let mut findings = problems_or(HostCheck::Firewall, problems, right);
         findings.extend(firewalls.bypassed().into_iter().map(warning));
+        if advertise::outward_ipv4().is_none() && advertise::outward_ipv6().is_some() {
+            findings.push(warning(
+                "containers reach nothing outside the cluster, because they use IPv4 and this host has only an \
+                 IPv6 route out; give it IPv4 through NAT, or run such services with --network host"
+                    .to_owned(),
+            ));
+        }
         findings
     }
 

@@ -11,6 +11,7 @@ mod setup;
 mod teardown;
 
 use std::{
+    net::SocketAddr,
     sync::{Arc, atomic::AtomicBool},
     time::Duration,
 };
@@ -36,7 +37,7 @@ use crate::{
     host::membership::Membership,
     identity::record::{Phase, Record},
     member::{Member, MemberEnvironment, recover},
-    settings::Settings,
+    settings::{IpFamilies, Settings},
     storage::data_dir::DataDir,
     transitions::{
         force::Force,
@@ -158,7 +159,8 @@ impl Host {
 
     async fn resume_member(&self, record: Record) -> anyhow::Result<Member> {
         let record = self.with_engine(recover::finish(&self.data_dir, record)?)?;
-        let listener = port::listen_again(self.settings.listen_addr, self.data_dir.agent()).await?;
+        let listener =
+            port::listen_again(self.listen_addr(Some(&record)), self.data_dir.agent()).await?;
         let record = self.with_present_address(record, &listener).await?;
         self.start(record, Beginning::Again, listener).await
     }
@@ -169,6 +171,13 @@ impl Host {
 
     pub(super) fn settings(&self) -> &Settings {
         &self.settings
+    }
+
+    /// Returns the listen address of this membership, or of a new one.
+    pub(super) fn listen_addr(&self, record: Option<&Record>) -> SocketAddr {
+        record
+            .map_or(IpFamilies::Both, |record| record.families)
+            .resolve(self.settings.listen_addr)
     }
 
     /// Returns when an essential part of the daemon has failed.
@@ -204,6 +213,7 @@ impl Host {
         let environment = MemberEnvironment {
             executor: self.executor(&record).await?,
             settings: self.settings.clone(),
+            listen_addr: self.listen_addr(Some(&record)),
             sockets: self.sockets.clone(),
             data_dir: Arc::clone(&self.data_dir),
             proxy: self.proxy.clone(),
@@ -303,7 +313,7 @@ impl Host {
         let wish = JoinArgs::read(request)?;
         let advertise_addr = self.advertise(&request.advertise_addr)?;
         let dir = self.data_dir.member();
-        let listener = port::listen(self.settings.listen_addr).await?;
+        let listener = port::listen(self.listen_addr(None)).await?;
         let newcomer = Record {
             engine: Some(engine::choose(&self.settings).await),
             address_source: Some(self.address_source(&request.advertise_addr)),
@@ -355,17 +365,17 @@ impl Host {
     /// Returns the address that this host will advertise, and the listener behind it.
     async fn listen(&self, requested: &str) -> anyhow::Result<(String, TcpListener)> {
         let address = self.advertise(requested)?;
-        let listener = port::listen(self.settings.listen_addr).await?;
+        let listener = port::listen(self.listen_addr(None)).await?;
         advertise::check(&address, &listener).await?;
         Ok((address, listener))
     }
 
     fn advertise(&self, requested: &str) -> anyhow::Result<String> {
-        advertise::choose(
-            requested,
-            self.settings.advertise_addr.as_deref(),
-            self.settings.listen_addr,
-        )
+        let listen = self.listen_addr(None);
+        let address =
+            advertise::choose(requested, self.settings.advertise_addr.as_deref(), listen)?;
+        advertise::check_family(&address, listen)?;
+        Ok(address)
     }
 
     /// Turns this host into a cluster of its manager alone, which continues from the state it has.
@@ -386,7 +396,7 @@ impl Host {
             requested => advertise::moved(
                 &member.record().advertise_addr,
                 requested,
-                self.settings.listen_addr,
+                self.listen_addr(Some(member.record())),
             )?,
         };
         quorum::check_lost(member, force).await?;

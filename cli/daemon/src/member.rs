@@ -359,6 +359,7 @@ impl Member {
             &self.keeper,
             services.clone(),
             &self.environment.settings,
+            self.environment.listen_addr.ip(),
         );
         let part = Component::run("manager", &self.environment.failures, |shutdown| {
             let gateway = Arc::clone(&gateway);

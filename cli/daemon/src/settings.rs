@@ -2,11 +2,13 @@
 
 use std::{
     convert::Infallible,
-    net::{IpAddr, SocketAddr},
+    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
     path::PathBuf,
 };
 
-use muster_types::election_timeout::ElectionTimeout;
+use muster_types::{election_timeout::ElectionTimeout, node::ListenAddress};
+use serde::{Deserialize, Serialize};
+use socket2::{Domain, Socket, Type};
 use tonic::body::Body;
 
 /// The manager's gRPC services or the dashboard, boxed because their types are internal details.
@@ -32,14 +34,38 @@ pub enum Engine {
     Sim,
 }
 
+/// What a node listens on unless a flag names an address.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum IpFamilies {
+    /// Of a membership that began before version 0.3. The host's firewall may not cover IPv6.
+    #[default]
+    Ipv4,
+    Both,
+}
+
+impl IpFamilies {
+    pub(crate) fn resolve(self, address: ListenAddress) -> SocketAddr {
+        // A kernel that has booted with `ipv6.disable=1` lacks the family.
+        let all = || {
+            if self == Self::Both && Socket::new(Domain::IPV6, Type::STREAM, None).is_ok() {
+                Ipv6Addr::UNSPECIFIED.into()
+            } else {
+                Ipv4Addr::UNSPECIFIED.into()
+            }
+        };
+        SocketAddr::new(address.ip.unwrap_or_else(all), address.port)
+    }
+}
+
 #[derive(Clone, Debug)]
 pub struct Settings {
     /// Returns a static executable that waits, for `service run`.
     pub idle_program: fn() -> &'static [u8],
     /// Directory for everything that must outlive the daemon.
     pub data_dir: PathBuf,
-    /// Address for connections of other nodes. Published ports are opened on the same IP.
-    pub listen_addr: SocketAddr,
+    pub listen_addr: ListenAddress,
+    /// Addresses of routes and published ports. Empty for the IP of the listen address.
+    pub publish_addrs: Vec<IpAddr>,
     /// Address at which other nodes reach this one, if it is not the listen address.
     pub advertise_addr: Option<String>,
     /// Socket for the command line of this host.
@@ -72,7 +98,8 @@ impl Settings {
         Self {
             idle_program: || &[],
             data_dir: dir.to_owned(),
-            listen_addr: "127.0.0.1:0".parse().expect("an address"),
+            listen_addr: SocketAddr::from((Ipv4Addr::LOCALHOST, 0)).into(),
+            publish_addrs: Vec::new(),
             advertise_addr: Some(address.to_owned()),
             socket: dir.join("socket"),
             socket_group: None,
@@ -89,8 +116,44 @@ impl Settings {
         }
     }
 
-    /// Returns the IP on which published ports are opened.
-    pub(crate) fn ingress_ip(&self) -> IpAddr {
-        self.listen_addr.ip()
+    /// Returns the IPs on which published ports are opened. One that another includes could not be bound.
+    pub(crate) fn ingress_ips(&self, listen: SocketAddr) -> Vec<IpAddr> {
+        let named = &self.publish_addrs;
+        let includes = |all: &IpAddr, ip: &IpAddr| {
+            all != ip && all.is_unspecified() && (all.is_ipv6() || ip.is_ipv4())
+        };
+        let distinct = named
+            .iter()
+            .filter(|ip| !named.iter().any(|all| includes(all, ip)));
+        distinct
+            .copied()
+            .chain(named.is_empty().then(|| listen.ip()))
+            .collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn published_addresses_do_not_overlap() {
+        let ips = |list: &str| {
+            Vec::<IpAddr>::from_iter(list.split_whitespace().map(|ip| ip.parse().unwrap()))
+        };
+        for (named, opened) in [
+            ("", "10.0.0.1"),
+            ("0.0.0.0 :: fd00::1", "::"),
+            ("10.0.0.2 0.0.0.0 fd00::1", "0.0.0.0 fd00::1"),
+        ] {
+            let settings = Settings {
+                publish_addrs: ips(named),
+                ..Settings::for_tests("".as_ref(), "")
+            };
+            assert_eq!(
+                settings.ingress_ips("10.0.0.1:1".parse().unwrap()),
+                ips(opened)
+            );
+        }
     }
 }

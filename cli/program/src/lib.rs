@@ -23,7 +23,7 @@ use muster_daemon::{
     settings::{Engine, LogFormat, Settings},
 };
 use muster_proto::v1;
-use muster_types::node::PORT_DEFAULT;
+use muster_types::node::{ListenAddress, PORT_DEFAULT};
 
 /// Runs the command line of this process and returns its exit code. `commit` is the one that the
 /// binary was built from.
@@ -86,7 +86,10 @@ impl StandaloneCommands for BuiltinProcesses {
         request: v1::ExamineRequest,
     ) -> Option<BoxFuture<'static, Vec<v1::Finding>>> {
         use standalone::daemon::{DATA_DIR, DOCKER_SOCKET};
-        let everywhere = ([0; 4], PORT_DEFAULT).into();
+        let everywhere = ListenAddress {
+            ip: None,
+            port: PORT_DEFAULT,
+        };
         let options = doctor::Options {
             data_dir: given.data_dir.unwrap_or_else(|| DATA_DIR.into()),
             listen_addr: given.listen_addr.unwrap_or(everywhere),
@@ -131,6 +134,7 @@ fn settings(args: standalone::daemon::Args, commit: Option<&'static str>) -> Set
     Settings {
         data_dir: args.data_dir,
         listen_addr: args.listen_addr,
+        publish_addrs: args.publish_addr,
         advertise_addr: args.advertise_addr,
         socket: args.socket,
         socket_group: args.socket_group,

@@ -4,6 +4,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt,
+    net::{IpAddr, SocketAddr},
 };
 
 use serde::{Deserialize, Serialize};
@@ -22,6 +23,23 @@ use crate::{
 
 /// Port on which daemons listen for each other by default.
 pub const PORT_DEFAULT: u16 = 7377;
+
+/// Where a daemon listens for other nodes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ListenAddress {
+    /// `None` stands for all addresses in the families of the host's membership.
+    pub ip: Option<IpAddr>,
+    pub port: u16,
+}
+
+impl From<SocketAddr> for ListenAddress {
+    fn from(address: SocketAddr) -> Self {
+        Self {
+            ip: Some(address.ip()),
+            port: address.port(),
+        }
+    }
+}
 
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize,

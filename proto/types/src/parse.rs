@@ -59,7 +59,7 @@ pub use pair::{log_option, sysctl};
 pub use pasted::{is_long_dash, is_typographic_quote, without_typographic_quotes};
 pub use port::port;
 pub use registry::registry;
-pub use route::{address_range, forward_auth, percent, route, route_host, route_name};
+pub use route::{address_range, forward_auth, ip_address, percent, route, route_host, route_name};
 pub use security::{NO_NEW_PRIVILEGES, no_new_privileges};
 pub use signal::{signal, signal_number};
 pub use truth::truth;

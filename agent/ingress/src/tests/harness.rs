@@ -72,7 +72,7 @@ impl TestIngress {
         let ingress = Ingress::new(Config {
             node,
             dial: nodes.seen_from(node),
-            ip: ip(network, 1),
+            ips: vec![ip(network, 1)],
             removed_nodes: tokio::sync::watch::Sender::default().subscribe(),
             process: None,
         });

@@ -3,7 +3,7 @@
 
 use std::{
     io::{self, IoSlice, IoSliceMut},
-    net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4},
+    net::{IpAddr, SocketAddr},
     os::fd::{AsRawFd, OwnedFd},
 };
 
@@ -11,7 +11,7 @@ use nix::{
     cmsg_space, libc,
     sys::socket::{
         AddressFamily, ControlMessage, ControlMessageOwned, MsgFlags, SockFlag, SockType,
-        SockaddrIn, SockaddrStorage, bind, recvmsg, sendmsg, setsockopt, socket, sockopt,
+        SockaddrStorage, bind, recvmsg, sendmsg, setsockopt, socket, sockopt,
     },
 };
 use tokio::{io::Interest, net::UdpSocket};
@@ -20,8 +20,8 @@ use tokio::{io::Interest, net::UdpSocket};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Peer {
     pub(super) client: SocketAddr,
-    /// `None` for IPv6, where the kernel chooses the address.
-    own: Option<Ipv4Addr>,
+    /// `None` lets the kernel choose.
+    own: Option<IpAddr>,
 }
 
 #[derive(Debug)]
@@ -39,12 +39,13 @@ impl Published {
         };
         let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
         let socket = socket(family, SockType::Datagram, flags, None)?;
-        crate::ports::allow_any_address(&socket)?;
+        crate::ports::allow_any_address(&socket, ip)?;
+        setsockopt(&socket, sockopt::Ipv4PacketInfo, &true)?;
+        if ip.is_ipv6() {
+            setsockopt(&socket, sockopt::Ipv6RecvPacketInfo, &true)?;
+        }
         let address = SockaddrStorage::from(SocketAddr::new(ip, port));
         bind(socket.as_raw_fd(), &address)?;
-        if ip.is_ipv4() {
-            setsockopt(&socket, sockopt::Ipv4PacketInfo, &true)?;
-        }
         Ok(socket)
     }
 
@@ -53,69 +54,77 @@ impl Published {
         UdpSocket::from_std(socket.into()).map(Self)
     }
 
-    fn is_ipv4(&self) -> bool {
-        self.0.local_addr().is_ok_and(|address| address.is_ipv4())
-    }
-
     /// Returns the length of the datagram and its sender.
     pub(super) async fn receive(&self, buffer: &mut [u8]) -> io::Result<(usize, Peer)> {
-        if !self.is_ipv4() {
-            let (length, client) = self.0.recv_from(buffer).await?;
-            return Ok((length, Peer { client, own: None }));
-        }
         let receive = || receive(&self.0, buffer);
         self.0.async_io(Interest::READABLE, receive).await
     }
 
     pub(super) async fn send(&self, bytes: &[u8], peer: Peer) -> io::Result<()> {
-        match (peer.client, peer.own) {
-            (SocketAddr::V4(client), Some(own)) => {
-                let send = || send(&self.0, bytes, client, own);
-                self.0.async_io(Interest::WRITABLE, send).await
-            }
-            (client, _) => self.0.send_to(bytes, client).await.map(drop),
-        }
+        self.0
+            .async_io(Interest::WRITABLE, || send(&self.0, bytes, peer))
+            .await
     }
 }
 
 fn receive(socket: &UdpSocket, buffer: &mut [u8]) -> io::Result<(usize, Peer)> {
     let mut parts = [IoSliceMut::new(buffer)];
-    let mut control = cmsg_space!(libc::in_pktinfo);
-    let message = recvmsg::<SockaddrIn>(
+    let mut control = cmsg_space!(libc::in_pktinfo, libc::in6_pktinfo);
+    let message = recvmsg::<SockaddrStorage>(
         socket.as_raw_fd(),
         &mut parts,
         Some(&mut control),
         MsgFlags::empty(),
     )?;
+    // An IPv4 datagram at an IPv6 socket has both. After a broadcast, only the first kind has an address of the host.
     let own = message.cmsgs()?.find_map(|control| match control {
         ControlMessageOwned::Ipv4PacketInfo(info) => {
-            Some(Ipv4Addr::from(info.ipi_spec_dst.s_addr.to_ne_bytes()))
+            Some(IpAddr::from(info.ipi_spec_dst.s_addr.to_ne_bytes()))
         }
+        ControlMessageOwned::Ipv6PacketInfo(info) => Some(IpAddr::from(info.ipi6_addr.s6_addr))
+            .filter(|ip| ip.to_canonical().is_ipv6() && !ip.is_multicast()),
         _ => None,
     });
-    let client = message
-        .address
-        .ok_or_else(|| io::Error::other("a datagram without a sender"))?;
-    let client = SocketAddrV4::from(client).into();
+    let client = message.address.and_then(|from| {
+        let ipv4 = from
+            .as_sockaddr_in()
+            .map(|from| SocketAddr::V4((*from).into()));
+        ipv4.or_else(|| Some(SocketAddr::V6((*from.as_sockaddr_in6()?).into())))
+    });
+    let client = client.ok_or_else(|| io::Error::other("a datagram without a sender"))?;
     Ok((message.bytes, Peer { client, own }))
 }
 
-fn send(socket: &UdpSocket, bytes: &[u8], to: SocketAddrV4, own: Ipv4Addr) -> io::Result<()> {
-    let address = libc::in_addr {
-        s_addr: u32::from_ne_bytes(own.octets()),
+fn send(socket: &UdpSocket, bytes: &[u8], peer: Peer) -> io::Result<()> {
+    let to = SockaddrStorage::from(peer.client);
+    let with = |control: &[ControlMessage<'_>]| {
+        sendmsg(
+            socket.as_raw_fd(),
+            &[IoSlice::new(bytes)],
+            control,
+            MsgFlags::empty(),
+            Some(&to),
+        )
     };
-    let info = libc::in_pktinfo {
-        ipi_ifindex: 0,
-        ipi_spec_dst: address,
-        ipi_addr: address,
-    };
-    sendmsg(
-        socket.as_raw_fd(),
-        &[IoSlice::new(bytes)],
-        &[ControlMessage::Ipv4PacketInfo(&info)],
-        MsgFlags::empty(),
-        Some(&SockaddrIn::from(to)),
-    )?;
+    match peer.own {
+        Some(IpAddr::V4(own)) => {
+            let address = libc::in_addr {
+                s_addr: u32::from_ne_bytes(own.octets()),
+            };
+            with(&[ControlMessage::Ipv4PacketInfo(&libc::in_pktinfo {
+                ipi_ifindex: 0,
+                ipi_spec_dst: address,
+                ipi_addr: address,
+            })])
+        }
+        Some(IpAddr::V6(own)) => with(&[ControlMessage::Ipv6PacketInfo(&libc::in6_pktinfo {
+            ipi6_addr: libc::in6_addr {
+                s6_addr: own.octets(),
+            },
+            ipi6_ifindex: 0,
+        })]),
+        None => with(&[]),
+    }?;
     Ok(())
 }
 

@@ -34,7 +34,7 @@ pub(crate) fn config(dir: &Path, sim: &Arc<Sim>, managers: Vec<String>) -> Confi
         files: dir.join("files"),
         api_sockets: muster_agent::ApiSockets::default(),
         advertise_addr: String::new(),
-        ingress_ip: [127, 0, 0, 1].into(),
+        ingress_ips: vec![[127, 0, 0, 1].into()],
         hostname: "host".to_owned(),
         muster_version: "0.0.0".to_owned(),
     }

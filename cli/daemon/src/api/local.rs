@@ -188,7 +188,10 @@ impl Local for Service {
             commit: settings.commit.map(str::to_owned),
             hostname: hostname(),
             data_dir: settings.data_dir.display().to_string(),
-            listen_addr: settings.listen_addr.to_string(),
+            listen_addr: self
+                .host
+                .listen_addr(member.as_ref().map(|member| &member.record))
+                .to_string(),
             engine: engine.name.to_owned(),
             engine_version: engine.version,
             engine_unavailable: match engine.health {

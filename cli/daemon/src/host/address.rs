@@ -67,7 +67,7 @@ impl Host {
         let settings = &self.settings;
         if requested.is_empty()
             && settings.advertise_addr.is_none()
-            && settings.listen_addr.ip().is_unspecified()
+            && settings.listen_addr.ip.is_none_or(|ip| ip.is_unspecified())
         {
             AddressSource::Detected
         } else {
@@ -87,7 +87,13 @@ impl Host {
             AddressSource::Detected => own,
             AddressSource::InPlaceOf(first) => first,
         };
-        let next = SocketAddr::new(advertise::outward()?, own.port());
+        // The other nodes may lack the other family.
+        let detect = if own.is_ipv4() {
+            advertise::outward_ipv4
+        } else {
+            advertise::outward_ipv6
+        };
+        let next = SocketAddr::new(detect()?, own.port());
         let is_gone = || {
             UdpSocket::bind((own.ip(), 0))
                 .is_err_and(|error| error.kind() == io::ErrorKind::AddrNotAvailable)
@@ -101,7 +107,7 @@ impl Host {
         mut record: Record,
         listener: &TcpListener,
     ) -> anyhow::Result<Record> {
-        let listen = self.settings.listen_addr;
+        let listen = self.listen_addr(Some(&record));
         // An address of unknown origin counts as detected if the detection has the same result.
         if record.address_source.is_none()
             && self.address_source("") == AddressSource::Detected

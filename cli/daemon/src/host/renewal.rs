@@ -265,6 +265,7 @@ mod tests {
                 recovering: None,
                 is_self_signed: false,
                 address_source: None,
+                families: crate::settings::IpFamilies::Both,
                 engine: None,
                 identity: Identity {
                     roots: String::new(),

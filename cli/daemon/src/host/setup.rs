@@ -82,6 +82,7 @@ impl Host {
             recovering: None,
             is_self_signed: false,
             address_source: Some(source),
+            families: crate::settings::IpFamilies::Both,
             engine: Some(engine::choose(&self.settings).await),
             identity: Identity {
                 roots: begun.root_pem,

@@ -37,7 +37,7 @@ fn settings(dir: &Path) -> Settings {
     let [a, b, c] = rand::random();
     let place = SocketAddr::from(([127, a, b, c | 1], 7377));
     Settings {
-        listen_addr: place,
+        listen_addr: place.into(),
         ..Settings::for_tests(dir, &place.to_string())
     }
 }

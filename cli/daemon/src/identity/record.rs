@@ -24,7 +24,7 @@ use muster_types::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::{engine, storage::files::write_durably};
+use crate::{engine, settings::IpFamilies, storage::files::write_durably};
 pub(crate) use lock::{Lock, WrongKey};
 
 const RECORD_FILE: &str = "node.json";
@@ -81,6 +81,8 @@ pub(crate) struct Record {
     /// `None` in the records of earlier versions, and after a restore or a recovery at another address.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) address_source: Option<AddressSource>,
+    #[serde(default)]
+    pub(crate) families: IpFamilies,
     pub(crate) role: Role,
     /// Only on managers.
     pub(crate) raft_id: Option<RaftId>,
@@ -296,6 +298,7 @@ mod tests {
             node_id: NodeId::from_bits(2),
             advertise_addr: "10.0.0.1:7377".to_owned(),
             address_source: None,
+            families: IpFamilies::Both,
             role: Role::Worker,
             raft_id: None,
             store: Store::Own,

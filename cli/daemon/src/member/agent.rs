@@ -26,7 +26,7 @@ pub(super) async fn open(
     listener: &TcpListener,
 ) -> anyhow::Result<(Agent, Containers)> {
     let mut sockets = environment.sockets.clone();
-    let node_port = SocketName::NodePort(environment.settings.listen_addr);
+    let node_port = SocketName::NodePort(environment.listen_addr);
     sockets.insert(node_port, Arc::new(listener.as_fd().try_clone_to_owned()?));
     let config = config(environment, record, keeper, Arc::clone(&executor), sockets);
     let agent = Agent::open(config).await?;
@@ -75,7 +75,7 @@ fn config(
         network: engine::network(engine, data_dir.path(), &record.identity.key),
         files: muster_agent::files_dir(identity.node_id),
         api_sockets: crate::transport::api_sockets::of_containers(settings),
-        ingress_ip: settings.ingress_ip(),
+        ingress_ips: settings.ingress_ips(environment.listen_addr),
         ingress_process: engine::ingress(engine, data_dir.path(), &record.identity.key).map(
             |command| process::Config {
                 command,

@@ -11,6 +11,7 @@ use crate::{settings::Settings, storage::data_dir::DataDir, transport::proxy::Ma
 #[derive(Clone, Debug)]
 pub(crate) struct MemberEnvironment {
     pub(crate) settings: Settings,
+    pub(crate) listen_addr: std::net::SocketAddr,
     /// The daemon's Unix sockets.
     pub(crate) sockets: muster_agent::ingress::Sockets,
     pub(crate) executor: Arc<dyn Executor>,

@@ -92,6 +92,7 @@ pub(crate) fn newcomer(
         recovering: None,
         is_self_signed: false,
         address_source: None,
+        families: crate::settings::IpFamilies::Both,
         engine: None,
         identity: Identity {
             roots: String::new(),

@@ -87,6 +87,7 @@ pub(crate) async fn prepare(
         recovering: None,
         is_self_signed: false,
         address_source: None,
+        families: crate::settings::IpFamilies::Both,
         engine: None,
         identity: Identity {
             roots: successor.roots_pem,

@@ -67,6 +67,7 @@ impl AccessGateway {
         keeper: &IdentityKeeper,
         services: HttpService,
         settings: &Settings,
+        listen_ip: IpAddr,
     ) -> Arc<Self> {
         Arc::new(Self {
             manager: manager.clone(),
@@ -74,7 +75,7 @@ impl AccessGateway {
             services,
             local: crate::transport::socket::channel(&settings.socket),
             dashboard: settings.dashboard.map(|create| create()),
-            listen_ip: settings.listen_addr.ip(),
+            listen_ip,
             stopped: CancellationToken::new(),
         })
     }

@@ -2,7 +2,7 @@
 //! manager must reach itself at its own address, because its own agent dials it, too.
 
 use std::{
-    net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket},
+    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket},
     time::Duration,
 };
 
@@ -25,7 +25,7 @@ const NETWORK_RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// Returns the first of these that is set: the address in the command, the address that the daemon
 /// was started with, the listen address if it is a single address, the address of the interface
-/// that leads to other networks.
+/// that leads to other networks, by IPv4 or else by IPv6.
 pub(crate) fn choose(
     requested: &str,
     configured: Option<&str>,
@@ -51,7 +51,7 @@ pub(crate) fn choose(
     if !listen.ip().is_unspecified() {
         return Ok(listen.to_string());
     }
-    match outward() {
+    match outward_ipv4().or_else(outward_ipv6) {
         Some(ip) => Ok(SocketAddr::new(ip, listen.port()).to_string()),
         None => bail!(
             "cannot determine which address of this host other nodes reach; name it with \
@@ -77,7 +77,23 @@ pub(crate) async fn check(address: &str, listener: &TcpListener) -> anyhow::Resu
             return Err(error).context("cannot listen for this host's own check of its address");
         }
     };
-    reached.map_err(|why| elsewhere(address, &why.to_string()))
+    let Err(why) = reached else { return Ok(()) };
+    check_family(address, listener.local_addr()?)?;
+    Err(elsewhere(address, &why.to_string()))
+}
+
+pub(crate) fn check_family(address: &str, listen: SocketAddr) -> anyhow::Result<()> {
+    if listen.is_ipv4()
+        && address
+            .parse()
+            .is_ok_and(|at: SocketAddr| at.ip().to_canonical().is_ipv6())
+    {
+        bail!(
+            "{address} is an IPv6 address, but the daemon listens on {listen}; start it with --listen-addr '[::]:{}'",
+            listen.port()
+        );
+    }
+    Ok(())
 }
 
 /// Same as [`check`], with retries for a host that may have just started.
@@ -101,17 +117,24 @@ pub(crate) fn elsewhere(address: &str, why: &str) -> anyhow::Error {
     )
 }
 
+pub(crate) fn outward_ipv4() -> Option<IpAddr> {
+    outward(Ipv4Addr::UNSPECIFIED.into(), [192, 0, 2, 1].into())
+}
+
+pub(crate) fn outward_ipv6() -> Option<IpAddr> {
+    outward(
+        Ipv6Addr::UNSPECIFIED.into(),
+        [0x2001, 0xdb8, 0, 0, 0, 0, 0, 1].into(),
+    )
+    .filter(|ip| !matches!(ip, IpAddr::V6(ip) if ip.is_unicast_link_local() || ip.is_loopback()))
+}
+
 /// Returns the local address that a packet to another network would carry. Connecting a UDP socket
-/// only looks up the route and sends nothing. The target is from a block reserved for documentation
-/// (RFC 5737).
-pub(crate) fn outward() -> Option<IpAddr> {
-    let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).ok()?;
-    socket.connect((Ipv4Addr::new(192, 0, 2, 1), 9)).ok()?;
-    socket
-        .local_addr()
-        .ok()
-        .map(|address| address.ip())
-        .filter(|ip| !ip.is_unspecified())
+/// only looks up the route and sends nothing. The target is from a block reserved for documentation.
+fn outward(any: IpAddr, target: IpAddr) -> Option<IpAddr> {
+    let socket = UdpSocket::bind((any, 0)).ok()?;
+    socket.connect((target, 9)).ok()?;
+    Some(socket.local_addr().ok()?.ip()).filter(|ip| !ip.is_unspecified())
 }
 
 #[cfg(test)]

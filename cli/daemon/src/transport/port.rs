@@ -45,7 +45,7 @@ use tokio_util::sync::CancellationToken;
 use tower::Layer;
 use unauthenticated::UnauthenticatedConnections;
 
-pub(crate) use self::bind::{listen, listen_again};
+pub(crate) use self::bind::{bind, listen, listen_again};
 use crate::settings::HttpService;
 use connections::{ConnectionPurpose, Connections};
 
@@ -182,6 +182,7 @@ impl Port {
 async fn serve(shared: Arc<PortState>, stream: TcpStream) {
     // A connection without a peer has been reset.
     let Ok(from) = stream.peer_addr() else { return };
+    let from = std::net::SocketAddr::new(from.ip().to_canonical(), from.port());
     if let Err(why) = secure::serve(&shared, stream, from).await {
         shared.rejected(&format!("the connection from {} {why}", from.ip()));
     }

@@ -1,9 +1,9 @@
 //! `muster doctor`, and the same checks as warnings of `init` and `join`.
 
-use std::{net::SocketAddr, path::PathBuf};
+use std::path::PathBuf;
 
 use muster_proto::v1::{self, Finding, HostCheck, Severity};
-use muster_types::show::counted;
+use muster_types::{node::ListenAddress, show::counted};
 use tonic::Code;
 
 use super::engine;
@@ -52,9 +52,9 @@ pub struct DaemonOptions {
     /// Its data directory [default: /var/lib/muster]
     #[arg(long, value_name = "DIR", help_heading = WITHOUT_DAEMON)]
     pub data_dir: Option<PathBuf>,
-    /// Its address for other nodes [default: 0.0.0.0:7377]
+    /// Its address for other nodes [default: :7377]
     #[arg(long, value_name = "IP:PORT", value_parser = listen_addr, help_heading = WITHOUT_DAEMON)]
-    pub listen_addr: Option<SocketAddr>,
+    pub listen_addr: Option<ListenAddress>,
     /// Its container engine [default: auto]
     #[arg(long, value_enum, help_heading = WITHOUT_DAEMON)]
     pub engine: Option<EngineChoice>,

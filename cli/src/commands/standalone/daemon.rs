@@ -1,12 +1,16 @@
 //! The flags of `muster daemon`.
 
 use std::{
-    net::{Ipv4Addr, SocketAddr},
+    net::{IpAddr, SocketAddr},
     path::PathBuf,
 };
 
 use clap::ValueEnum;
-use muster_types::{election_timeout::ElectionTimeout, node::PORT_DEFAULT, parse};
+use muster_types::{
+    election_timeout::ElectionTimeout,
+    node::{ListenAddress, PORT_DEFAULT},
+    parse,
+};
 
 /// Defaults of `--data-dir` and `--docker-socket`.
 pub const DATA_DIR: &str = "/var/lib/muster";
@@ -49,9 +53,14 @@ pub struct Args {
     )]
     pub data_dir: PathBuf,
 
-    /// Address for connections of other nodes; published ports are opened on the same IP
-    #[arg(long, value_name = "IP:PORT", default_value = "0.0.0.0:7377", value_parser = listen_addr)]
-    pub listen_addr: SocketAddr,
+    /// Address for connections of other nodes; without an IP, IPv4 and IPv6, or only IPv4 on a node
+    /// that joined before version 0.3
+    #[arg(long, value_name = "IP:PORT", default_value = ":7377", value_parser = listen_addr)]
+    pub listen_addr: ListenAddress,
+
+    /// Addresses for routes and published ports; :: stands for all of IPv4 and IPv6 [default: the IP of --listen-addr]
+    #[arg(long, value_name = "IP", value_delimiter = ',', value_parser = parse::ip_address)]
+    pub publish_addr: Vec<IpAddr>,
 
     /// Advertised address, as HOST or HOST:PORT, if other nodes do not reach the listen address
     #[arg(long, value_name = "ADDR")]
@@ -111,18 +120,18 @@ pub struct Args {
 
 /// Parses a listen address such as `10.0.0.1:7377`. The port defaults to [`PORT_DEFAULT`], the IP
 /// to every address of the host.
-pub(crate) fn listen_addr(text: &str) -> Result<SocketAddr, String> {
+pub(crate) fn listen_addr(text: &str) -> Result<ListenAddress, String> {
     let reject = |wrong: &str| {
         Err(format!(
             "{wrong}; write it like 0.0.0.0:7377, 10.0.0.1 or :7377"
         ))
     };
     if let Some(port) = text.strip_prefix(':').and_then(|port| port.parse().ok()) {
-        return Ok((Ipv4Addr::UNSPECIFIED, port).into());
+        return Ok(ListenAddress { ip: None, port });
     }
     match parse::address(text) {
         Ok(address) => match address.ip() {
-            Some(ip) => Ok((ip, address.port.unwrap_or(PORT_DEFAULT)).into()),
+            Some(ip) => Ok(SocketAddr::new(ip, address.port.unwrap_or(PORT_DEFAULT)).into()),
             None => reject("a daemon listens on an IP address and not on a name"),
         },
         Err(error) => reject(&error.wrong),
@@ -138,19 +147,20 @@ mod tests {
         for (text, expected) in [
             ("0.0.0.0:7400", "0.0.0.0:7400"),
             ("127.0.2.9", "127.0.2.9:7377"),
-            (":7400", "0.0.0.0:7400"),
             ("::1", "[::1]:7377"),
             ("[::]:7400", "[::]:7400"),
             ("127.0.0.1:0", "127.0.0.1:0"),
         ] {
-            assert_eq!(
-                listen_addr(text)
-                    .map(|address| address.to_string())
-                    .as_deref(),
-                Ok(expected),
-                "{text}"
-            );
+            let expected: std::net::SocketAddr = expected.parse().unwrap();
+            assert_eq!(listen_addr(text), Ok(expected.into()), "{text}");
         }
+        assert_eq!(
+            listen_addr(":7400"),
+            Ok(super::ListenAddress {
+                ip: None,
+                port: 7400
+            })
+        );
         for (text, wrong) in [
             (
                 "host1:7377",

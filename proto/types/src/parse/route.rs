@@ -200,6 +200,20 @@ pub fn route_host(text: &str) -> Result<String, ParseError> {
     ))
 }
 
+pub fn ip_address(text: &str) -> Result<IpAddr, ParseError> {
+    let ip = route_host(text.trim())
+        .ok()
+        .and_then(|host| host.parse::<IpAddr>().ok());
+    ip.map(|ip| ip.to_canonical()).ok_or_else(|| {
+        ParseError::new(
+            "address",
+            text,
+            "it is not an IP address without a port",
+            "write it like 203.0.113.1 or 2001:db8::1",
+        )
+    })
+}
+
 pub fn address_range(text: &str) -> Result<AddressRange, ParseError> {
     let range = text
         .trim()

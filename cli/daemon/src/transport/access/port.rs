@@ -8,11 +8,7 @@ use rustls::{
     server::{ClientHello, ResolvesServerCert},
     sign::CertifiedKey,
 };
-use tokio::{
-    net::{TcpListener, TcpStream},
-    task::JoinSet,
-    time::sleep,
-};
+use tokio::{net::TcpStream, task::JoinSet, time::sleep};
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 
@@ -77,7 +73,7 @@ impl AccessGateway {
         port: u16,
         connections: &mut JoinSet<()>,
     ) -> anyhow::Result<Infallible> {
-        let listener = TcpListener::bind((self.listen_ip, port)).await?;
+        let listener = crate::transport::port::bind((self.listen_ip, port).into())?;
         let builder =
             ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
         let mut config = builder

@@ -5,7 +5,7 @@ use std::{io::ErrorKind, net::SocketAddr, path::PathBuf, time::Duration};
 use anyhow::Context;
 use muster_agent::ingress::{SocketName, process};
 use tokio::{
-    net::TcpListener,
+    net::{TcpListener, TcpSocket},
     time::{Instant, sleep},
 };
 
@@ -14,11 +14,28 @@ use tokio::{
 const IN_USE_MAX: Duration = Duration::from_secs(3);
 const IN_USE_RETRY_DELAY: Duration = Duration::from_millis(20);
 
+/// Maximum number of connections that the kernel queues.
+const BACKLOG: u32 = 1_024;
+
+/// `::` includes IPv4, whatever `net.ipv6.bindv6only` says.
+pub(crate) fn bind(address: SocketAddr) -> std::io::Result<TcpListener> {
+    let socket = if address.is_ipv4() {
+        TcpSocket::new_v4()?
+    } else {
+        let socket = TcpSocket::new_v6()?;
+        socket2::SockRef::from(&socket).set_only_v6(false)?;
+        socket
+    };
+    socket.set_reuseaddr(true)?;
+    socket.bind(address)?;
+    socket.listen(BACKLOG)
+}
+
 /// Binds the listen address. This happens before any request to the cluster.
 pub(crate) async fn listen(address: SocketAddr) -> anyhow::Result<TcpListener> {
     let deadline = Instant::now() + IN_USE_MAX;
     let bound = loop {
-        match TcpListener::bind(address).await {
+        match bind(address) {
             Err(error) if error.kind() == ErrorKind::AddrInUse && Instant::now() < deadline => {
                 sleep(IN_USE_RETRY_DELAY).await;
             }
@@ -38,7 +55,7 @@ pub(crate) async fn listen_again(
     address: SocketAddr,
     agent_dir: PathBuf,
 ) -> anyhow::Result<TcpListener> {
-    if let Ok(listener) = TcpListener::bind(address).await {
+    if let Ok(listener) = bind(address) {
         return Ok(listener);
     }
     let inherit = move || {

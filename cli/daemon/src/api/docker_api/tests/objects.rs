@@ -47,7 +47,7 @@ impl Daemon {
         let settings = Settings {
             // Only an empty directory can become a data directory.
             data_dir: dir.path().join("data"),
-            listen_addr: place,
+            listen_addr: place.into(),
             docker_api_socket: Some(dir.path().join("docker.sock")),
             election_timeout: "2s".parse().unwrap(),
             ..Settings::for_tests(dir.path(), &place.to_string())
