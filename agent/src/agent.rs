@@ -83,7 +83,7 @@ pub struct Config {
     /// Directory in memory for secrets and configs. See [`crate::files_dir`].
     pub files: PathBuf,
     pub api_sockets: ApiSockets,
-    /// IP address on which published ports are opened.
+    /// IP addresses on which published ports are opened.
     pub ingress_ips: Vec<IpAddr>,
     /// `None` if the containers are simulated, and exit with this process.
     pub ingress_process: Option<ingress::process::Config>,

@@ -12,9 +12,9 @@ use futures_util::FutureExt;
 use self::{help::HelpLength, usage::line::CommandLine};
 use crate::{
     commands::{
-        audit, backup, ca, cert, cluster, contexts, cp, dial_stdio, events, exec, file, image,
-        import, job, join_token, local, network, node, notify, port_forward, project, rebalance,
-        registry, route, service, stack,
+        address, audit, backup, ca, cert, cluster, contexts, cp, dial_stdio, dns_zone, events,
+        exec, file, image, import, job, join_token, local, network, node, notify, port_forward,
+        project, rebalance, registry, route, service, stack,
         standalone::{self, StandaloneCommands},
         stats, status, token, unlock_key, volume,
     },
@@ -93,6 +93,12 @@ enum Command {
     /// Manage the certificates of routes
     #[command(subcommand)]
     Cert(cert::Command),
+    /// Manage the DNS zones in which the cluster changes records
+    #[command(subcommand)]
+    DnsZone(dns_zone::Command),
+    /// Manage the public names whose records follow the nodes
+    #[command(subcommand)]
+    Address(address::Command),
     /// Manage volumes
     #[command(subcommand)]
     Volume(volume::Command),
@@ -333,6 +339,8 @@ impl App {
             | Command::BackupStore(_)
             | Command::Route(_)
             | Command::Cert(_)
+            | Command::DnsZone(_)
+            | Command::Address(_)
             | Command::Secret(_)
             | Command::Config(_)
             | Command::Registry(_)
@@ -406,6 +414,8 @@ fn execute(
         Command::BackupStore(command) => backup::store::run(command, &mut context).boxed_local(),
         Command::Volume(command) => volume::run(command, &mut context).boxed_local(),
         Command::Route(command) => route::run(command, &mut context).boxed_local(),
+        Command::DnsZone(command) => dns_zone::run(command, &mut context).boxed_local(),
+        Command::Address(command) => address::run(command, &mut context).boxed_local(),
         Command::Cert(command) => cert::run(command, &mut context).boxed_local(),
         Command::Image(command) => image::run(command, &mut context).boxed_local(),
         Command::Secret(command) => file::run_secret(command, &mut context).boxed_local(),

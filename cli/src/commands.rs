@@ -1,5 +1,6 @@
 //! One module for each command, or group of commands, with its flags and its output.
 
+pub mod address;
 pub mod audit;
 pub mod backup;
 pub mod ca;
@@ -8,6 +9,7 @@ pub mod cluster;
 pub mod contexts;
 pub mod cp;
 pub mod dial_stdio;
+pub mod dns_zone;
 pub mod events;
 pub mod exec;
 pub mod file;

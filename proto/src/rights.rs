@@ -97,6 +97,12 @@ rights! {
     Routes/RemoveCertificate: Admin, Change, "cert rm";
     Routes/RenewCertificate: Admin, Change, "cert renew";
     Routes/GetLocalRoot: Viewer, Read, "cert root";
+    Routes/AddDnsZone: Admin, Change, "dns-zone add";
+    Routes/ListDnsZones: Viewer, Read, "dns-zone ls";
+    Routes/RemoveDnsZone: Admin, Change, "dns-zone rm";
+    Routes/AddAddress: Admin, Change, "address add";
+    Routes/ListAddresses: Viewer, Read, "address ls";
+    Routes/RemoveAddress: Admin, Change, "address rm";
     Volumes/ListVolumes: Viewer, Read, "volume ls";
     Volumes/CreateVolume: Deployer, Change, "volume create";
     Volumes/UpdateVolumes: Admin, Change, "volume update";

@@ -25,6 +25,8 @@ pub struct Node {
     pub description: Option<NodeDescription>,
     /// `None` under an older leader.
     pub system_memory: Option<SystemMemory>,
+    /// `None` under an older leader.
+    pub public_ips: Option<Vec<String>>,
     pub address: String,
     pub state: NodeState,
     pub leader: bool,
@@ -127,6 +129,7 @@ impl TryFrom<v1::Node> for Node {
             labels: node.labels.into_iter().collect(),
             description: description.map_err(|why| unreadable("a node's description", why))?,
             system_memory: node.system_memory.map(Into::into),
+            public_ips: node.public_ips.map(|public| public.ips),
             address: node.address,
             state,
             leader: node.leader,

@@ -202,6 +202,7 @@ pub(crate) fn node(name: &str, hostname: &str) -> v1::Node {
         closed_ports: Vec::new(),
         as_written: String::new(),
         system_memory: None,
+        public_ips: None,
     }
 }
 

@@ -20,6 +20,7 @@ pub fn node(node: &Node) -> Value {
             "LastSeen": node.last_seen.map(|at| at.to_string()),
         },
         "SystemMemoryBytes": node.system_memory.zip(node.description.as_ref()).map(|(kept, host)| kept.bytes(host)),
+        "PublicAddrs": node.public_ips,
         "ManagerStatus": manager_status(node),
         "CertificateExpiresAt": node.certificate_expires_at.map(|at| at.to_string()),
     })

@@ -9,6 +9,7 @@
 mod access;
 mod attach;
 mod credentials;
+mod dns;
 mod execute;
 mod file;
 mod image;

@@ -32,7 +32,7 @@ use serde::{Deserialize, Serialize};
 pub use self::{
     access::AccessCommand,
     operations::OperationCommand,
-    routing::RoutingCommand,
+    routing::{DnsCommand, RoutingCommand},
     runs::{ImageCommand, PruneScope, RunCommand},
     stacks::{BeginDeployment, KnownServices, ReleaseSource, Schedule, StackCommand, StepEvent},
     volumes::VolumeCommand,
@@ -343,7 +343,11 @@ impl Command {
             {
                 PROVENANCE
             }
-            Command::UpdateNode { spec, .. } if !spec.system_memory.is_auto() => PROVENANCE,
+            Command::UpdateNode { spec, .. }
+                if !spec.system_memory.is_auto() || !spec.public_ips.is_empty() =>
+            {
+                PROVENANCE
+            }
             Command::Run { command, .. } if matches!(**command, RunCommand::Stop { .. }) => {
                 PROVENANCE
             }

@@ -21,7 +21,7 @@ pub fn check(template: &Template, node: &Node) -> Result<(), FilterFailure> {
     })
 }
 
-fn is_met(constraint: &Constraint, node: &Node) -> bool {
+pub(crate) fn is_met(constraint: &Constraint, node: &Node) -> bool {
     let equal = match &constraint.field {
         NodeField::Ip => field::ip(node).is_some_and(|ip| is_within(ip, &constraint.value)),
         NodeField::PlatformArch => equals(constraint, node, field::arch(&constraint.value)),

@@ -110,6 +110,14 @@ fn remaining(state: &State, down: &Down, node: NodeId) -> Vec<TaskProgress> {
         })
         .collect();
     remaining.extend(remaining_volumes(state, down, node));
+    let serving = state
+        .node(node)
+        .filter(|node| node.spec.availability == Availability::Drain && !down.contains(&node.id));
+    remaining.extend(
+        serving
+            .into_iter()
+            .flat_map(|node| crate::routing::dns::remaining_on(state, node)),
+    );
     remaining.sort_by(|a, b| (&a.name, a.task).cmp(&(&b.name, b.task)));
     remaining
 }

@@ -133,9 +133,10 @@ pub fn recovered(
     Ok((state, raft_id))
 }
 
-/// Marks a state from a backup, whose original may still run and use its stores and its shared storage.
+/// Marks a state from a backup, whose original may still run and use its stores, DNS zones and shared storage.
 /// [`recovered`] must follow.
 pub fn inherit(state: &mut State) {
+    crate::routing::dns::set_inherited(state, true);
     for store in state.operations_mut().stores.values_mut() {
         store.is_inherited |= !store.is_read_only;
     }

@@ -4,6 +4,7 @@
 
 pub mod canary;
 pub mod certificates;
+pub mod dns;
 pub mod review;
 mod traefik;
 pub(crate) mod transition;

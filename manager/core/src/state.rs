@@ -7,6 +7,7 @@
 mod access;
 pub(crate) mod addresses;
 pub(crate) mod counts;
+mod dns;
 pub(crate) mod files;
 mod operation;
 mod operations;
@@ -20,6 +21,10 @@ mod volumes;
 
 pub use self::{
     access::{AccessCertificate, AccessState},
+    dns::{
+        AddressFault, AddressSpec, AddressStatus, ChallengeRecord, ChallengeUse, DnsState,
+        PublicAddress, StaleServer,
+    },
     operation::{
         BackupDemand, BackupPart, BackupReason, Maintenance, OperationFailure, OperationKind,
         OperationSpec, OperationStep, RepositoryAccess, StepOutput, StoredBackup, VolumeOperation,

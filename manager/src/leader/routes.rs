@@ -1,22 +1,27 @@
-//! The leader's work for routes: it keeps their certificates valid, and judges canaries by the nodes' reports.
+//! The leader's work for routes: it keeps their certificates and DNS records valid, and judges canaries.
 //!
 //! Each step of an order is in the replicated state, and each write names the version of the row that it has read.
 
 mod acme_http;
+mod addresses;
+mod dns_challenge;
 mod order;
+mod records;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use futures_util::FutureExt;
 use muster_core::{
     command::RoutingCommand,
+    rejection::RoutingError,
     routing::{
         canary,
         certificates::{self, CertificateWork},
     },
     state::{ManagedCertificate, State, StoredCertificate},
 };
-use muster_types::version::Version;
+use muster_dns::ZoneClient;
+use muster_types::{dns::DnsZone, file::FileKind, id::NodeId, version::Version};
 use tokio::{
     task::{AbortHandle, JoinSet},
     time::{Instant, sleep, timeout},
@@ -54,6 +59,9 @@ pub(crate) struct RouteKeeper {
     pub(crate) tables: Arc<RouteTables>,
     /// Only one job registers the account.
     pub(crate) account_turn: tokio::sync::Mutex<()>,
+    /// Some providers replace all values of a name at once, and a wildcard shares its name with its parent.
+    pub(crate) challenge_turn: tokio::sync::Mutex<()>,
+    pub(crate) node: NodeId,
 }
 
 async fn propose(replica: &Replica, command: RoutingCommand) -> Result<Version, CertificateError> {
@@ -85,6 +93,39 @@ pub(crate) async fn local_root(
     Ok(stored().ok_or(muster_core::rejection::Rejection::NoCluster)?)
 }
 
+/// Every request to a provider begins here, so none reaches an inherited zone.
+pub(crate) async fn open_zone(
+    replica: &Replica,
+    tables: &RouteTables,
+    zone: DnsZone,
+) -> Result<ZoneClient, CertificateError> {
+    if let Some(problem) = muster_core::routing::dns::zone_problem(&zone) {
+        return Err(problem.to_string().into());
+    }
+    let secret = replica.read(|state| {
+        let name = &zone.credentials;
+        state
+            .file_named(FileKind::Secret, name)
+            .ok_or_else(|| RoutingError::NoZoneSecret(name.clone()).to_string())?;
+        tables.content(state, FileKind::Secret, name)
+    })?;
+    Ok(ZoneClient::open(zone, &secret).await?)
+}
+
+pub(crate) async fn open_zone_of(
+    replica: &Replica,
+    tables: &RouteTables,
+    name: &str,
+) -> Result<ZoneClient, CertificateError> {
+    let zone = replica.read(|state| state.routing().dns.zone_of(name).cloned());
+    open_zone(
+        replica,
+        tables,
+        zone.ok_or_else(|| RoutingError::OutsideOfZones(name.to_owned()))?,
+    )
+    .await
+}
+
 impl RouteKeeper {
     pub(crate) async fn run(self, stop: CancellationToken) {
         let keeper = Arc::new(self);
@@ -94,7 +135,11 @@ impl RouteKeeper {
                 keeper.lead().await;
             }
         };
-        stop.run_until_cancelled(terms).await;
+        stop.run_until_cancelled(futures_util::future::join(
+            terms,
+            keeper.keep_zones().boxed(),
+        ))
+        .await;
     }
 
     /// Returns when this manager no longer leads, and aborts its jobs.
@@ -113,8 +158,12 @@ impl RouteKeeper {
             for (work, host, row) in
                 certificates::due(state.routing(), &self.tables.of(&state), now)
             {
-                let is_acme =
-                    matches!(work, CertificateWork::Order | CertificateWork::CheckRenewal);
+                let is_acme = matches!(
+                    work,
+                    CertificateWork::Order
+                        | CertificateWork::OrderByDns
+                        | CertificateWork::CheckRenewal
+                );
                 if running.len() < JOBS_MAX
                     && !running.contains_key(&host)
                     && (work != CertificateWork::CheckAddresses
@@ -198,7 +247,11 @@ impl RouteKeeper {
                         row.succeed(signed, now);
                     }
                 }
-                CertificateWork::Order => order::AcmeJob::new(&self, &host, &mut row).order().await,
+                CertificateWork::Order | CertificateWork::OrderByDns => {
+                    order::AcmeJob::new(&self, &host, &mut row)
+                        .order(work == CertificateWork::OrderByDns)
+                        .await
+                }
                 CertificateWork::CheckRenewal => {
                     order::AcmeJob::new(&self, &host, &mut row)
                         .check_renewal()

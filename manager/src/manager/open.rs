@@ -408,6 +408,8 @@ pub(super) async fn start(
         platform: platform.clone(),
         tables: route_tables.clone(),
         account_turn: tokio::sync::Mutex::default(),
+        challenge_turn: tokio::sync::Mutex::default(),
+        node: config.node_id,
     };
     tasks.spawn(platform.run(routes.run(stop.clone())));
     let dismissed = peers.dismissed();

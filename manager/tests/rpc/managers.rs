@@ -36,6 +36,7 @@ async fn role(
         as_written: None,
         keeps_volumes: None,
         system_memory: None,
+        public_ips: None,
     };
     soon("update", bench.control.update_node(request))
         .await

@@ -60,6 +60,7 @@ async fn a_node_update_is_applied() {
         as_written: None,
         keeps_volumes: None,
         system_memory: None,
+        public_ips: None,
     };
     let version = update(&mut bench, wanted.clone()).await.expect("updated");
     let after = node(&mut bench).await;
@@ -107,6 +108,7 @@ async fn rejections_say_what_happened_and_what_to_do() {
         as_written: None,
         keeps_volumes: None,
         system_memory: None,
+        public_ips: None,
     };
     let rejected = [
         v1::UpdateNodeRequest {
@@ -196,6 +198,7 @@ async fn a_drain_says_which_tasks_stay_and_why() {
             as_written: None,
             keeps_volumes: None,
             system_memory: None,
+            public_ips: None,
         };
         soon("update", bench.control.update_node(request))
             .await

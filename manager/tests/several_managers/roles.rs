@@ -61,6 +61,7 @@ async fn demote(
         as_written: None,
         keeps_volumes: None,
         system_memory: None,
+        public_ips: None,
     };
     soon("a demotion", control.update_node(request))
         .await

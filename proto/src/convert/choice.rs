@@ -35,6 +35,10 @@ macro_rules! same_variants {
 same_variants! {
     access::AccessRole => AccessRole { Viewer, Operator, Deployer, Admin }
     access::WebhookFormat => WebhookFormat { Json, Slack, Ntfy, Heartbeat }
+    muster_types::dns::DnsProvider => DnsProvider { Rfc2136, Cloudflare, Desec, DigitalOcean }
+    muster_types::dns::IpHealth => IpHealth {
+        Serving, Returning, DaemonAway, Unconfirmed, Checking, Down, Unreachable, Unhealthy, ShuttingDown, Drained,
+    }
     runs::RunResult => RunResult {
         Running, Succeeded, Failed, TimedOut, Replaced, Skipped, Missed, Stopped,
     }

@@ -1,6 +1,8 @@
 //! Nodes: the agent's description in both directions, an operator's change from the wire, and the
 //! node object to the wire.
 
+use std::{collections::BTreeSet, net::IpAddr};
+
 use muster_types::{
     endpoint::ClosedPort,
     node::{EngineHealth, Node, NodeChange, NodeDescription, NodeState, SystemMemory},
@@ -78,7 +80,28 @@ impl TryFrom<v1::UpdateNodeRequest> for NodeChange {
             labels: wire.labels,
             as_written: wire.as_written.map(field::as_written).transpose()?,
             system_memory: wire.system_memory.map(Into::into),
+            public_ips: wire.public_ips.map(TryInto::try_into).transpose()?,
         })
+    }
+}
+
+impl TryFrom<v1::IpAddresses> for BTreeSet<IpAddr> {
+    type Error = ConvertError;
+    fn try_from(wire: v1::IpAddresses) -> Result<Self> {
+        let ips = wire
+            .ips
+            .iter()
+            .map(|ip| muster_types::parse::ip_address(ip));
+        ips.map(|ip| ip.map_err(|error| ConvertError::new("public_ips", error.to_string())))
+            .collect()
+    }
+}
+
+impl From<&BTreeSet<IpAddr>> for v1::IpAddresses {
+    fn from(domain: &BTreeSet<IpAddr>) -> Self {
+        Self {
+            ips: domain.iter().map(ToString::to_string).collect(),
+        }
     }
 }
 
@@ -170,6 +193,7 @@ impl From<NodeNow<'_>> for v1::Node {
             closed_ports: closed_ports.iter().map(Into::into).collect(),
             as_written: node.spec.as_written.0.clone(),
             system_memory: Some(node.spec.system_memory.into()),
+            public_ips: Some((&node.spec.public_ips).into()),
         }
     }
 }

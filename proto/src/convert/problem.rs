@@ -125,6 +125,12 @@ causes! {
     ImageUnavailable { detail }
     AcmeNotConfigured { route }
     WildcardNotCertified { route }
+    ZoneInherited { route }
+    AddressNotUpdated { route, detail }
+    AddressConflict { route, detail }
+    AddressUnserved { route }
+    AddressUnreachable { route, detail }
+    AddressStale { route, detail }
     OrderFailed { route, detail, retry_at }
     OwnCertificateExpires { route, expires_at }
 }

@@ -69,6 +69,9 @@ pub struct NodeSpec {
     pub as_written: AsWritten,
     #[serde(default, skip_serializing_if = "SystemMemory::is_auto")]
     pub system_memory: SystemMemory,
+    /// The addresses at which clients reach the node.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub public_ips: BTreeSet<IpAddr>,
 }
 
 /// Memory that a node keeps from its tasks, for its host and its daemon.
@@ -108,6 +111,8 @@ pub struct NodeChange {
     pub as_written: Option<AsWritten>,
     /// `None` keeps it.
     pub system_memory: Option<SystemMemory>,
+    /// `None` keeps them.
+    pub public_ips: Option<BTreeSet<IpAddr>>,
 }
 
 /// Ability of the node's executor to take work.

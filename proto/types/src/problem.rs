@@ -256,9 +256,37 @@ pub enum ProblemCause {
     AcmeNotConfigured {
         route: String,
     },
-    /// Only a user can provide the certificate of a public wildcard.
+    /// A wildcard, or a host with `tls=dns`, needs a DNS zone.
     WildcardNotCertified {
         route: String,
+    },
+    /// `route` is a DNS zone that the original of this restored cluster may still use.
+    ZoneInherited {
+        route: String,
+    },
+    /// Here and in the next four, `route` is a name whose records follow the nodes.
+    AddressNotUpdated {
+        route: String,
+        detail: String,
+    },
+    /// Somebody else has made the records in `detail`.
+    AddressConflict {
+        route: String,
+        detail: String,
+    },
+    /// The records stay, although no node in them serves.
+    AddressUnserved {
+        route: String,
+    },
+    /// The nodes in `detail` are up, but do not pass the check of their public addresses.
+    AddressUnreachable {
+        route: String,
+        detail: String,
+    },
+    /// A DNS server of the zone differs from what the provider has accepted.
+    AddressStale {
+        route: String,
+        detail: String,
     },
     /// The last order for the host has failed.
     OrderFailed {
@@ -362,6 +390,12 @@ impl ProblemCause {
             Self::RoutesUnsupported => "routes-unsupported",
             Self::AcmeNotConfigured { .. } => "acme-not-configured",
             Self::WildcardNotCertified { .. } => "wildcard-not-certified",
+            Self::ZoneInherited { .. } => "zone-inherited",
+            Self::AddressNotUpdated { .. } => "address-not-updated",
+            Self::AddressConflict { .. } => "address-conflict",
+            Self::AddressUnserved { .. } => "address-unserved",
+            Self::AddressUnreachable { .. } => "address-unreachable",
+            Self::AddressStale { .. } => "address-stale",
             Self::OrderFailed { .. } => "order-failed",
             Self::OwnCertificateExpires { .. } => "own-certificate-expires",
             Self::WebhookFailed { .. } => "webhook-failed",
@@ -430,6 +464,12 @@ impl ProblemCause {
             | Self::RouteRefused { .. }
             | Self::AcmeNotConfigured { .. }
             | Self::WildcardNotCertified { .. }
+            | Self::ZoneInherited { .. }
+            | Self::AddressNotUpdated { .. }
+            | Self::AddressConflict { .. }
+            | Self::AddressUnserved { .. }
+            | Self::AddressUnreachable { .. }
+            | Self::AddressStale { .. }
             | Self::OrderFailed { .. }
             | Self::OwnCertificateExpires { .. }
             | Self::WebhookFailed { .. }

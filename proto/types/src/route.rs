@@ -13,6 +13,9 @@ use serde::{Deserialize, Serialize};
 use self::options::RouteOptions;
 use crate::{file::FileKind, parse};
 
+/// Every node responds here with 200 and `ok` while it serves.
+pub const HEALTH_PATH: &str = "/.well-known/muster/health";
+
 /// A route as a spec has it. [`parse::route`] creates valid ones.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(default)]

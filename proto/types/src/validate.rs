@@ -170,6 +170,26 @@ pub use networks::{foreign_container, network_spec};
 
 /// Returns the first rule that an operator's change to a node breaks.
 pub fn node_change(change: &NodeChange) -> Result {
+    /// The leader checks each one every second.
+    const PUBLIC_IPS_MAX: usize = 4;
+    for (position, ip) in change.public_ips.iter().flatten().enumerate() {
+        let is_of_link = match ip {
+            std::net::IpAddr::V4(ip) => ip.is_link_local() || ip.is_broadcast(),
+            std::net::IpAddr::V6(ip) => ip.is_unicast_link_local(),
+        };
+        let wrong = if is_of_link || ip.is_unspecified() || ip.is_multicast() || ip.is_loopback() {
+            format!("{ip} leads no client to the node")
+        } else if position >= PUBLIC_IPS_MAX {
+            format!("a node can have {PUBLIC_IPS_MAX} public addresses")
+        } else {
+            continue;
+        };
+        return Err(ValidationError::new(
+            "public_ips",
+            wrong,
+            "name the host's public IPv4 and IPv6 address",
+        ));
+    }
     labels::check("labels", "node", &change.labels)?;
     let bytes = change
         .labels

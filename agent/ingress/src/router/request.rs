@@ -22,8 +22,6 @@ use super::{
     own_response::{OwnResponse, bad_request, text},
 };
 
-/// Every node responds to it at any host, for load balancers.
-const HEALTH_PATH: &str = "/.well-known/muster/health";
 const CHALLENGE_PATH: &str = "/.well-known/acme-challenge/";
 
 pub(super) async fn handle(
@@ -93,7 +91,7 @@ async fn admit(
         RequestOrigin::of(client, request.headers(), &settings.trusted_proxies),
         authority(request),
     );
-    if request.uri().path() == HEALTH_PATH {
+    if request.uri().path() == muster_types::route::HEALTH_PATH {
         return Err(Box::new(match *client.shared.router.obstacle.locked() {
             Some(why) => text(StatusCode::SERVICE_UNAVAILABLE, why),
             None => text(StatusCode::OK, "ok\n"),

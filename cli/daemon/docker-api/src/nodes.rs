@@ -119,6 +119,7 @@ pub(crate) async fn update(api: &Api, call: &Call, wanted: &str) -> Outcome {
         as_written: change.as_written.map(|written| written.0),
         keeps_volumes: None,
         system_memory: None,
+        public_ips: None,
     };
     match api.control().update_node(request).await {
         Ok(response) => log(&response.into_inner().warnings),

@@ -47,6 +47,7 @@ impl Writer {
                     labels,
                     as_written: None,
                     system_memory: None,
+                    public_ips: None,
                 })
             });
             change

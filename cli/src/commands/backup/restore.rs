@@ -123,6 +123,15 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
             "this cluster needs a decision: {reason}; {next_step}"
         )]);
     }
+    if let Ok(listed) = daemon
+        .routes()
+        .list_dns_zones(v1::ListDnsZonesRequest {})
+        .await
+    {
+        context.out.warn(&crate::commands::dns_zone::problems(
+            &listed.get_ref().zones,
+        ));
+    }
     join_token::print_instructions(&daemon, Role::Manager, context).await
 }
 

@@ -114,7 +114,7 @@ pub struct Args {
     #[arg(long, value_name = "LIST", value_parser = privileges)]
     pub allow_privileges: Option<String>,
     /// This cluster was restored, and the original is gone for good: continue its backups, and
-    /// write to its shared storage
+    /// write to its shared storage and its DNS zones
     #[arg(long)]
     pub replace_original: bool,
     #[command(flatten)]

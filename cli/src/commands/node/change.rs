@@ -67,5 +67,6 @@ pub(super) fn request(
         as_written: change.as_written.map(|written| written.0),
         keeps_volumes,
         system_memory: change.system_memory.map(Into::into),
+        public_ips: change.public_ips.as_ref().map(Into::into),
     }
 }

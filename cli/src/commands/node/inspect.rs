@@ -64,7 +64,11 @@ fn pretty(node: &Node, now: Timestamp) -> String {
     lines
         .top("Joined", ago(node.created_at, now))
         .top("Role", node.role)
-        .top("Address", &node.address);
+        .top("Address", &node.address)
+        .top(
+            "Public",
+            node.public_ips.as_deref().unwrap_or_default().join(", "),
+        );
     lines
         .heading("Status")
         .under("State", node.state)

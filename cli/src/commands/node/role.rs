@@ -104,6 +104,7 @@ async fn change_role(
             labels: node.labels.clone(),
             as_written: None,
             system_memory: None,
+            public_ips: None,
         })
     })
     .await?;

@@ -1,6 +1,6 @@
 //! `muster node update`.
 
-use std::time::Duration;
+use std::{net::IpAddr, time::Duration};
 
 use muster_types::{
     node::{Availability, NodeChange, Role, SystemMemory},
@@ -18,7 +18,7 @@ use crate::{
     spec::keyed,
 };
 
-/// Change a node's availability, labels, role and system memory
+/// Change a node's availability, labels, role, system memory and public addresses
 ///
 /// Settings that are not named stay unchanged.
 ///
@@ -44,6 +44,7 @@ use crate::{
 #[command(after_help = "Examples:
   muster node update --label-add zone=a host2
   muster node update --label-rm zone host2
+  muster node update --public-addr 203.0.113.2,2001:db8::2 host2
   muster node update --availability drain --dry-run host2
   muster node update --availability drain --wait host2
   muster node update --availability drain --wait --timeout 10m host2
@@ -71,6 +72,9 @@ pub struct Args {
     /// Memory to keep from tasks for the host and the daemon, or auto: 10 %, from 256MiB to 1GiB
     #[arg(long, value_name = "SIZE", value_parser = parse::system_memory)]
     pub system_memory: Option<SystemMemory>,
+    /// All addresses at which clients reach the node, for `muster address add`, or none
+    #[arg(long, value_name = "IP", value_delimiter = ',', value_parser = public_ip)]
+    pub public_addr: Vec<PublicIp>,
     /// Set a label of the node
     #[arg(long, value_name = "KEY=VALUE", value_parser = parse::key_value)]
     pub label_add: Vec<(String, String)>,
@@ -82,12 +86,26 @@ pub struct Args {
     pub node: String,
 }
 
+/// `None` is the word `none`.
+#[derive(Clone, Copy, Debug)]
+pub struct PublicIp(Option<IpAddr>);
+
+fn public_ip(text: &str) -> Result<PublicIp, parse::ParseError> {
+    (text != "none")
+        .then(|| parse::ip_address(text))
+        .transpose()
+        .map(PublicIp)
+}
+
 pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
-    let is_named =
-        args.availability.is_some() || args.role.is_some() || args.system_memory.is_some();
+    let is_named = args.availability.is_some()
+        || args.role.is_some()
+        || args.system_memory.is_some()
+        || !args.public_addr.is_empty();
     if !is_named && args.label_add.is_empty() && args.label_rm.is_empty() {
         return Err(Error::Usage(
-            "there is nothing to change; give --availability, --role, --system-memory, --label-add or --label-rm"
+            "there is nothing to change; give --availability, --role, --system-memory, --public-addr, \
+             --label-add or --label-rm"
                 .to_owned(),
         ));
     }
@@ -175,11 +193,23 @@ async fn is_own(daemon: &Daemon, node: &str) -> Result<bool, Error> {
 
 /// Returns the requested change for the present state of the node, and warnings.
 fn changed(args: &Args, node: &Node) -> Result<(NodeChange, Vec<String>), Error> {
-    if args.system_memory.is_some() && node.system_memory.is_none() {
-        return Err(Error::Failed(
-            "the leader runs an older muster without --system-memory; upgrade all managers"
-                .to_owned(),
-        ));
+    let public_ips = (!args.public_addr.is_empty())
+        .then(|| args.public_addr.iter().filter_map(|ip| ip.0).collect());
+    for (flag, is_unknown) in [
+        (
+            "--system-memory",
+            args.system_memory.is_some() && node.system_memory.is_none(),
+        ),
+        (
+            "--public-addr",
+            public_ips.is_some() && node.public_ips.is_none(),
+        ),
+    ] {
+        if is_unknown {
+            return Err(Error::Failed(format!(
+                "the leader runs an older muster without {flag}; upgrade all managers"
+            )));
+        }
     }
     let availability = args.availability.unwrap_or(node.availability);
     let mut change = NodeChange {
@@ -188,6 +218,7 @@ fn changed(args: &Args, node: &Node) -> Result<(NodeChange, Vec<String>), Error>
         labels: node.labels.clone(),
         as_written: None,
         system_memory: args.system_memory,
+        public_ips,
     };
     let mut warnings = Vec::new();
     keyed::labels(

@@ -181,6 +181,7 @@ fn a_node_keeps_what_is_not_named() {
             as_written: None,
             keeps_volumes: (availability == v1::Availability::Drain).then_some(false),
             system_memory: None,
+            public_ips: None,
         };
     assert_eq!(
         ran.world.nodes_updated,

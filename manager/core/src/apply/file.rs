@@ -168,6 +168,13 @@ pub(super) fn check_unused(state: &State, file: &StoredFile) -> Result<(), Rejec
         }
         .into());
     }
+    if let (FileKind::Secret, Some(zone)) = (kind, state.routing().dns.zone_with(&name)) {
+        return Err(crate::rejection::RoutingError::ZoneSecretInUse {
+            secret: name,
+            zone: zone.name.clone(),
+        }
+        .into());
+    }
     let protects = |spec: &ServiceSpec| {
         let mut files = spec.endpoint.routes.iter().flat_map(|route| route.files());
         files.any(|file| file == (kind, &*name))

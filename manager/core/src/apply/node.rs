@@ -411,6 +411,7 @@ pub(super) fn update(
     spec: &NodeSpec,
     touched: &mut TouchedObjects,
 ) -> Result<Version, Rejection> {
+    super::dns::check_public_ips(state, id, spec)?;
     let node = state.nodes.get_mut(&id).ok_or(Rejection::NoSuchNode(id))?;
     if node.version != read {
         return Err(Rejection::NodeChanged {

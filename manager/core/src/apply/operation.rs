@@ -75,6 +75,7 @@ pub(super) fn apply(
         }
         OperationCommand::ReplaceOriginal => {
             stores::replace_original(state);
+            crate::routing::dns::set_inherited(state, false);
             touched.every_service(state.services.keys().copied());
         }
         OperationCommand::RemoveStore { name } => stores::remove(state, name)?,

@@ -134,6 +134,7 @@ pub(super) fn apply(
             verdict,
         } => judge(state, stamp, *service, *rollout, verdict, touched)?,
         RoutingCommand::MoveRoute(updates) => update_all(state, stamp, updates, touched)?,
+        RoutingCommand::Dns(command) => super::dns::apply(state, stamp, cluster, command, touched)?,
     }
     Ok(stamp.version())
 }

@@ -78,7 +78,9 @@ impl OperationCommand {
             },
             Self::Advance { output, .. } => output.is_direct || !output.killed_tasks.is_empty(),
             Self::SetCursor { subject, .. } => matches!(subject, BackupSubject::Verification(_)),
-            Self::Drain { spec, .. } => !spec.system_memory.is_auto(),
+            Self::Drain { spec, .. } => {
+                !spec.system_memory.is_auto() || !spec.public_ips.is_empty()
+            }
             Self::ForgetCopy(copy) => copy.is_latest,
             Self::PutStore { store, .. } => store.is_read_only || store.is_inherited,
             Self::Return(_) | Self::SetBackups(_) | Self::ReplaceOriginal => true,

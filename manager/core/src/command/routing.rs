@@ -1,13 +1,18 @@
 //! Commands about the settings and certificates of routes, and about canaries.
 
+use std::{collections::BTreeSet, net::IpAddr};
+
 use muster_types::{
-    canary::AnalysisState, id::ServiceId, route::settings::RoutingSettings, service::ServiceSpec,
-    time::Timestamp, version::Version,
+    canary::AnalysisState, dns::DnsZone, id::ServiceId, route::settings::RoutingSettings,
+    service::ServiceSpec, time::Timestamp, version::Version,
 };
 use serde::{Deserialize, Serialize};
 
 use super::Command;
-use crate::state::{AcmeAccount, ManagedCertificate, StoredCertificate};
+use crate::state::{
+    AcmeAccount, AddressSpec, AddressStatus, ChallengeRecord, ChallengeUse, ManagedCertificate,
+    StoredCertificate,
+};
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum RoutingCommand {
@@ -47,11 +52,39 @@ pub enum RoutingCommand {
     },
     /// Updates the service that gives up a route and the one that gets it, or neither.
     MoveRoute(Vec<(ServiceId, Version, ServiceSpec)>),
+    Dns(Box<DnsCommand>),
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub enum DnsCommand {
+    PutZone(DnsZone),
+    RemoveZone(String),
+    PutAddress {
+        name: String,
+        spec: AddressSpec,
+        adopted: BTreeSet<IpAddr>,
+        former_owners: BTreeSet<String>,
+    },
+    RemoveAddress(String),
+    /// Rejected if the address is no longer at `version`.
+    NoteAddress {
+        name: String,
+        version: Version,
+        status: Box<AddressStatus>,
+    },
+    PutChallenge(ChallengeRecord, ChallengeUse),
+    ForgetChallenge(ChallengeRecord),
+}
+
+impl From<DnsCommand> for RoutingCommand {
+    fn from(command: DnsCommand) -> Self {
+        Self::Dns(Box::new(command))
+    }
 }
 
 impl RoutingCommand {
     pub(super) fn needs_provenance(&self) -> bool {
-        matches!(self, Self::MoveRoute(_))
+        matches!(self, Self::MoveRoute(_) | Self::Dns(_))
             || matches!(self, Self::Configure { settings, .. } if settings.entry_points.is_some())
     }
 }

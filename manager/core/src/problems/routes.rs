@@ -10,7 +10,7 @@ use muster_types::{
 
 use super::LeaderFacts;
 use crate::{
-    routing::{certificates, exposure_of, of_service, problem_of},
+    routing::{certificates, dns, exposure_of, of_service, problem_of},
     state::State,
 };
 
@@ -50,6 +50,16 @@ pub(super) fn problems(state: &State, facts: &LeaderFacts<'_>) -> Vec<Problem> {
             .into_iter()
             .filter_map(|status| status.problem.filter(|_| !status.is_optional)),
     );
+    problems.extend(
+        state
+            .routing()
+            .dns
+            .zones
+            .values()
+            .filter_map(dns::zone_problem),
+    );
+    problems
+        .extend(dns::active(state).flat_map(|(name, row)| dns::problems_of(name, row, facts.now)));
     for number in table.ports() {
         let is_it = |port: &&ClosedPort| (port.protocol, port.port) == (Protocol::Tcp, number);
         let closed = facts.closed_ports.iter().filter_map(|(node, ports)| {

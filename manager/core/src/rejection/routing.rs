@@ -53,4 +53,30 @@ pub enum RoutingError {
         "there is no config {0} for the error page; create it with `muster config create {0} FILE`"
     )]
     NoPage(String),
+    #[error("there is no DNS zone {0}; `muster dns-zone ls` lists them")]
+    NoZone(String),
+    #[error("no DNS zone of the cluster contains {0}; add its zone with `muster dns-zone add`")]
+    OutsideOfZones(String),
+    #[error(
+        "the DNS zone {zone} has the address {address}; run `muster address rm {address}` first"
+    )]
+    ZoneInUse { zone: String, address: String },
+    #[error(
+        "there is no secret {0} with the zone's credentials; create it with `muster secret create {0} FILE`"
+    )]
+    NoZoneSecret(String),
+    #[error(
+        "secret {secret} has the credentials of the DNS zone {zone}; run `muster dns-zone rm {zone}` first"
+    )]
+    ZoneSecretInUse { secret: String, zone: String },
+    #[error("there is no address {0}; `muster address ls` lists them")]
+    NoAddress(String),
+    #[error(
+        "a cluster can have {0} DNS zones and as many addresses; remove one, or use CNAME records"
+    )]
+    TooManyDnsNames(usize),
+    #[error(
+        "{ip} is the public address of node {node}; run `muster node update --public-addr none {node}` first"
+    )]
+    PublicIpTaken { ip: String, node: String },
 }

@@ -48,6 +48,8 @@ pub struct CertificateNeed<'a> {
     /// The source of the host's automatic certificate.
     issuer: CertificateIssuer,
     pub own: Option<&'a StoredCertificate>,
+    /// An order has to use DNS-01.
+    needs_dns: bool,
     row: Option<&'a Arc<ManagedCertificate>>,
 }
 
@@ -92,6 +94,11 @@ impl<'a> CertificateNeed<'a> {
         next.map(|(_, next)| next).or(self.own).or(self.automatic())
     }
 
+    #[must_use]
+    pub fn is_ordered_by_dns(&self) -> bool {
+        self.needs_dns && self.issuer != CertificateIssuer::Local
+    }
+
     fn trusts_issuer(&self) -> bool {
         self.issuer != CertificateIssuer::Local || self.mode == TlsMode::Local
     }
@@ -108,13 +115,8 @@ impl<'a> CertificateNeed<'a> {
     /// Returns why the host can get no automatic certificate.
     #[must_use]
     pub fn obstacle(&self, state: &State, host: &str) -> Option<Problem> {
-        let cause = next_attempt(
-            state.routing(),
-            host,
-            &self.issuer,
-            &ManagedCertificate::default(),
-        )
-        .err()?;
+        let cause =
+            next_attempt(state.routing(), host, self, &ManagedCertificate::default()).err()?;
         Some(super::of_service(state, self.service, cause))
     }
 }
@@ -152,21 +154,26 @@ pub fn needs<'a>(
     routing: &'a Routing,
     table: &'a RouteTable,
 ) -> BTreeMap<&'a str, CertificateNeed<'a>> {
-    let mut hosts: BTreeMap<&str, (TlsMode, &str)> = BTreeMap::new();
+    let mut hosts: BTreeMap<&str, (TlsMode, &str, bool)> = BTreeMap::new();
     for service in table.services.values() {
         for rule in service
             .rules
             .iter()
             .filter(|rule| rule.tls != TlsMode::Off && !rule.host.is_empty())
         {
-            let (mode, _) = hosts.entry(&rule.host).or_insert((rule.tls, &service.name));
+            let (mode, _, needs_dns) = hosts.entry(&rule.host).or_insert((
+                rule.tls,
+                &service.name,
+                rule.host.starts_with('*'),
+            ));
             *mode = rule.tls.max(*mode);
+            *needs_dns |= rule.dns_challenge;
         }
     }
     let own = own_by_name(routing);
     hosts
         .into_iter()
-        .map(|(host, (mode, service))| {
+        .map(|(host, (mode, service, needs_dns))| {
             let added = own
                 .get(host)
                 .or_else(|| {
@@ -192,6 +199,7 @@ pub fn needs<'a>(
                     issuer,
                     mode,
                     own: added,
+                    needs_dns,
                     row: routing.managed.get(host),
                 },
             )
@@ -203,11 +211,18 @@ pub fn needs<'a>(
 fn next_attempt(
     routing: &Routing,
     host: &str,
-    issuer: &CertificateIssuer,
+    CertificateNeed {
+        issuer, needs_dns, ..
+    }: &CertificateNeed<'_>,
     row: &ManagedCertificate,
 ) -> Result<Timestamp, ProblemCause> {
     if matches!(issuer, CertificateIssuer::Acme { .. }) {
-        if host.starts_with('*') {
+        // A CNAME record may lead the challenge into any zone.
+        let is_paused = routing
+            .dns
+            .zone_of(host)
+            .is_some_and(|zone| zone.is_inherited);
+        if *needs_dns && (is_paused || routing.dns.zones.values().all(|zone| zone.is_inherited)) {
             return Err(ProblemCause::WildcardNotCertified {
                 route: host.to_owned(),
             });
@@ -241,6 +256,7 @@ pub enum CertificateWork {
     /// After a failed validation, other addresses of the name are a reason for another attempt.
     CheckAddresses,
     Order,
+    OrderByDns,
     CheckRenewal,
     Forget,
 }
@@ -265,11 +281,12 @@ pub fn due(
             due.push((CertificateWork::SignStandIn, (*host).to_owned(), row));
             continue;
         }
-        let Ok(at) = next_attempt(routing, host, &need.issuer, &row) else {
+        let Ok(at) = next_attempt(routing, host, need, &row) else {
             continue;
         };
         let work = match (at <= now, need.issuer == CertificateIssuer::Local) {
             (true, true) => CertificateWork::SignLocally,
+            (true, false) if need.needs_dns => CertificateWork::OrderByDns,
             (true, false) => CertificateWork::Order,
             (false, false) if row.backoff.is_none() && row.check_at <= now => {
                 CertificateWork::CheckRenewal
@@ -407,7 +424,7 @@ pub fn statuses(state: &State, table: &RouteTable, now: Timestamp) -> Vec<Certif
             need.row.cloned().unwrap_or_default(),
             need.wants_automatic(now),
         );
-        let next = next_attempt(routing, host, &need.issuer, &row);
+        let next = next_attempt(routing, host, &need, &row);
         let backoff = row
             .backoff
             .clone()

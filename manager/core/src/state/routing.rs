@@ -18,6 +18,8 @@ pub struct Routing {
     pub managed: BTreeMap<String, Arc<ManagedCertificate>>,
     /// The certificates that users have added, by their first name.
     pub own: BTreeMap<String, Arc<StoredCertificate>>,
+    #[serde(default, skip_serializing_if = "super::DnsState::is_empty")]
+    pub dns: super::DnsState,
 }
 
 impl Routing {

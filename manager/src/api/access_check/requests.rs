@@ -188,6 +188,8 @@ fn dispatch(check: &mut RequestCheck<'_>, message: &mut Bytes) -> Verdict {
         | Rpc::ListRoutes
         | Rpc::GetRoutingSettings
         | Rpc::ListCertificates
+        | Rpc::ListDnsZones
+        | Rpc::ListAddresses
         | Rpc::GetLocalRoot
         | Rpc::WatchOverview
         | Rpc::GetAccess
@@ -228,6 +230,9 @@ fn dispatch(check: &mut RequestCheck<'_>, message: &mut Bytes) -> Verdict {
             with!(|it: CertificateRequest| check.name(&it.name))
         }
         Rpc::MoveRoute => with!(|it: MoveRouteRequest| check.name(&it.route)),
+        Rpc::AddDnsZone => with!(|it: DnsZone| check.name(&it.name)),
+        Rpc::AddAddress => with!(|it: AddAddressRequest| check.name(&it.name)),
+        Rpc::RemoveDnsZone | Rpc::RemoveAddress => with!(|it: DnsName| check.name(&it.name)),
         Rpc::UpdateRoutingSettings => check.name("routes")?,
         Rpc::ReplaceVolume => with!(|it: ReplaceVolumeRequest| check.volume(&it.name)),
         Rpc::UpdateVolumes => {

@@ -343,6 +343,7 @@ pub(super) fn spec_command(
         role: node.spec.role,
         as_written: change.as_written.unwrap_or(node.spec.as_written.clone()),
         system_memory: change.system_memory.unwrap_or(node.spec.system_memory),
+        public_ips: change.public_ips.unwrap_or(node.spec.public_ips.clone()),
     };
     let drains = spec.availability == Availability::Drain
         && (keeps_volumes.is_some() || node.spec.availability != Availability::Drain);

@@ -133,6 +133,7 @@ pub(super) fn complete(
             .cloned()
             .unwrap_or_default();
         route.options.task_tls &= route.protocol == BackendProtocol::Http;
+        route.options.dns_challenge &= route.tls == muster_types::route::TlsMode::Auto;
     }
     if knows == KnownFields::UpToPrivileges {
         return Ok(spec);

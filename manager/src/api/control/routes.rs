@@ -1,5 +1,6 @@
 //! The service `Routes`, and the checks of a spec's routes for which the state is not enough.
 
+mod dns;
 mod moves;
 mod replacement;
 mod settings;
@@ -514,6 +515,47 @@ impl routes_server::Routes for Control {
             return Err(Status::failed_precondition(problem.to_string()));
         }
         self.change_routing(context, RoutingCommand::Renew { host }, Vec::new())
+            .await
+    }
+
+    async fn add_dns_zone(&self, request: Request<v1::DnsZone>) -> RpcResult<v1::RoutingChanged> {
+        self.put_zone(self.context(&request)?, request.into_inner())
+            .await
+    }
+
+    async fn list_dns_zones(
+        &self,
+        _: Request<v1::ListDnsZonesRequest>,
+    ) -> RpcResult<v1::ListDnsZonesResponse> {
+        Ok(Response::new(dns::zones(&*self.handle.state().await?)))
+    }
+
+    async fn remove_dns_zone(
+        &self,
+        request: Request<v1::DnsName>,
+    ) -> RpcResult<v1::RoutingChanged> {
+        self.forget_zone(self.context(&request)?, &request.get_ref().name)
+            .await
+    }
+
+    async fn add_address(
+        &self,
+        request: Request<v1::AddAddressRequest>,
+    ) -> RpcResult<v1::RoutingChanged> {
+        self.put_address(self.context(&request)?, request.into_inner())
+            .await
+    }
+
+    async fn list_addresses(
+        &self,
+        _: Request<v1::ListAddressesRequest>,
+    ) -> RpcResult<v1::ListAddressesResponse> {
+        let (state, now) = (self.handle.state().await?, self.handle.platform.clock.now());
+        Ok(Response::new(dns::addresses(&state, now)))
+    }
+
+    async fn remove_address(&self, request: Request<v1::DnsName>) -> RpcResult<v1::RoutingChanged> {
+        self.forget_address(self.context(&request)?, &request.get_ref().name)
             .await
     }
 

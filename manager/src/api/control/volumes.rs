@@ -248,7 +248,14 @@ impl Volumes for Control {
         let is_undecided = self.handle.replica.read(|state| {
             let operations = state.operations();
             let mut stores = operations.stores.values();
-            operations.original.is_some() || stores.any(|store| store.is_inherited)
+            operations.original.is_some()
+                || stores.any(|store| store.is_inherited)
+                || state
+                    .routing()
+                    .dns
+                    .zones
+                    .values()
+                    .any(|zone| zone.is_inherited)
         });
         if is_undecided {
             self.propose_operation(self.context(&request)?, command)

@@ -13,7 +13,10 @@ use instant_acme::{
 };
 use muster_core::{
     command::RoutingCommand,
-    state::{AcmeAccount, AcmeOrder, CertificateIssuer, ManagedCertificate, StoredCertificate},
+    state::{
+        AcmeAccount, AcmeOrder, CertificateIssuer, ChallengeUse, ManagedCertificate,
+        StoredCertificate,
+    },
 };
 use muster_types::{
     lock::MutexExt, route::settings::AcmeSettings, time::Timestamp, version::Version,
@@ -57,6 +60,8 @@ pub(super) struct AcmeJob<'a> {
     settings: AcmeSettings,
     settings_version: Version,
     retry_after: Arc<Mutex<Duration>>,
+    /// The name of the TXT record, if the order uses DNS-01.
+    challenge_name: Option<String>,
 }
 
 fn kind_of(problem: &Problem) -> &str {
@@ -112,6 +117,7 @@ impl<'a> AcmeJob<'a> {
             settings,
             settings_version,
             retry_after: Arc::default(),
+            challenge_name: None,
         }
     }
 
@@ -126,10 +132,16 @@ impl<'a> AcmeJob<'a> {
     }
 
     /// Leaves the result in the row. An order stays unless the authority has rejected it.
-    pub(super) async fn order(mut self) {
-        self.row.addresses = addresses_of(self.host).await;
+    pub(super) async fn order(mut self, by_dns: bool) {
         let mut failures = Vec::new();
-        let error = match timeout(ATTEMPT_TIMEOUT, self.try_challenges(&mut failures)).await {
+        let attempt = async {
+            if by_dns {
+                self.try_dns().await
+            } else {
+                self.try_challenges(&mut failures).await
+            }
+        };
+        let error = match timeout(ATTEMPT_TIMEOUT, attempt).await {
             Ok(Ok(issued)) => return self.row.succeed(issued, self.keeper.platform.clock.now()),
             Ok(Err(error)) => error,
             Err(_elapsed) => {
@@ -187,8 +199,24 @@ impl<'a> AcmeJob<'a> {
         self.row.fail(message, is_validation, retry_after, now);
     }
 
+    async fn try_dns(&mut self) -> Result<StoredCertificate> {
+        let name = self.keeper.challenge_name(self.host).await?;
+        self.challenge_name = Some(name.clone());
+        match self.obtain().await {
+            Err(error) if error.is::<ValidationFailure>() => {
+                (self.row.order, *self.retry_after.locked()) = (None, Duration::ZERO);
+                Err(format!(
+                    "DNS-01: {error}; the public DNS has to lead {name} to the zone's provider"
+                )
+                .into())
+            }
+            result => result,
+        }
+    }
+
     /// A failed validation ends its order, so the other challenge gets a new one.
     async fn try_challenges(&mut self, failures: &mut Vec<String>) -> Result<StoredCertificate> {
+        self.row.addresses = addresses_of(self.host).await;
         for _ in 0..2 {
             let name = if self.row.prefers_alpn {
                 "TLS-ALPN-01"
@@ -408,6 +436,7 @@ impl<'a> AcmeJob<'a> {
     }
 
     async fn start_validation(&mut self, order: &mut Order, key: &KeyPair) -> Result<()> {
+        let order_url = order.url().to_owned();
         let mut authorizations = order.authorizations();
         let Some(mut authorization) = authorizations
             .next()
@@ -417,6 +446,22 @@ impl<'a> AcmeJob<'a> {
         else {
             return Ok(());
         };
+        if let Some(name) = &self.challenge_name {
+            let mut challenge = authorization
+                .challenge(ChallengeType::Dns01)
+                .ok_or("the authority does not offer DNS-01")?;
+            if challenge.status == ChallengeStatus::Pending {
+                let user = ChallengeUse {
+                    host: self.host.to_owned(),
+                    order_url,
+                };
+                self.keeper
+                    .publish_challenge(name, challenge.key_authorization().dns_value(), user)
+                    .await?;
+                challenge.set_ready().await?;
+            }
+            return Ok(());
+        }
         let offers = |kind| {
             authorization
                 .challenges

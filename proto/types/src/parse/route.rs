@@ -65,6 +65,7 @@ fn long_form(text: &str) -> Result<Route, ParseError> {
             .ok_or_else(|| reject("its port is not from 1 to 65535"))
     };
     let protocol = fields.take(&["protocol"])?;
+    let tls = fields.take(&["tls"])?;
     let route = Route {
         host: route_host(&host)
             .map_err(|_| reject("its host is neither a DNS name in ASCII nor an IP address"))?,
@@ -87,12 +88,12 @@ fn long_form(text: &str) -> Result<Route, ParseError> {
         redirect: fields
             .take(&["redirect"])?
             .map(|target| target.trim_end_matches('/').to_owned()),
-        tls: match fields.take(&["tls"])?.as_deref() {
-            None | Some("auto" | "true") => TlsMode::Auto,
+        tls: match tls.as_deref() {
+            None | Some("auto" | "true" | "dns") => TlsMode::Auto,
             Some("acme") => TlsMode::Acme,
             Some("local") => TlsMode::Local,
             Some("off" | "none" | "false") => TlsMode::Off,
-            Some(_) => return Err(reject("tls is not auto, acme, local or off")),
+            Some(_) => return Err(reject("tls is not auto, acme, dns, local or off")),
         },
         basic_auth: fields.take(&["basic-auth", "basic_auth"])?,
         allow: fields
@@ -102,7 +103,11 @@ fn long_form(text: &str) -> Result<Route, ParseError> {
             .collect::<Result<_, _>>()
             .map_err(|_| reject("allow is neither an IP address nor a subnet"))?,
         sticky: fields.take_flag(&["sticky"])?,
-        options: options::read(&mut fields, protocol.as_deref() == Some("https"))?,
+        options: options::read(
+            &mut fields,
+            protocol.as_deref() == Some("https"),
+            tls.as_deref() == Some("dns"),
+        )?,
     };
     fields.finish()?;
     mistake(&route).map_or(Ok(route), |wrong| Err(reject(wrong)))
@@ -125,6 +130,9 @@ fn mistake(route: &Route) -> Option<&'static str> {
         return Some("basic-auth is not the name of a secret");
     }
     let options = &route.options;
+    if options.dns_challenge && route.host.parse::<IpAddr>().is_ok() {
+        return Some("tls=dns needs a name, and its host is an IP address");
+    }
     let is_below = |path: &String| {
         path.strip_prefix(&route.path)
             .is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))

@@ -416,10 +416,48 @@ impl Problem {
             ),
             Cause::WildcardNotCertified { route } => (
                 format!(
-                    "{route} has no certificate, because a wildcard cannot be ordered over HTTP \
-                     or TLS"
+                    "{route} gets no certificate, because its challenge needs a zone that this cluster may change"
                 ),
-                "add one with `muster cert add`".to_owned(),
+                "run `muster dns-zone add`, or `muster cert add`".to_owned(),
+            ),
+            Cause::ZoneInherited { route } => (
+                format!(
+                    "the DNS zone {route} came with a backup, so this cluster changes no record in it"
+                ),
+                "run `muster cluster update --replace-original` if the original is gone for good"
+                    .to_owned(),
+            ),
+            Cause::AddressNotUpdated { route, detail } => (
+                with(&format!("the records of {route} cannot be updated"), detail),
+                "the leader keeps trying, as `muster address ls` shows".to_owned(),
+            ),
+            Cause::AddressConflict { route, detail } => (
+                with(
+                    &format!("{route} has records that this cluster did not make"),
+                    detail,
+                ),
+                format!("remove them, or replace them with `muster address add --adopt {route}`"),
+            ),
+            Cause::AddressUnserved { route } => (
+                format!("no node can take the clients of {route}, so its records stay as they are"),
+                "check the nodes in `muster address ls`".to_owned(),
+            ),
+            Cause::AddressUnreachable { route, detail } => (
+                with(
+                    &format!("the leader's health check for {route} fails"),
+                    detail,
+                ),
+                format!(
+                    "check --public-addr, the firewall and the daemon's --publish-addr, or run \
+                     `muster address add --no-check {route}`"
+                ),
+            ),
+            Cause::AddressStale { route, detail } => (
+                with(
+                    &format!("clients get other records of {route} than they should"),
+                    detail,
+                ),
+                "correct that at the DNS provider".to_owned(),
             ),
             Cause::OrderFailed {
                 route,

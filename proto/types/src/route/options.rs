@@ -14,6 +14,8 @@ pub const ERROR_PAGE_BYTES_MAX: usize = 64 << 10;
 pub struct RouteOptions {
     /// The tasks speak HTTPS.
     pub task_tls: bool,
+    /// `tls=dns`. The route's own mode is then the default.
+    pub dns_challenge: bool,
     pub compress: bool,
     pub hsts: bool,
     /// By their names in lower case. An empty value removes the header.
@@ -98,6 +100,7 @@ impl fmt::Display for RouteOptions {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self {
             task_tls,
+            dns_challenge,
             compress,
             hsts,
             request_headers,
@@ -111,6 +114,7 @@ impl fmt::Display for RouteOptions {
         } = self;
         let flags = [
             (task_tls, "protocol=https"),
+            (dns_challenge, "tls=dns"),
             (compress, "compress"),
             (hsts, "hsts"),
         ];

@@ -77,6 +77,9 @@ pub struct RouteRule {
     pub priority: i64,
     pub is_https_only: bool,
     pub tls: TlsMode,
+    /// Only the leader knows it.
+    #[serde(skip)]
+    pub dns_challenge: bool,
     /// In the order in which a request passes them.
     pub middlewares: Vec<Middleware>,
     pub port: u16,
@@ -322,6 +325,7 @@ impl From<&Route> for RouteRule {
             options:
                 RouteOptions {
                     task_tls,
+                    dns_challenge,
                     compress,
                     hsts,
                     request_headers,
@@ -371,7 +375,8 @@ impl From<&Route> for RouteRule {
         Self {
             host,
             path,
-            tls,
+            tls: if dns_challenge { TlsMode::Acme } else { tls },
+            dns_challenge,
             middlewares: middlewares.collect(),
             forward: ForwardSettings {
                 task_tls,

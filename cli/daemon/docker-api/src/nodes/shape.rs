@@ -51,6 +51,7 @@ impl NodeSpec {
             labels: self.labels,
             as_written: Some(as_written::difference(&shown, &written)),
             system_memory: None,
+            public_ips: None,
         })
     }
 }

@@ -1,12 +1,19 @@
 //! Commands about routes, for any hosts, ports and versions.
 
 use muster_core::{
-    command::RoutingCommand,
-    state::{CertificateIssuer, ManagedCertificate, StoredCertificate},
+    command::{DnsCommand, RoutingCommand},
+    state::{
+        CertificateIssuer, ChallengeRecord, ChallengeUse, ManagedCertificate, StoredCertificate,
+    },
 };
 use muster_types::{
-    canary::AnalysisState, file::SealedContent, id::ServiceId, route::settings::RoutingSettings,
-    time::Timestamp, version::Version,
+    canary::AnalysisState,
+    dns::{DnsProvider, DnsZone},
+    file::SealedContent,
+    id::ServiceId,
+    route::settings::RoutingSettings,
+    time::Timestamp,
+    version::Version,
 };
 use proptest::prelude::*;
 
@@ -20,7 +27,7 @@ pub(super) fn command() -> impl Strategy<Value = RoutingCommand> {
         super::service_spec(),
     );
     (
-        0..10,
+        0..17,
         host,
         index(),
         id(),
@@ -59,6 +66,7 @@ pub(super) fn command() -> impl Strategy<Value = RoutingCommand> {
                 6 => RoutingCommand::AddOwn(certificate),
                 7 => RoutingCommand::RemoveOwn { name: host },
                 8 => RoutingCommand::MoveRoute(updates),
+                10.. => dns(kind - 10, host, version).into(),
                 _ => RoutingCommand::JudgeCanaries {
                     service: ServiceId::from_bits(id),
                     rollout: at,
@@ -66,4 +74,43 @@ pub(super) fn command() -> impl Strategy<Value = RoutingCommand> {
                 },
             }
         })
+}
+
+fn dns(kind: i32, name: String, version: Version) -> DnsCommand {
+    let record = ChallengeRecord {
+        zone: name.clone(),
+        name: name.clone(),
+        value: String::new(),
+    };
+    match kind {
+        0 => DnsCommand::PutZone(DnsZone {
+            name,
+            provider: DnsProvider::Desec,
+            credentials: "a".to_owned(),
+            server: None,
+            resolver: None,
+            is_inherited: false,
+        }),
+        1 => DnsCommand::RemoveZone(name),
+        2 => DnsCommand::PutAddress {
+            name,
+            spec: Default::default(),
+            adopted: [].into(),
+            former_owners: [].into(),
+        },
+        3 => DnsCommand::RemoveAddress(name),
+        4 => DnsCommand::NoteAddress {
+            name,
+            version,
+            status: Box::default(),
+        },
+        5 => DnsCommand::PutChallenge(
+            record,
+            ChallengeUse {
+                host: name,
+                order_url: String::new(),
+            },
+        ),
+        _ => DnsCommand::ForgetChallenge(record),
+    }
 }

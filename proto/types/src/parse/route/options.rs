@@ -16,6 +16,7 @@ const TIMEOUT_MAX: Duration = Duration::from_hours(1);
 pub(super) fn read(
     fields: &mut LongFormFields<'_>,
     task_tls: bool,
+    dns_challenge: bool,
 ) -> Result<RouteOptions, ParseError> {
     let (address, names) = (
         fields.take(&["forward-auth", "forward_auth"])?,
@@ -46,6 +47,7 @@ pub(super) fn read(
         address.map(|address| forward_auth(&address, names.iter().map(String::as_str)));
     Ok(RouteOptions {
         task_tls,
+        dns_challenge,
         compress: fields.take_flag(&["compress"])?,
         hsts: fields.take_flag(&["hsts"])?,
         request_headers: headers(fields, "request-header")?,

@@ -147,6 +147,7 @@ fn round(text: &str) -> Result<Value, ApiError> {
     let mut node = node(Role::Worker);
     node.spec = Spec {
         system_memory: Default::default(),
+        public_ips: Default::default(),
         role: change.role.unwrap(),
         availability: change.availability,
         labels: change.labels,

@@ -1,0 +1,230 @@
+//! The records of one zone at its provider.
+
+use std::{collections::BTreeSet, fmt, net::IpAddr, time::Duration};
+
+use dns_update_lite::{
+    DnsRecord, DnsRecordType, DnsUpdater, Error, providers::rfc2136::DnsAddress,
+};
+use muster_types::dns::{DnsProvider, DnsZone};
+use tokio::time::timeout;
+
+use crate::{DnsError, credentials, lookup, one_line};
+
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+/// One call has several requests, and the library waits before it repeats one that got 429 or 503.
+const CALL_TIMEOUT: Duration = Duration::from_secs(20);
+
+pub struct ZoneClient {
+    pub zone: DnsZone,
+    updater: DnsUpdater,
+}
+
+impl fmt::Debug for ZoneClient {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.zone.fmt(out)
+    }
+}
+
+fn record_of(ip: IpAddr) -> DnsRecord {
+    match ip {
+        IpAddr::V4(ip) => DnsRecord::A(ip),
+        IpAddr::V6(ip) => DnsRecord::AAAA(ip),
+    }
+}
+
+impl ZoneClient {
+    pub async fn open(zone: DnsZone, secret: &[u8]) -> Result<Self, DnsError> {
+        let is_tsig = zone.provider == DnsProvider::Rfc2136;
+        let malformed = || DnsError::MalformedCredentials {
+            secret: zone.credentials.clone(),
+            expected: if is_tsig {
+                credentials::TSIG_KEY
+            } else {
+                credentials::TOKEN
+            },
+        };
+        let (token, limit) = (
+            || credentials::token(secret).ok_or_else(malformed),
+            Some(REQUEST_TIMEOUT),
+        );
+        let updater = match zone.provider {
+            DnsProvider::Rfc2136 => {
+                let (name, key, algorithm) = credentials::tsig_key(secret).ok_or_else(malformed)?;
+                let server = lookup::reachable(zone.server.as_deref().unwrap_or_default()).await?;
+                DnsUpdater::new_rfc2136_tsig(DnsAddress::Tcp(server), name, key, algorithm)
+            }
+            DnsProvider::Cloudflare => DnsUpdater::new_cloudflare(token()?, limit),
+            DnsProvider::Desec => DnsUpdater::new_desec(token()?, limit),
+            DnsProvider::DigitalOcean => DnsUpdater::new_digitalocean(token()?, limit),
+        };
+        Ok(Self {
+            updater: updater.map_err(|_| malformed())?,
+            zone,
+        })
+    }
+
+    fn provider(&self) -> String {
+        self.zone
+            .server
+            .as_deref()
+            .unwrap_or(self.zone.provider.as_str())
+            .to_owned()
+    }
+
+    /// Returns the error for a change that the provider has accepted and does not list.
+    #[must_use]
+    pub fn ignored(&self, name: &str) -> DnsError {
+        DnsError::Rejected {
+            provider: self.provider(),
+            zone: self.zone.name.clone(),
+            detail: format!("a change of {name} has no effect, as beside a CNAME or NS record"),
+        }
+    }
+
+    async fn call<T>(&self, call: impl Future<Output = Result<T, Error>>) -> Result<T, DnsError> {
+        let (provider, zone) = (self.provider(), self.zone.name.clone());
+        let error = match timeout(CALL_TIMEOUT, Box::pin(call)).await {
+            Ok(Ok(value)) => return Ok(value),
+            Ok(Err(error)) => error,
+            Err(_elapsed) if self.zone.server.is_none() => {
+                return Err(DnsError::RateLimited(provider));
+            }
+            Err(_elapsed) => Error::Client("timed out".to_owned()),
+        };
+        let detail = match &error {
+            Error::Api(text) | Error::Client(text) | Error::Response(text) => one_line(text),
+            other => one_line(&other.to_string()),
+        };
+        let begins = |starts: &[&str]| starts.iter().any(|start| detail.starts_with(start));
+        // A server does not sign its response to a wrong key.
+        let is_unsigned = self.zone.server.is_some()
+            && ["tsig", "sign", "hmac"]
+                .iter()
+                .any(|word| detail.to_lowercase().contains(word));
+        Err(if begins(&["HTTP 429"]) {
+            DnsError::RateLimited(provider)
+        } else if is_unsigned
+            || begins(&[
+                "Unauthorized",
+                "HTTP 403",
+                "Not authorized",
+                "Query Refused",
+            ])
+        {
+            DnsError::Denied {
+                provider,
+                zone,
+                secret: self.zone.credentials.clone(),
+                detail,
+            }
+        } else if matches!(error, Error::Client(_))
+            || begins(&["HTTP 5", "Failed to send", "Request to"])
+        {
+            DnsError::Unreachable {
+                server: provider,
+                detail,
+            }
+        } else {
+            DnsError::Rejected {
+                provider,
+                zone,
+                detail,
+            }
+        })
+    }
+
+    /// With RFC 2136 this is a query, so a wildcard responds for a name that does not exist.
+    async fn list(&self, name: &str, kind: DnsRecordType) -> Result<Vec<DnsRecord>, DnsError> {
+        self.call(self.updater.list_rrset(name, kind, &self.zone.name))
+            .await
+    }
+
+    async fn add(&self, name: &str, record: DnsRecord, ttl: Duration) -> Result<(), DnsError> {
+        let ttl =
+            u32::try_from(ttl.max(self.zone.provider.ttl_min()).as_secs()).unwrap_or(u32::MAX);
+        self.call(self.updater.add_to_rrset(
+            name,
+            record.as_type(),
+            ttl,
+            vec![record],
+            &self.zone.name,
+        ))
+        .await
+    }
+
+    async fn remove(&self, name: &str, record: DnsRecord) -> Result<(), DnsError> {
+        self.call(self.updater.remove_from_rrset(
+            name,
+            record.as_type(),
+            vec![record],
+            &self.zone.name,
+        ))
+        .await
+    }
+
+    pub async fn ips(&self, name: &str) -> Result<BTreeSet<IpAddr>, DnsError> {
+        let (ipv4, ipv6) = tokio::try_join!(
+            self.list(name, DnsRecordType::A),
+            self.list(name, DnsRecordType::AAAA)
+        )?;
+        let ips = ipv4
+            .into_iter()
+            .chain(ipv6)
+            .filter_map(|record| match record {
+                DnsRecord::A(ip) => Some(IpAddr::V4(ip)),
+                DnsRecord::AAAA(ip) => Some(IpAddr::V6(ip)),
+                _ => None,
+            });
+        Ok(ips.collect())
+    }
+
+    pub async fn add_ip(&self, name: &str, ip: IpAddr, ttl: Duration) -> Result<(), DnsError> {
+        self.add(name, record_of(ip), ttl).await
+    }
+
+    pub async fn remove_ip(&self, name: &str, ip: IpAddr) -> Result<(), DnsError> {
+        self.remove(name, record_of(ip)).await
+    }
+
+    /// Returns the TXT values with this prefix.
+    pub async fn texts(&self, name: &str, prefix: &str) -> Result<BTreeSet<String>, DnsError> {
+        let texts = self
+            .list(name, DnsRecordType::TXT)
+            .await?
+            .into_iter()
+            .filter_map(|record| match record {
+                DnsRecord::TXT(text) if text.starts_with(prefix) && text == one_line(&text) => {
+                    Some(text)
+                }
+                _ => None,
+            });
+        Ok(texts.collect())
+    }
+
+    pub async fn add_text(&self, name: &str, value: &str) -> Result<(), DnsError> {
+        self.add(
+            name,
+            DnsRecord::TXT(value.to_owned()),
+            self.zone.provider.ttl_default(),
+        )
+        .await
+    }
+
+    pub async fn remove_text(&self, name: &str, value: &str) -> Result<(), DnsError> {
+        self.remove(name, DnsRecord::TXT(value.to_owned())).await
+    }
+
+    /// Returns the target of the name's own CNAME record. One that a wildcard produces does not count.
+    pub async fn alias(&self, name: &str) -> Result<Option<String>, DnsError> {
+        let records = self.list(name, DnsRecordType::CNAME).await?;
+        let (Some(DnsRecord::CNAME(target)), Some((_, parent))) =
+            (records.first(), name.split_once('.'))
+        else {
+            return Ok(None);
+        };
+        let of_wildcard = self
+            .list(&format!("_muster-unused.{parent}"), DnsRecordType::CNAME)
+            .await?;
+        Ok((of_wildcard != records).then(|| lookup::canonical(target)))
+    }
+}
