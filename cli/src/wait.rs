@@ -7,6 +7,7 @@
 pub mod follow;
 pub mod progress;
 pub mod report;
+pub mod routes;
 pub mod snapshot;
 pub mod tally;
 #[cfg(test)]

@@ -15,7 +15,10 @@ use muster_types::{
     endpoint::{ClosedPort, Protocol},
     id::{NodeId, ServiceId, TaskId},
     lock::MutexExt,
-    route::{report::RouteReport, table::RouteTable},
+    route::{
+        report::{RouteReport, RoutedPort},
+        table::RouteTable,
+    },
 };
 use tokio::{
     net::TcpStream,
@@ -65,7 +68,8 @@ pub(super) struct State {
     pub(super) mounts: BTreeMap<TaskId, Vec<PathBuf>>,
     /// The latest status of each proxy. `None` until it has applied an order.
     pub(super) statuses: BTreeMap<Slot, Option<Status>>,
-    dead_ports: std::collections::BTreeSet<(TaskId, u16)>,
+    /// The open and the dead ones of each task.
+    routed_ports: BTreeMap<TaskId, [BTreeSet<RoutedPort>; 2]>,
     /// The proxy of this version.
     pub(super) current: Option<Slot>,
 }
@@ -129,17 +133,28 @@ impl Handle {
                 sum.challenges.clone_from(&report.challenges);
             }
         }
-        sum.dead_ports.clone_from(&state.dead_ports);
+        let all_open = sum.open_ports.get_or_insert_default();
+        for (task, [open, dead]) in &state.routed_ports {
+            all_open.extend(open.iter().map(|port| (*task, *port)));
+            sum.dead_ports
+                .extend(dead.iter().map(|port| (*task, *port)));
+        }
         sum
     }
 
     /// Replaces the task's ports in [`Self::route_report`].
-    pub fn set_dead_ports(&self, task: TaskId, ports: impl IntoIterator<Item = u16>) {
+    pub fn set_routed_ports(
+        &self,
+        task: TaskId,
+        open: BTreeSet<RoutedPort>,
+        dead: BTreeSet<RoutedPort>,
+    ) {
         self.0.state.send_if_modified(|state| {
-            state.dead_ports.retain(|(of, _)| *of != task);
-            state
-                .dead_ports
-                .extend(ports.into_iter().map(|port| (task, port)));
+            if open.is_empty() && dead.is_empty() {
+                state.routed_ports.remove(&task);
+            } else {
+                state.routed_ports.insert(task, [open, dead]);
+            }
             false
         });
     }

@@ -46,6 +46,7 @@ pub use self::{
     health::Health,
     nodes::{DialNode, IdleGrace, Stream},
     proxy::Proxy,
+    router::speaks_tls,
     supervisor::{Config, Ingress},
     view::{SocketName, Sockets},
 };

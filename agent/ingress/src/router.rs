@@ -40,6 +40,7 @@ use muster_types::{
 };
 use tokio::time::sleep;
 
+pub use self::backend::speaks_tls;
 pub(super) use self::connection::serve;
 use self::index::RouteIndex;
 

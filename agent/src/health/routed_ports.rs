@@ -3,7 +3,10 @@
 use std::{collections::BTreeSet, net::IpAddr, time::Duration};
 
 use futures_util::{Stream, future::join_all, stream};
-use muster_types::id::{ServiceId, TaskId};
+use muster_types::{
+    id::{ServiceId, TaskId},
+    route::report::RoutedPort,
+};
 use tokio::{
     net::TcpStream,
     time::{Instant, sleep, timeout},
@@ -17,6 +20,7 @@ const START_MAX: Duration = Duration::from_mins(1);
 const REPORT_AFTER: Duration = Duration::from_secs(10);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 const INTERVAL_STARTING: Duration = Duration::from_millis(100);
+const INTERVAL_CLOSED: Duration = Duration::from_millis(500);
 /// Routes change without a new task.
 const INTERVAL: Duration = Duration::from_secs(5);
 
@@ -26,7 +30,7 @@ pub(crate) struct RoutedPortProber {
     service: ServiceId,
     task: TaskId,
     address: IpAddr,
-    open: BTreeSet<u16>,
+    open: BTreeSet<RoutedPort>,
     /// The last time at which no port was closed.
     whole_at: Instant,
 }
@@ -48,7 +52,7 @@ impl RoutedPortProber {
         }
     }
 
-    pub(crate) fn unproven(&self) -> BTreeSet<u16> {
+    pub(crate) fn unproven(&self) -> BTreeSet<RoutedPort> {
         let table = self.ingress.routes();
         let own = table
             .services
@@ -59,7 +63,9 @@ impl RoutedPortProber {
             .services
             .values()
             .flat_map(|service| service.authenticators());
-        let all = own.chain(asked.filter_map(|(id, port)| (id == self.service).then_some(port)));
+        let all = own.chain(
+            asked.filter_map(|(id, port)| (id == self.service).then_some(RoutedPort::Plain(port))),
+        );
         all.filter(|port| !self.open.contains(port)).collect()
     }
 
@@ -77,12 +83,14 @@ impl RoutedPortProber {
                     match closed.first().filter(|_| waited < START_MAX) {
                         None if is_awaited => return Some((Ok(()), (prober, false, false))),
                         Some(port) if is_awaited && !has_failed && waited >= REPORT_AFTER => {
-                            let why = format!("nothing listens at port {port} of its route");
+                            let why = format!("{} of its route", port.fault());
                             return Some((Err(why), (prober, true, true)));
                         }
                         None | Some(_) => {
                             sleep(if is_awaited {
                                 INTERVAL_STARTING
+                            } else if !closed.is_empty() {
+                                INTERVAL_CLOSED
                             } else {
                                 INTERVAL
                             })
@@ -95,14 +103,16 @@ impl RoutedPortProber {
     }
 
     /// Returns the closed ports.
-    async fn probe(&mut self) -> BTreeSet<u16> {
+    async fn probe(&mut self) -> BTreeSet<RoutedPort> {
         let (mut closed, address) = (self.unproven(), self.address);
         let attempts = closed.iter().copied().map(|port| async move {
-            timeout(CONNECT_TIMEOUT, TcpStream::connect((address, port)))
-                .await
-                .ok()?
-                .ok()
-                .map(|_| port)
+            let (RoutedPort::Plain(number) | RoutedPort::Tls(number)) = port;
+            let attempt = async {
+                let stream = TcpStream::connect((address, number)).await.ok()?;
+                (port == RoutedPort::Plain(number) || ingress::speaks_tls(stream).await)
+                    .then_some(port)
+            };
+            timeout(CONNECT_TIMEOUT, attempt).await.ok()?
         });
         let attempts = join_all(attempts);
         self.open.extend(attempts.await.into_iter().flatten());
@@ -111,14 +121,18 @@ impl RoutedPortProber {
             self.whole_at = Instant::now();
         }
         let is_dead = self.whole_at.elapsed() >= REPORT_AFTER;
-        self.ingress
-            .set_dead_ports(self.task, closed.iter().copied().filter(|_| is_dead));
+        self.ingress.set_routed_ports(
+            self.task,
+            self.open.clone(),
+            closed.iter().copied().filter(|_| is_dead).collect(),
+        );
         closed
     }
 }
 
 impl Drop for RoutedPortProber {
     fn drop(&mut self) {
-        self.ingress.set_dead_ports(self.task, []);
+        self.ingress
+            .set_routed_ports(self.task, BTreeSet::new(), BTreeSet::new());
     }
 }

@@ -145,6 +145,7 @@ async fn list(args: ListArgs, context: &mut Context<'_>) -> Result<(), Error> {
                 route
                     .problem
                     .as_ref()
+                    .or(route.refusal.as_ref())
                     .or_else(|| certificate?.problem.as_ref()),
             ),
         ]

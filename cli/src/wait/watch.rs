@@ -105,7 +105,18 @@ async fn follow(
         match outcome {
             None => return Err(unsupported(wait.name)),
             Some(None) => {}
-            Some(Some(Ok(text))) => return Ok(WaitOutcome::Converged(text)),
+            Some(Some(Ok(text))) => {
+                let service = latest
+                    .as_ref()
+                    .and_then(|snapshot| snapshot.service.as_ref());
+                super::routes::confirm(
+                    wait.host,
+                    service.map(|service| &service.spec).as_slice(),
+                    out,
+                )
+                .await?;
+                return Ok(WaitOutcome::Converged(text));
+            }
             Some(Some(Err(text))) => return Err(Error::Failed(text)),
         }
     }

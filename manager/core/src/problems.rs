@@ -14,8 +14,10 @@ use std::{collections::BTreeMap, time::Duration};
 use muster_types::{
     endpoint::ClosedPort,
     id::NodeId,
+    id::TaskId,
     node::{Availability, Node, NodeState},
     problem::{Problem, ProblemCause, SubjectKind},
+    route::report::RoutedPort,
     service::STACK_LABEL,
     stack::{RevisionStatus, Stack},
     task::Task,
@@ -48,7 +50,7 @@ pub struct LeaderFacts<'a> {
     pub closed_ports: &'a BTreeMap<NodeId, Vec<ClosedPort>>,
     pub routes: &'a muster_types::route::table::RouteTable,
     pub nodes_without_routes: &'a [NodeId],
-    pub dead_ports: &'a std::collections::BTreeSet<(muster_types::id::TaskId, u16)>,
+    pub dead_ports: &'a std::collections::BTreeSet<(TaskId, RoutedPort)>,
     /// The nodes with a session whose version probes and measures.
     pub probers: &'a [NodeId],
     /// Names of containers that are no tasks, by the node and the volume that they write to.

@@ -8,8 +8,8 @@ use std::{
 };
 
 use muster_types::{
-    endpoint::ClosedPort, id::NodeId, lock::MutexExt, network::Networking,
-    route::report::RouteReport, task::SettingsLevel,
+    endpoint::ClosedPort, id::NodeId, id::TaskId, lock::MutexExt, network::Networking,
+    route::report::RouteReport, route::report::RoutedPort, task::SettingsLevel,
 };
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
@@ -139,7 +139,7 @@ impl Sessions {
             .collect()
     }
 
-    pub(crate) fn dead_ports(&self) -> std::collections::BTreeSet<(muster_types::id::TaskId, u16)> {
+    pub(crate) fn dead_ports(&self) -> std::collections::BTreeSet<(TaskId, RoutedPort)> {
         let reports = self.route_reports().into_values().flatten();
         reports
             .flat_map(|report| report.dead_ports.clone())

@@ -52,6 +52,20 @@ static TASK_TLS: LazyLock<TlsConnector> = LazyLock::new(|| {
     Arc::new(config.with_no_client_auth()).into()
 });
 
+/// An alert counts, because the server may need a name.
+pub async fn speaks_tls(stream: tokio::net::TcpStream) -> bool {
+    let Err(error) = TASK_TLS
+        .connect(std::net::Ipv4Addr::UNSPECIFIED.into(), stream)
+        .await
+    else {
+        return true;
+    };
+    matches!(
+        error.get_ref().and_then(|cause| cause.downcast_ref()),
+        Some(rustls::Error::AlertReceived(_))
+    )
+}
+
 pub(super) type BackendRequest = Request<RequestBody>;
 
 /// Requests with the same key share connections.

@@ -264,6 +264,7 @@ impl RouteIndex {
                 .collect(),
             splits: splits.collect(),
             dead_ports: BTreeSet::new(),
+            open_ports: None,
             challenges: self
                 .table
                 .challenges

@@ -6,6 +6,7 @@ use crate::{
     connect::Daemon,
     context::{BatchOutcome, Context},
     error::Error,
+    wait::routes::ClosedRoutes,
 };
 
 /// Remove services and their containers
@@ -24,6 +25,7 @@ pub struct Args {
 
 pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     let daemon = context.connect().await?;
+    let closed = ClosedRoutes::read(&daemon).await;
     let mut each = BatchOutcome::default();
     for service in &args.services {
         let outcome = match remove(&daemon, service).await {
@@ -32,6 +34,7 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
         };
         each.note(outcome, context.out)?;
     }
+    closed.warn_of_new(&daemon, context.out).await;
     each.outcome()
 }
 

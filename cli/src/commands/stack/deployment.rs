@@ -199,7 +199,8 @@ impl Deployment {
         if operations.is_empty() {
             return Ok(());
         }
-        for service in objects::services(daemon).await? {
+        let services = objects::services(daemon).await?;
+        for service in &services {
             let operation = operations.get(service.spec.name.as_str());
             if let Some(rollout) = operation.and(service.undecided_canaries()) {
                 return Err(Error::Failed(format!(
@@ -222,7 +223,7 @@ impl Deployment {
                     };
                     flags
                         .wait(
-                            AcceptedChange::of(&service, change, service.version),
+                            AcceptedChange::of(service, change, service.version),
                             context,
                         )
                         .await?;
@@ -233,7 +234,7 @@ impl Deployment {
                         .warn(&closed_ports::warnings(&service.closed_ports));
                     if service.spec.task.container.checks.primary.is_some() {
                         let request = v1::ListTasksRequest {
-                            service_id: service.id,
+                            service_id: service.id.clone(),
                             node_id: String::new(),
                         };
                         context
@@ -244,7 +245,11 @@ impl Deployment {
                 None => {}
             }
         }
-        Ok(())
+        let specs = services
+            .iter()
+            .map(|service| &service.spec)
+            .filter(|spec| operations.contains_key(&*spec.name));
+        crate::wait::routes::confirm(&context.host, &Vec::from_iter(specs), context.out).await
     }
 }
 

@@ -71,11 +71,21 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
              deployed it; the next `muster stack deploy` takes it over"
         ));
     }
+    let services = objects::services(&daemon).await?;
+    let has_undecided = services.iter().any(|service| {
+        muster_types::stack::owner(&service.spec.labels) == Some(name)
+            && service.undecided_canaries().is_some()
+    });
+    let latest = stack
+        .revisions
+        .last()
+        .filter(|one| has_undecided && one.status() == Status::Deployed);
+    let undecided = latest.map(|one| one.number);
     let now = context.environment.now();
     let rows = |is_short| {
         let earlier = std::iter::once(None).chain(stack.revisions.iter().map(Some));
         let pairs = stack.revisions.iter().zip(earlier);
-        pairs.map(move |(one, earlier)| row(name, one, earlier, now, is_short))
+        pairs.map(move |(one, earlier)| row(name, one, earlier, undecided, now, is_short))
     };
     let table = rows(!args.no_trunc).map(|row| list::in_table(COLUMNS, row));
     let table = std::iter::once(list::in_table(COLUMNS, list::titles(COLUMNS))).chain(table);
@@ -101,6 +111,7 @@ fn row(
     stack: &str,
     revision: &v1::StackRevision,
     earlier: Option<&v1::StackRevision>,
+    undecided: Option<u64>,
     now: Timestamp,
     is_short: bool,
 ) -> Vec<String> {
@@ -133,7 +144,12 @@ fn row(
         revision.number.to_string(),
         ago(Timestamp::from_millis(revision.created_at), now),
         cause(revision),
-        status(revision).to_owned(),
+        if undecided == Some(revision.number) {
+            "no verdict"
+        } else {
+            status(revision)
+        }
+        .to_owned(),
         changed,
         text::one_line(&revision.author),
         digests,

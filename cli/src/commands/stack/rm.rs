@@ -9,6 +9,7 @@ use crate::{
     context::{BatchOutcome, Context},
     error::Error,
     out::Out,
+    wait::routes::ClosedRoutes,
 };
 
 /// Remove stacks: their services, networks, secrets and configs
@@ -40,6 +41,7 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
         });
     }
     let objects = objects::all(&daemon).await?;
+    let closed = ClosedRoutes::read(&daemon).await;
     let mut each = BatchOutcome::default();
     for (stack, had_revisions) in args.stacks.iter().zip(known) {
         let own: Vec<_> = objects
@@ -55,6 +57,7 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
             each.note(outcome, context.out)?;
         }
     }
+    closed.warn_of_new(&daemon, context.out).await;
     each.outcome()
 }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use muster_types::{
     endpoint::{ClosedPort, Protocol},
     problem::{Problem, ProblemCause, SubjectKind},
-    route::table::RouteTable,
+    route::{report::RoutedPort, table::RouteTable},
 };
 
 use super::LeaderFacts;
@@ -27,17 +27,20 @@ pub(super) fn problems(state: &State, facts: &LeaderFacts<'_>) -> Vec<Problem> {
         let task = state
             .task(*task)
             .filter(|task| crate::rows::serving(task).is_some())?;
-        Some(((task.service_id, *port), task.slot))
+        Some(((task.service_id, *port), task))
     });
     let dead = BTreeMap::from_iter(dead);
     for (id, service) in table.services.iter().filter(|_| !dead.is_empty()) {
         let cause = service.rules.iter().find_map(|rule| {
-            let mut targets = [(*id, rule.port)].into_iter().chain(rule.authenticators());
-            let ((id, port), slot) = targets.find_map(|target| dead.get_key_value(&target))?;
-            let detail = format!(
-                "nothing listens at port {port} in {}.{slot}",
-                state.service(*id)?.spec.name
-            );
+            let own = dead
+                .iter()
+                .find(|((of, port), task)| of == id && *port == rule.port_of(task.id));
+            let of_auth = || {
+                rule.authenticators()
+                    .find_map(|(id, port)| dead.get_key_value(&(id, RoutedPort::Plain(port))))
+            };
+            let ((_, port), task) = own.or_else(of_auth)?;
+            let detail = format!("{} in {}", port.fault(), task.name());
             Some(ProblemCause::RouteRefused {
                 route: rule.name(),
                 detail,

@@ -168,6 +168,10 @@ pub enum PlanNote {
     #[error("the last update of service {0} is paused; `muster service resume {0}` continues it")]
     RolloutPaused(String),
     #[error(
+        "the canaries of service {0} wait; run `muster service rollback {0}` or `muster service promote {0}`"
+    )]
+    CanariesWait(String),
+    #[error(
         "job {0} gets the new content when it runs again; `muster service update --force {0}` \
          runs it now"
     )]

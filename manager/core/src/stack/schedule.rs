@@ -257,7 +257,13 @@ impl Comparison<'_> {
             {
                 return Operation::Update;
             }
-            notes.push(PlanNote::RolloutPaused(spec.name.clone()));
+            let hold = existing.rollout.as_ref().and_then(|one| one.hold);
+            let note = if hold == Some(muster_types::rollout::PauseReason::Canary) {
+                PlanNote::CanariesWait
+            } else {
+                PlanNote::RolloutPaused
+            };
+            notes.push(note(spec.name.clone()));
             return Operation::KeepUnsettled;
         }
         let is_rolling = existing

@@ -1,6 +1,7 @@
 //! The service `Routes`, and the checks of a spec's routes for which the state is not enough.
 
 mod dns;
+mod listeners;
 mod moves;
 mod replacement;
 mod settings;
@@ -306,18 +307,19 @@ impl routes_server::Routes for Control {
                 .into_iter()
                 .map(|one| (one.service_id, one.backends)),
         );
-        let dead_ports = self.handle.sessions.dead_ports();
         for (id, service) in &services {
             for rule in &service.rules {
                 let ready = backends
                     .get(id)
                     .into_iter()
                     .flatten()
-                    .filter(|backend| {
-                        !down.contains(&backend.node_id)
-                            && !dead_ports.contains(&(backend.task_id, rule.port))
-                    })
-                    .count();
+                    .filter(|backend| !down.contains(&backend.node_id));
+                let of_tasks = listeners::describe(
+                    &state,
+                    &reports,
+                    (&service.name, rule),
+                    ready.map(|one| (one.task_id, one.node_id)),
+                );
                 let mut counts = muster_types::route::report::RequestCounts::default();
                 reports
                     .values()
@@ -334,7 +336,6 @@ impl routes_server::Routes for Control {
                     } else {
                         String::new()
                     },
-                    ready_tasks: u32::try_from(ready).unwrap_or(u32::MAX),
                     certificate: by_host
                         .get(&rule.host)
                         .filter(|_| rule.tls != TlsMode::Off)
@@ -344,6 +345,7 @@ impl routes_server::Routes for Control {
                     problem: routing::problem_of(&state, &service.name, rule)
                         .as_ref()
                         .map(Into::into),
+                    ..of_tasks
                 });
             }
         }

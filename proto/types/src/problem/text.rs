@@ -382,7 +382,8 @@ impl Problem {
             ),
             Cause::RouteRefused { route, detail } => (
                 with(&format!("its route {route} leads to a closed port"), detail),
-                "correct the route's port, or let the server listen at 0.0.0.0".to_owned(),
+                "correct the route's port and protocol, or let the server listen at 0.0.0.0"
+                    .to_owned(),
             ),
             Cause::RouteExposed { route, detail } => (
                 format!("its route {route} is public despite its entry point {detail}"),

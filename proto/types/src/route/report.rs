@@ -22,7 +22,27 @@ pub struct RouteReport {
     /// Key authorizations of the challenges that the node serves.
     pub challenges: BTreeSet<String>,
     /// Routed ports at which a task of this node has never accepted a connection.
-    pub dead_ports: BTreeSet<(TaskId, u16)>,
+    pub dead_ports: BTreeSet<(TaskId, RoutedPort)>,
+    /// Those at which it has. `None` from a version that does not check.
+    pub open_ports: Option<BTreeSet<(TaskId, RoutedPort)>>,
+}
+
+/// A port of a task that gets requests.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum RoutedPort {
+    Plain(u16),
+    Tls(u16),
+}
+
+impl RoutedPort {
+    /// Describes the port as dead.
+    #[must_use]
+    pub fn fault(self) -> String {
+        match self {
+            Self::Plain(port) => format!("nothing listens at port {port}"),
+            Self::Tls(port) => format!("nothing speaks HTTPS at port {port}"),
+        }
+    }
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

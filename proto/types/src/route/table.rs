@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 use super::{
     AddressRange, BackendProtocol, Route, TlsMode,
     options::{ForwardAuth, PathMap, RouteOptions},
+    report::RoutedPort,
     settings::ProxySettings,
 };
 use crate::{
@@ -272,17 +273,26 @@ impl RoutedService {
 
     /// Returns the ports at which the task gets requests.
     #[must_use]
-    pub fn ports_of(&self, task: TaskId) -> BTreeSet<u16> {
+    pub fn ports_of(&self, task: TaskId) -> BTreeSet<RoutedPort> {
         let open = self
             .rules
             .iter()
             .filter(|rule| rule.closed.is_none() && rule.port != 0);
-        open.map(|rule| *rule.task_ports.get(&task).unwrap_or(&rule.port))
-            .collect()
+        open.map(|rule| rule.port_of(task)).collect()
     }
 }
 
 impl RouteRule {
+    #[must_use]
+    pub fn port_of(&self, task: TaskId) -> RoutedPort {
+        let port = *self.task_ports.get(&task).unwrap_or(&self.port);
+        if self.forward.task_tls {
+            RoutedPort::Tls(port)
+        } else {
+            RoutedPort::Plain(port)
+        }
+    }
+
     pub fn authenticators(&self) -> impl Iterator<Item = (ServiceId, u16)> {
         self.middlewares.iter().filter_map(|middleware| {
             let Middleware::ForwardAuth(auth, id) = middleware else {

@@ -102,7 +102,15 @@ fn no_request_fails_at_a_slow_start_or_a_move_and_a_closed_port_is_reported() {
     drop(client);
     laptop.ok("! grep failed said");
     laptop.fails("admin service rollback web", "belongs to service next");
-    laptop.ok("admin service update -q --route-add b.test:81 web");
+    laptop.fails(
+        "admin service update -q --route-add b.test:80,protocol=https web",
+        "nothing speaks HTTPS at port 80",
+    );
+    laptop.fails("admin status", "nothing speaks HTTPS at port 80 in web.1");
+    laptop.fails(
+        "admin service update -q --route-add b.test:81 web",
+        "nothing listens at port 81",
+    );
     laptop.until("(admin status || true) | grep 'nothing listens at port 81 in web.1'");
     assert_eq!(laptop.ok("admin route ls --format '{{.Ready}}'"), "1\n0");
     laptop.ok("admin service update -q --route-add b.test:80,forward-auth=next:82 web");
@@ -110,6 +118,8 @@ fn no_request_fails_at_a_slow_start_or_a_move_and_a_closed_port_is_reported() {
     laptop.ok("admin service update -q --route-rm b.test web; admin service scale -q web=0");
     laptop.fails("admin route move a.test web", "no ready task");
     laptop.until("admin status");
+    laptop.ok("admin service update -q --route-add b.test:80,forward-auth=next:80 web");
+    laptop.ok("admin service rm next 2>&1 | grep 'warning: .*b.test.*there is no service next'");
 }
 
 #[muster_lab::test(gate(embedded))]

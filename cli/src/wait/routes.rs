@@ -1,0 +1,92 @@
+//! What a change has done to routes: whether their tasks listen, and which ones have closed.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use muster_proto::v1;
+use muster_types::{problem::Problem, service::ServiceSpec};
+use tokio::time::{Instant, sleep};
+use tonic::Code;
+
+use crate::{
+    connect::{Daemon, Host},
+    error::Error,
+    format::text::one_line,
+    out::Out,
+};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// A port may have opened since its node's last report.
+const REFUSAL_MIN: Duration = Duration::from_secs(5);
+/// Nodes report a port after 10 s.
+const CHECK_MAX: Duration = Duration::from_secs(45);
+
+async fn list(daemon: &Daemon) -> Result<Vec<v1::RouteInfo>, Error> {
+    match daemon
+        .routes()
+        .list_routes(v1::ListRoutesRequest::default())
+        .await
+    {
+        Err(status) if status.code() == Code::Unimplemented => Ok(Vec::new()),
+        listed => Ok(listed?.into_inner().routes),
+    }
+}
+
+fn sentence(wire: Option<v1::Problem>) -> Option<String> {
+    Some(one_line(&Problem::try_from(wire?).ok()?.to_string()))
+}
+
+/// Fails if a route of these services has ready tasks, and none of them listens.
+pub async fn confirm(host: &Host, specs: &[&ServiceSpec], out: &mut Out) -> Result<(), Error> {
+    let routed = specs
+        .iter()
+        .filter(|spec| !spec.endpoint.routes.is_empty() || spec.enables_traefik());
+    let names = BTreeSet::from_iter(routed.map(|spec| &spec.name));
+    if names.is_empty() {
+        return Ok(());
+    }
+    let daemon = &Daemon::connect(host).await?;
+    let (began, mut refused_since) = (Instant::now(), None);
+    while began.elapsed() < CHECK_MAX {
+        let mut routes = list(daemon).await?;
+        routes.retain(|route| {
+            names.contains(&route.service) && (route.is_unchecked || route.refusal.is_some())
+        });
+        if routes.is_empty() {
+            return Ok(());
+        }
+        if let Some(refusal) = routes.into_iter().find_map(|route| sentence(route.refusal))
+            && refused_since.get_or_insert_with(Instant::now).elapsed() >= REFUSAL_MIN
+        {
+            return Err(Error::Failed(format!(
+                "the change is in effect, but a route does not work\n{refusal}"
+            )));
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+    out.warn(&[
+        "the nodes have not checked the ports of the routes; see `muster route ls`".to_owned(),
+    ]);
+    Ok(())
+}
+
+/// The reasons of all closed routes before a removal.
+#[derive(Debug)]
+pub struct ClosedRoutes(BTreeSet<String>);
+
+impl ClosedRoutes {
+    /// An error must not prevent the removal.
+    pub async fn read(daemon: &Daemon) -> Self {
+        Self(
+            list(daemon)
+                .await
+                .into_iter()
+                .flatten()
+                .filter_map(|route| sentence(route.problem))
+                .collect(),
+        )
+    }
+
+    pub async fn warn_of_new(self, daemon: &Daemon, out: &mut Out) {
+        out.warn(&Vec::from_iter(&Self::read(daemon).await.0 - &self.0));
+    }
+}
