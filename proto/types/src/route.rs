@@ -4,6 +4,7 @@ pub mod htpasswd;
 pub mod options;
 pub mod report;
 pub mod settings;
+pub mod substitution;
 pub mod table;
 
 use std::{fmt, net::IpAddr};

@@ -202,6 +202,8 @@ impl RouteIndex {
                     one,
                     Middleware::StripPrefix(_)
                         | Middleware::Rewrite(_)
+                        | Middleware::RedirectRegex { .. }
+                        | Middleware::RewriteRegex(_)
                         | Middleware::RedirectPaths(_)
                         | Middleware::ForwardAuth(..)
                 )

@@ -5,7 +5,12 @@ use hyper::{
     body::{Body, Incoming},
     header,
 };
-use muster_types::route::{AddressRange, options::PathMap, table::Middleware};
+use muster_types::route::{
+    AddressRange,
+    options::PathMap,
+    substitution::{INPUT_BYTES_MAX, Substitution},
+    table::Middleware,
+};
 
 use super::{
     Scheme,
@@ -91,6 +96,11 @@ pub(super) async fn apply(
                         .map_err(|_| bad_request("the path is invalid\n"))?;
                 }
             }
+            Middleware::RedirectRegex {
+                substitution,
+                is_permanent,
+            } => redirect_by(substitution, *is_permanent, origin.scheme, request)?,
+            Middleware::RewriteRegex(substitution) => rewrite_by(substitution, request)?,
             Middleware::MaxBody(limit) if request.body().size_hint().lower() > *limit => {
                 return Err(BodyError::TooLarge(*limit).response().into());
             }
@@ -144,6 +154,73 @@ fn redirect(base: &str, uri: &Uri, is_permanent: bool) -> OwnResponse {
             uri.path_and_query().map_or("/", |rest| rest.as_str())
         ),
     )
+}
+
+fn substitute(substitution: &Substitution, input: &str) -> Result<Option<String>, OwnResponse> {
+    if input.len() > INPUT_BYTES_MAX {
+        return Err(text(
+            StatusCode::URI_TOO_LONG,
+            "the URL is too long for this route\n",
+        )
+        .into());
+    }
+    Ok(substitution.apply(input))
+}
+
+/// Responds with the same statuses as Traefik.
+fn redirect_by(
+    substitution: &Substitution,
+    is_permanent: bool,
+    scheme: Scheme,
+    request: &Request<Incoming>,
+) -> Result<(), OwnResponse> {
+    let scheme = if scheme == Scheme::Https {
+        "https"
+    } else {
+        "http"
+    };
+    let host = request
+        .headers()
+        .get(header::HOST)
+        .and_then(|host| host.to_str().ok())
+        .unwrap_or_default();
+    let rest = request
+        .uri()
+        .path_and_query()
+        .map_or("/", |rest| rest.as_str());
+    let status = match (is_permanent, request.method() == hyper::Method::GET) {
+        (true, true) => StatusCode::MOVED_PERMANENTLY,
+        (true, false) => StatusCode::PERMANENT_REDIRECT,
+        (false, true) => StatusCode::FOUND,
+        (false, false) => StatusCode::TEMPORARY_REDIRECT,
+    };
+    let target = substitute(substitution, &format!("{scheme}://{host}{rest}"))?;
+    target.map_or(Ok(()), |target| {
+        Err(with_header(status, "", "location", &target))
+    })
+}
+
+fn rewrite_by(
+    substitution: &Substitution,
+    request: &mut Request<Incoming>,
+) -> Result<(), OwnResponse> {
+    let before = request.uri().clone();
+    if let Some(path) = substitute(substitution, before.path())? {
+        let query = before
+            .query()
+            .map(|query| format!("?{query}"))
+            .unwrap_or_default();
+        let target = Uri::try_from(format!(
+            "/{}{query}",
+            path.trim_start_matches('/').replace('?', "%3F")
+        ))
+        .ok();
+        *request.uri_mut() = target
+            .filter(|target| index::normalize(target.path()).is_some())
+            .ok_or_else(|| bad_request("the path is invalid\n"))?;
+        headers::set(request.headers_mut(), "x-replaced-path", before.path());
+    }
+    Ok(())
 }
 
 /// Returns `None` if the rest has a dot segment, as that of `/api../a` does.

@@ -112,6 +112,8 @@ impl RuleSet {
                     rest = paths.target_of(&rest)?;
                 } else if let Middleware::RedirectPaths(paths) = middleware {
                     return paths.target_of(path);
+                } else if let Middleware::RedirectRegex { substitution, .. } = middleware {
+                    return substitution.apply(&format!("https://{host}{path}"));
                 } else if let Middleware::Redirect(target) = middleware {
                     return Some(format!("{target}{rest}"));
                 }
@@ -137,7 +139,9 @@ impl RuleSet {
             for middleware in &rule.middlewares {
                 if let Middleware::RedirectPaths(paths) = middleware {
                     starts.extend(paths.0.keys().map(|path| (rule.host.clone(), path.clone())));
-                } else if let Middleware::Redirect(_) = middleware {
+                } else if let Middleware::Redirect(_) | Middleware::RedirectRegex { .. } =
+                    middleware
+                {
                     starts.push((rule.host.clone(), format!("{}/", rule.path)));
                 }
             }

@@ -19,6 +19,7 @@ use super::{
     options::{ForwardAuth, PathMap, RouteOptions},
     report::RoutedPort,
     settings::ProxySettings,
+    substitution::Substitution,
 };
 use crate::{
     canary::Percent,
@@ -152,6 +153,12 @@ pub enum Middleware {
     ForwardAuth(ForwardAuth, Option<ServiceId>),
     RedirectPaths(PathMap),
     Rewrite(PathMap),
+    /// Applies to the whole URL.
+    RedirectRegex {
+        substitution: Substitution,
+        is_permanent: bool,
+    },
+    RewriteRegex(Substitution),
     MaxBody(u64),
     Compress,
 }
@@ -259,6 +266,8 @@ impl Middleware {
             | Self::ResponseHeader(..)
             | Self::RedirectPaths(_)
             | Self::Rewrite(_)
+            | Self::RedirectRegex { .. }
+            | Self::RewriteRegex(_)
             | Self::MaxBody(_)
             | Self::Compress => None,
         }

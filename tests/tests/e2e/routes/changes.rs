@@ -223,3 +223,34 @@ fn replace_certificates(laptop: &Laptop) {
     laptop.until("curl -fsS --cacert root.crt --connect-to ::$HOST1: https://a.example.org/");
     laptop.ok("admin cert add --force narrow.crt narrow.key");
 }
+
+#[muster_lab::test(full(embedded))]
+fn regular_expressions_of_labels_redirect_and_rewrite() {
+    require!(busybox::present());
+    let laptop = start(binary());
+    laptop.ok(&format!(
+        r"admin cluster update --traefik-labels true; m=traefik.http.middlewares
+        {CREATE} --name web -l traefik.enable=true -l traefik.http.services.s.loadbalancer.server.port=80 \
+            -l 'traefik.http.routers.r.rule=Host(`a.test`) || Host(`www.a.test`)' \
+            -l traefik.http.routers.r.middlewares=www,old -l $m.www.redirectregex.regex='^https://www\.(.*)' \
+            -l $m.www.redirectregex.replacement='https://${{1}}' -l $m.www.redirectregex.permanent=true \
+            -l $m.old.replacepathregex.regex='^/v\d+(.*)' -l $m.old.replacepathregex.replacement='/$1' app:1 serve"
+    ));
+    for (url, expected) in [
+        ("www.a.test/x?y", "301 https://a.test/x?y"),
+        ("a.test/v2/index.html?y", "200"),
+        ("a.test/v2../index.html", "400"),
+    ] {
+        let said = laptop.until(&format!(
+            "{CURL} -o /dev/null -w '%{{http_code}} %{{redirect_url}}' 'https://{url}'"
+        ));
+        assert_eq!(said, expected);
+    }
+    let update =
+        "admin service update -d web --label-add traefik.http.middlewares.www.redirectregex";
+    laptop.fails(&format!("{update}.regex='('"), "its regex is invalid");
+    laptop.fails(
+        &format!("{update}.replacement='https://www.${{1}}x'"),
+        "never end",
+    );
+}

@@ -4,6 +4,7 @@ use muster_types::{
     parse,
     route::{
         htpasswd, options,
+        substitution::Substitution,
         table::{LabelRemark, Middleware},
     },
 };
@@ -37,6 +38,11 @@ pub(super) fn read(
     in_stack: impl Fn(&str) -> Option<String>,
 ) -> Result<MiddlewareSteps, String> {
     let value_of = |option: &str| options.get(option).copied().unwrap_or_default();
+    let substitution = |kind: &str| {
+        let [regex, replacement] =
+            ["regex", "replacement"].map(|key| value_of(&format!("{kind}.{key}")).to_owned());
+        Substitution::try_from((regex, replacement))
+    };
     let mut all = Vec::new();
     for (option, value) in options {
         all.extend(match option.split_once('.').unwrap_or((option, "")) {
@@ -58,6 +64,15 @@ pub(super) fn read(
                 &format!("{}/*", value.trim_end_matches('/')),
             )?),
             ("replacepath", "path") => Some(rewrite(option, value)?),
+            (kind @ "replacepathregex", "regex" | "replacement") => {
+                Some(Middleware::RewriteRegex(substitution(kind)?))
+            }
+            (kind @ "redirectregex", "regex" | "replacement" | "permanent") => {
+                Some(Middleware::RedirectRegex {
+                    substitution: substitution(kind)?,
+                    is_permanent: is_on(value_of("redirectregex.permanent")),
+                })
+            }
             ("basicauth", "users" | "removeheader") => Some(Middleware::BasicAuth {
                 secret: None,
                 users: htpasswd::parse(value_of("basicauth.users").replace(',', "\n").as_bytes())?,

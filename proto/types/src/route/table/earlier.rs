@@ -34,6 +34,8 @@ fn reduce(rule: &mut RouteRule) {
         Middleware::ForwardAuth(..)
         | Middleware::RedirectPaths(_)
         | Middleware::Rewrite(_)
+        | Middleware::RedirectRegex { .. }
+        | Middleware::RewriteRegex(_)
         | Middleware::MaxBody(_) => {
             is_closed = true;
             false
