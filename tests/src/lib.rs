@@ -10,6 +10,7 @@ pub mod cluster;
 pub mod control;
 pub mod daemon;
 pub mod engine;
+pub mod knot;
 pub mod laptop;
 pub mod registry;
 pub mod released;

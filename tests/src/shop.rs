@@ -168,6 +168,11 @@ impl Shop {
         })
     }
 
+    /// Places an order through the route of `shop.test`.
+    pub fn order_at(&self, address: Ipv4Addr) -> Result<(), String> {
+        request(address, (443, "shop.test", "/orders"), "POST", &self.root).map(drop)
+    }
+
     /// Starts a customer for each route of the host.
     #[must_use]
     pub fn customers(&self, host: usize) -> Customers {

@@ -8,7 +8,7 @@ use std::{
 
 use futures_util::{
     FutureExt,
-    future::{join_all, select_ok},
+    future::{OptionFuture, join_all, select_ok},
 };
 use hickory_net::{
     client::{Client, ClientHandle},
@@ -171,8 +171,11 @@ pub struct ZoneServers(Vec<(String, SocketAddr)>);
 
 impl ZoneServers {
     pub async fn find(zone: &DnsZone) -> Result<Self, DnsError> {
+        let primary = OptionFuture::from(zone.server.as_deref().map(reachable))
+            .await
+            .transpose()?;
         let resolver = resolver(zone.resolver.as_ref().or(zone.server.as_ref())).await?;
-        let names = targets(resolver, &zone.name, RecordType::NS).await?;
+        let names = targets(primary.unwrap_or(resolver), &zone.name, RecordType::NS).await?;
         let found = join_all(names.into_iter().map(|name| async move {
             let mut all =
                 Vec::from_iter(ips(resolver, &name).await.unwrap_or_default().into_keys());
@@ -190,9 +193,7 @@ impl ZoneServers {
             )
         }));
         let mut servers = found.await.concat();
-        if let Some(primary) = &zone.server {
-            servers.push((primary.clone(), reachable(primary).await?));
-        }
+        servers.extend(zone.server.clone().zip(primary));
         Ok(Self(servers))
     }
 

@@ -14,6 +14,7 @@ use muster_tests::{
     binary,
     cluster::Cluster,
     daemon::Engine,
+    knot::{self, Knot},
     routes::{HttpsClient, self_signed},
 };
 
@@ -35,6 +36,16 @@ fn present() -> Result<(), String> {
 impl AcmeSite {
     /// pebble validates HTTP-01 at `http_port`.
     fn start(managers: usize, http_port: u16, validity_seconds: u32) -> Self {
+        Self::with_dns_port(managers, http_port, validity_seconds, 8053)
+    }
+
+    /// pebble resolves names at this port of its host.
+    fn with_dns_port(
+        managers: usize,
+        http_port: u16,
+        validity_seconds: u32,
+        dns_port: u16,
+    ) -> Self {
         let hosts = Hosts::make(managers + 1);
         let address = hosts.address(managers);
         let mut site = Self {
@@ -67,7 +78,10 @@ impl AcmeSite {
                 "pebble-challtestsrv",
                 "-defaultIPv6= -http01= -https01= -tlsalpn01=",
             ),
-            ("pebble", "-config=pebble.json -dnsserver=127.0.0.1:8053"),
+            (
+                "pebble",
+                &format!("-config=pebble.json -dnsserver={address}:{dns_port}"),
+            ),
             ("python3", "front.py"),
         ] {
             let mut server = site.hosts.command(managers, program);
@@ -146,8 +160,12 @@ impl AcmeSite {
     fn wait_served(&self, host: &str) {
         self.wait_listed(&format!("{host} valid"));
         for node in 0..self.hosts.count() {
-            HttpsClient::new(&self.root, host, self.hosts.address(node))
-                .wait_for("/.well-known/muster/health");
+            HttpsClient::new(
+                &self.root,
+                &host.replace('*', "any"),
+                self.hosts.address(node),
+            )
+            .wait_for("/.well-known/muster/health");
         }
     }
 
@@ -349,4 +367,76 @@ fn a_new_record_starts_an_attempt_whose_challenge_passes_a_cdn() {
         orders + 1,
         "HTTP-01 has passed"
     );
+}
+
+#[muster_lab::test(full(embedded))]
+fn a_wildcard_waits_for_a_secondary_through_a_change_of_the_leader() {
+    require!(present().and(knot::present()));
+    let mut site = AcmeSite::with_dns_port(3, 81, 86_400, 53);
+    let primary = Knot::start(&site.hosts, 0, "example.com", None);
+    primary.update(&format!(
+        "add @ NS ns2\nadd ns2 A {}\nadd * CNAME ns",
+        site.hosts.address(3)
+    ));
+    // The authority asks this one.
+    let secondary = Knot::start(&site.hosts, 3, "example.com", Some(&primary));
+    site.muster("cluster update --acme-email ops@example.com");
+    site.muster(
+        "service update -d --route-add *.example.com:80 --route-add example.com:80,tls=dns web",
+    );
+    site.wait_listed("muster dns-zone add");
+    primary.add_to(&site.cluster[0]);
+    wait::until("both values at one name", || {
+        let values = primary.values("_acme-challenge", "TXT");
+        (values.len() == 2 && values.iter().all(|value| value.starts_with('"')))
+            .then_some(())
+            .ok_or(values)
+    });
+    let leader = site.cluster.leader();
+    site.cluster[leader].kill();
+    let before = site.requests("/my-order");
+    wait::until("a new leader to read both orders", || {
+        (site.requests("/my-order") >= before + 2)
+            .then_some(())
+            .ok_or(())
+    });
+    site.cluster[leader].restart();
+    assert_eq!(site.requests("/chalZ"), 0);
+    secondary.refresh();
+    site.wait_served("*.example.com");
+    site.wait_served("example.com");
+    primary.wait_for("_acme-challenge", "TXT", &["ns.example.com."]);
+    assert_eq!(
+        ["/order-plz", "/finalize-order"].map(|path| site.requests(path)),
+        [2, 2]
+    );
+}
+
+#[muster_lab::test(full(embedded))]
+fn a_cname_leads_a_challenge_into_a_zone() {
+    require!(present().and(knot::present()));
+    let site = AcmeSite::with_dns_port(1, 81, 86_400, 53);
+    let (own, other) = (
+        Knot::start(&site.hosts, 1, "example.com", None),
+        Knot::start(&site.hosts, 0, "example.org", None),
+    );
+    own.update(
+        "add _acme-challenge.vpn CNAME proof\nadd _acme-challenge.loop CNAME _acme-challenge.loop",
+    );
+    own.add_to(&site.cluster[0]);
+    site.muster("cluster update --acme-email ops@example.com");
+    ["*.vpn.example.com", "*.loop.example.com", "*.example.org"]
+        .into_iter()
+        .for_each(|host| site.add_route(host));
+    site.wait_served("*.vpn.example.com");
+    site.wait_listed("never end");
+    site.wait_listed("no DNS zone of the cluster contains _acme-challenge.example.org");
+    // Only the other server knows this alias, so the record is written and the authority does not find it.
+    other.update("add _acme-challenge CNAME spare.example.com.");
+    site.muster(&format!(
+        "dns-zone add example.com --provider rfc2136 --credentials tsig --server {} --resolver {}",
+        own.address, other.address
+    ));
+    site.wait_listed("has to lead spare.example.com to the zone's provider");
+    own.wait_for("spare", "TXT", &[""; 0]);
 }

@@ -1,6 +1,7 @@
 //! End-to-end tests with real daemons, the real command line and real containers.
 
 mod acme;
+mod addresses;
 mod admission;
 mod at_most_one;
 mod backup_faults;
@@ -47,6 +48,7 @@ mod hosts;
 mod images;
 mod import;
 mod interrupted_operations;
+mod ipv6;
 mod jobs;
 mod locked;
 mod logs;

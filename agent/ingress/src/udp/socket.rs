@@ -140,3 +140,26 @@ pub(super) async fn receive_from_task(socket: &UdpSocket) -> io::Result<Vec<u8>>
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn one_socket_replies_in_both_families_from_the_address_of_the_request() {
+        let any: IpAddr = "::".parse().unwrap();
+        let published = Published::new(Published::bind(any, 0).unwrap()).unwrap();
+        let port = published.0.local_addr().unwrap().port();
+        for (from, to) in [("127.0.0.1", "127.0.0.2"), ("::1", "::1")] {
+            let client = UdpSocket::bind((from, 0)).await.unwrap();
+            client.send_to(b"a", (to, port)).await.unwrap();
+            let (_, peer) = published.receive(&mut [0]).await.unwrap();
+            assert_eq!(peer.own, to.parse().ok());
+            published.send(b"b", peer).await.unwrap();
+            assert_eq!(
+                client.recv_from(&mut [0]).await.unwrap().1.ip().to_string(),
+                to
+            );
+        }
+    }
+}
