@@ -191,7 +191,7 @@ async fn wait(daemon: &Daemon, name: &str, context: &mut Context<'_>) -> Result<
             sleep(POLL_INTERVAL).await;
         } else if address.problems.is_empty() {
             context.out.note(format_args!(
-                "{name} leads to {}",
+                "the provider lists {} for {name}",
                 address.records.join(", ")
             ));
             return Ok(());

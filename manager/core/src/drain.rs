@@ -112,7 +112,7 @@ fn remaining(state: &State, down: &Down, node: NodeId) -> Vec<TaskProgress> {
     remaining.extend(remaining_volumes(state, down, node));
     let serving = state
         .node(node)
-        .filter(|node| node.spec.availability == Availability::Drain && !down.contains(&node.id));
+        .filter(|node| node.spec.availability == Availability::Drain);
     remaining.extend(
         serving
             .into_iter()

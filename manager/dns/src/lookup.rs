@@ -215,7 +215,10 @@ impl ZoneServers {
 
     /// Returns whether each server has this TXT value.
     pub async fn have_text(&self, name: &str, value: &str) -> BTreeMap<String, bool> {
-        let is_it = |record: &Record| matches!(&record.data, RData::TXT(text) if text.txt_data.concat() == value.as_bytes());
+        let is_it = |record: &Record| match &record.data {
+            RData::TXT(text) => text.txt_data.concat() == value.as_bytes(),
+            _ => false,
+        };
         self.each(|server| async move {
             Ok(query(server, name, RecordType::TXT)
                 .await?

@@ -214,6 +214,19 @@ impl ZoneClient {
         self.remove(name, DnsRecord::TXT(value.to_owned())).await
     }
 
+    /// Returns whether a wildcard beside the name leads somewhere.
+    pub async fn has_wildcard(&self, name: &str) -> Result<bool, DnsError> {
+        let Some(wildcard) =
+            muster_types::route::wildcard_of(name).filter(|_| name != self.zone.name)
+        else {
+            return Ok(false);
+        };
+        Ok(
+            !self.list(&wildcard, DnsRecordType::CNAME).await?.is_empty()
+                || !self.ips(&wildcard).await?.is_empty(),
+        )
+    }
+
     /// Returns the target of the name's own CNAME record. One that a wildcard produces does not count.
     pub async fn alias(&self, name: &str) -> Result<Option<String>, DnsError> {
         let records = self.list(name, DnsRecordType::CNAME).await?;

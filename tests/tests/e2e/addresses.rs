@@ -116,7 +116,8 @@ fn records_follow_a_lost_leader_a_drain_and_a_shutdown_but_no_daemon() {
     secondary.refresh();
     laptop.ok(drain);
     assert_eq!(secondary.values("edge", "A"), all[..2]);
-    laptop.ok("curl -skf --connect-to ::$HOST2: https://edge.example.test/; admin node update --availability active $HOST2");
+    laptop.ok("curl -skf --connect-to ::$HOST2: https://edge.example.test/");
+    laptop.ok("admin node update --availability active $HOST2");
     knot.wait_for("edge", "A", &all);
     let _shutdown = laptop.spawn(
         2,
@@ -302,7 +303,10 @@ fn providers_with_an_api_take_records_and_their_errors_are_explained() {
         ));
         laptop.fails(&format!("echo 429 >status; {add}"), "limits the rate");
         laptop.fails(&format!("echo 502 >status; {add}"), "cannot be reached");
-        laptop.ok(&format!("rm status; {add}; admin address add {provider}.test; grep '^{provider}.test AAAA' records"));
+        laptop.ok(&format!(
+            "rm status; {add}; admin address add {provider}.test"
+        ));
+        laptop.ok(&format!("grep '^{provider}.test AAAA' records"));
         laptop.fails(
             &format!("admin address add --ttl 5 a.{provider}.test"),
             "takes no such TTL",

@@ -114,6 +114,11 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
         ("--dry-run", args.dry_run),
         &[("--wait", args.wait), timeout],
     )?;
+    // The wait would not cover the records of the former addresses.
+    flags::apart(
+        ("--wait", args.wait),
+        &[("--public-addr", !args.public_addr.is_empty())],
+    )?;
     if args.wait && args.availability != Some(Availability::Drain) {
         return Err(Error::Usage(
             "--wait works only with a drain; leave --wait out, or give --availability drain"

@@ -140,28 +140,44 @@ impl AddressStatus {
     }
 
     /// Many clients have no IPv6, so it cannot take the place of the last A record.
-    fn lacks_ipv4(&self) -> bool {
-        self.each().any(|(ip, _)| ip.is_ipv4()) && !self.alive().iter().any(IpAddr::is_ipv4)
+    fn lacks_ipv4(&self, alive: &BTreeSet<IpAddr>) -> bool {
+        self.own().iter().any(IpAddr::is_ipv4) && !alive.iter().any(IpAddr::is_ipv4)
+    }
+
+    /// Returns the own records that can go if these addresses take their clients.
+    fn replaced_by(&self, alive: &BTreeSet<IpAddr>) -> BTreeSet<IpAddr> {
+        let health = |ip: &IpAddr| self.health.as_ref()?.get(ip).copied();
+        let mut old = &self.own() - alive;
+        old.retain(|ip| {
+            // A drained node and an adopted value may still work, so their successor has to pass its check.
+            let may_work = matches!(health(ip), None | Some(IpHealth::Drained));
+            let mut successors = alive.iter().filter(|next| next.is_ipv4() || ip.is_ipv6());
+            health(ip) != Some(IpHealth::Checking)
+                && successors.any(|next| !may_work || health(next) != Some(IpHealth::Unconfirmed))
+        });
+        old
     }
 
     /// Returns what should replace [`Self::own`]. `None` if no node is known to be alive.
     #[must_use]
     pub fn wanted(&self) -> Option<BTreeSet<IpAddr>> {
-        let (mut wanted, lacks_ipv4) = (
-            Some(self.alive()).filter(|alive| !alive.is_empty())?,
-            self.lacks_ipv4(),
-        );
-        let health = self.health.as_ref()?;
-        let stays =
-            |ip: &IpAddr| health.get(ip) == Some(&IpHealth::Checking) || lacks_ipv4 && ip.is_ipv4();
-        wanted.extend(self.own().into_iter().filter(stays));
-        Some(wanted)
+        let alive = Some(self.alive()).filter(|alive| !alive.is_empty())?;
+        Some(&(&self.own() - &self.replaced_by(&alive)) | &alive)
+    }
+
+    /// Returns the records whose successors the provider lists already.
+    #[must_use]
+    pub fn removable(&self) -> BTreeSet<IpAddr> {
+        self.replaced_by(&(&self.alive() & &self.records))
     }
 }
 
 impl PublicAddress {
     fn cache(&mut self, ips: BTreeSet<IpAddr>, now: Timestamp) {
-        let until = now + self.spec.ttl.max(self.status.served_ttl);
+        let until = self
+            .status
+            .former_ttl_ends
+            .max(now + self.spec.ttl.max(self.status.served_ttl));
         for ip in ips {
             let known = self.status.cached_until.entry(ip).or_default();
             *known = until.max(*known);
@@ -184,24 +200,31 @@ impl PublicAddress {
         servers: &BTreeMap<String, BTreeMap<IpAddr, Duration>>,
         now: Timestamp,
     ) {
-        let (status, served) = (&mut self.status, || servers.values().flatten());
-        let ttls = served()
-            .filter(|(ip, _)| status.claimed.contains(ip))
-            .map(|(_, ttl)| *ttl);
-        status.served_ttl = ttls.max().unwrap_or_default();
-        let since = status.stale.as_ref().map_or(now, |stale| stale.since);
-        let stale = servers
-            .iter()
-            .find(|(_, values)| values.keys().ne(&status.records));
-        status.stale = stale.map(|(name, _)| StaleServer {
-            name: name.clone(),
-            since,
-        });
-        let lingering = served()
-            .map(|(ip, _)| *ip)
-            .filter(|ip| status.cached_until.contains_key(ip))
-            .collect();
-        self.cache(lingering, now);
+        let was_stale = self.status.stale.is_some();
+        let status = &mut self.status;
+        let own = servers
+            .values()
+            .flatten()
+            .filter(|(ip, _)| status.claimed.contains(ip));
+        if let Some(ttl) = own.map(|(_, ttl)| *ttl).max() {
+            if ttl < status.served_ttl {
+                status.former_ttl_ends = status.former_ttl_ends.max(now + status.served_ttl);
+            }
+            status.served_ttl = ttl;
+        }
+        if !servers.is_empty() {
+            let since = status.stale.as_ref().map_or(now, |stale| stale.since);
+            let stale = servers
+                .iter()
+                .find(|(_, values)| values.keys().ne(&status.records));
+            status.stale = stale.map(|(name, _)| StaleServer {
+                name: name.clone(),
+                since,
+            });
+        }
+        if was_stale || status.stale.is_some() {
+            self.cache(self.status.cached_until.keys().copied().collect(), now);
+        }
         self.status.cached_until.retain(|_, until| now < *until);
     }
 }

@@ -75,6 +75,8 @@ pub struct AddressStatus {
     pub is_written: bool,
     /// The highest TTL with which the DNS servers have last served the records.
     pub served_ttl: Duration,
+    /// Until this time, resolvers may have the records with an earlier, higher TTL.
+    pub former_ttl_ends: Timestamp,
     /// Removed values that resolvers may still have.
     pub cached_until: BTreeMap<IpAddr, Timestamp>,
     pub fault: Option<AddressFault>,

@@ -97,7 +97,7 @@ impl RouteKeeper {
                 .read(|state| Vec::from_iter(dns::obsolete_challenges(state).cloned()))
             {
                 if let Err(error) = self.remove_challenge(&record).await {
-                    tracing::warn!(name = record.name, %error, "the record of a challenge was not removed; trying again");
+                    tracing::warn!(name = record.name, %error, "a challenge's record was not removed; trying again");
                     delay = REMOVAL_BACKOFF;
                 }
             }

@@ -67,9 +67,10 @@ impl RouteKeeper {
                 return;
             };
             row.status.health = Some(health);
-            let error = self.reconcile(&name, &mut row).await.err();
+            let error = self.reconcile(&name, &mut row, &input).await.err();
             if let Some(error) = &error {
                 tracing::warn!(name, %error, "the records of an address were not updated; trying again");
+                row.note_served(&BTreeMap::new(), self.platform.clock.now());
                 if !error.is::<UnsavedStatus>() {
                     row.status.fault = Some(AddressFault::Provider(error.to_string()));
                 }
@@ -130,7 +131,12 @@ impl RouteKeeper {
         Ok(())
     }
 
-    async fn reconcile(&self, name: &str, row: &mut PublicAddress) -> Result<(), CertificateError> {
+    async fn reconcile(
+        &self,
+        name: &str,
+        row: &mut PublicAddress,
+        input: &watch::Receiver<RecordsInput>,
+    ) -> Result<(), CertificateError> {
         let client = open_zone_of(&self.replica, &self.tables, name).await?;
         let (owner_name, own) = (dns::owner_name(name), self.replica.read(dns::owner_value));
         let (mut owners, ips) = tokio::try_join!(
@@ -148,24 +154,40 @@ impl RouteKeeper {
             return Ok(());
         }
         row.status.is_written &= owners.remove(&own);
+        if row.status.served_ttl.is_zero()
+            && !row.status.is_written
+            && !row.status.claimed.is_empty()
+        {
+            // The first write may hide the TTL of adopted records.
+            self.observe(&client, name, row).await;
+        }
         if row.status.wanted().is_some() {
-            self.add_records(&client, name, row).await?;
-            self.confirm(name, row).await?;
-            // This record hides the name from a wildcard, so it follows the name's own. Writing it in each pass
-            // finds a revoked TSIG key before a host fails.
-            client.add_text(&owner_name, &own).await?;
-            for former in owners {
-                client.remove_text(&owner_name, &former).await?;
+            let added: Result<(), CertificateError> = async {
+                self.add_records(&client, name, row).await?;
+                self.confirm(name, row).await?;
+                // This record hides the name from a wildcard, so it follows the name's own. Writing it in each pass
+                // finds a revoked TSIG key before a host fails.
+                client.add_text(&owner_name, &own).await?;
+                for former in owners {
+                    client.remove_text(&owner_name, &former).await?;
+                }
+                row.status.former_owners.clear();
+                Ok(())
             }
-            row.status.former_owners.clear();
-            self.remove_records(&client, name, row).await?;
+            .await;
+            // A quota or a full disk must not keep a dead host in the zone.
+            added.and(self.remove_records(&client, name, row, input).await)?;
             row.status.is_written = true;
         }
         row.status.fault = None;
+        self.observe(&client, name, row).await;
+        Ok(())
+    }
+
+    async fn observe(&self, client: &ZoneClient, name: &str, row: &mut PublicAddress) {
         let served = async { Some(ZoneServers::find(&client.zone).await.ok()?.ips(name).await) };
         let served = timeout(LOOKUP_TIMEOUT, served).await.ok().flatten();
         row.note_served(&served.unwrap_or_default(), self.platform.clock.now());
-        Ok(())
     }
 
     async fn add_records(
@@ -192,18 +214,16 @@ impl RouteKeeper {
             .ok_or_else(|| client.ignored(name))?)
     }
 
-    /// Needs no write to the log, so it works with full disks.
     async fn remove_records(
         &self,
         client: &ZoneClient,
         name: &str,
         row: &mut PublicAddress,
+        input: &watch::Receiver<RecordsInput>,
     ) -> Result<(), CertificateError> {
-        let old = row
-            .status
-            .wanted()
-            .map(|wanted| &row.status.own() - &wanted)
-            .unwrap_or_default();
+        // The requests so far may have taken a minute.
+        row.status.health = Some(input.borrow().health.clone());
+        let old = row.status.removable();
         if old.is_empty() {
             return Ok(());
         }

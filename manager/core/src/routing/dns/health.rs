@@ -37,6 +37,7 @@ pub struct HealthTracker(BTreeMap<IpAddr, IpHistory>);
 
 #[derive(Debug, Default)]
 struct IpHistory {
+    has_passed: bool,
     failing_since: Option<Timestamp>,
     unconfirmed_since: Option<Timestamp>,
     /// The last time at which a failure had lasted.
@@ -77,7 +78,7 @@ impl IpHistory {
 }
 
 impl HealthTracker {
-    /// `probes` is `None` while the cluster has no health path. `blocked` are the nodes with a closed port of the routes.
+    /// `probes` is `None` while the cluster has no health path. `blocked` cannot open a port of the routes.
     pub fn assess(
         &mut self,
         ClusterView {
@@ -98,6 +99,8 @@ impl HealthTracker {
             .collect();
         let mut health = BTreeMap::new();
         for (ip, node) in super::candidates(state, &row.spec) {
+            let history = self.0.entry(ip).or_default();
+            history.has_passed |= probe(&ip) == Some(ProbeResult::Passed);
             let seen = match (liveness.of(node.id), probe(&ip)) {
                 _ if node.spec.availability == Availability::Drain => IpHealth::Drained,
                 _ if liveness.shutting_down().contains(&node.id) => IpHealth::ShuttingDown,
@@ -110,17 +113,15 @@ impl HealthTracker {
                 (NodeState::Ready, Some(ProbeResult::Failed)) => IpHealth::Unhealthy,
                 // Some routers do not forward a host's connections to its own public address.
                 (NodeState::Ready, Some(ProbeResult::NoResponse))
-                    if node.id != leader && reached_families.contains(&ip.is_ipv4()) =>
+                    if (node.id != leader || history.has_passed)
+                        && reached_families.contains(&ip.is_ipv4()) =>
                 {
                     IpHealth::Unreachable
                 }
                 (NodeState::Ready, Some(ProbeResult::NoResponse)) => IpHealth::Unconfirmed,
             };
             let is_listed = row.status.records.contains(&ip);
-            health.insert(
-                ip,
-                self.0.entry(ip).or_default().smooth(seen, is_listed, now),
-            );
+            health.insert(ip, history.smooth(seen, is_listed, now));
         }
         self.0.retain(|ip, _| health.contains_key(ip));
         // A node that has just returned is better than none.

@@ -81,7 +81,7 @@ pub fn problems_of(name: &str, row: &PublicAddress, now: Timestamp) -> Vec<Probl
             detail: listed(failing),
         });
     }
-    if is_judged(status) && (status.wanted().is_none() || status.lacks_ipv4()) {
+    if is_judged(status) && (status.wanted().is_none() || status.lacks_ipv4(&status.alive())) {
         causes.push(ProblemCause::AddressUnserved { route: route() });
     }
     let stale = status
@@ -142,7 +142,18 @@ pub(crate) fn remaining_on(state: &State, node: &Node) -> Vec<TaskProgress> {
                     Some(stale) => format!("waiting for the DNS server {}", stale.name),
                     None => format!("clients may use the node's records until {until}"),
                 };
-                (ProgressState::Waiting, reason)
+                let is_late = status
+                    .stale
+                    .iter()
+                    .any(|stale| stale.since + PROPAGATION_MAX <= state.stamped());
+                (
+                    if is_late {
+                        ProgressState::Stuck
+                    } else {
+                        ProgressState::Waiting
+                    },
+                    reason,
+                )
             }
         };
         Some(TaskProgress {

@@ -93,7 +93,8 @@ fn records_follow_the_nodes() {
         ("the last one fails", "10:++ 10:+x 10:5x 1:5+"),
         ("one uplink fails", "10:+++ 60:++s"),
         ("the leader's uplink fails", "10:+++ 60:+ss"),
-        ("no hairpin", "10:+++ 20:s++ 20:sxx"),
+        ("the leader's port closes", "10:+++ 20:s++"),
+        ("a drain beside a silent node", "10:++ 20:+s 10:ds"),
         ("a wrong address", "60:+s"),
         ("a drain", "10:++ 10:+d 10:++ 10:dd"),
         ("a removed node", "10:+++ 1:++"),
@@ -108,7 +109,8 @@ fn records_follow_the_nodes() {
         the last one fails: 0:12 18:1 30:2 address-unreachable
         one uplink fails: 0:123 18:12 address-unreachable
         the leader's uplink fails: 0:123 address-unreachable
-        no hairpin: 0:123 38:1 address-unreachable
+        the leader's port closes: 0:123 18:23 address-unreachable
+        a drain beside a silent node: 0:12 address-unreachable
         a wrong address: 0:1 address-unreachable
         a drain: 0:12 10:1 20:12 address-unserved
         a removed node: 0:123 10:12
@@ -166,10 +168,12 @@ proptest! {
         let status = AddressStatus { records, claimed, health: Some(health.clone()), ..AddressStatus::default() };
         let Some(wanted) = status.wanted() else { return Ok(()) };
         prop_assert!(!wanted.is_empty());
+        prop_assert!(status.removable().is_disjoint(&wanted));
+        prop_assert!(status.records.is_empty() || status.removable() != status.records);
         prop_assert!((&wanted - &status.records).iter().all(|ip| health[ip] == IpHealth::Serving));
         for ip in &status.own() - &wanted {
             prop_assert!(health.get(&ip).map_or(status.claimed.contains(&ip), |one| *one == IpHealth::Down));
-            prop_assert!(ip.is_ipv6() || wanted.iter().any(IpAddr::is_ipv4) || health.keys().all(IpAddr::is_ipv6));
+            prop_assert!(ip.is_ipv6() || wanted.iter().any(IpAddr::is_ipv4));
         }
     }
 }

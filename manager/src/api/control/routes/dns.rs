@@ -211,9 +211,11 @@ impl Control {
                 )));
             }
             (adopted, former_owners) = Default::default();
-        } else if !adopted.is_empty()
-            && !spec.skips_check
+        }
+        if !spec.skips_check
             && self.handle.route_table(&state).services.is_empty()
+            && (!adopted.is_empty()
+                || known.is_none() && client.has_wildcard(&name).await.map_err(failed)?)
         {
             return Err(failed(format!(
                 "the cluster has no route, so nothing shows that it can take the clients of {name}; create the \
