@@ -133,9 +133,9 @@ impl Handle {
                 sum.challenges.clone_from(&report.challenges);
             }
         }
-        let all_open = sum.open_ports.get_or_insert_default();
         for (task, [open, dead]) in &state.routed_ports {
-            all_open.extend(open.iter().map(|port| (*task, *port)));
+            sum.open_ports
+                .extend(open.iter().map(|port| (*task, *port)));
             sum.dead_ports
                 .extend(dead.iter().map(|port| (*task, *port)));
         }

@@ -69,6 +69,16 @@ impl RoutedPortProber {
         all.filter(|port| !self.open.contains(port)).collect()
     }
 
+    /// A mistake in another service's route must not hold up an authentication service.
+    fn delays_start(&self, port: RoutedPort) -> bool {
+        let table = self.ingress.routes();
+        self.open.is_empty()
+            || table
+                .services
+                .get(&self.service)
+                .is_some_and(|own| own.ports_of(self.task).contains(&port))
+    }
+
     /// Yields the changes of a readiness check if `is_awaited`, up to its first pass. Then it only reports dead ports.
     pub(crate) fn verdicts(
         self,
@@ -80,7 +90,11 @@ impl RoutedPortProber {
                 loop {
                     let closed = prober.probe().await;
                     let waited = prober.whole_at.elapsed();
-                    match closed.first().filter(|_| waited < START_MAX) {
+                    match closed
+                        .iter()
+                        .find(|port| prober.delays_start(**port))
+                        .filter(|_| waited < START_MAX)
+                    {
                         None if is_awaited => return Some((Ok(()), (prober, false, false))),
                         Some(port) if is_awaited && !has_failed && waited >= REPORT_AFTER => {
                             let why = format!("{} of its route", port.fault());

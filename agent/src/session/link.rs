@@ -42,6 +42,8 @@ const REPORTS_IN_FLIGHT_MAX: usize = 8;
 const QUEUE_MAX: usize = 16;
 /// Maximum number of routes in a report. It fits into a message with the longest names.
 const REPORTED_ROUTES_MAX: usize = 5_000;
+/// Commands and challenges wait for these reports, so they do not follow a slow heartbeat.
+const ROUTE_REPORT_INTERVAL: Duration = Duration::from_secs(1);
 /// Minimum for the periods that a manager requests, as a protection against impossible values.
 const PERIOD_MIN: Duration = Duration::from_millis(50);
 
@@ -58,6 +60,7 @@ enum SessionEvent {
     /// No ack from the manager for longer than [`ack_timeout`].
     Silence,
     Beat,
+    RoutesDue,
     Described,
     PortsChanged,
     Observed,
@@ -130,6 +133,7 @@ impl<'a> SessionLink<'a> {
             route_table: Arc::default(),
             route_report: RouteReport::default(),
         };
+        let mut route_ticks = beats(ROUTE_REPORT_INTERVAL);
         let mut beats = beats(Duration::from_millis(welcome.heartbeat_ms).max(PERIOD_MIN));
         let mut observation = sessions.monitor.observation.subscribe();
         observation.mark_changed();
@@ -150,6 +154,7 @@ impl<'a> SessionLink<'a> {
                 },
                 () = sleep_until(link.acked_at + link.ack_timeout) => SessionEvent::Silence,
                 _ = beats.tick() => SessionEvent::Beat,
+                _ = route_ticks.tick(), if link.has_routes() => SessionEvent::RoutesDue,
                 Ok(()) = description.changed() => SessionEvent::Described,
                 Ok(()) = closed_ports.changed() => SessionEvent::PortsChanged,
                 Ok(()) = observation.changed(), if link.queue.len() < QUEUE_MAX => SessionEvent::Observed,
@@ -190,10 +195,8 @@ impl<'a> SessionLink<'a> {
                 )
                 .into());
             }
-            SessionEvent::Beat => {
-                self.beat(None, None);
-                self.report_routes();
-            }
+            SessionEvent::Beat => self.beat(None, None),
+            SessionEvent::RoutesDue => self.report_routes(),
             SessionEvent::Described => {
                 let description = v1::NodeDescription::from(&*self.sessions.description.borrow());
                 self.beat(Some(description), None);
@@ -273,6 +276,10 @@ impl<'a> SessionLink<'a> {
             | Message::Log(_) => true,
         });
         self.queue.push_front(Message::Heartbeat(beat));
+    }
+
+    fn has_routes(&self) -> bool {
+        !self.route_table.services.is_empty() || self.route_report != RouteReport::default()
     }
 
     fn report_routes(&mut self) {

@@ -44,16 +44,22 @@ pub async fn confirm(host: &Host, specs: &[&ServiceSpec], out: &mut Out) -> Resu
     if names.is_empty() {
         return Ok(());
     }
-    let daemon = &Daemon::connect(host).await?;
     let (began, mut refused_since) = (Instant::now(), None);
     while began.elapsed() < CHECK_MAX {
-        let mut routes = list(daemon).await?;
+        let mut routes = match async { list(&Daemon::connect(host).await?).await }.await {
+            Err(error) if error.is_passing() => {
+                sleep(POLL_INTERVAL).await;
+                continue;
+            }
+            listed => listed?,
+        };
         routes.retain(|route| {
             names.contains(&route.service) && (route.is_unchecked || route.refusal.is_some())
         });
         if routes.is_empty() {
             return Ok(());
         }
+        refused_since.take_if(|_| routes.iter().all(|route| route.refusal.is_none()));
         if let Some(refusal) = routes.into_iter().find_map(|route| sentence(route.refusal))
             && refused_since.get_or_insert_with(Instant::now).elapsed() >= REFUSAL_MIN
         {

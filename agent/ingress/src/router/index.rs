@@ -266,7 +266,7 @@ impl RouteIndex {
                 .collect(),
             splits: splits.collect(),
             dead_ports: BTreeSet::new(),
-            open_ports: None,
+            open_ports: BTreeSet::new(),
             challenges: self
                 .table
                 .challenges

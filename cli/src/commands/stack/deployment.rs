@@ -249,7 +249,12 @@ impl Deployment {
             .iter()
             .map(|service| &service.spec)
             .filter(|spec| operations.contains_key(&*spec.name));
-        crate::wait::routes::confirm(&context.host, &Vec::from_iter(specs), context.out).await
+        let specs = Vec::from_iter(specs);
+        tokio::select! {
+            biased;
+            _ = tokio::signal::ctrl_c() => Err(Error::Failed("interrupted; check `muster route ls`".to_owned())),
+            confirmed = crate::wait::routes::confirm(&context.host, &specs, context.out) => confirmed,
+        }
     }
 }
 

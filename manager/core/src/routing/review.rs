@@ -113,7 +113,9 @@ impl RuleSet {
                 } else if let Middleware::RedirectPaths(paths) = middleware {
                     return paths.target_of(path);
                 } else if let Middleware::RedirectRegex { substitution, .. } = middleware {
-                    return substitution.apply(&format!("https://{host}{path}"));
+                    return substitution.apply(&format!("https://{host}{rest}"));
+                } else if let Middleware::RewriteRegex(substitution) = middleware {
+                    rest = substitution.apply(&rest)?;
                 } else if let Middleware::Redirect(target) = middleware {
                     return Some(format!("{target}{rest}"));
                 }

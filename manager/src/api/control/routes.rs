@@ -9,7 +9,6 @@ mod settings;
 use std::collections::{BTreeMap, BTreeSet};
 
 use muster_core::{
-    assign,
     command::RoutingCommand,
     routing::{
         self,
@@ -279,7 +278,7 @@ impl routes_server::Routes for Control {
         &self,
         request: Request<v1::ListRoutesRequest>,
     ) -> RpcResult<v1::ListRoutesResponse> {
-        let (state, down) = (self.handle.state().await?, self.handle.leases.down_now());
+        let state = self.handle.state().await?;
         let (statuses, reports) = (
             self.certificates(&state),
             self.handle.sessions.route_reports(),
@@ -302,24 +301,9 @@ impl routes_server::Routes for Control {
                     .map(|(id, service)| (id, service.into())),
             );
         }
-        let backends = BTreeMap::from_iter(
-            assign::ingress(&state, &down)
-                .into_iter()
-                .map(|one| (one.service_id, one.backends)),
-        );
+        let listeners = listeners::RouteListeners::of(&self.handle, &state);
         for (id, service) in &services {
             for rule in &service.rules {
-                let ready = backends
-                    .get(id)
-                    .into_iter()
-                    .flatten()
-                    .filter(|backend| !down.contains(&backend.node_id));
-                let of_tasks = listeners::describe(
-                    &state,
-                    &reports,
-                    (&service.name, rule),
-                    ready.map(|one| (one.task_id, one.node_id)),
-                );
                 let mut counts = muster_types::route::report::RequestCounts::default();
                 reports
                     .values()
@@ -345,7 +329,7 @@ impl routes_server::Routes for Control {
                     problem: routing::problem_of(&state, &service.name, rule)
                         .as_ref()
                         .map(Into::into),
-                    ..of_tasks
+                    ..listeners.describe(*id, &service.name, rule)
                 });
             }
         }

@@ -23,8 +23,8 @@ pub struct RouteReport {
     pub challenges: BTreeSet<String>,
     /// Routed ports at which a task of this node has never accepted a connection.
     pub dead_ports: BTreeSet<(TaskId, RoutedPort)>,
-    /// Those at which it has. `None` from a version that does not check.
-    pub open_ports: Option<BTreeSet<(TaskId, RoutedPort)>>,
+    /// Those at which it has.
+    pub open_ports: BTreeSet<(TaskId, RoutedPort)>,
 }
 
 /// A port of a task that gets requests.

@@ -113,7 +113,10 @@ fn no_request_fails_at_a_slow_start_or_a_move_and_a_closed_port_is_reported() {
     );
     laptop.until("(admin status || true) | grep 'nothing listens at port 81 in web.1'");
     assert_eq!(laptop.ok("admin route ls --format '{{.Ready}}'"), "1\n0");
-    laptop.ok("admin service update -q --route-add b.test:80,forward-auth=next:82 web");
+    laptop.fails(
+        "admin service update -q --route-add b.test:80,forward-auth=next:82 web",
+        "82 of its authentication",
+    );
     laptop.until("(admin status || true) | grep 'nothing listens at port 82 in next.1'");
     laptop.ok("admin service update -q --route-rm b.test web; admin service scale -q web=0");
     laptop.fails("admin route move a.test web", "no ready task");

@@ -2,56 +2,113 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use muster_core::state::State;
+use muster_core::{assign, state::State};
 use muster_proto::v1;
 use muster_types::{
-    id::{NodeId, TaskId},
+    id::{ServiceId, TaskId},
     problem::{Problem, ProblemCause, SubjectKind},
-    route::{report::RouteReport, table::RouteRule},
+    route::{
+        report::{RouteReport, RoutedPort},
+        table::RouteRule,
+    },
+    task::SettingsLevel,
 };
 
-/// Returns only the fields about tasks.
-pub(super) fn describe(
-    state: &State,
-    reports: &BTreeMap<NodeId, Option<Arc<RouteReport>>>,
-    (service, rule): (&str, &RouteRule),
-    ready: impl Iterator<Item = (TaskId, NodeId)>,
-) -> v1::RouteInfo {
-    let (mut ready_tasks, mut unchecked, mut dead) = (0, 0, None);
-    for (task, node) in ready {
-        let (port, report) = (
-            (task, rule.port_of(task)),
-            reports.get(&node).and_then(Option::as_ref),
+use crate::handle::Handle;
+
+/// A task with the report of its node, or `None` if that checks no ports.
+type ReportedTask = (TaskId, Option<Arc<RouteReport>>);
+
+/// The ready tasks of each service.
+pub(super) struct RouteListeners(BTreeMap<ServiceId, Vec<ReportedTask>>);
+
+#[derive(Default)]
+struct PortTally {
+    /// Tasks whose port is not known to be dead.
+    ready: u32,
+    unchecked: u32,
+    dead: Option<RoutedPort>,
+}
+
+impl RouteListeners {
+    pub(super) fn of(handle: &Handle, state: &State) -> Self {
+        let (down, reports, levels) = (
+            handle.leases.down_now(),
+            handle.sessions.route_reports(),
+            handle.sessions.settings(),
         );
-        if report.is_some_and(|report| report.dead_ports.contains(&port)) {
-            dead = Some(port.1);
-            continue;
-        }
-        let is_real = state
-            .node(node)
-            .and_then(|node| node.description.as_ref())
-            .is_some_and(|host| !host.is_simulated());
-        let open = report.and_then(|report| report.open_ports.as_ref());
-        ready_tasks += 1;
-        unchecked += u32::from(is_real && open.is_some_and(|open| !open.contains(&port)));
+        let report_of = |node| {
+            state
+                .node(node)?
+                .description
+                .as_ref()
+                .filter(|host| !host.is_simulated())?;
+            let checks = levels
+                .get(&node)
+                .is_none_or(|level| *level >= SettingsLevel::Restrictions);
+            checks.then(|| reports.get(&node).cloned().flatten().unwrap_or_default())
+        };
+        let services = assign::ingress(state, &down).into_iter().map(|service| {
+            let up = service
+                .backends
+                .iter()
+                .filter(|backend| !down.contains(&backend.node_id));
+            (
+                service.service_id,
+                up.map(|backend| (backend.task_id, report_of(backend.node_id)))
+                    .collect(),
+            )
+        });
+        Self(services.collect())
     }
-    let refusal = dead.filter(|_| ready_tasks == 0).map(|port| {
-        Problem::new(
-            SubjectKind::Service,
-            service,
-            ProblemCause::RouteRefused {
-                route: rule.name(),
-                detail: port.fault(),
-            },
-        )
-    });
-    v1::RouteInfo {
-        ready_tasks,
-        is_unchecked: rule.port != 0
-            && rule.closed.is_none()
-            && unchecked > 0
-            && unchecked == ready_tasks,
-        refusal: refusal.as_ref().map(Into::into),
-        ..v1::RouteInfo::default()
+
+    fn tally(&self, service: ServiceId, port_of: impl Fn(TaskId) -> RoutedPort) -> PortTally {
+        let mut tally = PortTally::default();
+        for (task, report) in self.0.get(&service).into_iter().flatten() {
+            let port = (*task, port_of(*task));
+            if report
+                .iter()
+                .any(|report| report.dead_ports.contains(&port))
+            {
+                tally.dead = Some(port.1);
+            } else {
+                tally.ready += 1;
+                tally.unchecked += u32::from(
+                    report
+                        .iter()
+                        .any(|report| !report.open_ports.contains(&port)),
+                );
+            }
+        }
+        tally
+    }
+
+    /// Returns only the fields about tasks.
+    pub(super) fn describe(&self, id: ServiceId, name: &str, rule: &RouteRule) -> v1::RouteInfo {
+        let own = self.tally(id, |task| rule.port_of(task));
+        let mut info = v1::RouteInfo {
+            ready_tasks: own.ready,
+            ..v1::RouteInfo::default()
+        };
+        let asked = rule.authenticators().map(|(id, port)| {
+            (
+                self.tally(id, |_| RoutedPort::Plain(port)),
+                " of its authentication service",
+            )
+        });
+        for (tally, whose) in asked
+            .chain((rule.port != 0).then_some((own, "")))
+            .filter(|_| rule.closed.is_none())
+        {
+            info.is_unchecked |= tally.ready > 0 && tally.unchecked == tally.ready;
+            if let (0, Some(port)) = (tally.ready, tally.dead) {
+                let cause = ProblemCause::RouteRefused {
+                    route: rule.name(),
+                    detail: port.fault() + whose,
+                };
+                info.refusal = Some((&Problem::new(SubjectKind::Service, name, cause)).into());
+            }
+        }
+        info
     }
 }
