@@ -322,10 +322,9 @@ impl Handle {
         if self.0.open_ports.locked().contains(&port) {
             return Ok(());
         }
-        ip.as_ref()
-            .map_or(&self.0.ips[..], std::slice::from_ref)
-            .iter()
-            .try_for_each(|ip| ports::bind((port, *ip)).map(drop))
+        ports::endpoints(port, ip, &self.0.ips)
+            .into_iter()
+            .try_for_each(|endpoint| ports::bind(endpoint).map(drop))
             .map_err(|closed| closed.to_string())
     }
 }

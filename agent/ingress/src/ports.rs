@@ -22,6 +22,18 @@ use super::{
 /// A published port at one address of the host.
 pub(super) type Endpoint = (Port, IpAddr);
 
+/// Returns the endpoints of a port that may name an address. `0.0.0.0` stands for the IPv4 part of the `defaults`.
+pub(super) fn endpoints(port: Port, named: Option<IpAddr>, defaults: &[IpAddr]) -> Vec<Endpoint> {
+    let ips = defaults.iter().filter_map(|&default| match named {
+        Some(ip) if !ip.is_unspecified() || default.is_unspecified() && default.is_ipv6() => {
+            Some(ip)
+        }
+        Some(ip) if ip.is_ipv4() && default.is_ipv6() => None,
+        Some(_) | None => Some(default),
+    });
+    ips.map(|ip| (port, ip)).collect()
+}
+
 pub(super) fn bind(((protocol, port), ip): Endpoint) -> Result<OwnedFd, ClosedPort> {
     let bound = match protocol {
         Protocol::Tcp => listener::bind(ip, port),

@@ -349,16 +349,14 @@ impl Ingress {
 /// `ips` are the addresses of the ports that name none.
 fn published(view: &View, ips: &[IpAddr]) -> BTreeSet<Endpoint> {
     let ports = view.services.iter().flat_map(|service| &service.ports);
-    let of_routes = view.routes.ports().map(|port| ((Protocol::Tcp, port), ips));
+    let of_routes = view
+        .routes
+        .ports()
+        .map(|port| ((Protocol::Tcp, port), None));
     ports
-        .map(|port| {
-            (
-                (port.protocol, port.published),
-                port.host_ip.as_ref().map_or(ips, std::slice::from_ref),
-            )
-        })
+        .map(|port| ((port.protocol, port.published), port.host_ip))
         .chain(of_routes)
-        .flat_map(|(port, ips)| ips.iter().map(move |ip| (port, *ip)))
+        .flat_map(|(port, named)| ports::endpoints(port, named, ips))
         .filter(|_| !view.is_closing)
         .collect()
 }

@@ -328,7 +328,7 @@ impl ExaminedHost {
         if self.kind == EngineKind::Embedded {
             problems.extend(firewalls.against_default_bridge(None));
         }
-        let right = format!("blocks neither port {port} nor containers");
+        let right = format!("blocks neither port {port} nor containers on IPv4");
         let mut findings = problems_or(HostCheck::Firewall, problems, right);
         findings.extend(firewalls.bypassed().into_iter().map(warning));
         if advertise::outward_ipv4().is_none() && advertise::outward_ipv6().is_some() {

@@ -43,6 +43,12 @@ pub struct PortConfig {
 }
 
 impl PortConfig {
+    /// Returns whether the port is open on every node, and closed to IPv6.
+    #[must_use]
+    pub fn is_on_all_ipv4(&self) -> bool {
+        self.mode == PublishMode::Ingress && self.host_ip == Some([0; 4].into())
+    }
+
     /// Returns whether one host can bind only one of the two ports. A port that is not chosen yet
     /// conflicts with none.
     #[must_use]

@@ -62,12 +62,13 @@ fn a_new_cluster_serves_both_families_at_the_addresses_for_clients() {
     require!(busybox::present());
     let mut laptop = start(binary());
     laptop.ok(&format!(
-        "{CREATE} --route b.test:80,allow=fd00::3 app:1 serve"
+        "{CREATE} --route b.test:80,allow=fd00::3 -p 0.0.0.0:8001:80 app:1 serve"
     ));
     wait_open(&laptop, "fd00::2", "443 7377 8000");
     wait_open(&laptop, "$HOST1", "443 7377 8000");
     laptop.until("curl -skf --connect-to ::[fd00::2]: https://b.test/");
     laptop.ok("curl -sk --connect-to ::$HOST1: https://b.test/ | grep 'not allowed'");
+    laptop.ok("curl -sf $HOST1:8001; ! curl -s [fd00::2]:8001");
 
     let listen = format!("--listen-addr={}", laptop.hosts.address(1));
     restart_worker(&mut laptop, &[&listen, "--publish-addr=fd00::2"]);

@@ -120,7 +120,7 @@ fn addresses(service: &Service, tasks: &[&Task], nodes: &[Node]) -> Vec<String> 
                 .iter()
                 .all(|closed| closed.port != port.published)
         };
-        let place = match port.host_ip {
+        let place = match port.host_ip.filter(|ip| !ip.is_unspecified()) {
             Some(ip) if ip.is_loopback() => ", on each node itself",
             None if nodes.len() > 1 => ", and at that port of every other node",
             Some(ip) if !ready().any(|node| node.address.starts_with(&format!("{ip}:"))) => {
@@ -157,6 +157,7 @@ fn address(port: &PortConfig, node: &Node) -> String {
     let at = |ip: IpAddr| SocketAddr::new(ip, port.published).to_string();
     let address = port
         .host_ip
+        .filter(|ip| !ip.is_unspecified())
         .map_or_else(|| format!("{of_node}:{}", port.published), at);
     format!("{address} (port {}/{})", port.target, port.protocol)
 }

@@ -3,6 +3,7 @@
 mod dns;
 mod listeners;
 mod moves;
+mod older_nodes;
 mod replacement;
 mod settings;
 
@@ -27,12 +28,11 @@ use muster_types::{
     },
     service::{Service, ServiceSpec},
     show,
-    task::SettingsLevel,
     time::Timestamp,
 };
 use tonic::{Request, Response, Status};
 
-use super::{Control, RpcResult, lookup, request::RequestContext};
+use super::{Control, RpcResult, request::RequestContext};
 use crate::{
     ca, dispatcher::route_table::read_page, leader, platform::preflight::Preflight, status,
 };
@@ -104,47 +104,6 @@ impl Control {
             .into_iter()
             .find_map(|status| status.problem)
             .map(|problem| <[String; 2]>::from(problem.reason_and_next_step()).join("; ")))
-    }
-
-    /// An older node would reject the requests that other nodes have for its tasks.
-    pub(super) fn check_nodes_serve_routes(&self) -> Result<(), Status> {
-        let older = self.handle.sessions.nodes_without_routes();
-        let name = older.into_iter().find_map(|node| {
-            self.handle
-                .replica
-                .read(|state| Some(lookup::name(state, state.node(node)?)))
-        });
-        name.map_or(Ok(()), |name| {
-            Err(Status::failed_precondition(format!(
-                "node {name} runs a version of muster without routes; upgrade it first"
-            )))
-        })
-    }
-
-    /// An older node would also reject the connections of a port that has an address, and close a route with options.
-    pub(super) fn check_nodes_know_endpoint(
-        &self,
-        spec: &ServiceSpec,
-        current: Option<&Service>,
-    ) -> Result<(), Status> {
-        let gains = |has: fn(&ServiceSpec) -> bool| {
-            has(spec) && !current.is_some_and(|current| has(&current.spec))
-        };
-        let lack = if gains(|spec| spec.endpoint.has_ingress_address()) {
-            "cannot limit a port to one address; upgrade it first, or publish the port with mode: host"
-        } else if gains(ServiceSpec::has_route_options) {
-            "lacks these options of routes; upgrade it first"
-        } else {
-            return Ok(());
-        };
-        let mut nodes = self.handle.sessions.settings().into_iter();
-        let older = nodes.find(|(_, known)| *known < SettingsLevel::Restrictions);
-        let name = |state: &State| Some(lookup::name(state, state.node(older?.0)?));
-        self.handle.replica.read(name).map_or(Ok(()), |name| {
-            Err(Status::failed_precondition(format!(
-                "node {name} runs a version of muster that {lack}"
-            )))
-        })
     }
 
     /// Skips the ports of services, about which `apply` decides.

@@ -265,9 +265,11 @@ impl Control {
         } = candidate;
         let replica = &self.handle.replica;
         let of_privileges = replica.read(|state| settings::complete(state, &mut spec, current));
+        let of_ipv6 = self.widen_ports(&mut spec, current);
         self.check_nodes_know_endpoint(&spec, current)?;
         let of_routes = self.admit_routes(&spec, current, preflight).await?;
         let mut warnings = self.admit_volumes(id, &spec, current, is_dry_run).await?;
+        warnings.extend(of_ipv6);
         let credentials = self
             .take_credentials(&mut spec, current, login, is_dry_run, &mut warnings)
             .await?;

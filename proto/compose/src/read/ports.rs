@@ -13,10 +13,14 @@ use crate::{canonical, finding::Findings, stack::Stack, yaml::Node};
 pub(super) fn all(service: &FieldReader<'_>, findings: &mut Findings) -> Vec<PortConfig> {
     let path = service.path("ports");
     let nodes = service.list("ports", findings);
-    nodes
-        .iter()
-        .filter_map(|node| one(node, &path, findings))
-        .collect()
+    let mut ports = Vec::from_iter(nodes.iter().filter_map(|node| one(node, &path, findings)));
+    // `[::]` includes the same port at `0.0.0.0`.
+    let key = |port: &PortConfig| (port.protocol, port.published, port.target);
+    let everywhere = std::collections::BTreeSet::from_iter(
+        ports.iter().filter(|port| port.host_ip.is_none()).map(key),
+    );
+    ports.retain(|port| !port.is_on_all_ipv4() || !everywhere.contains(&key(port)));
+    ports
 }
 
 fn one(node: &Node, path: &str, findings: &mut Findings) -> Option<PortConfig> {
@@ -45,7 +49,7 @@ fn one(node: &Node, path: &str, findings: &mut Findings) -> Option<PortConfig> {
     };
     let host_ip = fields
         .parse("host_ip", parse::ip, findings)
-        .filter(|ip| !ip.is_unspecified());
+        .filter(|ip| !ip.is_unspecified() || ip.is_ipv4() && mode == PublishMode::Ingress);
     Some(PortConfig {
         protocol,
         target: target?,

@@ -16,12 +16,12 @@ fn spec(keys: &str) -> ServiceSpec {
 
 #[test]
 fn restrictions_reach_the_spec() {
-    let ports = spec("ports: ['127.0.0.1:5432:80', '[::1]:5432:80', '0.0.0.0:81:80']")
+    let ports = spec("ports: ['127.0.0.1:5432:80', '[::1]:5432:80', '0.0.0.0:81:80', '[::]:81:80', '0.0.0.0:82:80']")
         .endpoint
         .ports;
     assert_eq!(
         show::ports(&ports),
-        "*:81->80/tcp, 127.0.0.1:5432->80/tcp, [::1]:5432->80/tcp"
+        "*:81->80/tcp, 0.0.0.0:82->80/tcp, 127.0.0.1:5432->80/tcp, [::1]:5432->80/tcp"
     );
     let closed = spec("network_mode: none").task;
     assert!(closed.container.has_no_network() && closed.networks.is_empty());

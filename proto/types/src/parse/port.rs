@@ -42,7 +42,7 @@ fn short(text: &str) -> Result<Vec<PortConfig>, ParseError> {
     let (host_ip, published) = match before.map(|before| before.rsplit_once(':').ok_or(before)) {
         None => (None, None),
         Some(Ok((ip, published))) => (
-            Some(address(text, ip)?).filter(|ip| !ip.is_unspecified()),
+            Some(address(text, ip)?).filter(|ip| ip.is_ipv4() || !ip.is_unspecified()),
             Some(published).filter(|published| !published.is_empty()),
         ),
         Some(Err(published)) => (None, Some(published)),
@@ -147,7 +147,8 @@ fn long(text: &str) -> Result<PortConfig, ParseError> {
         published,
         mode,
         // In host mode, 0.0.0.0 leaves out IPv6.
-        host_ip: host_ip.filter(|ip| mode == PublishMode::Host || !ip.is_unspecified()),
+        host_ip: host_ip
+            .filter(|ip| mode == PublishMode::Host || ip.is_ipv4() || !ip.is_unspecified()),
     })
 }
 
@@ -187,7 +188,8 @@ mod tests {
             ("10.0.0.5:53:53/udp", "53:53/udp ingress at 10.0.0.5"),
             ("127.0.0.1::80", "0:80/tcp ingress at 127.0.0.1"),
             ("[::1]:1:2", "1:2/tcp ingress at ::1"),
-            ("0.0.0.0:1:2", "1:2/tcp ingress"),
+            ("0.0.0.0:1:2", "1:2/tcp ingress at 0.0.0.0"),
+            ("[::]:1:2", "1:2/tcp ingress"),
             ("target=80,host_ip=10.0.0.5", "0:80/tcp ingress at 10.0.0.5"),
             (
                 "mode=host,published=53,target=53,protocol=udp,host_ip=10.0.0.5",

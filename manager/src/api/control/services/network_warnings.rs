@@ -28,18 +28,20 @@ fn unknown_address(state: &State, spec: &ServiceSpec) -> Option<String> {
             let subnets = node.description.as_ref().map(|own| &own.networking.subnets);
             subnets.is_none_or(|all| all.is_empty() || all.iter().any(|one| one.contains(address)))
         };
-        (!address.is_loopback() && !state.nodes().any(may_have)).then(|| {
-            format!(
-                "port {} of service {} is closed until a node has the address {address}; check \
+        (!address.is_loopback() && !address.is_unspecified() && !state.nodes().any(may_have)).then(
+            || {
+                format!(
+                    "port {} of service {} is closed until a node has the address {address}; check \
                  that address",
-                if port.published == 0 {
-                    port.target
-                } else {
-                    port.published
-                },
-                spec.name
-            )
-        })
+                    if port.published == 0 {
+                        port.target
+                    } else {
+                        port.published
+                    },
+                    spec.name
+                )
+            },
+        )
     })
 }
 
