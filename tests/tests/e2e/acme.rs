@@ -68,7 +68,7 @@ impl AcmeSite {
             "httpPort": http_port,
             "tlsPort": 443,
             "certificateValidityPeriod": validity_seconds,
-            "domainBlocklist": ["blocked.example.com"],
+            "domainBlocklist": ["blocked.example.net"],
             "externalAccountBindingRequired": true, "externalAccountMACKeys": {"shop": BINDING_KEY},
         }});
         fs::write(site.file("pebble.json"), config.to_string()).unwrap();
@@ -225,7 +225,7 @@ fn failures_are_explained_and_tls_alpn_takes_over_from_a_blocked_port_80() {
     site.wait_listed("--acme-email");
     site.muster("cluster update --acme-email ops@example.com");
     site.wait_served("shop.example.com");
-    site.add_route("blocked.example.com");
+    site.add_route("blocked.example.net");
     site.wait_listed("rejectedIdentifier");
     // The host has no route there.
     site.resolve_to("192.0.2.1");

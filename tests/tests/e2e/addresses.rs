@@ -42,7 +42,7 @@ fn wait_problem(laptop: &Laptop, words: &str) {
     ));
 }
 
-#[muster_lab::test(full(embedded, docker))]
+#[muster_lab::test(full(embedded, docker), lease = 15)]
 fn a_client_resolves_the_shop_through_a_power_cut() {
     require!(shop::present().and(knot::present()));
     let mut shop = Shop::prepare(binary());
@@ -88,7 +88,7 @@ fn a_client_resolves_the_shop_through_a_power_cut() {
     );
 }
 
-#[muster_lab::test(full(embedded, docker))]
+#[muster_lab::test(full(embedded, docker), failover)]
 fn records_follow_a_lost_leader_a_drain_and_a_shutdown_but_no_daemon() {
     require!(busybox::present().and(knot::present()));
     let (mut laptop, knot) = start(&engine::real(), 3);
@@ -207,7 +207,7 @@ fn foreign_records_stay_and_wrong_input_changes_nothing() {
     assert!(knot.values("_muster.edge", "TXT").is_empty());
 }
 
-#[muster_lab::test(full(embedded))]
+#[muster_lab::test(full(embedded), lease = 10)]
 fn records_outlast_a_lost_provider_and_the_loss_of_all_nodes() {
     require!(knot::present());
     let (mut laptop, knot) = start(&Engine::Sim, 1);
@@ -233,7 +233,7 @@ fn records_outlast_a_lost_provider_and_the_loss_of_all_nodes() {
     assert_eq!(knot.values("edge", "A"), ips(&laptop, &[1, 2]));
 }
 
-#[muster_lab::test(full(embedded))]
+#[muster_lab::test(full(embedded), lease = 10)]
 fn a_restored_cluster_waits_for_the_decision_and_its_original_then_stops() {
     require!(knot::present());
     let (laptop, knot) = start(&Engine::Sim, 1);

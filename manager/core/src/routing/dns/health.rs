@@ -104,7 +104,6 @@ impl HealthTracker {
             let seen = match (liveness.of(node.id), probe(&ip)) {
                 _ if node.spec.availability == Availability::Drain => IpHealth::Drained,
                 _ if liveness.shutting_down().contains(&node.id) => IpHealth::ShuttingDown,
-                (NodeState::Unknown, _) => IpHealth::Checking,
                 (NodeState::Down, Some(ProbeResult::Passed)) => IpHealth::DaemonAway,
                 (NodeState::Down, _) => IpHealth::Down,
                 (NodeState::Ready, _) if blocked.contains(&node.id) => IpHealth::Unhealthy,
@@ -112,13 +111,14 @@ impl HealthTracker {
                 (NodeState::Ready, None | Some(ProbeResult::Passed)) => IpHealth::Serving,
                 (NodeState::Ready, Some(ProbeResult::Failed)) => IpHealth::Unhealthy,
                 // Some routers do not forward a host's connections to its own public address.
-                (NodeState::Ready, Some(ProbeResult::NoResponse))
+                (NodeState::Ready | NodeState::Unknown, Some(ProbeResult::NoResponse))
                     if (node.id != leader || history.has_passed)
                         && reached_families.contains(&ip.is_ipv4()) =>
                 {
                     IpHealth::Unreachable
                 }
                 (NodeState::Ready, Some(ProbeResult::NoResponse)) => IpHealth::Unconfirmed,
+                (NodeState::Unknown, _) => IpHealth::Checking,
             };
             let is_listed = row.status.records.contains(&ip);
             health.insert(ip, history.smooth(seen, is_listed, now));

@@ -89,6 +89,7 @@ fn records_follow_the_nodes() {
         ("a node that flaps", "10:+++ 10:++x 20:+++ 1:++x 20:+++"),
         ("a stopped daemon", "10:+++ 60:++a"),
         ("a new leader", "10:+++ 60:+??"),
+        ("a lost leader with a long lease", "10:+++ 60:++?"),
         ("all fail", "10:+++ 2:++x 2:+xx 60:5xx"),
         ("the last one fails", "10:++ 10:+x 10:5x 1:5+"),
         ("one uplink fails", "10:+++ 60:++s"),
@@ -105,6 +106,7 @@ fn records_follow_the_nodes() {
         a node that flaps: 0:123 18:12
         a stopped daemon: 0:123
         a new leader: 0:123
+        a lost leader with a long lease: 0:123 18:12 address-unreachable
         all fail: 0:123 address-unreachable address-unserved
         the last one fails: 0:12 18:1 30:2 address-unreachable
         one uplink fails: 0:123 18:12 address-unreachable
