@@ -129,3 +129,16 @@ fn hosts_without_ipv4_form_a_cluster_without_flags() {
     restart_worker(&mut laptop, &["--listen-addr=0.0.0.0"]);
     laptop.fails(join, "start it with --listen-addr '[::]:7377'");
 }
+
+#[muster_lab::test(full(embedded, docker))]
+fn an_internal_network_has_no_way_to_its_host() {
+    require!(busybox::present());
+    let laptop = start(binary());
+    laptop.ok(&format!(
+        "admin network create --internal net; {CREATE} --network net --cap-add NET_RAW \
+         --sysctl net.ipv6.conf.all.disable_ipv6=0 app:1 serve"
+    ));
+    // Only the container itself responds to the address of all nodes on the link.
+    let replies = laptop.until("admin exec web busybox ping6 -c 4 -I eth0 ff02::1");
+    assert!(!replies.contains("DUP"), "{replies}");
+}

@@ -97,7 +97,16 @@ pub(super) async fn set_up_bridge(
         want.bridge
     );
     set_kernel_parameter(&promote)?;
-    if !want.internal {
+    if want.internal {
+        // The rules cover IPv4, and a container can give itself a link-local address.
+        match set_kernel_parameter(&format!(
+            "/proc/sys/net/ipv6/conf/{}/disable_ipv6",
+            want.bridge
+        )) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            result => result?,
+        }
+    } else {
         set_kernel_parameter("/proc/sys/net/ipv4/ip_forward")?;
     }
     Ok(wrong)
