@@ -54,6 +54,7 @@ pub struct Options {
 struct ExaminedHost {
     data_dir: PathBuf,
     listen_addr: SocketAddr,
+    publish_addrs: Vec<std::net::IpAddr>,
     /// The engine whose requirements apply.
     kind: EngineKind,
     /// `None` if the embedded engine is not open. It is then tried in a temporary directory.
@@ -112,6 +113,7 @@ impl Doctor for Service {
         };
         let subject = ExaminedHost {
             data_dir: settings.data_dir.clone(),
+            publish_addrs: settings.publish_addrs.clone(),
             listen_addr: self
                 .0
                 .listen_addr(membership.as_ref().map(|member| &member.record)),
@@ -154,6 +156,7 @@ pub async fn examine_without_daemon(options: Options, request: v1::ExamineReques
     };
     let subject = ExaminedHost {
         data_dir: options.data_dir,
+        publish_addrs: Vec::new(),
         listen_addr: record
             .as_ref()
             .map_or(IpFamilies::Both, |record| record.families)
@@ -352,7 +355,19 @@ impl ExaminedHost {
             let closed = agent.ingress().closed_ports().borrow().clone();
             let problems = closed.iter().map(ToString::to_string);
             let right = format!("{address} and all published ports are open");
-            return problems_or(HostCheck::Ports, problems, right);
+            let absent = self
+                .publish_addrs
+                .iter()
+                .filter(|ip| std::net::UdpSocket::bind((**ip, 0)).is_err());
+            let warnings = absent.map(|ip| {
+                let message = format!(
+                    "this host does not have {ip}; correct --publish-addr, unless it is floating"
+                );
+                finding(HostCheck::Ports, Severity::Warning, message)
+            });
+            return warnings
+                .chain(problems_or(HostCheck::Ports, problems, right))
+                .collect();
         }
         let problem = TcpListener::bind(address).err().map(|error| {
             format!(

@@ -59,7 +59,7 @@ const COLUMNS: &[Column] = &[
     Column::new("Provider", "PROVIDER"),
     Column::new("Server", "SERVER"),
     Column::new("Credentials", "CREDENTIALS"),
-    Column::new("Status", "STATUS"),
+    Column::new("Paused", "PAUSED"),
     Column::on_request("Resolver", "RESOLVER"),
 ];
 
@@ -101,7 +101,7 @@ pub async fn run(command: Command, context: &mut Context<'_>) -> Result<(), Erro
                     provider.to_owned(),
                     zone.server.unwrap_or_default(),
                     zone.credentials,
-                    zone.problem.map_or("active", |_| "paused").to_owned(),
+                    zone.problem.is_some().to_string(),
                     zone.resolver.unwrap_or_default(),
                 ]
             });

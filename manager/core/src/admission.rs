@@ -340,7 +340,8 @@ fn check_rights(state: &State, change: &Change, token: &AccessToken) -> Result<(
             && (is_new || object.operation == Operation::NewContent)
         {
             if kind == FileKind::Secret && is_cluster_secret(state, name) {
-                let what = format!("secret {name}, which a webhook or backup store uses,");
+                let what =
+                    format!("secret {name}, which a DNS zone, webhook or backup store uses,");
                 role(AccessRole::Admin, what)?;
             }
             policy.readers(kind, name);

@@ -26,6 +26,10 @@ pub enum DnsError {
         secret: String,
         detail: String,
     },
+    #[error(
+        "{server} has no zone {zone}; name the zone as its SOA record does, and its primary server"
+    )]
+    NoSuchZone { server: String, zone: String },
     #[error("{0} limits the rate of requests; wait, or give the cluster an account of its own")]
     RateLimited(String),
     #[error(

@@ -153,6 +153,25 @@ async fn ips(server: SocketAddr, name: &str) -> Result<BTreeMap<IpAddr, Duration
         .collect())
 }
 
+/// Checks the servers that the settings of a zone name.
+pub async fn check(zone: &DnsZone) -> Result<(), DnsError> {
+    if let Some(resolver) = &zone.resolver {
+        reachable(resolver).await?;
+    }
+    if let Some(server) = &zone.server
+        && query(reachable(server).await?, &zone.name, RecordType::SOA)
+            .await
+            .unwrap_or_default()
+            .is_empty()
+    {
+        return Err(DnsError::NoSuchZone {
+            server: server.clone(),
+            zone: zone.name.clone(),
+        });
+    }
+    Ok(())
+}
+
 /// Returns the target of a CNAME record outside the cluster's zones.
 pub async fn alias(
     named_resolver: Option<&String>,

@@ -111,6 +111,11 @@ impl ZoneClient {
                 "Query Refused",
             ])
         {
+            let detail = if is_unsigned {
+                "it does not accept the signature".to_owned()
+            } else {
+                detail
+            };
             DnsError::Denied {
                 provider,
                 zone,

@@ -149,17 +149,21 @@ fn foreign_records_stay_and_wrong_input_changes_nothing() {
         ),
         (
             &format!("{zone} {ZONE} --credentials none"),
-            "there is no secret none",
+            "names no secret",
         ),
         (
             &format!("{zone} other.test --credentials tsig"),
-            "denies access to the zone other.test",
+            "has no zone other.test",
         ),
         (
             &format!("{zone}:54 {ZONE} --credentials tsig"),
             "cannot be reached",
         ),
-        (ADD, "has records (192.0.2.1)"),
+        (
+            &format!("{zone} {ZONE} --credentials tsig --resolver $HOST0:54"),
+            ":54 cannot be reached",
+        ),
+        (ADD, "is in use (192.0.2.1)"),
         (&format!("{ADD} --ttl 0"), "takes no such TTL"),
         (
             "admin address add www.example.test",

@@ -149,7 +149,10 @@ pub(super) fn check_public_ips(
         {
             return Err(RoutingError::PublicIpTaken {
                 ip: ip.to_string(),
-                node: other.id.to_string(),
+                node: other
+                    .description
+                    .as_ref()
+                    .map_or_else(|| other.id.to_string(), |host| host.hostname.clone()),
             });
         }
     }

@@ -373,7 +373,10 @@ impl<'a> RequestCheck<'a> {
             );
             // A plan would show whether the content is the same.
             if kind == FileKind::Secret && is_cluster_secret(state, &file.name) {
-                self.role(AccessRole::Admin, "the secret of a webhook or backup store")?;
+                self.role(
+                    AccessRole::Admin,
+                    "the secret of a DNS zone, webhook or backup store",
+                )?;
             }
         }
         Ok(())

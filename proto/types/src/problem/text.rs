@@ -445,7 +445,7 @@ impl Problem {
             ),
             Cause::AddressUnreachable { route, detail } => (
                 with(
-                    &format!("the leader's health check for {route} fails"),
+                    &format!("some nodes of {route} fail the leader's check of their HTTP port"),
                     detail,
                 ),
                 format!(
@@ -471,7 +471,8 @@ impl Problem {
                 ),
                 format!(
                     "fix the cause before the next attempt at {retry_at}, or try at once with \
-                     `muster cert renew {route}`"
+                     `muster cert renew {}`",
+                    show::shell_word(route)
                 ),
             ),
             Cause::OwnCertificateExpires { route, expires_at } => (

@@ -40,7 +40,7 @@ fn read_zone(state: &State, wire: v1::DnsZone) -> Result<DnsZone, Status> {
     })?;
     if wire.server.is_some() != (provider == DnsProvider::Rfc2136) {
         return Err(Status::invalid_argument(
-            "--provider rfc2136 and --server belong together; give both or neither",
+            "rfc2136 needs the zone's primary server, and no other provider takes one; add or remove --server",
         ));
     }
     let [server, resolver] = [wire.server, wire.resolver].map(|text| {
@@ -53,6 +53,15 @@ fn read_zone(state: &State, wire: v1::DnsZone) -> Result<DnsZone, Status> {
         })
     });
     let name = read_name(&wire.name)?;
+    // The message leaves the value out, because it may be the key itself.
+    if state
+        .file_named(muster_types::file::FileKind::Secret, &wire.credentials)
+        .is_none()
+    {
+        return Err(failed(
+            "--credentials names no secret; put the key into one with `muster secret create NAME FILE`",
+        ));
+    }
     let known = &state.routing().dns;
     // A new zone must not take an address out of an inherited one.
     let taken = known
@@ -125,6 +134,9 @@ impl Control {
             .map_err(|error| status::unproposed(&error))?;
         let name = dns::owner_name(&zone.name);
         let client = open_zone(replica, &self.handle.route_tables, zone)
+            .await
+            .map_err(failed)?;
+        muster_dns::lookup::check(&client.zone)
             .await
             .map_err(failed)?;
         client.add_text(&name, TEST_VALUE).await.map_err(failed)?;
@@ -207,7 +219,7 @@ impl Control {
             if known.is_none() && !values.is_empty() {
                 let values = dns::listed(values);
                 return Err(failed(format!(
-                    "{name} has records ({values}); choose another name, or replace them with --adopt"
+                    "{name} is in use ({values}); choose another name, or take it over with --adopt"
                 )));
             }
             (adopted, former_owners) = Default::default();
