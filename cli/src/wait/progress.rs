@@ -259,7 +259,10 @@ fn word(view: &SlotTasks<'_>) -> String {
 fn problem(name: &str, view: &SlotTasks<'_>) -> Option<TaskProblem> {
     let is_held_up = |task: &Task| {
         task.waiting_reason == Some(WaitingReason::Budget)
-            || task.spec.container.checks.ready.is_some() && task.status.error.is_some()
+            || (task.spec.container.checks.ready.is_some()
+                || task.status.state == muster_types::task_state::TaskState::Starting
+                    && view.last_failure.is_none())
+                && task.status.error.is_some()
     };
     let (detail, text) = match view.phase {
         SlotPhase::Underway if view.task.is_some_and(is_held_up) => {
