@@ -35,7 +35,7 @@ pub enum Command {
     Add {
         /// Time for which clients may keep the records, in seconds or as a duration [default: 60, or the provider's
         /// minimum]
-        #[arg(long, value_parser = ttl)]
+        #[arg(long, value_name = "DURATION", value_parser = ttl)]
         ttl: Option<u64>,
         /// Use only nodes that meet this constraint, or none for all nodes
         #[arg(long)]

@@ -223,7 +223,7 @@ fn impossible_changes_of_a_node_are_rejected() {
     rejected(
         "node update self",
         expect![[r#"
-            stderr: muster: there is nothing to change; give --availability, --role, --system-memory, --label-add or --label-rm
+            stderr: muster: there is nothing to change; give --availability, --role, --system-memory, --public-addr, --label-add or --label-rm
             exit code 2
         "#]],
     );

@@ -41,7 +41,8 @@ fn a_tip_names_what_was_meant() {
         (
             "ls",
             "use `muster service ls`, `muster stack ls`, `muster job ls`, `muster node ls`, \
-             `muster network ls`, `muster route ls`, `muster cert ls`, `muster volume ls`, \
+             `muster network ls`, `muster route ls`, `muster cert ls`, `muster dns-zone ls`, \
+             `muster address ls`, `muster volume ls`, \
              `muster backup-store ls`, `muster image ls`, `muster secret ls`, `muster config ls`, \
              `muster registry ls`, `muster context ls`, `muster token ls` or `muster notify ls`",
         ),

@@ -238,13 +238,19 @@ fn each_method_lists_its_allowed_callers() {
         Raft/Elect: new manager, demoted, manager
         Raft/InstallSnapshot: new manager, demoted, manager
         Raft/Vote: new manager, demoted, manager
+        Routes/AddAddress: manager, local
         Routes/AddCertificate: manager, local
+        Routes/AddDnsZone: manager, local
         Routes/GetLocalRoot: manager, local
         Routes/GetRoutingSettings: manager, local
+        Routes/ListAddresses: manager, local
         Routes/ListCertificates: manager, local
+        Routes/ListDnsZones: manager, local
         Routes/ListRoutes: manager, local
         Routes/MoveRoute: manager, local
+        Routes/RemoveAddress: manager, local
         Routes/RemoveCertificate: manager, local
+        Routes/RemoveDnsZone: manager, local
         Routes/RenewCertificate: manager, local
         Routes/UpdateRoutingSettings: manager, local
         Stacks/DeployStack: manager, local

@@ -1,7 +1,7 @@
 //! Judges the public IPs of the nodes by their leases and by the leader's requests to their health paths.
 //!
 //! Neither source is enough. A node without a lease may only restart its daemon. An address that does not respond may
-//! only be out of the leader's reach, so that counts only while an address of another host responds.
+//! only be out of the leader's reach, so it counts only while an address of another host responds.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -1,3 +1,5 @@
+//! Failures of nodes, second by second, and the records that result.
+
 use expect_test::expect;
 use muster_types::{id::NodeId, node::Availability};
 use proptest::prelude::*;

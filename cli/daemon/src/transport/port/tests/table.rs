@@ -266,6 +266,12 @@ async fn every_rpc_by_every_caller() {
         Routes/RemoveCertificate: manager, local
         Routes/RenewCertificate: manager, local
         Routes/GetLocalRoot: manager, local
+        Routes/AddDnsZone: manager, local
+        Routes/ListDnsZones: manager, local
+        Routes/RemoveDnsZone: manager, local
+        Routes/AddAddress: manager, local
+        Routes/ListAddresses: manager, local
+        Routes/RemoveAddress: manager, local
         Volumes/ListVolumes: manager, local
         Volumes/CreateVolume: manager, local
         Volumes/UpdateVolumes: manager, local
