@@ -139,6 +139,7 @@ fn an_internal_network_has_no_way_to_its_host() {
          --sysctl net.ipv6.conf.all.disable_ipv6=0 app:1 serve"
     ));
     // Only the container itself responds to the address of all nodes on the link.
-    let replies = laptop.until("admin exec web busybox ping6 -c 4 -I eth0 ff02::1");
-    assert!(!replies.contains("DUP"), "{replies}");
+    let ping = "admin exec web busybox ping6 -c 4 -I eth0 ff02::1";
+    let senders = laptop.until(&format!("{ping} | grep -o 'from [^ ]*' | sort -u"));
+    assert_eq!(senders.lines().count(), 1, "{senders}");
 }
