@@ -85,14 +85,12 @@ const COLUMNS: &[Column] = &[
     Column::on_request("Problem", "PROBLEM"),
 ];
 
-fn ttl(text: &str) -> Result<u64, &'static str> {
-    let span = parse::duration(text)
-        .ok()
-        .filter(|span| span.subsec_nanos() == 0);
-    text.parse()
-        .ok()
-        .or(span.map(|span| span.as_secs()))
-        .ok_or("write whole seconds like 60, or a duration like 5m")
+fn ttl(text: &str) -> Result<u64, String> {
+    text.parse().or_else(|_| {
+        let span = parse::duration(text).map_err(|error| error.to_string())?;
+        let whole = (span.subsec_nanos() == 0).then_some(span.as_secs());
+        whole.ok_or_else(|| "it has a fraction of a second; write it like 60 or 5m".to_owned())
+    })
 }
 
 pub async fn run(command: Command, context: &mut Context<'_>) -> Result<(), Error> {
