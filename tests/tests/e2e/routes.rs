@@ -308,7 +308,7 @@ fn routes_change_without_new_tasks_and_mistakes_are_explained() {
         muster(&site, "route ls"),
     ] {
         assert!(
-            said.contains("wildcard") && said.contains("auth@file"),
+            said.contains("*.example.com gets no certificate") && said.contains("auth@file"),
             "{said}"
         );
     }
