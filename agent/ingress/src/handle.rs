@@ -16,7 +16,7 @@ use muster_types::{
     id::{NodeId, ServiceId, TaskId},
     lock::MutexExt,
     route::{
-        report::{RouteReport, RoutedPort},
+        report::{DeadPort, RouteReport, RoutedPort},
         table::RouteTable,
     },
 };
@@ -69,7 +69,7 @@ pub(super) struct State {
     /// The latest status of each proxy. `None` until it has applied an order.
     pub(super) statuses: BTreeMap<Slot, Option<Status>>,
     /// The open and the dead ones of each task.
-    routed_ports: BTreeMap<TaskId, [BTreeSet<RoutedPort>; 2]>,
+    routed_ports: BTreeMap<TaskId, (BTreeSet<RoutedPort>, BTreeSet<DeadPort>)>,
     /// The proxy of this version.
     pub(super) current: Option<Slot>,
 }
@@ -133,7 +133,7 @@ impl Handle {
                 sum.challenges.clone_from(&report.challenges);
             }
         }
-        for (task, [open, dead]) in &state.routed_ports {
+        for (task, (open, dead)) in &state.routed_ports {
             sum.open_ports
                 .extend(open.iter().map(|port| (*task, *port)));
             sum.dead_ports
@@ -147,13 +147,13 @@ impl Handle {
         &self,
         task: TaskId,
         open: BTreeSet<RoutedPort>,
-        dead: BTreeSet<RoutedPort>,
+        dead: BTreeSet<DeadPort>,
     ) {
         self.0.state.send_if_modified(|state| {
             if open.is_empty() && dead.is_empty() {
                 state.routed_ports.remove(&task);
             } else {
-                state.routed_ports.insert(task, [open, dead]);
+                state.routed_ports.insert(task, (open, dead));
             }
             false
         });

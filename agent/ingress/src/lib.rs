@@ -46,7 +46,7 @@ pub use self::{
     health::Health,
     nodes::{DialNode, IdleGrace, Stream},
     proxy::Proxy,
-    router::speaks_tls,
+    router::{PortState, probe_port},
     supervisor::{Config, Ingress},
     view::{SocketName, Sockets},
 };

@@ -18,6 +18,7 @@ mod index;
 mod middleware;
 mod own_response;
 mod password_hash;
+mod port_probe;
 mod proxy_protocol;
 mod request;
 mod request_body;
@@ -40,9 +41,9 @@ use muster_types::{
 };
 use tokio::time::sleep;
 
-pub use self::backend::speaks_tls;
 pub(super) use self::connection::serve;
 use self::index::RouteIndex;
+pub use self::port_probe::{PortState, probe_port};
 
 const MAINTENANCE_INTERVAL: Duration = Duration::from_millis(500);
 /// Number of closed or parked connections whose memory is worth returning to the kernel.

@@ -1,24 +1,24 @@
-//! Finds out whether a task listens at the ports of its routes. A port is probed only until it accepts a connection.
+//! Finds out whether a task listens at the ports of its routes. A port is probed only until it is found open.
 
-use std::{collections::BTreeSet, net::IpAddr, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::IpAddr,
+    time::Duration,
+};
 
 use futures_util::{Stream, future::join_all, stream};
 use muster_types::{
     id::{ServiceId, TaskId},
-    route::report::RoutedPort,
+    route::report::{DeadPort, RoutedPort},
 };
-use tokio::{
-    net::TcpStream,
-    time::{Instant, sleep, timeout},
-};
+use tokio::time::{Instant, sleep};
 
-use crate::ingress;
+use crate::ingress::{self, PortState};
 
 /// After this time, a task without checks is ready anyway. A wrong route must not keep it from its other clients.
 const START_MAX: Duration = Duration::from_mins(1);
 /// Time for which a port may refuse connections before it is reported.
 const REPORT_AFTER: Duration = Duration::from_secs(10);
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 const INTERVAL_STARTING: Duration = Duration::from_millis(100);
 const INTERVAL_CLOSED: Duration = Duration::from_millis(500);
 /// Routes change without a new task.
@@ -52,21 +52,25 @@ impl RoutedPortProber {
         }
     }
 
-    pub(crate) fn unproven(&self) -> BTreeSet<RoutedPort> {
+    /// Each port comes with the host of one of its routes.
+    pub(crate) fn unproven(&self) -> BTreeMap<RoutedPort, String> {
         let table = self.ingress.routes();
         let own = table
             .services
             .get(&self.service)
             .into_iter()
             .flat_map(|service| service.ports_of(self.task));
-        let asked = table
-            .services
-            .values()
-            .flat_map(|service| service.authenticators());
-        let all = own.chain(
-            asked.filter_map(|(id, port)| (id == self.service).then_some(RoutedPort::Plain(port))),
-        );
-        all.filter(|port| !self.open.contains(port)).collect()
+        let rules = table.services.values().flat_map(|service| &service.rules);
+        let asked = rules.flat_map(|rule| {
+            let ports = rule.authenticators().filter(|(id, _)| *id == self.service);
+            ports.map(|(_, port)| (RoutedPort::Plain(port), rule.host.as_str()))
+        });
+        let unproven = asked
+            .chain(own)
+            .filter(|(port, _)| !self.open.contains(port));
+        unproven
+            .map(|(port, host)| (port, host.to_owned()))
+            .collect()
     }
 
     /// A mistake in another service's route must not hold up an authentication service.
@@ -76,7 +80,7 @@ impl RoutedPortProber {
             || table
                 .services
                 .get(&self.service)
-                .is_some_and(|own| own.ports_of(self.task).contains(&port))
+                .is_some_and(|own| own.ports_of(self.task).contains_key(&port))
     }
 
     /// Yields the changes of a readiness check if `is_awaited`, up to its first pass. Then it only reports dead ports.
@@ -92,7 +96,7 @@ impl RoutedPortProber {
                     let waited = prober.whole_at.elapsed();
                     match closed
                         .iter()
-                        .find(|port| prober.delays_start(**port))
+                        .find(|dead| prober.delays_start(dead.port()))
                         .filter(|_| waited < START_MAX)
                     {
                         None if is_awaited => return Some((Ok(()), (prober, false, false))),
@@ -101,14 +105,18 @@ impl RoutedPortProber {
                             return Some((Err(why), (prober, true, true)));
                         }
                         None | Some(_) => {
-                            sleep(if is_awaited {
-                                INTERVAL_STARTING
-                            } else if !closed.is_empty() {
-                                INTERVAL_CLOSED
-                            } else {
+                            // Each probe of a TLS server is a line in its log.
+                            let needs_tls = closed
+                                .iter()
+                                .any(|dead| matches!(dead, DeadPort::NeedsTls(_)));
+                            sleep(if needs_tls || closed.is_empty() {
                                 INTERVAL
+                            } else if is_awaited {
+                                INTERVAL_STARTING
+                            } else {
+                                INTERVAL_CLOSED
                             })
-                            .await
+                            .await;
                         }
                     }
                 }
@@ -117,20 +125,18 @@ impl RoutedPortProber {
     }
 
     /// Returns the closed ports.
-    async fn probe(&mut self) -> BTreeSet<RoutedPort> {
-        let (mut closed, address) = (self.unproven(), self.address);
-        let attempts = closed.iter().copied().map(|port| async move {
-            let (RoutedPort::Plain(number) | RoutedPort::Tls(number)) = port;
-            let attempt = async {
-                let stream = TcpStream::connect((address, number)).await.ok()?;
-                (port == RoutedPort::Plain(number) || ingress::speaks_tls(stream).await)
-                    .then_some(port)
-            };
-            timeout(CONNECT_TIMEOUT, attempt).await.ok()?
+    async fn probe(&mut self) -> BTreeSet<DeadPort> {
+        let (mut closed, address) = (BTreeSet::new(), self.address);
+        let attempts = self.unproven().into_iter().map(|(port, host)| async move {
+            (port, ingress::probe_port(address, port, &host).await)
         });
-        let attempts = join_all(attempts);
-        self.open.extend(attempts.await.into_iter().flatten());
-        closed.retain(|port| !self.open.contains(port));
+        for (port, state) in join_all(attempts).await {
+            match state {
+                PortState::Open => self.open.insert(port),
+                PortState::Dead(dead) => closed.insert(dead),
+                PortState::Silent => continue,
+            };
+        }
         if closed.is_empty() {
             self.whole_at = Instant::now();
         }

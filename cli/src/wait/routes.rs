@@ -70,7 +70,7 @@ pub async fn confirm(host: &Host, specs: &[&ServiceSpec], out: &mut Out) -> Resu
         sleep(POLL_INTERVAL).await;
     }
     out.warn(&[
-        "the nodes have not checked the ports of the routes; see `muster route ls`".to_owned(),
+        "no task has responded at the port of a route yet; see `muster route ls` and `muster service logs`".to_owned(),
     ]);
     Ok(())
 }

@@ -17,7 +17,7 @@ use muster_types::{
     id::TaskId,
     node::{Availability, Node, NodeState},
     problem::{Problem, ProblemCause, SubjectKind},
-    route::report::RoutedPort,
+    route::report::DeadPort,
     service::STACK_LABEL,
     stack::{RevisionStatus, Stack},
     task::Task,
@@ -50,7 +50,7 @@ pub struct LeaderFacts<'a> {
     pub closed_ports: &'a BTreeMap<NodeId, Vec<ClosedPort>>,
     pub routes: &'a muster_types::route::table::RouteTable,
     pub nodes_without_routes: &'a [NodeId],
-    pub dead_ports: &'a std::collections::BTreeSet<(TaskId, RoutedPort)>,
+    pub dead_ports: &'a std::collections::BTreeSet<(TaskId, DeadPort)>,
     /// The nodes with a session whose version probes and measures.
     pub probers: &'a [NodeId],
     /// Names of containers that are no tasks, by the node and the volume that they write to.

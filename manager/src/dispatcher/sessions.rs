@@ -9,7 +9,7 @@ use std::{
 
 use muster_types::{
     endpoint::ClosedPort, id::NodeId, id::TaskId, lock::MutexExt, network::Networking,
-    route::report::RouteReport, route::report::RoutedPort, task::SettingsLevel,
+    route::report::DeadPort, route::report::RouteReport, task::SettingsLevel,
 };
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
@@ -139,7 +139,7 @@ impl Sessions {
             .collect()
     }
 
-    pub(crate) fn dead_ports(&self) -> std::collections::BTreeSet<(TaskId, RoutedPort)> {
+    pub(crate) fn dead_ports(&self) -> std::collections::BTreeSet<(TaskId, DeadPort)> {
         let reports = self.route_reports().into_values().flatten();
         reports
             .flat_map(|report| report.dead_ports.clone())

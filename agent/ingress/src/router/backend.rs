@@ -45,26 +45,12 @@ const POLLS_MAX: usize = 4;
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The task's own node has chosen the container, so its certificate would prove nothing more.
-static TASK_TLS: LazyLock<TlsConnector> = LazyLock::new(|| {
+pub(super) static TASK_TLS: LazyLock<TlsConnector> = LazyLock::new(|| {
     let config = tls::client()
         .dangerous()
         .with_custom_certificate_verifier(tls::no_verifier());
     Arc::new(config.with_no_client_auth()).into()
 });
-
-/// An alert counts, because the server may need a name.
-pub async fn speaks_tls(stream: tokio::net::TcpStream) -> bool {
-    let Err(error) = TASK_TLS
-        .connect(std::net::Ipv4Addr::UNSPECIFIED.into(), stream)
-        .await
-    else {
-        return true;
-    };
-    matches!(
-        error.get_ref().and_then(|cause| cause.downcast_ref()),
-        Some(rustls::Error::AlertReceived(_))
-    )
-}
 
 pub(super) type BackendRequest = Request<RequestBody>;
 

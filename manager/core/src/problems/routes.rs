@@ -27,19 +27,19 @@ pub(super) fn problems(state: &State, facts: &LeaderFacts<'_>) -> Vec<Problem> {
         let task = state
             .task(*task)
             .filter(|task| crate::rows::serving(task).is_some())?;
-        Some(((task.service_id, *port), task))
+        Some(((task.service_id, port.port()), (task, port)))
     });
     let dead = BTreeMap::from_iter(dead);
     for (id, service) in table.services.iter().filter(|_| !dead.is_empty()) {
         let cause = service.rules.iter().find_map(|rule| {
             let own = dead
                 .iter()
-                .find(|((of, port), task)| of == id && *port == rule.port_of(task.id));
+                .find(|((of, port), (task, _))| of == id && *port == rule.port_of(task.id));
             let of_auth = || {
                 rule.authenticators()
                     .find_map(|(id, port)| dead.get_key_value(&(id, RoutedPort::Plain(port))))
             };
-            let ((_, port), task) = own.or_else(of_auth)?;
+            let (_, (task, port)) = own.or_else(of_auth)?;
             let detail = format!("{} in {}", port.fault(), task.name());
             Some(ProblemCause::RouteRefused {
                 route: rule.name(),

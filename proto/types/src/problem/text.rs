@@ -265,7 +265,10 @@ impl Problem {
                 format!("run `muster service promote {name}`, or `muster service rollback {name}`"),
             ),
             Cause::RolledBack { detail } => (
-                with("its last update failed and was rolled back", detail),
+                with(
+                    "its last update failed and was rolled back",
+                    detail.trim_start_matches("rolled back: "),
+                ),
                 format!(
                     "fix the cause and update again, or keep this version with \
                      `muster service update --force {name}`"
@@ -381,7 +384,10 @@ impl Problem {
                 "fix the cause, and check `muster route ls`".to_owned(),
             ),
             Cause::RouteRefused { route, detail } => (
-                with(&format!("its route {route} leads to a closed port"), detail),
+                with(
+                    &format!("its route {route} does not reach its server"),
+                    detail,
+                ),
                 "correct the route's port and protocol, or let the server listen at 0.0.0.0"
                     .to_owned(),
             ),

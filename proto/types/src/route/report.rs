@@ -21,8 +21,8 @@ pub struct RouteReport {
     pub splits: Vec<SplitCounts>,
     /// Key authorizations of the challenges that the node serves.
     pub challenges: BTreeSet<String>,
-    /// Routed ports at which a task of this node has never accepted a connection.
-    pub dead_ports: BTreeSet<(TaskId, RoutedPort)>,
+    /// Routed ports at which a task of this node has never spoken the route's protocol.
+    pub dead_ports: BTreeSet<(TaskId, DeadPort)>,
     /// Those at which it has.
     pub open_ports: BTreeSet<(TaskId, RoutedPort)>,
 }
@@ -34,13 +34,28 @@ pub enum RoutedPort {
     Tls(u16),
 }
 
-impl RoutedPort {
-    /// Describes the port as dead.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum DeadPort {
+    Closed(RoutedPort),
+    /// The route speaks plain HTTP.
+    NeedsTls(u16),
+}
+
+impl DeadPort {
+    #[must_use]
+    pub fn port(self) -> RoutedPort {
+        match self {
+            Self::Closed(port) => port,
+            Self::NeedsTls(port) => RoutedPort::Plain(port),
+        }
+    }
+
     #[must_use]
     pub fn fault(self) -> String {
         match self {
-            Self::Plain(port) => format!("nothing listens at port {port}"),
-            Self::Tls(port) => format!("nothing speaks HTTPS at port {port}"),
+            Self::Closed(RoutedPort::Plain(port)) => format!("nothing listens at port {port}"),
+            Self::Closed(RoutedPort::Tls(port)) => format!("nothing speaks HTTPS at port {port}"),
+            Self::NeedsTls(port) => format!("the server speaks only HTTPS at port {port}"),
         }
     }
 }

@@ -280,14 +280,15 @@ impl RoutedService {
         self.rules.iter().flat_map(RouteRule::authenticators)
     }
 
-    /// Returns the ports at which the task gets requests.
+    /// Returns the ports at which the task gets requests, with one host for each.
     #[must_use]
-    pub fn ports_of(&self, task: TaskId) -> BTreeSet<RoutedPort> {
+    pub fn ports_of(&self, task: TaskId) -> BTreeMap<RoutedPort, &str> {
         let open = self
             .rules
             .iter()
             .filter(|rule| rule.closed.is_none() && rule.port != 0);
-        open.map(|rule| rule.port_of(task)).collect()
+        open.map(|rule| (rule.port_of(task), rule.host.as_str()))
+            .collect()
     }
 }
 

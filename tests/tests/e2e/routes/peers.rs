@@ -22,6 +22,7 @@ fn a_route_passes_what_its_peers_pass() {
         "bash peers.sh; admin image load {}; files=
         for file in peers.py bench.pem; do admin config create $file $file; files+=\" --config $file\"; done
         admin service create -q --init --no-healthcheck --constraint node.role==manager $files --route a.test:9000 \
+         --name web \
          --route tls.test:9443,protocol=https --workdir / --entrypoint python3 shop/api:1.0.0 peers.py",
         shop::archive("api-1.0.0").display()
     ));
@@ -39,4 +40,8 @@ fn a_route_passes_what_its_peers_pass() {
     ));
     println!("{}", laptop.ok(&format!("python3 peers.py {proxies} 2>&1")));
     laptop.until("grep '\"status\":502.*invalid content-length' $DATA1/agent/error.log");
+    laptop.fails(
+        "admin service update -q --route-add tls.test:9443 web",
+        "speaks only HTTPS at port 9443",
+    );
 }

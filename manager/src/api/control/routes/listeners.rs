@@ -8,7 +8,7 @@ use muster_types::{
     id::{ServiceId, TaskId},
     problem::{Problem, ProblemCause, SubjectKind},
     route::{
-        report::{RouteReport, RoutedPort},
+        report::{DeadPort, RouteReport, RoutedPort},
         table::RouteRule,
     },
     task::SettingsLevel,
@@ -27,7 +27,7 @@ struct PortTally {
     /// Tasks whose port is not known to be dead.
     ready: u32,
     unchecked: u32,
-    dead: Option<RoutedPort>,
+    dead: Option<DeadPort>,
 }
 
 impl RouteListeners {
@@ -66,11 +66,9 @@ impl RouteListeners {
         let mut tally = PortTally::default();
         for (task, report) in self.0.get(&service).into_iter().flatten() {
             let port = (*task, port_of(*task));
-            if report
-                .iter()
-                .any(|report| report.dead_ports.contains(&port))
-            {
-                tally.dead = Some(port.1);
+            let mut dead = report.iter().flat_map(|report| &report.dead_ports);
+            if let Some((_, dead)) = dead.find(|(of, dead)| (*of, dead.port()) == port) {
+                tally.dead = Some(*dead);
             } else {
                 tally.ready += 1;
                 tally.unchecked += u32::from(
