@@ -232,6 +232,18 @@ impl ZoneServers {
         self.each(|server| ips(server, name)).await
     }
 
+    /// Returns for each server whether the name exists only through a higher wildcard that leads somewhere.
+    pub async fn synthesize(&self, name: &str) -> BTreeMap<String, bool> {
+        // The name's own wildcard matches nothing below itself (RFC 4592, 2.2.1), so only a higher one can.
+        let below = &format!("_muster-unused.*.{name}");
+        self.each(|server| async move {
+            let (ips, aliases) =
+                tokio::try_join!(ips(server, below), query(server, below, RecordType::CNAME))?;
+            Ok(!ips.is_empty() || !aliases.is_empty())
+        })
+        .await
+    }
+
     /// Returns whether each server has this TXT value.
     pub async fn have_text(&self, name: &str, value: &str) -> BTreeMap<String, bool> {
         let is_it = |record: &Record| match &record.data {

@@ -226,10 +226,37 @@ impl ZoneClient {
         else {
             return Ok(false);
         };
-        Ok(
-            !self.list(&wildcard, DnsRecordType::CNAME).await?.is_empty()
-                || !self.ips(&wildcard).await?.is_empty(),
-        )
+        self.leads_somewhere(&wildcard).await
+    }
+
+    async fn leads_somewhere(&self, name: &str) -> Result<bool, DnsError> {
+        Ok(!self.list(name, DnsRecordType::CNAME).await?.is_empty()
+            || !self.ips(name).await?.is_empty())
+    }
+
+    /// Returns whether a record below the name would hide it from the wildcard by which clients find it (RFC 4592).
+    pub async fn relies_on_wildcard(&self, name: &str) -> Result<bool, DnsError> {
+        if name == self.zone.name || !self.zone.contains(name) {
+            return Ok(false);
+        }
+        // An API lists only the name's own records, and its servers may read wildcards in their own way.
+        if self.zone.provider != DnsProvider::Rfc2136
+            && (self.leads_somewhere(name).await?
+                || self.leads_somewhere(&format!("*.{name}")).await?)
+        {
+            return Ok(false);
+        }
+        let results = lookup::ZoneServers::find(&self.zone)
+            .await?
+            .synthesize(name)
+            .await;
+        results
+            .into_values()
+            .max()
+            .ok_or_else(|| DnsError::Unreachable {
+                server: format!("the DNS server of {}", self.zone.name),
+                detail: "none of its NS records responds".to_owned(),
+            })
     }
 
     /// Returns the target of the name's own CNAME record. One that a wildcard produces does not count.

@@ -440,3 +440,22 @@ fn a_cname_leads_a_challenge_into_a_zone() {
     site.wait_listed("has to lead spare.example.com to the zone's provider");
     own.wait_for("spare", "TXT", &[""; 0]);
 }
+
+#[muster_lab::test(full(embedded))]
+fn a_challenge_hides_no_name_from_a_wildcard_record() {
+    require!(present().and(knot::present()));
+    let site = AcmeSite::with_dns_port(1, 81, 86_400, 53);
+    let knot = Knot::start(&site.hosts, 1, "example.com", None);
+    knot.update("add * A 192.0.2.1\nadd *.b CNAME ns");
+    knot.add_to(&site.cluster[0]);
+    site.muster("cluster update --acme-email ops@example.com");
+    site.muster("service update -d --route-add *.apps.example.com:80 --route-add a.b.example.com:80,tls=dns web");
+    site.wait_listed("give *.apps.example.com a record of its own");
+    site.wait_listed("give a.b.example.com a record of its own");
+    assert_eq!(knot.values("a.apps", "A"), ["192.0.2.1"]);
+    knot.update("add *.apps A 192.0.2.1\nadd a.b CNAME ns");
+    for host in ["*.apps.example.com", "a.b.example.com"] {
+        site.muster(&format!("cert renew {host}"));
+        site.wait_served(host);
+    }
+}

@@ -202,7 +202,12 @@ fn foreign_records_stay_and_wrong_input_changes_nothing() {
     laptop.ok("admin node update --public-addr 192.0.2.3 $HOST2");
     wait_problem(&laptop, "did not make: 192.0.2.2");
     wait_problem(&laptop, "192.0.2.3 is unreachable");
-    laptop.ok("admin address rm edge.example.test new.example.test; admin dns-zone rm example.test; admin status");
+    laptop.ok("admin address rm edge.example.test new.example.test; admin service rm web");
+    laptop.fails(
+        "admin address add covered.example.test",
+        "the cluster has no route",
+    );
+    laptop.ok("admin dns-zone rm example.test; admin status");
     assert_eq!(
         knot.values("edge", "A"),
         [ips(&laptop, &[0, 1]), vec!["192.0.2.2".to_owned()]].concat()

@@ -27,12 +27,17 @@ impl RouteKeeper {
         let resolver = known.zones.values().find_map(|zone| zone.resolver.clone());
         for _ in 0..ALIASES_MAX {
             name = if let Some(zone) = known.zone_of(&name) {
-                match open_zone(&self.replica, &self.tables, zone.clone())
-                    .await?
-                    .alias(&name)
-                    .await?
-                {
+                let client = open_zone(&self.replica, &self.tables, zone.clone()).await?;
+                let parent = name.split_once('.').unwrap_or_default().1;
+                match client.alias(&name).await? {
                     Some(target) => target,
+                    None if client.relies_on_wildcard(parent).await? => {
+                        return Err(format!(
+                            "the TXT record {name} would hide {parent} from the wildcard record above it; give \
+                             {host} a record of its own, then run `muster cert renew '{host}'`"
+                        )
+                        .into());
+                    }
                     None => return Ok(name),
                 }
             } else {
