@@ -56,6 +56,9 @@ pub enum Command {
         after_help = "Examples:\n  muster cert rm '*.example.com'"
     )]
     Rm {
+        /// Do not wait until its hosts have automatic ones
+        #[arg(short, long)]
+        force: bool,
         /// Name of the certificate in `muster cert ls`
         #[arg(value_name = "NAME", value_parser = parse::route_host)]
         name: String,
@@ -135,7 +138,10 @@ pub async fn run(command: Command, context: &mut Context<'_>) -> Result<(), Erro
             context.out.warn(&added.get_ref().warnings);
             print_validity(added.get_ref(), context)
         }
-        Command::Rm { name } => {
+        Command::Rm { force, name } => {
+            if !force {
+                order_successors(&daemon, &name, context).await?;
+            }
             let removed = daemon
                 .routes()
                 .remove_certificate(v1::CertificateRequest {
@@ -147,13 +153,7 @@ pub async fn run(command: Command, context: &mut Context<'_>) -> Result<(), Erro
             context.out.line(name)
         }
         Command::Renew { detach, name } => {
-            daemon
-                .routes()
-                .renew_certificate(v1::CertificateRequest {
-                    name: name.clone(),
-                    beside_own: true,
-                })
-                .await?;
+            renew(&daemon, &name).await?;
             if detach {
                 return context.out.line(name);
             }
@@ -181,6 +181,40 @@ async fn list(daemon: &Daemon) -> Result<Vec<v1::CertificateInfo>, Error> {
         .await?
         .into_inner()
         .certificates)
+}
+
+async fn renew(daemon: &Daemon, host: &str) -> Result<(), Error> {
+    let request = v1::CertificateRequest {
+        name: host.to_owned(),
+        beside_own: true,
+    };
+    daemon.routes().renew_certificate(request).await?;
+    Ok(())
+}
+
+async fn order_successors(
+    daemon: &Daemon,
+    name: &String,
+    context: &mut Context<'_>,
+) -> Result<(), Error> {
+    let mut named = list(daemon).await?;
+    named.retain(|one| one.names.first() == Some(name));
+    for host in named
+        .into_iter()
+        .flat_map(|one| one.hosts_without_successor)
+    {
+        context
+            .out
+            .note(format_args!("ordering a certificate for {host}"));
+        renew(daemon, &host).await?;
+        if let Err(error) = ordered(daemon, &host).await {
+            context.out.note(format_args!(
+                "{name} stays without a successor; --force removes it anyway"
+            ));
+            return Err(error);
+        }
+    }
+    Ok(())
 }
 
 /// Waits for the result of an order. The leader limits its time.

@@ -325,6 +325,25 @@ fn nodes_replace_an_expiring_certificate_without_a_manager() {
     );
 }
 
+#[muster_lab::test(full(embedded))]
+fn an_added_certificate_is_removed_after_its_successor_has_come() {
+    require!(present());
+    let site = AcmeSite::start(1, 80, 86_400);
+    site.muster("cluster update --acme-email ops@example.com");
+    for host in ["shop.example.com", "blocked.example.net"] {
+        let [certificate, key] = self_signed(site.hosts.dir(), "own", &format!("DNS:{host}"));
+        site.muster(&format!("cert add {certificate} {key}"));
+        site.add_route(host);
+    }
+    assert_eq!(site.requests("/finalize-order"), 0);
+    site.muster("cert rm shop.example.com");
+    assert_eq!(site.requests("/finalize-order"), 1);
+    site.wait_served("shop.example.com");
+    let said = site.cluster[0].rejected(&["cert", "rm", "blocked.example.net"]);
+    assert!(said.contains("--force removes it"), "{said}");
+    site.muster("cert rm --force blocked.example.net");
+}
+
 /// Passes the authority's requests on by TLS, without a check of the node's certificate.
 const CDN: &str = "daemon off; master_process off; pid cdn.pid; error_log stderr; events {}
 http { access_log off; server { listen 81; location / {

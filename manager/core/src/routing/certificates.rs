@@ -99,6 +99,15 @@ impl<'a> CertificateNeed<'a> {
         self.needs_dns && self.issuer != CertificateIssuer::Local
     }
 
+    /// Returns whether the removal of a valid added certificate would leave a gap until the end of an order.
+    #[must_use]
+    pub fn lacks_successor(&self, now: Timestamp) -> bool {
+        let is_valid = |one: &StoredCertificate| now < one.not_after;
+        self.issuer != CertificateIssuer::Local
+            && self.own.is_some_and(is_valid)
+            && !self.automatic().is_some_and(is_valid)
+    }
+
     fn trusts_issuer(&self) -> bool {
         self.issuer != CertificateIssuer::Local || self.mode == TlsMode::Local
     }

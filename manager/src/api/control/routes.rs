@@ -199,6 +199,7 @@ impl Control {
                 .is_some_and(|at| at <= self.handle.platform.clock.now()),
             is_used: !status.hosts.is_empty(),
             addresses: status.addresses.clone(),
+            hosts_without_successor: Vec::new(),
             warnings: Vec::new(),
             problem: status.problem.as_ref().map(Into::into),
         }
@@ -366,11 +367,23 @@ impl routes_server::Routes for Control {
         &self,
         _: Request<v1::ListCertificatesRequest>,
     ) -> RpcResult<v1::ListCertificatesResponse> {
-        let certificates = self
-            .certificates(&*self.handle.state().await?)
-            .iter()
-            .map(|status| self.certificate_info(status))
-            .collect();
+        let (state, now) = (self.handle.state().await?, self.handle.platform.clock.now());
+        let table = self.handle.route_table(&state);
+        let mut needs = certificates::needs(state.routing(), &table);
+        needs.retain(|host, need| {
+            need.lacks_successor(now) && need.obstacle(&state, host).is_none()
+        });
+        let infos = self.certificates(&state).into_iter().map(|mut status| {
+            let info = self.certificate_info(&status);
+            status.hosts.retain(|host| {
+                status.issuer == CertificateIssuer::Own && needs.contains_key(host.as_str())
+            });
+            v1::CertificateInfo {
+                hosts_without_successor: status.hosts,
+                ..info
+            }
+        });
+        let certificates = infos.collect();
         Ok(Response::new(v1::ListCertificatesResponse { certificates }))
     }
 
