@@ -19,17 +19,24 @@ const RESPONSE_BYTES_MAX: usize = 1 << 20;
 /// The longest limits of Let's Encrypt last a week.
 const RETRY_AFTER_MAX: Duration = Duration::from_hours(7 * 24);
 
+/// The header of the last response. Only with an error does it delay the next attempt.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct RetryAfter {
+    pub(super) poll: Duration,
+    pub(super) attempt: Duration,
+}
+
 #[derive(Clone, Debug)]
 pub(super) struct AcmeClient {
     client: reqwest::Client,
-    retry_after: Arc<Mutex<Duration>>,
+    retry_after: Arc<Mutex<RetryAfter>>,
 }
 
 impl AcmeClient {
     /// `retry_after` gets the value of each response.
     pub(super) fn new(
         further_roots: &str,
-        retry_after: Arc<Mutex<Duration>>,
+        retry_after: Arc<Mutex<RetryAfter>>,
     ) -> Result<Self, CertificateError> {
         let client = crate::ca::https::client(further_roots)
             .timeout(REQUEST_TIMEOUT)
@@ -75,7 +82,14 @@ impl AcmeClient {
             })
             .unwrap_or_default()
             .min(RETRY_AFTER_MAX);
-        *self.retry_after.locked() = delay;
+        *self.retry_after.locked() = RetryAfter {
+            poll: delay,
+            attempt: if parts.status.is_success() {
+                Duration::ZERO
+            } else {
+                delay
+            },
+        };
         // The library rejects renewal information without it.
         parts
             .headers

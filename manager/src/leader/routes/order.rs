@@ -24,7 +24,11 @@ use muster_types::{
 use rcgen::{CustomExtension, KeyPair};
 use tokio::time::{sleep, timeout};
 
-use super::{RouteKeeper, acme_http::AcmeClient, propose};
+use super::{
+    RouteKeeper,
+    acme_http::{AcmeClient, RetryAfter},
+    propose,
+};
 use crate::ca::{
     ClusterKey,
     routes::{self as ca, CertificateError},
@@ -59,7 +63,7 @@ pub(super) struct AcmeJob<'a> {
     row: &'a mut ManagedCertificate,
     settings: AcmeSettings,
     settings_version: Version,
-    retry_after: Arc<Mutex<Duration>>,
+    retry_after: Arc<Mutex<RetryAfter>>,
     /// The name of the TXT record, if the order uses DNS-01.
     challenge_name: Option<String>,
 }
@@ -144,11 +148,7 @@ impl<'a> AcmeJob<'a> {
         let error = match timeout(ATTEMPT_TIMEOUT, attempt).await {
             Ok(Ok(issued)) => return self.row.succeed(issued, self.keeper.platform.clock.now()),
             Ok(Err(error)) => error,
-            Err(_elapsed) => {
-                // It was advice for the next poll, and no rate limit.
-                *self.retry_after.locked() = Duration::ZERO;
-                "the authority has not finished the order in time".into()
-            }
+            Err(_elapsed) => "the authority has not finished the order in time".into(),
         };
         let (is_validation, mut message) = (error.is::<ValidationFailure>(), error.to_string());
         match error.downcast_ref() {
@@ -188,14 +188,7 @@ impl<'a> AcmeJob<'a> {
                  ports 80 and 443 of a node"
             );
         }
-        let (retry_after, now) = (
-            if is_validation {
-                Duration::ZERO
-            } else {
-                *self.retry_after.locked()
-            },
-            self.now(),
-        );
+        let (retry_after, now) = (self.retry_after.locked().attempt, self.now());
         self.row.fail(message, is_validation, retry_after, now);
     }
 
@@ -204,7 +197,7 @@ impl<'a> AcmeJob<'a> {
         self.challenge_name = Some(name.clone());
         match self.obtain().await {
             Err(error) if error.is::<ValidationFailure>() => {
-                (self.row.order, *self.retry_after.locked()) = (None, Duration::ZERO);
+                self.row.order = None;
                 Err(format!(
                     "DNS-01: {error}; the public DNS has to lead {name} to the zone's provider"
                 )
@@ -429,7 +422,7 @@ impl<'a> AcmeJob<'a> {
                     .into());
                 }
             }
-            let requested = *self.retry_after.locked();
+            let requested = self.retry_after.locked().poll;
             sleep(delay.max(requested).min(POLL_INTERVAL_MAX)).await;
             delay += POLL_INTERVAL;
         }
