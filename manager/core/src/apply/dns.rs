@@ -55,6 +55,13 @@ pub(super) fn apply(
                 .ok_or_else(|| RoutingError::OutsideOfZones(name.clone()))?;
             check_room(&dns.addresses, name)?;
             let row = Arc::make_mut(dns.addresses.entry(name.clone()).or_default());
+            if row.status.served_ttl.is_zero()
+                && !row.status.records.is_empty()
+                && spec.ttl < row.spec.ttl
+            {
+                // No DNS server has responded, so none will report the former TTL.
+                row.status.served_ttl = row.spec.ttl;
+            }
             row.spec = spec.clone();
             row.status.claimed.extend(adopted);
             row.status

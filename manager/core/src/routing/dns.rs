@@ -140,8 +140,8 @@ impl AddressStatus {
     }
 
     /// Many clients have no IPv6, so it cannot take the place of the last A record.
-    fn lacks_ipv4(&self, alive: &BTreeSet<IpAddr>) -> bool {
-        self.own().iter().any(IpAddr::is_ipv4) && !alive.iter().any(IpAddr::is_ipv4)
+    fn lacks_ipv4(&self) -> bool {
+        self.own().iter().any(IpAddr::is_ipv4) && !self.alive().iter().any(IpAddr::is_ipv4)
     }
 
     /// Returns the own records that can go if these addresses take their clients.
@@ -200,7 +200,7 @@ impl PublicAddress {
         servers: &BTreeMap<String, BTreeMap<IpAddr, Duration>>,
         now: Timestamp,
     ) {
-        let was_stale = self.status.stale.is_some();
+        let before = self.status.stale.clone();
         let status = &mut self.status;
         let own = servers
             .values()
@@ -220,11 +220,23 @@ impl PublicAddress {
             status.stale = stale.map(|(name, _)| StaleServer {
                 name: name.clone(),
                 since,
+                lingering: servers
+                    .values()
+                    .flat_map(BTreeMap::keys)
+                    .filter(|ip| status.cached_until.contains_key(ip))
+                    .copied()
+                    .collect(),
             });
         }
-        if was_stale || status.stale.is_some() {
-            self.cache(self.status.cached_until.keys().copied().collect(), now);
-        }
+        let mut lingering = BTreeSet::from_iter(
+            before
+                .iter()
+                .chain(&status.stale)
+                .flat_map(|stale| &stale.lingering)
+                .copied(),
+        );
+        lingering.retain(|ip| status.cached_until.contains_key(ip));
+        self.cache(lingering, now);
         self.status.cached_until.retain(|_, until| now < *until);
     }
 }

@@ -95,6 +95,9 @@ pub enum AddressFault {
 pub struct StaleServer {
     pub name: String,
     pub since: Timestamp,
+    /// The removed values that any server still has.
+    #[serde(default)]
+    pub lingering: BTreeSet<IpAddr>,
 }
 
 /// A TXT record for DNS-01.

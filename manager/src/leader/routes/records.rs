@@ -176,7 +176,11 @@ impl RouteKeeper {
             }
             .await;
             // A quota or a full disk must not keep a dead host in the zone.
-            added.and(self.remove_records(&client, name, row, input).await)?;
+            if let Err(error) = added.and(self.remove_records(&client, name, row, input).await) {
+                // A drain waits for the servers also if only its removal has worked.
+                self.observe(&client, name, row).await;
+                return Err(error);
+            }
             row.status.is_written = true;
         }
         row.status.fault = None;

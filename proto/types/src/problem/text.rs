@@ -446,8 +446,11 @@ impl Problem {
                 format!("remove them, or replace them with `muster address add --adopt {route}`"),
             ),
             Cause::AddressUnserved { route } => (
-                format!("no node can take the clients of {route}, so its records stay as they are"),
-                "check the nodes in `muster address ls`".to_owned(),
+                format!(
+                    "no node can take the clients of {route}, or none by IPv4, so their records stay"
+                ),
+                "check `muster address ls`; for IPv6 alone, remove the A records at the provider"
+                    .to_owned(),
             ),
             Cause::AddressUnreachable { route, detail } => (
                 with(

@@ -81,7 +81,7 @@ pub fn problems_of(name: &str, row: &PublicAddress, now: Timestamp) -> Vec<Probl
             detail: listed(failing),
         });
     }
-    if is_judged(status) && (status.wanted().is_none() || status.lacks_ipv4(&status.alive())) {
+    if is_judged(status) && (status.wanted().is_none() || status.lacks_ipv4()) {
         causes.push(ProblemCause::AddressUnserved { route: route() });
     }
     let stale = status
@@ -138,14 +138,16 @@ pub(crate) fn remaining_on(state: &State, node: &Node) -> Vec<TaskProgress> {
                     .iter()
                     .filter_map(|ip| status.cached_until.get(ip))
                     .max()?;
-                let reason = match &status.stale {
+                let stale = status
+                    .stale
+                    .as_ref()
+                    .filter(|stale| !ips.is_disjoint(&stale.lingering));
+                let reason = match stale {
                     Some(stale) => format!("waiting for the DNS server {}", stale.name),
                     None => format!("clients may use the node's records until {until}"),
                 };
-                let is_late = status
-                    .stale
-                    .iter()
-                    .any(|stale| stale.since + PROPAGATION_MAX <= state.stamped());
+                let is_late =
+                    stale.is_some_and(|stale| stale.since + PROPAGATION_MAX <= state.stamped());
                 (
                     if is_late {
                         ProgressState::Stuck

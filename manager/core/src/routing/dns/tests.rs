@@ -99,6 +99,7 @@ fn records_follow_the_nodes() {
         ("the leader's port closes", "10:+++ 20:s++"),
         ("a drain beside a silent node", "10:++ 20:+s 10:ds"),
         ("a wrong address", "60:+s"),
+        ("no hairpin", "20:s++"),
         ("a drain", "10:++ 10:+d 10:++ 10:dd"),
         ("a removed node", "10:+++ 1:++"),
     ];
@@ -146,6 +147,8 @@ fn a_removed_value_counts_as_cached_for_the_served_ttl_after_the_last_server() {
     );
     row.note_served(&served(&[1]), NOW + hour);
     assert_eq!(row.status.cached_until, [(ip(2), NOW + hour * 2)].into());
+    // A lag with another value does not extend it.
+    row.note_served(&served(&[1, 3]), NOW + hour * 2);
     row.note_served(&served(&[1]), NOW + hour * 2);
     assert!(row.status.cached_until.is_empty() && row.status.stale.is_none());
 }
