@@ -82,6 +82,11 @@ async fn query(server: SocketAddr, name: &str, kind: RecordType) -> Result<Vec<R
             Client::<TokioRuntimeProvider>::from_sender(DnsMultiplexer::new(stream.await?, sender));
         let _driver = AbortOnDropHandle::new(tokio::spawn(driver));
         let response = client.query(name.clone(), DNSClass::IN, kind).await?;
+        if kind == RecordType::SOA
+            && [ResponseCode::Refused, ResponseCode::NotAuth].contains(&response.response_code)
+        {
+            return Ok(Vec::new());
+        }
         if ![ResponseCode::NoError, ResponseCode::NXDomain].contains(&response.response_code) {
             return Err(response.response_code.to_string().into());
         }
@@ -160,8 +165,7 @@ pub async fn check(zone: &DnsZone) -> Result<(), DnsError> {
     }
     if let Some(server) = &zone.server
         && query(reachable(server).await?, &zone.name, RecordType::SOA)
-            .await
-            .unwrap_or_default()
+            .await?
             .is_empty()
     {
         return Err(DnsError::NoSuchZone {

@@ -219,14 +219,15 @@ impl ZoneClient {
         self.remove(name, DnsRecord::TXT(value.to_owned())).await
     }
 
-    /// Returns whether a wildcard beside the name leads somewhere.
-    pub async fn has_wildcard(&self, name: &str) -> Result<bool, DnsError> {
-        let Some(wildcard) =
-            muster_types::route::wildcard_of(name).filter(|_| name != self.zone.name)
-        else {
-            return Ok(false);
-        };
-        self.leads_somewhere(&wildcard).await
+    /// Returns whether a wildcard beside or above the name leads somewhere.
+    pub async fn has_wildcard(&self, mut name: &str) -> Result<bool, DnsError> {
+        while let Some((_, parent)) = name.split_once('.').filter(|_| name != self.zone.name) {
+            if self.leads_somewhere(&format!("*.{parent}")).await? {
+                return Ok(true);
+            }
+            name = parent;
+        }
+        Ok(false)
     }
 
     async fn leads_somewhere(&self, name: &str) -> Result<bool, DnsError> {
