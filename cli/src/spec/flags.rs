@@ -196,7 +196,9 @@ impl TargetPort {
                 (named.target, named.protocol, named.mode)
                     == (port.target, port.protocol, port.mode)
                     && (named.published == 0 || named.published == port.published)
-                    && named.host_ip.is_none_or(|ip| port.host_ip == Some(ip))
+                    && named
+                        .host_ip
+                        .is_none_or(|ip| port.host_ip.map_or(ip.is_unspecified(), |own| own == ip))
             }),
         }
     }

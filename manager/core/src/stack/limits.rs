@@ -32,17 +32,18 @@ pub(super) fn notes(state: &State, changes: &[PlannedChange]) -> Vec<PlanNote> {
 
 fn ports(before: &ServiceSpec, after: &ServiceSpec) -> Vec<PlanNote> {
     let former = addresses(before);
+    let is_wide = |addresses: &str| matches!(addresses, "" | "0.0.0.0");
     let note = |(port, now): (String, Vec<String>)| {
         let (service, earlier) = (after.name.clone(), former.get(&port)?);
         match (earlier.join(" and "), now.join(" and ")) {
-            (earlier, addresses) if earlier.is_empty() && !addresses.is_empty() => {
+            (earlier, addresses) if is_wide(&earlier) && !is_wide(&addresses) => {
                 Some(PlanNote::PortCloses {
                     service,
                     port,
                     addresses,
                 })
             }
-            (addresses, now) if now.is_empty() && !addresses.is_empty() => {
+            (addresses, now) if is_wide(&now) && !addresses.is_empty() && addresses != now => {
                 Some(PlanNote::PortOpens {
                     service,
                     port,
@@ -63,7 +64,9 @@ fn addresses(spec: &ServiceSpec) -> BTreeMap<String, Vec<String>> {
             0 => format!("{}/{} in the container", port.target, port.protocol),
             published => format!("{published}/{}", port.protocol),
         };
-        let address = port.host_ip.filter(|ip| !ip.is_unspecified());
+        let address = port
+            .host_ip
+            .filter(|ip| ip.is_ipv4() || !ip.is_unspecified());
         all.entry(name)
             .or_default()
             .extend(address.map(|ip| ip.to_string()));

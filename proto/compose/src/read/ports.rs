@@ -19,7 +19,9 @@ pub(super) fn all(service: &FieldReader<'_>, findings: &mut Findings) -> Vec<Por
     let everywhere = std::collections::BTreeSet::from_iter(
         ports.iter().filter(|port| port.host_ip.is_none()).map(key),
     );
-    ports.retain(|port| !port.is_on_all_ipv4() || !everywhere.contains(&key(port)));
+    ports.retain(|port| {
+        !port.host_ip.is_some_and(|ip| ip.is_unspecified()) || !everywhere.contains(&key(port))
+    });
     ports
 }
 
@@ -49,7 +51,7 @@ fn one(node: &Node, path: &str, findings: &mut Findings) -> Option<PortConfig> {
     };
     let host_ip = fields
         .parse("host_ip", parse::ip, findings)
-        .filter(|ip| !ip.is_unspecified() || ip.is_ipv4() && mode == PublishMode::Ingress);
+        .filter(|ip| !ip.is_unspecified() || ip.is_ipv4());
     Some(PortConfig {
         protocol,
         target: target?,
