@@ -45,13 +45,22 @@ pub async fn confirm(host: &Host, specs: &[&ServiceSpec], out: &mut Out) -> Resu
         return Ok(());
     }
     let (began, mut refused_since) = (Instant::now(), None);
-    while began.elapsed() < CHECK_MAX {
-        let mut routes = match async { list(&Daemon::connect(host).await?).await }.await {
-            Err(error) if error.is_passing() => {
+    while began.elapsed() < CHECK_MAX || refused_since.is_some() {
+        let listed = match Daemon::connect(host).await {
+            Ok(daemon) => list(&daemon)
+                .await
+                .map_err(|error| (error.is_passing(), error)),
+            Err(error) => Err((true, error)),
+        };
+        let mut routes = match listed {
+            Ok(routes) => routes,
+            Err((is_passing, error)) => {
                 sleep(POLL_INTERVAL).await;
-                continue;
+                if is_passing && began.elapsed() + POLL_INTERVAL < CHECK_MAX {
+                    continue;
+                }
+                return Err(error);
             }
-            listed => listed?,
         };
         routes.retain(|route| {
             names.contains(&route.service) && (route.is_unchecked || route.refusal.is_some())
