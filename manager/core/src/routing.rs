@@ -160,6 +160,7 @@ pub fn services_with(
             rules.extend(traefik::rules(&service.spec.labels, &middlewares, settings));
         }
         find_authenticators(&mut rules, |name| Some(state.service_named(name)?.id));
+        remove_identity_headers(&mut rules);
         if !rules.is_empty() || has_routes(settings, &service.spec) {
             let (name, split) = (service.spec.name.clone(), canary::split(state, service));
             routed.insert(
@@ -200,6 +201,37 @@ fn find_authenticators(rules: &mut [RouteRule], id_of: impl Fn(&str) -> Option<S
                 }
             }
         }
+    }
+}
+
+/// A service trusts the headers of its authentication on each of its routes, so no route may take them from a client.
+fn remove_identity_headers(rules: &mut [RouteRule]) {
+    let headers_of = |rule: &RouteRule| {
+        let lists = rule.middlewares.iter().filter_map(|middleware| {
+            let Middleware::ForwardAuth(auth, _) = middleware else {
+                return None;
+            };
+            Some(&auth.headers)
+        });
+        BTreeSet::from_iter(lists.flatten().cloned())
+    };
+    let mut all = BTreeSet::from_iter(rules.iter().flat_map(headers_of));
+    // These hold credentials that the service checks itself. The proxy sets the others.
+    all.retain(|name| {
+        ![
+            "authorization",
+            "cookie",
+            "x-forwarded-for",
+            "x-forwarded-host",
+            "x-forwarded-proto",
+        ]
+        .contains(&name.as_str())
+    });
+    for rule in rules {
+        let removals = (&all - &headers_of(rule))
+            .into_iter()
+            .map(|name| Middleware::RequestHeader(name, String::new()));
+        rule.middlewares.splice(..0, removals);
     }
 }
 

@@ -209,6 +209,21 @@ fn a_change_says_beforehand_what_it_closes_and_opens() {
     replace_certificates(&laptop);
 }
 
+#[muster_lab::test(full(embedded))]
+fn an_open_route_passes_no_identity_header_of_its_service() {
+    require!(busybox::present());
+    let laptop = start(binary());
+    laptop.ok(&format!(
+        r"printf '#!/bin/sh\necho; env' | admin config create env -
+        {CREATE} --name web --config source=env,target=/tmp/cgi-bin/env,mode=0555 --route a.test/cgi-bin:80 \
+            --route a.test:80,forward-auth=web:80,auth-header=Remote-User app:1 serve"
+    ));
+    let said = laptop.until(&format!(
+        "{CURL} -f -HRemote-User:forged -HOther:kept https://a.test/cgi-bin/env"
+    ));
+    assert!(said.contains("kept") && !said.contains("forged"), "{said}");
+}
+
 fn replace_certificates(laptop: &Laptop) {
     laptop.ok(
         r#"make() { openssl req -x509 -newkey ed25519 -nodes -subj /CN=$1 -keyout $1.key -out $1.crt "${@:2}"; }
