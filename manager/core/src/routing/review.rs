@@ -6,7 +6,7 @@ use muster_types::{
     id::ServiceId,
     parse::QuotedInput,
     route::{
-        self,
+        self, TlsMode,
         settings::RoutingSettings,
         table::{LabelRemark, Middleware, PathMatch, RouteRule, RoutedService},
     },
@@ -29,8 +29,15 @@ pub struct RouteReview {
     lost: BTreeMap<String, String>,
 }
 
-/// The rules with the names of their services, by host and path.
-struct RuleSet(BTreeMap<String, Vec<(String, RouteRule)>>);
+/// The rules with the names of their services, by host and path, and the ports of the routes.
+struct RuleSet(BTreeMap<String, Vec<(String, RouteRule)>>, Vec<u16>);
+
+#[derive(Clone)]
+struct RequestTarget {
+    is_https: bool,
+    host: String,
+    path: String,
+}
 
 impl RuleSet {
     fn of(specs: &[&ServiceSpec], settings: &RoutingSettings) -> Self {
@@ -51,7 +58,13 @@ impl RuleSet {
                 ..RoutedService::default()
             }
         });
-        let (mut services, mut set) = (services.enumerate().collect(), Self(BTreeMap::new()));
+        let (mut services, mut set) = (
+            services.enumerate().collect(),
+            Self(
+                BTreeMap::new(),
+                Vec::from_iter(settings.proxy.ports().into_iter().chain([80, 443])),
+            ),
+        );
         traefik::close_shadowed(&mut services);
         for RoutedService { name, rules, .. } in services.into_values() {
             for rule in rules {
@@ -94,12 +107,28 @@ impl RuleSet {
             .map_or_else(Vec::new, |name| self.open(&name).collect())
     }
 
-    /// Returns the host and path to which a request is redirected. A target with another port matches no rule.
-    fn redirect(&self, host: &str, path: &str) -> Option<(String, String)> {
-        let mut rest = path.to_owned();
+    /// Returns where a request is redirected. A target with another port matches no rule.
+    fn redirect(&self, request: &RequestTarget) -> Option<RequestTarget> {
+        let &RequestTarget {
+            is_https,
+            ref host,
+            ref path,
+        } = request;
+        let (mut rest, scheme) = (path.clone(), if is_https { "https" } else { "http" });
+        let has_scheme = |rule: &&RouteRule| {
+            rule.matching == PathMatch::Segments
+                || if is_https {
+                    rule.tls != TlsMode::Off
+                } else {
+                    !rule.is_https_only
+                }
+        };
         let target = self
             .serving(host, path)
-            .first()?
+            .into_iter()
+            .filter(has_scheme)
+            .rev()
+            .max_by_key(|rule| rule.priority)?
             .middlewares
             .iter()
             .find_map(|middleware| {
@@ -113,7 +142,9 @@ impl RuleSet {
                 } else if let Middleware::RedirectPaths(paths) = middleware {
                     return paths.target_of(path);
                 } else if let Middleware::RedirectRegex { substitution, .. } = middleware {
-                    return substitution.apply(&format!("https://{host}{rest}"));
+                    return substitution.apply(&format!("{scheme}://{host}{rest}"));
+                } else if let (Middleware::RedirectToHttps { .. }, false) = (middleware, is_https) {
+                    return Some(format!("https://{host}{rest}"));
                 } else if let Middleware::RewriteRegex(substitution) = middleware {
                     rest = substitution.apply(&rest)?;
                 } else if let Middleware::Redirect(target) = middleware {
@@ -121,17 +152,27 @@ impl RuleSet {
                 }
                 None
             })?;
+        let is_https = if target.starts_with('/') {
+            is_https
+        } else {
+            !target.starts_with("http://")
+        };
         let target = target
             .trim_start_matches("https://")
             .trim_start_matches("http://")
             .split(['?', '#'])
             .next()?;
         let (next, path) = target.split_once('/').unwrap_or((target, ""));
-        let next = next.trim_end_matches(":443").trim_end_matches(":80");
-        Some((
-            if next.is_empty() { host } else { next }.to_ascii_lowercase(),
-            format!("/{path}"),
-        ))
+        let next = self
+            .1
+            .iter()
+            .find_map(|port| next.strip_suffix(&format!(":{port}")))
+            .unwrap_or(next);
+        Some(RequestTarget {
+            is_https,
+            host: if next.is_empty() { host } else { next }.to_ascii_lowercase(),
+            path: format!("/{path}"),
+        })
     }
 
     /// Returns the hosts and paths whose redirects never end.
@@ -146,13 +187,26 @@ impl RuleSet {
                 {
                     starts.push((rule.host.clone(), format!("{}/", rule.path)));
                 }
+                if let Middleware::RedirectRegex { substitution, .. } = middleware {
+                    starts.extend(
+                        substitution
+                            .fixed_path()
+                            .map(|path| (rule.host.clone(), path.to_owned())),
+                    );
+                }
             }
         }
-        starts.retain(|start| {
-            let mut chain = std::iter::successors(Some(start.clone()), |(host, path)| {
-                self.redirect(host, path)
-            });
-            chain.nth(REDIRECTS_MAX).is_some()
+        starts.retain(|(host, path)| {
+            [false, true].into_iter().any(|is_https| {
+                let start = RequestTarget {
+                    is_https,
+                    host: host.clone(),
+                    path: path.clone(),
+                };
+                std::iter::successors(Some(start), |request| self.redirect(request))
+                    .nth(REDIRECTS_MAX)
+                    .is_some()
+            })
         });
         starts
             .into_iter()
@@ -243,6 +297,13 @@ fn unread_labels(spec: &ServiceSpec) -> Option<String> {
     let advice = if has_router(&spec.labels) {
         (!spec.labels.contains_key("traefik.enable"))
             .then_some("add the label traefik.enable=true")?
+    } else if !spec.labels.contains_key("traefik.enable")
+        && spec
+            .labels
+            .keys()
+            .any(|key| key.starts_with("traefik.") && key.ends_with(".frontend.rule"))
+    {
+        "convert them from Traefik 1 to Traefik 3"
     } else {
         has_router(&spec.task.container.labels)
             .then_some("move them from its containers to deploy.labels")?

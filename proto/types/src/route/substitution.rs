@@ -16,6 +16,13 @@ pub struct Substitution {
 }
 
 impl Substitution {
+    /// Returns the path in the replacement, up to its first group.
+    #[must_use]
+    pub fn fixed_path(&self) -> Option<&str> {
+        let rest = self.replacement.split("://").last()?;
+        rest[rest.find('/')?..].split(['$', '?', '#']).next()
+    }
+
     /// Replaces the first match. Returns `None` if that changes nothing, or if the input is too long.
     #[must_use]
     pub fn apply(&self, input: &str) -> Option<String> {

@@ -271,4 +271,19 @@ fn regular_expressions_of_labels_redirect_and_rewrite() {
         &format!("{update}.replacement='https://www.${{1}}x'"),
         "never end",
     );
+    let label = "--label-add traefik.http.middlewares.www.redirectregex";
+    laptop.fails(
+        &format!("{update}.regex='/app(.*)' {label}.replacement='/app/x$1'"),
+        "never end",
+    );
+    laptop.ok(&format!(
+        "l='--label-add traefik.http.routers'; {update}.regex='^https?://a.test(:80)?/(.*)' \
+         {label}.replacement='https://a.test:443/$2' $l.r.middlewares=old $l.r.tls=true \
+         $l.a.rule='Host(`a.test`)' $l.a.entrypoints=web $l.a.middlewares=www"
+    ));
+    laptop.ok("admin cluster update --https-port 8443");
+    laptop.fails(
+        "admin service update -d web --route-add l.test,redirect=l.test:8443/app",
+        "never end",
+    );
 }
