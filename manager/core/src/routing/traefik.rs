@@ -22,6 +22,9 @@ type Labels = BTreeMap<String, String>;
 /// The options of one router, service or middleware. Their names are in lower case.
 type Options<'a> = BTreeMap<String, &'a str>;
 
+/// Maximum number of a router's middlewares, with those in chains.
+const MIDDLEWARES_MAX: usize = 256;
+
 /// Beginnings of the options that keep no client out, so a route works without them.
 const HARMLESS: &[&str] = &[
     "tls.domains",
@@ -72,7 +75,7 @@ fn objects<'a>(labels: &'a Labels, kind: &str) -> BTreeMap<String, Options<'a>> 
     objects
 }
 
-fn list(value: &str) -> impl Iterator<Item = &str> {
+fn list(value: &str) -> impl DoubleEndedIterator<Item = &str> {
     value
         .split(',')
         .map(str::trim)
@@ -105,7 +108,7 @@ impl Middlewares {
         self.0
             .values()
             .flatten()
-            .flat_map(|(steps, _)| steps)
+            .flat_map(|steps| &steps.own)
             .filter_map(|middleware| {
                 let Middleware::ForwardAuth(auth, _) = middleware else {
                     return None;
@@ -308,18 +311,24 @@ fn read_router(
     {
         rule.remarks.push(ignored(option)?);
     }
-    for name in list(router.get("middlewares").unwrap_or(&"")) {
+    let mut pending = Vec::from_iter(list(router.get("middlewares").unwrap_or(&"")).rev());
+    for _ in 0..=MIDDLEWARES_MAX {
+        let Some(name) = pending.pop() else {
+            return Ok(());
+        };
+        let fault = |why: &str| format!("middleware {}: {why}", QuotedInput(name));
         let found = middlewares
             .0
             .get(&local_name(name))
-            .cloned()
-            .unwrap_or_else(|| Err("it is not defined in labels".to_owned()));
-        let (steps, remarks) =
-            found.map_err(|why| format!("middleware {}: {why}", QuotedInput(name)))?;
-        rule.middlewares.extend(steps);
-        rule.remarks.extend(remarks);
+            .ok_or_else(|| fault("it is not defined in labels"))?;
+        let steps = found.as_ref().map_err(|why| fault(why))?;
+        rule.middlewares.extend_from_slice(&steps.own);
+        rule.remarks.extend_from_slice(&steps.remarks);
+        pending.extend(steps.chained.iter().rev().map(String::as_str));
     }
-    Ok(())
+    Err(format!(
+        "a chain contains itself, or there are more than {MIDDLEWARES_MAX} middlewares"
+    ))
 }
 
 fn read_service(
@@ -452,6 +461,20 @@ mod tests {
                 "Method",
             ),
             (&["routers.r.rule=Host(`a.test`) && !Path(`/a`)"], "!"),
+            (
+                &[
+                    "routers.r.middlewares=m",
+                    "middlewares.m.chain.middlewares=m",
+                ],
+                "contains itself",
+            ),
+            (
+                &[
+                    "routers.r.middlewares=m",
+                    "middlewares.m.chain.middlewares=a@file",
+                ],
+                "a@file",
+            ),
             (&["routers.r.entrypoints=vpn"], "vpn"),
             (&["routers.r.tls.options=mtls"], "tls.options"),
             (&["routers.r.service=api@internal"], "api@internal"),
@@ -488,6 +511,21 @@ mod tests {
                 (own.middlewares, remarks, None)
             );
         }
+    }
+
+    #[test]
+    fn a_chain_stands_for_its_middlewares_in_their_order() {
+        let [chained, direct] =
+            ["routers.r.middlewares=m,c", "routers.r.middlewares=b,a,c"].map(|line| {
+                read(&[
+                    line,
+                    "middlewares.m.chain.middlewares=b,a",
+                    "middlewares.a.compress=true",
+                    "middlewares.b.addprefix.prefix=/b",
+                    "middlewares.c.headers.stsseconds=9",
+                ])
+            });
+        assert_eq!((chained[0].middlewares.len(), &chained), (3, &direct));
     }
 
     proptest::proptest! {

@@ -30,7 +30,13 @@ const SECURITY_HEADERS: [(&str, &str, Option<&str>); 7] = [
     ("referrerpolicy", "referrer-policy", None),
 ];
 
-pub(super) type MiddlewareSteps = (Vec<Middleware>, Vec<LabelRemark>);
+#[derive(Clone, PartialEq)]
+pub(super) struct MiddlewareSteps {
+    pub(super) own: Vec<Middleware>,
+    /// The names in `chain.middlewares`.
+    pub(super) chained: Vec<String>,
+    pub(super) remarks: Vec<LabelRemark>,
+}
 
 /// `in_stack` returns the full name of a service.
 pub(super) fn read(
@@ -95,7 +101,8 @@ pub(super) fn read(
                     .collect::<Result<_, _>>()
                     .map_err(|error| error.to_string())?,
             )),
-            ("headers", "stsincludesubdomains" | "stspreload" | "forcestsheader") => None,
+            ("headers", "stsincludesubdomains" | "stspreload" | "forcestsheader")
+            | ("chain", "middlewares") => None,
             ("headers", "sslredirect") => {
                 is_on(value).then_some(Middleware::RedirectToHttps { is_permanent: true })
             }
@@ -122,10 +129,13 @@ pub(super) fn read(
         });
     }
     all.dedup();
-    Ok((
-        all,
-        options.keys().flat_map(|option| ignored(option)).collect(),
-    ))
+    Ok(MiddlewareSteps {
+        own: all,
+        chained: list(value_of("chain.middlewares"))
+            .map(str::to_owned)
+            .collect(),
+        remarks: options.keys().flat_map(|option| ignored(option)).collect(),
+    })
 }
 
 fn rewrite(option: &str, target: &str) -> Result<Middleware, String> {
