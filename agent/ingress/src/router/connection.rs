@@ -60,14 +60,22 @@ pub(crate) async fn serve(
     retired: CancellationToken,
     guards: (ClientGuard, OwnedSemaphorePermit),
 ) {
+    let peer = socket.peer_addr().map(|peer| peer.ip().to_canonical());
+    let Ok(peer) = peer else { return };
     // The boxes keep an idle connection from holding the memory of the other phases.
     let opened = Box::pin(timeout(
         HEAD_TIMEOUT,
         shared
             .stopping
-            .run_until_cancelled(open(socket, scheme, &shared, guards)),
+            .run_until_cancelled(open(socket, peer, scheme, &shared, guards)),
     ))
     .await;
+    if opened.is_err() && scheme == Scheme::Https {
+        shared.router.log_failure(
+            peer,
+            "the TLS handshake has not finished in time".to_owned(),
+        );
+    }
     let Ok(Some(Some(mut stream))) = opened else {
         return;
     };
@@ -99,15 +107,12 @@ pub(crate) async fn serve(
 
 async fn open(
     mut socket: TcpStream,
+    mut peer: std::net::IpAddr,
     scheme: Scheme,
     shared: &Arc<ProxyState>,
     guards: (ClientGuard, OwnedSemaphorePermit),
 ) -> Option<ClientStream> {
-    let (mut peer, local, router) = (
-        socket.peer_addr().ok()?.ip().to_canonical(),
-        socket.local_addr().ok()?,
-        &shared.router,
-    );
+    let (local, router) = (socket.local_addr().ok()?, &shared.router);
     let table = router.index().table.clone();
     let mut port = local.port();
     if table.settings.proxy_protocol
@@ -233,7 +238,6 @@ async fn serve_http1(stream: ClientStream, alarms: &mut Alarms<'_>) -> Option<Cl
             Some(alarm) = alarms.next() => match alarm {
                 Alarm::Finish => std::pin::Pin::new(&mut connection).graceful_shutdown(),
                 Alarm::SlowHead => {
-                    log("the head of a request has not arrived in time".to_owned());
                     break b"HTTP/1.1 408 Request Timeout\r\nconnection: close\r\n\
                             content-length: 0\r\n\r\n";
                 }
@@ -306,11 +310,18 @@ async fn serve_http2(stream: ClientStream, mut alarms: Alarms<'_>) {
 
 async fn watch_limits(client: &ClientInfo) -> Alarm {
     let activity = &client.activity;
+    let logged = |alarm, cause: &str| {
+        client
+            .shared
+            .router
+            .log_failure(client.peer, cause.to_owned());
+        alarm
+    };
     let (mut moved_at, mut head) = (Instant::now(), None);
     loop {
         tokio::select! {
             () = client.shared.abort.cancelled() => return Alarm::Abort,
-            () = activity.flooded.notified() => return Alarm::Abort,
+            () = activity.flooded.notified() => return logged(Alarm::Abort, "the client has reset too many streams"),
             () = sleep(CHECK_INTERVAL) => activity.requests_cancelled.store(0, Relaxed),
         }
         if activity.has_moved.swap(false, Relaxed) {
@@ -327,16 +338,16 @@ async fn watch_limits(client: &ClientInfo) -> Alarm {
         if (number == 0 || activity.is_in_head.load(Relaxed))
             && head.get_or_insert((number, Instant::now())).1.elapsed() >= HEAD_TIMEOUT
         {
-            return Alarm::SlowHead;
+            return logged(
+                Alarm::SlowHead,
+                "the head of a request has not arrived in time",
+            );
         }
-        if moved_at.elapsed()
-            >= if activity.requests_open.load(Relaxed) == 0 {
-                IDLE_MAX
-            } else {
-                STALL_MAX
-            }
-        {
+        if activity.requests_open.load(Relaxed) == 0 && moved_at.elapsed() >= IDLE_MAX {
             return Alarm::Abort;
+        }
+        if moved_at.elapsed() >= STALL_MAX {
+            return logged(Alarm::Abort, "a request has passed no byte for an hour");
         }
     }
 }
