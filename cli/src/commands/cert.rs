@@ -206,8 +206,11 @@ async fn order_successors(
         context
             .out
             .note(format_args!("ordering a certificate for {host}"));
-        renew(daemon, &host).await?;
-        if let Err(error) = ordered(daemon, &host).await {
+        let order = async {
+            renew(daemon, &host).await?;
+            ordered(daemon, &host).await
+        };
+        if let Err(error) = order.await {
             context.out.note(format_args!(
                 "{name} stays without a successor; --force removes it anyway"
             ));

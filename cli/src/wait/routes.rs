@@ -59,7 +59,9 @@ pub async fn confirm(host: &Host, specs: &[&ServiceSpec], out: &mut Out) -> Resu
                 if is_passing && began.elapsed() + POLL_INTERVAL < CHECK_MAX {
                     continue;
                 }
-                return Err(error);
+                return Err(Error::Failed(format!(
+                    "the change is in effect, but its routes were not checked; see `muster route ls`\n{error}"
+                )));
             }
         };
         routes.retain(|route| {

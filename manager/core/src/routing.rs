@@ -223,7 +223,9 @@ fn remove_identity_headers(rules: &mut [RouteRule]) {
             "cookie",
             "x-forwarded-for",
             "x-forwarded-host",
+            "x-forwarded-port",
             "x-forwarded-proto",
+            "x-real-ip",
         ]
         .contains(&name.as_str())
     });

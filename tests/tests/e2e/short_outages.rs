@@ -176,6 +176,7 @@ fn containers_and_idle_connections_outlast_cuts_of_6_and_20_seconds() {
 /// It sends no response to `slow`, an endless one to `download`, and half of one to `GET /half`.
 const SERVER: &str = r#"while read -r line; do case $line in
     slow) ;; download) while sleep 0.2; do echo; done;; ping) echo ping;;
+    HEAD*) printf 'HTTP/1.1 200 OK\r\n\r\n'; exit;;
     'GET /half'*) printf 'HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\nping\n';;
     'GET /socket'*) printf 'HTTP/1.1 101 OK\r\nConnection: upgrade\r\nUpgrade: websocket\r\n\r\nping\n';;
 esac; done"#;

@@ -370,8 +370,8 @@ impl routes_server::Routes for Control {
         let (state, now) = (self.handle.state().await?, self.handle.platform.clock.now());
         let table = self.handle.route_table(&state);
         let mut needs = certificates::needs(state.routing(), &table);
-        needs.retain(|host, need| {
-            need.lacks_successor(now) && need.obstacle(&state, host).is_none()
+        needs.retain(|_, need| {
+            need.lacks_successor(now) && !state.routing().settings.acme.email.is_empty()
         });
         let infos = self.certificates(&state).into_iter().map(|mut status| {
             let info = self.certificate_info(&status);

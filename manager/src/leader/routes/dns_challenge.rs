@@ -32,9 +32,14 @@ impl RouteKeeper {
                 match client.alias(&name).await? {
                     Some(target) => target,
                     None if client.relies_on_wildcard(parent).await? => {
+                        let hidden = if host.trim_start_matches("*.") == parent {
+                            host
+                        } else {
+                            parent
+                        };
                         return Err(format!(
                             "the TXT record {name} would hide {parent} from the wildcard record above it; give \
-                             {host} a record of its own, then run `muster cert renew '{host}'`"
+                             {hidden} a record of its own, then run `muster cert renew '{host}'`"
                         )
                         .into());
                     }

@@ -117,6 +117,7 @@ fn records_follow_the_nodes() {
         the leader's port closes: 0:123 18:23 address-unreachable
         a drain beside a silent node: 0:12 address-unreachable
         a wrong address: 0:1 address-unreachable
+        no hairpin: 0:23 address-unreachable
         a drain: 0:12 10:1 20:12 address-unserved
         a removed node: 0:123 10:12
     "#]]
