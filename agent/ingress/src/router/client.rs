@@ -162,7 +162,9 @@ impl AsyncRead for ClientStream {
             }
         }
         let length = self.encoded.len().min(into.remaining());
-        into.put_slice(&self.encoded.split_to(length));
+        if length > 0 {
+            into.put_slice(&self.encoded.split_to(length));
+        }
         if !self.is_http2 && self.client.activity.requests_open.load(Relaxed) == 0 {
             self.client.activity.scan_head(&into.filled()[before..]);
         }

@@ -129,9 +129,9 @@ pub(super) fn remove_hop_by_hop(headers: &mut HeaderMap) {
     if let Some(length) = repeated {
         headers.insert(header::CONTENT_LENGTH, length.into());
     }
-    remove_if(headers, |name| {
+    let is_hop_by_hop = |name: &&HeaderName| {
         matches!(
-            name,
+            name.as_str(),
             "connection"
                 | "keep-alive"
                 | "proxy-connection"
@@ -141,7 +141,11 @@ pub(super) fn remove_hop_by_hop(headers: &mut HeaderMap) {
                 | "upgrade"
                 | "expect"
         )
-    });
+    };
+    // Most messages have one of these few, so a list would cost more than the further searches.
+    while let Some(name) = headers.keys().find(is_hop_by_hop).cloned() {
+        headers.remove(name);
+    }
 }
 
 /// Servers in the tradition of CGI read `_` as `-`.
