@@ -42,7 +42,7 @@ fn wait_problem(laptop: &Laptop, words: &str) {
     ));
 }
 
-#[muster_lab::test(full(embedded, docker), lease = 15)]
+#[muster_lab::test(full(embedded, docker), lease = 15, minutes = 15)]
 fn a_client_resolves_the_shop_through_a_power_cut() {
     require!(shop::present().and(knot::present()));
     let mut shop = Shop::prepare(binary());

@@ -136,7 +136,8 @@ fn an_internal_network_has_no_way_to_its_host() {
     let laptop = start(binary());
     laptop.ok(&format!(
         "admin network create --internal net; {CREATE} --network net --cap-add NET_RAW \
-         --sysctl net.ipv6.conf.all.disable_ipv6=0 app:1 serve"
+         --security-opt systempaths=unconfined app:1 serve
+         admin exec web sysctl -w net.ipv6.conf.eth0.disable_ipv6=0"
     ));
     // Only the container itself responds to the address of all nodes on the link.
     let ping = "admin exec web busybox ping6 -c 4 -I eth0 ff02::1";
