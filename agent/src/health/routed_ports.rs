@@ -105,11 +105,11 @@ impl RoutedPortProber {
                             return Some((Err(why), (prober, true, true)));
                         }
                         None | Some(_) => {
-                            // Each probe of a TLS server is a line in its log.
-                            let needs_tls = closed
+                            // A server logs each probe in a foreign protocol.
+                            let is_foreign = closed
                                 .iter()
-                                .any(|dead| matches!(dead, DeadPort::NeedsTls(_)));
-                            sleep(if needs_tls || closed.is_empty() {
+                                .any(|dead| !matches!(dead, DeadPort::Closed(_)));
+                            sleep(if is_foreign || closed.is_empty() {
                                 INTERVAL
                             } else if is_awaited {
                                 INTERVAL_STARTING

@@ -36,7 +36,7 @@ fn sentence(wire: Option<v1::Problem>) -> Option<String> {
 }
 
 /// Fails if a route of these services has ready tasks, and none of them listens.
-pub async fn confirm(host: &Host, specs: &[&ServiceSpec], out: &mut Out) -> Result<(), Error> {
+pub async fn confirm(host: &Host, specs: &[&ServiceSpec]) -> Result<(), Error> {
     let routed = specs
         .iter()
         .filter(|spec| !spec.endpoint.routes.is_empty() || spec.enables_traefik());
@@ -80,10 +80,10 @@ pub async fn confirm(host: &Host, specs: &[&ServiceSpec], out: &mut Out) -> Resu
         }
         sleep(POLL_INTERVAL).await;
     }
-    out.warn(&[
-        "no task has responded at the port of a route yet; see `muster route ls` and `muster service logs`".to_owned(),
-    ]);
-    Ok(())
+    Err(Error::Failed(
+        "the change is in effect, but no task has responded at the port of a route; see `muster route ls` and \
+         `muster service logs`, and give a server that starts slowly a health check".to_owned(),
+    ))
 }
 
 /// The reasons of all closed routes before a removal.

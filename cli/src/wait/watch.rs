@@ -109,12 +109,8 @@ async fn follow(
                 let service = latest
                     .as_ref()
                     .and_then(|snapshot| snapshot.service.as_ref());
-                super::routes::confirm(
-                    wait.host,
-                    service.map(|service| &service.spec).as_slice(),
-                    out,
-                )
-                .await?;
+                super::routes::confirm(wait.host, service.map(|service| &service.spec).as_slice())
+                    .await?;
                 return Ok(WaitOutcome::Converged(text));
             }
             Some(Some(Err(text))) => return Err(Error::Failed(text)),

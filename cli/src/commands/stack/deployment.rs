@@ -253,7 +253,7 @@ impl Deployment {
         tokio::select! {
             biased;
             _ = tokio::signal::ctrl_c() => Err(Error::Failed("interrupted; check `muster route ls`".to_owned())),
-            confirmed = crate::wait::routes::confirm(&context.host, &specs, context.out) => confirmed,
+            confirmed = crate::wait::routes::confirm(&context.host, &specs) => confirmed,
         }
     }
 }

@@ -31,32 +31,44 @@ pub struct RouteReport {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum RoutedPort {
     Plain(u16),
+    H2c(u16),
     Tls(u16),
+}
+
+impl RoutedPort {
+    #[must_use]
+    pub fn number(self) -> u16 {
+        let (Self::Plain(number) | Self::H2c(number) | Self::Tls(number)) = self;
+        number
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum DeadPort {
     Closed(RoutedPort),
-    /// The route speaks plain HTTP.
-    NeedsTls(u16),
+    NeedsTls(RoutedPort),
+    OtherProtocol(RoutedPort),
 }
 
 impl DeadPort {
     #[must_use]
     pub fn port(self) -> RoutedPort {
-        match self {
-            Self::Closed(port) => port,
-            Self::NeedsTls(port) => RoutedPort::Plain(port),
-        }
+        let (Self::Closed(port) | Self::NeedsTls(port) | Self::OtherProtocol(port)) = self;
+        port
     }
 
     #[must_use]
     pub fn fault(self) -> String {
-        match self {
-            Self::Closed(RoutedPort::Plain(port)) => format!("nothing listens at port {port}"),
-            Self::Closed(RoutedPort::Tls(port)) => format!("nothing speaks HTTPS at port {port}"),
-            Self::NeedsTls(port) => format!("the server speaks only HTTPS at port {port}"),
-        }
+        let fault = match self {
+            Self::Closed(RoutedPort::Tls(_)) | Self::OtherProtocol(RoutedPort::Tls(_)) => {
+                "nothing speaks HTTPS"
+            }
+            Self::Closed(_) => "nothing listens",
+            Self::NeedsTls(_) => "the server speaks only HTTPS",
+            Self::OtherProtocol(RoutedPort::Plain(_)) => "the server does not speak HTTP/1.1",
+            Self::OtherProtocol(RoutedPort::H2c(_)) => "the server does not speak h2c",
+        };
+        format!("{fault} at port {}", self.port().number())
     }
 }
 

@@ -298,6 +298,8 @@ impl RouteRule {
         let port = *self.task_ports.get(&task).unwrap_or(&self.port);
         if self.forward.task_tls {
             RoutedPort::Tls(port)
+        } else if self.protocol == BackendProtocol::H2c {
+            RoutedPort::H2c(port)
         } else {
             RoutedPort::Plain(port)
         }

@@ -29,10 +29,12 @@ RESPONSES = {
     "until-close": b"HTTP/1.0 200 OK\r\n\r\npassed",
     "hints": b"HTTP/1.1 103 Early Hints\r\nLink: </a>\r\n\r\n" + OK + END,
 }
+REJECTIONS = {"upload": b"HTTP/1.1 413 No\r\n" + END, "expect": b"HTTP/1.1 400 No\r\n\r\n"}
 TARGETS = [b"/a;to=%2Fb", b"/a%2Fb", b"//a", b"/a/../b", b"/a\\b", b"/?a[]={|}", b"/\xc3\xa4?\xc3\xa4", b"/?a=100%"]
 UNENCODED = [b'/?q={"a":1}', b"/?q=<", b"/?q=\xe9", b"/a`b"]
 DIFFERENCES = {
     "103 reaches the client": "hyper's server cannot send it; the final response passes",
+    "the server decides on Expect in HTTP/2": "hyper's HTTP/2 server cannot send 100, so the field is removed",
     "length beside chunks": "a proxy in front could frame the request differently",
     **{f"--http2 {target!r}": "the h2 crate resets the stream; browsers encode these" for target in UNENCODED},
 }
@@ -45,10 +47,11 @@ class Handler(socketserver.StreamRequestHandler):
             name = line.split()[1][1:].decode("latin-1")
             while field := self.rfile.readline().strip():
                 user = b"signed" if b"Negotiate" in field else user
+                name = "" if name == "expect" and b"100-continue" in field else name
             if name == "user":
                 self.wfile.write(OK + END.replace(b"passed", user))
                 continue
-            response = b"HTTP/1.1 413 No\r\n" + END if name == "upload" else RESPONSES.get(name, OK + END)
+            response = (RESPONSES | REJECTIONS).get(name, OK + END)
             self.wfile.write(response.replace(b"\n", b"\nConnection: close\r\n", 1))
             return
 
@@ -102,6 +105,7 @@ def compare(proxies: list[str]) -> None:
     cases = required | {
         "103 reaches the client": gets(b"103", b"GET /hints", b"\r\n"),
         "the server decides on Expect": gets(b"413", b"POST /upload", length + b"Expect: 100-continue\r\n\r\n"),
+        "the server decides on Expect in HTTP/2": passes(b"/expect", "--http2", "-HExpect: 100-continue", "-da"),
         "length beside chunks": gets(b"200", b"POST /", length + b"Transfer-Encoding: chunked\r\n\r\n0\r\n\r\n"),
     }
     for version in ["--http1.1", "--http2"]:

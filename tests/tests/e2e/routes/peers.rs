@@ -44,4 +44,8 @@ fn a_route_passes_what_its_peers_pass() {
         "admin service update -q --route-add tls.test:9443 web",
         "speaks only HTTPS at port 9443",
     );
+    laptop.fails(
+        "admin service update -q --route-add tls.test:9000,protocol=h2c web",
+        "does not speak h2c at port 9000",
+    );
 }
