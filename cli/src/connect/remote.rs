@@ -87,30 +87,61 @@ pub(super) async fn connect(host: &Host, mut endpoint: Endpoint) -> Result<Daemo
         }))
 }
 
+/// Returns the timeouts that the user's configuration leaves open. `config` is the output of `ssh -G`.
+fn default_options(config: &str) -> Vec<String> {
+    let is_set = |key: &str| {
+        let mut settings = config.lines().filter_map(|line| line.split_once(' '));
+        settings.any(|(name, value)| name == key && !matches!(value, "none" | "0"))
+    };
+    // Through a proxy, that timeout would include the login there.
+    let connect = !["connecttimeout", "proxycommand", "proxyjump"]
+        .into_iter()
+        .any(is_set);
+    let options = [
+        connect.then(|| format!("-oConnectTimeout={}", CONNECT_TIMEOUT.as_secs())),
+        (!is_set("serveraliveinterval")).then(|| "-oServerAliveInterval=10".to_owned()),
+    ];
+    options.into_iter().flatten().collect()
+}
+
 /// Runs the system's ssh, which knows the user's configuration. It exits when the stream is dropped.
 async fn ssh(
     remote: &RemoteHost,
     needs_leader: bool,
     is_batch: bool,
 ) -> Result<Box<dyn Duplex>, String> {
+    let mut destination = Vec::from_iter(
+        remote
+            .user
+            .iter()
+            .flat_map(|user| ["-l".to_owned(), user.clone()]),
+    );
+    destination.extend(remote.port.map(|port| format!("-p{port}")));
+    destination.extend(["--".to_owned(), remote.name.clone()]);
+    // Debian's ssh has another default for ServerAliveInterval in batch mode.
+    let config = Command::new("ssh")
+        .args(["-G", "-oBatchMode=no"])
+        .args(&destination)
+        .stdin(Stdio::null())
+        .kill_on_drop(true)
+        .output();
+    let config = timeout(SSH_TIMEOUT, config)
+        .await
+        .ok()
+        .and_then(Result::ok)
+        .map(|output| output.stdout);
+    let defaults = default_options(&String::from_utf8_lossy(&config.unwrap_or_default()));
     let start = || -> io::Result<_> {
         let (own, theirs) = std::os::unix::net::UnixStream::pair()?;
         let mut command = Command::new("/bin/sh");
         command.args(["-c", SSH_SCRIPT, "sh"]);
-        command.args([
-            "-T",
-            "-oClearAllForwardings=yes",
-            "-oRemoteCommand=none",
-            "-oServerAliveInterval=10",
-        ]);
+        command.args(["-T", "-oClearAllForwardings=yes", "-oRemoteCommand=none"]);
         command
-            .arg(format!("-oConnectTimeout={}", CONNECT_TIMEOUT.as_secs()))
+            .args(defaults)
             .args(is_batch.then_some("-oBatchMode=yes"));
         command
-            .args(remote.user.iter().flat_map(|user| ["-l", user]))
-            .args(remote.port.map(|port| format!("-p{port}")));
-        command
-            .args(["--", &remote.name, "muster", "dial-stdio"])
+            .args(destination)
+            .args(["muster", "dial-stdio"])
             .args(needs_leader.then_some("--needs-leader"));
         command.args(remote.socket.iter().flat_map(|socket| ["--host", socket]));
         command

@@ -59,6 +59,12 @@ fn ssh_carries_each_command_in_one_connection_to_a_manager_that_works() {
     );
     laptop.ok("muster context use prod; muster stack deploy -c compose.yml shop");
     assert_eq!(laptop.ok("grep -c Accepted sshd.log"), "1");
+    // The proxy needs longer than the default of ConnectTimeout.
+    laptop.ok(
+        r"mkdir slow; sed 's/-F none/-F slow.conf/' ssh >slow/ssh; chmod +x slow/ssh
+        echo ProxyCommand sh -c \'sleep 6\; exec busybox nc %h %p\' >slow.conf
+        PATH=$PWD/slow:$PATH muster -H ssh://$HOST1 node ls",
+    );
     let job = "MUSTER_HOST=ssh://$HOST0 MUSTER_CONTEXT=prod muster stack deploy --dry-run \
                -c compose.yml shop";
     laptop.fails(job, "name that one with --context");
