@@ -12,6 +12,7 @@ use muster_types::{
 use super::{
     pass::PlanPass,
     predecessor::{self, MayRun},
+    restart::ran_stably,
 };
 
 /// Marks the tasks of removed nodes as orphaned, because no agent can report on them. Returns their
@@ -50,6 +51,9 @@ pub(super) fn reap(pass: &mut PlanPass<'_, '_>, service: ServiceId, rows: &[&Tas
     for slot in rows.chunk_by(|one, other| one.slot == other.slot) {
         let mut history: Vec<(Timestamp, TaskId)> = Vec::new();
         let mut left: Option<(Timestamp, TaskId)> = None;
+        // The newest task that began a series of failures. Its log usually has their cause.
+        let mut first_failure: Option<(Timestamp, TaskId)> = None;
+        let mut is_looping = false;
         // `None` if nothing should run in the slot, otherwise whether a task runs there.
         let mut filled: Option<bool> = None;
         for task in pass.draft.tasks_of_slot(slot) {
@@ -63,6 +67,12 @@ pub(super) fn reap(pass: &mut PlanPass<'_, '_>, service: ServiceId, rows: &[&Tas
             if task.status.running_at.is_some() {
                 left = left.max(Some(row));
             }
+            if task.status.state.is_failure()
+                && (task.restarts.failures == 0 || ran_stably(&task.status))
+            {
+                first_failure = first_failure.max(Some(row));
+            }
+            is_looping |= task.desired <= DesiredState::Running && task.restarts.failures > 0;
             match task.desired {
                 DesiredState::Ready | DesiredState::Running => {
                     let runs = task.status.state == TaskState::Running;
@@ -78,7 +88,16 @@ pub(super) fn reap(pass: &mut PlanPass<'_, '_>, service: ServiceId, rows: &[&Tas
         // While the successors fail, the last task that ran shows whether the slot is still between
         // two tasks. It is kept, however short the history is.
         let stays = left.filter(|_| filled == Some(false));
-        history.sort_unstable_by_key(|row| (Some(*row) == stays, *row));
+        let (newest, first_failure) = (
+            history.iter().max().copied(),
+            first_failure.filter(|_| is_looping),
+        );
+        history.sort_unstable_by_key(|row| {
+            (
+                [stays, newest, first_failure].map(|kept| kept == Some(*row)),
+                *row,
+            )
+        });
         let kept = limit.max(usize::from(
             stays.is_some() && history.last().copied() == stays,
         ));
