@@ -70,12 +70,14 @@ impl LogCursor {
         }
         self.0
             .values()
-            .filter_map(|latest| at(&latest.timestamp))
+            .filter_map(|latest| written_at(&latest.timestamp))
             .min()
     }
 }
 
-fn at(timestamp: &str) -> Option<Timestamp> {
+/// Parses the timestamp of a line.
+#[must_use]
+pub fn written_at(timestamp: &str) -> Option<Timestamp> {
     let time = humantime::parse_rfc3339_weak(timestamp).ok()?;
     Some(Timestamp::EPOCH + time.duration_since(std::time::UNIX_EPOCH).ok()?)
 }

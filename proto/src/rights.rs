@@ -57,6 +57,7 @@ rights! {
     Access/AddWebhook: Admin, Change, "notify add";
     Access/ListWebhooks: Admin, Read, "notify ls";
     Access/RemoveWebhook: Admin, Change, "notify rm";
+    Access/MuteWebhook: Admin, Change, "notify mute";
     Access/TestWebhook: Admin, Change, "notify test";
     Audit/ListAudit: Admin, Read, "audit";
     Overview/WatchOverview: Viewer, Read, "dashboard";

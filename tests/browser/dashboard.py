@@ -34,7 +34,7 @@ def act(label, command, keys=""):
     if keys:
         browser.switch_to.active_element.send_keys(keys)
     browser.see(command.replace("muster ", f"muster -H unix://{os.environ['SOCKET0']} "), "dialog[open] #command")
-    browser.one("#confirm").send_keys(Keys.ENTER)
+    browser.one("#confirm:enabled").send_keys(Keys.ENTER)
     # An election or a newer version of the object rejects the first attempt.
     again = "document.querySelector('dialog[open]:has(#failure:not(:empty)) #confirm:enabled')?.click()"
     browser.until(lambda: browser.js(again) or not browser.texts("dialog[open]"))
@@ -100,7 +100,7 @@ def tables_are_sorted_and_filtered_with_the_keyboard():
 def each_button_does_what_its_command_does():
     browser.visit("/stacks/shop/revisions")
     browser.see("dashboard-test:1 -> dashboard-test:2")
-    act("Roll back", "muster stack rollback shop 1")
+    act("Roll back stack", "muster stack rollback shop")
     browser.see("Revision 3deployed", "tr")
     browser.visit("/services/shop_web")
     act("Scale", "muster service scale shop_web=3", "3")
@@ -135,7 +135,10 @@ def a_terminal_and_a_long_log():
     browser.see("#", "#screen")
     browser.one("#keys").send_keys(r"printf '\033[31m<b>%d\033[m\n' $((6*7))", Keys.ENTER)
     browser.see("<b>42", "#screen [data-fg='1']")
-    browser.one("#keys").send_keys("exit 3", Keys.ENTER)
+    browser.click("Logs")
+    browser.one("#log")
+    browser.click("Terminal")
+    browser.one("#shell:not([hidden]) #keys").send_keys("exit 3", Keys.ENTER)
     browser.see("code 3", "#ended")
     browser.click("Logs")
     browser.one("#log")

@@ -1,4 +1,5 @@
 // Connects to the server, and merges its pages into the document. All HTML comes from the server, which escapes it.
+import * as dialog from "./dialog.js";
 import * as logs from "./logs.js";
 import * as terminal from "./terminal.js";
 
@@ -12,7 +13,7 @@ const $ = (selector) => document.querySelector(selector);
 const url = () => location.pathname + location.search;
 // Swedish dates have the form of ISO 8601.
 const dates = new Intl.DateTimeFormat("sv", { dateStyle: "short", timeStyle: "medium" });
-let socket, silence, retry, typing, toast, action;
+let socket, silence, retry, typing, toast;
 
 function send(message) {
   if (socket?.readyState === WebSocket.OPEN) socket.send(JSON.stringify(message));
@@ -29,6 +30,9 @@ function parse(html) {
   for (const time of template.content.querySelectorAll("time")) {
     const at = Date.parse(time.dateTime);
     if (at) time.textContent = dates.format(at);
+  }
+  for (const input of template.content.querySelectorAll("[data-millis]")) {
+    input.defaultValue = dates.format(Number(input.dataset.millis)).replace(" ", "T").slice(0, 16);
   }
   return template.content;
 }
@@ -66,15 +70,16 @@ function setState(state, title = "", html = "") {
   $("#cover h1").textContent = title;
   $("#cover p").innerHTML = html;
   const alarm = $("#alarm") ? `(${$("#alarm").textContent}) ` : "";
-  document.title = `${title || alarm + $("main h1").textContent} · Muster`;
+  document.title = `${title || alarm + $("main h1").textContent} · ${$(".brand .tag")?.textContent ?? "Muster"}`;
 }
 
 function showPage(page) {
   if (page.url !== url()) return;
-  const before = $("main");
+  const [before, path] = [$("main"), $("main")?.dataset.path];
+  const shell = $("#shell");
   if (page.html) merge($("#app"), parse(page.html));
-  if (before && before !== $("main")) {
-    terminal.end("");
+  if (shell !== $("#shell")) terminal.end("");
+  if (before && path !== $("main").dataset.path) {
     scrollTo(0, 0);
     $("main").focus({ preventScroll: true });
   }
@@ -107,7 +112,7 @@ function watchSilence() {
 
 async function connect() {
   const code = location.hash.slice(1);
-  history.replaceState(null, "", url());
+  history.replaceState(null, "", location.origin + url());
   let session;
   try {
     const login = code && (await post("/login", code));
@@ -142,36 +147,19 @@ function notify(html) {
   toast = setTimeout(() => $("#toast").replaceChildren(), TOAST_MS);
 }
 
-function confirmAction(button) {
-  action = JSON.parse(button.dataset.action);
-  const { command, consequence } = button.dataset;
-  const amount = $("#amount input");
-  $("#amount").hidden = amount.disabled = action.kind !== "Scale";
-  amount.value = action.number;
-  amount.oninput = () => {
-    action.number = amount.valueAsNumber;
-    $("#command").textContent = command + (amount.disabled ? "" : amount.value);
-  };
-  amount.oninput();
-  $("#question").textContent = `${button.textContent} ${action.name}?`;
-  $("#consequence").textContent = consequence;
-  $("#confirm").textContent = button.textContent;
-  $("#failure").replaceChildren();
-  $("dialog").showModal();
-  amount.select();
-}
+const submit = (path, body) => post(path, body).catch(() => ({ html: "There was no response. Check the page before you try again." }));
 
-const unconfirmed = () => ({ html: "There was no response. Check the page before you try again." });
-
-$("dialog form").onsubmit = async (event) => {
+$("#sign-in")?.addEventListener("submit", async (event) => {
   event.preventDefault();
-  $("#confirm").disabled = true;
-  const { ok, html } = await post("/action", JSON.stringify(action)).catch(unconfirmed);
-  $("#confirm").disabled = false;
-  if (ok) $("dialog").close();
-  if ($("dialog").open) $("#failure").innerHTML = html;
-  else notify(html);
-};
+  $("#sign-in button").disabled = true;
+  const { ok, html } = await submit("/sign-in", JSON.stringify({ token: $("#token").value, hours: Number($("#hours").value) || null }));
+  $("#sign-in button").disabled = false;
+  $("#rejection").innerHTML = html;
+  if (!ok) return;
+  setState("loading", "Loading…");
+  $("#token").value = "";
+  connect();
+});
 
 const buttons = {
   skip: () => $("main").focus(),
@@ -179,7 +167,7 @@ const buttons = {
   pause: logs.pause,
   download: logs.download,
   start: () => terminal.start(send),
-  logout: () => post("/logout").catch(unconfirmed).then(({ ok, html }) => (ok ? connect() : notify(html))),
+  logout: () => submit("/logout").then(({ ok, html }) => (ok ? connect() : notify(html))),
   theme() {
     const other = matchMedia("(prefers-color-scheme: dark)").matches ? "light" : "dark";
     localStorage.theme = document.documentElement.className = localStorage.theme === other ? "" : other;
@@ -188,7 +176,7 @@ const buttons = {
 
 document.addEventListener("click", (event) => {
   const target = event.target.closest("a[href^='/'], button");
-  if (target?.dataset.action) confirmAction(target);
+  if (target?.dataset.action) dialog.open(target, submit, notify);
   else if (target?.nodeName === "BUTTON") buttons[target.id]?.();
   else if (target && !event.ctrlKey && !event.metaKey && !event.shiftKey) {
     event.preventDefault();
@@ -205,7 +193,7 @@ document.addEventListener("input", ({ target }) => {
   typing = setTimeout(() => {
     const next = new URL(location);
     next.searchParams.delete(`${parameter}.page`);
-    if (target.value) next.searchParams.set(parameter, target.value);
+    if (target.value) next.searchParams.set(parameter, target.type === "datetime-local" ? Date.parse(target.value) : target.value);
     else next.searchParams.delete(parameter);
     history.replaceState(null, "", next);
     requestView();

@@ -54,7 +54,7 @@ export function start(send) {
   on(keys, "paste", (event) => ({ paste: event.clipboardData.getData("text").replace(/\r?\n/g, "\r") }));
   on(screen, "wheel", (event) => ({ scroll: -3 * Math.sign(event.deltaY) }));
   on(screen, "click", () => getSelection().isCollapsed && keys.focus());
-  on(window, "resize", () => ({ resize: size() }));
+  on(window, "resize", () => screen.offsetParent && { resize: size() });
   screen.replaceChildren();
   $("#ended").replaceChildren();
   keys.disabled = false;

@@ -1,11 +1,15 @@
-//! The buttons. Each has a confirmation that shows its command, and makes the calls of that command.
+//! The buttons. Each has a confirmation that shows its plan and its command, and makes the calls of that command.
+
+mod call;
+mod plan;
 
 use maud::{Markup, html};
-use muster_cli::{commands::service::update::PreparedUpdate, connect::Daemon, error::Error};
-use muster_proto::{rights::Rpc, v1};
-use muster_types::{service::Mode, show::shell_word};
+use muster_cli::{connect::Daemon, error::Error};
+use muster_proto::rights::Rpc;
+use muster_types::show::shell_word;
 use serde::{Deserialize, Serialize};
 
+use self::call::ActionCall;
 use crate::view::View;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -18,6 +22,12 @@ pub(crate) enum ActionKind {
     Drain,
     Activate,
     BackUp,
+    Verify,
+    Restore,
+    StartJob,
+    StopJob,
+    PauseJob,
+    ResumeJob,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -26,69 +36,91 @@ pub(crate) struct ActionRequest {
     name: String,
     /// The replicas, the stack's revision, or the version of the service's spec that the user has seen.
     number: u64,
+    /// The id of the backup to restore.
+    #[serde(default)]
+    backup: String,
+    /// The digest of the plan that the user has confirmed.
+    basis: Option<String>,
 }
 
 /// Renders nothing if the user lacks the right.
 pub(crate) fn button(view: &View<'_>, kind: ActionKind, name: &str, number: u64) -> Markup {
-    let word = shell_word(name);
-    let (rpc, label, command, consequence) = match kind {
-        ActionKind::Scale => (
-            Rpc::UpdateService,
-            "Scale",
-            format!("service scale {word}="),
-            "Tasks start or stop until this many run. With zero, the service is offline.",
-        ),
-        ActionKind::Restart => (
-            Rpc::UpdateService,
-            "Restart",
-            format!("service update --force {word}"),
-            "Every task is replaced. A service whose only task has a volume is offline meanwhile.",
-        ),
-        ActionKind::Promote => (
-            Rpc::PromoteService,
-            "Promote",
-            format!("service promote {word}"),
-            "The version of the canaries replaces all other tasks.",
-        ),
-        ActionKind::RollBack => (
-            Rpc::RollbackService,
-            "Roll back",
-            format!("service rollback {word}"),
-            "The service returns to its previous spec. The data in its volumes stays as it is.",
-        ),
-        ActionKind::RollBackStack => (
-            Rpc::DeployStack,
-            "Roll back",
-            format!("stack rollback {word} {number}"),
-            "Services, secrets and configs return to this revision, and later ones are removed. \
-             The data in volumes stays as it is.",
-        ),
-        ActionKind::Drain => (
-            Rpc::UpdateNode,
-            "Drain",
-            format!("node update --availability drain {word}"),
-            "Its tasks and their volumes move to other nodes. A task with a volume stops for the \
-             last part of the copy.",
-        ),
-        ActionKind::Activate => (
-            Rpc::UpdateNode,
-            "Activate",
-            format!("node update --availability active {word}"),
-            "The node takes new tasks again.",
-        ),
-        ActionKind::BackUp => (
-            Rpc::BackUpVolume,
-            "Back up",
-            format!("volume backup {word}"),
-            "The volume is copied to its store. Its backup method may pause or stop the task \
-             meanwhile.",
-        ),
-    };
-    let context = view
-        .session
-        .context
-        .as_ref()
-        .map(|context| {
+    ActionRequest {
+        kind,
+        name: name.to_owned(),
+        number,
+        backup: String::new(),
+        basis: None,
+    }
+    .button(view)
+}
+
+pub(crate) fn restore_button(view: &View<'_>, name: &str, backup: &str) -> Markup {
+    ActionRequest {
+        kind: ActionKind::Restore,
+        name: name.to_owned(),
+        number: 0,
+        backup: backup.to_owned(),
+        basis: None,
+    }
+    .button(view)
+}
+
+impl ActionKind {
+    /// Returns the RPC, the label and the command.
+    fn names(self) -> (Rpc, &'static str, &'static str) {
+        match self {
+            Self::Scale => (Rpc::UpdateService, "Scale", "service scale"),
+            Self::Restart => (Rpc::UpdateService, "Restart", "service update --force"),
+            Self::Promote => (Rpc::PromoteService, "Promote", "service promote"),
+            Self::RollBack => (Rpc::RollbackService, "Roll back", "service rollback"),
+            Self::RollBackStack => (Rpc::DeployStack, "Roll back stack", "stack rollback"),
+            Self::Drain => (Rpc::UpdateNode, "Drain", "node update --availability drain"),
+            Self::Activate => (
+                Rpc::UpdateNode,
+                "Activate",
+                "node update --availability active",
+            ),
+            Self::BackUp => (Rpc::BackUpVolume, "Back up", "volume backup"),
+            Self::Verify => (Rpc::VerifyVolume, "Verify", "volume verify"),
+            Self::Restore => (Rpc::RestoreVolume, "Restore", "volume restore"),
+            Self::StartJob => (Rpc::StartJob, "Run now", "job start"),
+            Self::StopJob => (Rpc::StopJob, "Stop", "job stop"),
+            Self::PauseJob => (Rpc::PauseJob, "Pause", "job pause"),
+            Self::ResumeJob => (Rpc::ResumeJob, "Resume", "job resume"),
+        }
+    }
+
+    /// Returns what holds whatever the plan is.
+    fn consequence(self) -> &'static str {
+        match self {
+            Self::Scale => "With zero replicas, the service is offline.",
+            Self::Restart => "A service whose only task has a volume is offline meanwhile.",
+            Self::Promote => "The version of the canaries replaces all other tasks.",
+            Self::RollBack => {
+                "This undoes only the service's last change. The data in volumes stays as it is."
+            }
+            Self::RollBackStack => "The data in volumes stays as it is.",
+            Self::Drain => "A task whose volume moves stops for the last part of the copy.",
+            Self::Activate => "The node takes new tasks again.",
+            Self::BackUp => {
+                "Other volumes of its tasks are included. The method may pause or stop those tasks."
+            }
+            Self::Verify => {
+                "The service's image starts on a scratch copy, without a network. The volume is untouched."
+            }
+            Self::Restore => "Everything that was written since this backup leaves the volume.",
+            Self::StartJob | Self::StopJob => "The schedule stays as it is.",
+            Self::PauseJob => "A run that is in progress continues.",
+            Self::ResumeJob => "The schedule continues at its next time.",
+        }
+    }
+}
+
+impl ActionRequest {
+    fn button(&self, view: &View<'_>) -> Markup {
+        let (rpc, label, command) = self.kind.names();
+        let context = view.session.context.as_ref().map(|context| {
             format!(
                 "{} {} ",
                 if context.contains("://") {
@@ -98,127 +130,48 @@ pub(crate) fn button(view: &View<'_>, kind: ActionKind, name: &str, number: u64)
                 },
                 shell_word(context)
             )
-        })
-        .unwrap_or_default();
-    let request = serde_json::json!(ActionRequest {
-        kind,
-        name: name.to_owned(),
-        number
-    });
-    html! { @if view.may(rpc) {
-        button.primary[kind == ActionKind::Promote] data-action=(request)
-            data-consequence=(consequence) data-command={ "muster " (context) (command) } {
-            (label)
-        }
-    } }
+        });
+        let argument = match self.kind {
+            ActionKind::Scale => "=".to_owned(),
+            ActionKind::RollBackStack if self.number > 0 => format!(" {}", self.number),
+            ActionKind::Restore => format!(" --from {}", shell_word(&self.backup)),
+            _ => String::new(),
+        };
+        let command = format!(
+            "muster {}{command} {}{argument}",
+            context.unwrap_or_default(),
+            shell_word(&self.name)
+        );
+        html! { @if view.may(rpc) {
+            button.primary[self.kind == ActionKind::Promote] data-action=(serde_json::json!(self))
+                data-consequence=(self.kind.consequence()) data-command=(command) { (label) }
+        } }
+    }
+}
+
+/// Returns the plan, and the digest with which the user confirms it.
+pub(crate) async fn plan(
+    daemon: &Daemon,
+    request: ActionRequest,
+) -> Result<(Markup, String), Error> {
+    let planned = async || plan::of(daemon, &ActionCall::prepare(daemon, &request).await?).await;
+    let plan = match planned().await {
+        // A rollout changes the version of its service.
+        Err(error) if error.code() == Some(tonic::Code::Aborted) => planned().await?,
+        other => other?,
+    };
+    Ok((plan.render(), plan.basis()))
 }
 
 /// Returns a message for the user. The page shows the progress.
-#[expect(clippy::too_many_lines, reason = "one arm for each action")]
-pub(crate) async fn run(
-    daemon: &Daemon,
-    ActionRequest { kind, name, number }: ActionRequest,
-) -> Result<String, Error> {
-    let (mut control, subject) = (daemon.control(), name.clone());
-    let (what, warnings) = match kind {
-        ActionKind::Scale | ActionKind::Restart => {
-            let service = daemon.service(&name).await?;
-            let mut spec = service.spec.clone();
-            if kind == ActionKind::Scale {
-                spec.mode = Mode::Replicated {
-                    replicas: number.try_into().unwrap_or(u32::MAX),
-                };
-            } else {
-                spec.task.force_update = spec.task.force_update.wrapping_add(1);
-            }
-            (
-                "update",
-                control
-                    .update_service(PreparedUpdate::request(&service, &spec))
-                    .await?
-                    .into_inner()
-                    .warnings,
-            )
-        }
-        ActionKind::Promote | ActionKind::RollBack => {
-            let service = daemon.service(&name).await?;
-            if service.template_version != number {
-                return Err(Error::Failed(
-                    "the service has changed meanwhile; check its page, and try again".to_owned(),
-                ));
-            }
-            let (id, version) = (service.id, service.version);
-            if kind == ActionKind::Promote {
-                (
-                    "promotion",
-                    control
-                        .promote_service(v1::SteerRolloutRequest { id, version })
-                        .await?
-                        .into_inner()
-                        .warnings,
-                )
-            } else {
-                (
-                    "rollback",
-                    control
-                        .rollback_service(v1::RollbackServiceRequest { id, version })
-                        .await?
-                        .into_inner()
-                        .warnings,
-                )
-            }
-        }
-        ActionKind::RollBackStack => {
-            let request = v1::DeployStackRequest {
-                stack: name,
-                target: Some(v1::deploy_stack_request::Target::RollbackTo(number)),
-                restore_secrets: false,
-            };
-            (
-                "rollback",
-                daemon
-                    .stacks()
-                    .deploy_stack(request)
-                    .await?
-                    .into_inner()
-                    .plan
-                    .unwrap_or_default()
-                    .warnings,
-            )
-        }
-        ActionKind::Drain | ActionKind::Activate => {
-            let (what, availability) = if kind == ActionKind::Drain {
-                ("drain", v1::Availability::Drain)
-            } else {
-                ("activation", v1::Availability::Active)
-            };
-            let node = daemon.node(&name).await?;
-            let request = v1::UpdateNodeRequest {
-                node: node.id,
-                version: node.version,
-                availability: availability.into(),
-                labels: node.labels,
-                ..Default::default()
-            };
-            (
-                what,
-                control.update_node(request).await?.into_inner().warnings,
-            )
-        }
-        ActionKind::BackUp => {
-            daemon
-                .volumes()
-                .back_up_volume(v1::BackUpVolumeRequest {
-                    name,
-                    ..Default::default()
-                })
-                .await?;
-            ("backup", Vec::new())
-        }
-    };
-    Ok(
-        [vec![format!("the {what} of {subject} has begun")], warnings]
-            .concat()
-            .join("; "),
-    )
+pub(crate) async fn run(daemon: &Daemon, request: ActionRequest) -> Result<String, Error> {
+    let call = ActionCall::prepare(daemon, &request).await?;
+    if let Some(confirmed) = &request.basis
+        && *confirmed != plan::of(daemon, &call).await?.basis()
+    {
+        return Err(Error::Failed(
+            "the plan has changed meanwhile, and nothing was done; read the new one".to_owned(),
+        ));
+    }
+    call.make(daemon, &request.name).await
 }

@@ -89,6 +89,61 @@ pub(crate) fn usage(
     })
 }
 
+/// The ends of the axes for CPU and memory. Zero is no limit.
+pub(crate) struct UsageBounds {
+    name: &'static str,
+    values: [f32; 2],
+}
+
+impl UsageBounds {
+    /// The points are sums over the nodes that have responded.
+    pub(crate) fn of_hosts(view: &View<'_>, history: &Loaded<v1::UsageHistory>) -> Self {
+        let nodes = view
+            .cluster
+            .nodes
+            .iter()
+            .filter_map(|one| one.node.as_ref());
+        let counted = nodes.filter(|node| {
+            history
+                .get()
+                .is_some_and(|history| history.nodes.contains_key(&node.id))
+        });
+        let sizes = counted.filter_map(|node| node.description.as_ref()?.resources);
+        let values = sizes.fold([0.0; 2], |sum, size| {
+            [
+                sum[0] + size.nano_cpus as f32 / 1e9,
+                sum[1] + size.memory_bytes as f32,
+            ]
+        });
+        Self {
+            name: "capacity",
+            values,
+        }
+    }
+
+    pub(crate) fn of_services(services: &[&v1::ServiceOverview]) -> Self {
+        let sum = |limit: fn(&v1::ServiceOverview) -> u64| {
+            let count = |one: &v1::ServiceOverview| {
+                one.tasks
+                    .iter()
+                    .filter(|task| task.phase() != v1::task_overview::Phase::Lost)
+                    .count()
+            };
+            let active = services.iter().filter(|service| count(service) > 0);
+            let totals =
+                active.map(|one| (limit(one) > 0).then(|| limit(one) as f32 * count(one) as f32));
+            totals.sum::<Option<f32>>().unwrap_or(0.0)
+        };
+        Self {
+            name: "limit",
+            values: [
+                sum(|one| one.nano_cpus_limit) / 1e9,
+                sum(|one| one.memory_bytes_limit),
+            ],
+        }
+    }
+}
+
 struct TimeAxis {
     end: u64,
     step: Duration,
@@ -114,6 +169,7 @@ pub(crate) fn charts(
     view: &View<'_>,
     history: &Loaded<v1::UsageHistory>,
     services: &[&v1::ServiceOverview],
+    bounds: &UsageBounds,
 ) -> Markup {
     let range = view.location.get("range");
     let (step, span) = step_and_span(range == "day");
@@ -164,7 +220,7 @@ pub(crate) fn charts(
         "Usage",
         tools,
         html! {
-            div.charts { @for series in 0..CHARTS.len() { (chart(&axis, points, series, &marks)) } }
+            div.charts { @for series in 0..CHARTS.len() { (chart(&axis, points, series, &marks, bounds)) } }
             @if let Some(history) = history.get().filter(|history| !history.unreachable_nodes.is_empty()) {
                 p.muted { "No data from " (show::listed(&history.unreachable_nodes, 5)) "." }
             }
@@ -177,6 +233,7 @@ fn chart(
     points: &[v1::UsagePoint],
     series: usize,
     marks: &BTreeMap<u16, (u64, &String)>,
+    bounds: &UsageBounds,
 ) -> Markup {
     let (title, quantity) = CHARTS[series];
     let peak = |points: &[v1::UsagePoint]| {
@@ -185,7 +242,24 @@ fn chart(
             .map(|point| point.values()[series])
             .fold(0.0, f32::max)
     };
-    let top = quantity.ceiling(peak(points));
+    let bound = bounds
+        .values
+        .get(series)
+        .copied()
+        .filter(|bound| *bound > 0.0);
+    let top = bound.map_or_else(
+        || quantity.ceiling(peak(points)),
+        |bound| bound.max(peak(points)),
+    );
+    // With a bound, 100% of CPU is that bound, as in the meters of the hosts.
+    let unit = bound.filter(|_| quantity == Quantity::Cores);
+    let format = |value: f32| quantity.format(value / unit.unwrap_or(1.0));
+    let scale = match (unit, bound) {
+        (Some(cores), _) => format!("{}: {} CPU", bounds.name, (cores * 1e3).round() / 1e3),
+        (None, Some(bytes)) => format!("{}: {}", bounds.name, format(bytes)),
+        (None, None) if quantity == Quantity::Cores => format!("{} of a CPU", format(top)),
+        (None, None) => format(top),
+    };
     let paths = |series: usize| {
         let (mut line, mut area) = (String::new(), String::new());
         for run in points
@@ -210,22 +284,23 @@ fn chart(
         .last()
         .filter(|last| axis.age(last.at) <= 3 * axis.step);
     html! { figure.card {
-        figcaption title=[(series == 0).then_some("100% is one core")] {
-            (title) strong { (latest.map_or("–".to_owned(), |last| quantity.format(last.values()[series]))) }
+        figcaption {
+            (title) strong { (latest.map_or("–".to_owned(), |last| format(last.values()[series]))) }
         }
-        small { @if points.is_empty() { "No data yet" } @else { (quantity.format(top)) } }
+        small { @if points.is_empty() { "No data yet" } @else { (scale) } }
         svg viewBox={ "0 0 " (WIDTH) " " (HEIGHT) } preserveAspectRatio="none" role="img"
-            aria-label={ (title) ", at most " (quantity.format(peak(points))) } {
+            aria-label={ (title) ", at most " (format(peak(points))) } {
             path.area d=(area) {}
             path.line d=(line) {}
             @if quantity == Quantity::Rate && points.iter().any(|point| point.errors > 0.0) {
                 path.line.errors d=(paths(series + 1).0) {}
             }
+            @if let Some(bound) = bound { path.bound d={ "M0," (HEIGHT * (1.0 - bound / top)) "H" (WIDTH) } {} }
             @for (at, _) in marks.values() { path.mark d={ "M" (axis.x(*at)) ",0V" (HEIGHT) } {} }
             @for column in points.chunk_by(|one, next| axis.column(one.at) == axis.column(next.at)) {
                 @let number = axis.column(column[0].at);
                 rect x=(f32::from(number) * width) width=(width) height=(HEIGHT) { title {
-                    "up to " (quantity.format(peak(column))) ", " (
+                    "up to " (format(peak(column))) ", " (
                         show::age(axis.age(column[0].at)).to_lowercase()
                     ) " ago"
                     @if let Some((_, name)) = marks.get(&number) { "; deployment of " (name) }

@@ -6,18 +6,22 @@ use muster_types::access::AccessRole;
 
 use crate::{location::path, view::View};
 
-const SECTIONS: [(&str, &str); 8] = [
+const SECTIONS: [(&str, &str); 12] = [
     ("", "Overview"),
     ("stacks", "Stacks"),
     ("services", "Services"),
+    ("jobs", "Jobs"),
     ("nodes", "Nodes"),
     ("volumes", "Volumes"),
     ("routes", "Routes"),
+    ("resources", "Resources"),
+    ("check", "Host loss"),
     ("events", "Events"),
+    ("access", "Access"),
     ("audit", "Audit"),
 ];
 
-pub(crate) fn document() -> Markup {
+pub(crate) fn document(takes_tokens: bool) -> Markup {
     html! {
         (DOCTYPE)
         html lang="en" {
@@ -28,6 +32,7 @@ pub(crate) fn document() -> Markup {
                 link rel="icon" href="/assets/icon.svg";
                 link rel="stylesheet" href="/assets/style.css";
                 script type="module" src="/assets/app.js" {}
+                link rel="modulepreload" href="/assets/dialog.js";
                 link rel="modulepreload" href="/assets/logs.js";
                 link rel="modulepreload" href="/assets/terminal.js";
             }
@@ -38,6 +43,7 @@ pub(crate) fn document() -> Markup {
                     img src="/assets/icon.svg" alt="" width="48" height="48";
                     h1 { "Loading…" }
                     p { noscript { "The dashboard needs JavaScript." } }
+                    @if takes_tokens { (sign_in_form()) }
                 }
                 dialog aria-labelledby="question" {
                     form {
@@ -47,6 +53,7 @@ pub(crate) fn document() -> Markup {
                             "Replicas" input type="number" min="0"
                                 max=(muster_types::service::REPLICAS_MAX) required;
                         }
+                        div #plan aria-live="polite" {}
                         p.muted { "The same from a shell:" }
                         pre #command {}
                         p #failure .bad role="alert" {}
@@ -59,18 +66,48 @@ pub(crate) fn document() -> Markup {
     }
 }
 
+/// The form is part of every page, so there is no return address.
+fn sign_in_form() -> Markup {
+    html! { form #sign-in method="post" {
+        // A password manager stores the token under this name.
+        input autocomplete="username" value="token" hidden;
+        label {
+            "Token"
+            input #token type="password" autocomplete="current-password" placeholder="MSA-1-…" maxlength="500" required;
+        }
+        label {
+            "Stay signed in for"
+            select #hours {
+                option value="1" { "1 hour" }
+                option value="" selected { "up to 12 hours" }
+                option value="168" { "7 days" }
+                option value="720" { "30 days" }
+            }
+        }
+        div #rejection .bad role="alert" {}
+        button.primary { "Sign in" }
+    } }
+}
+
 pub(crate) fn around(view: &View<'_>, page: &Markup) -> Markup {
     let current = view.location.segments.first().map_or("", String::as_str);
+    let settings = view.access.settings.clone().unwrap_or_default();
+    let context = view
+        .session
+        .context
+        .clone()
+        .filter(|name| !name.contains("://"));
+    let (cluster, segments) = (
+        settings.cluster_name.or(context).or(settings.host),
+        &view.location.segments,
+    );
     html! {
         aside {
             button #skip { "Skip to the content" }
             a.brand href="/" {
                 img src="/assets/icon.svg" alt="" width="24" height="24";
                 "Muster"
-                @if let Some(context) =
-                    view.session.context.as_ref().filter(|name| !name.contains("://")) {
-                    span.tag { (context) }
-                }
+                @if let Some(name) = cluster { span.tag title=(name) { (name) } }
             }
             nav aria-label="Sections" {
                 @for (segment, title) in SECTIONS {
@@ -94,6 +131,6 @@ pub(crate) fn around(view: &View<'_>, page: &Markup) -> Markup {
                 button #logout .quiet { "Sign out" }
             }
         }
-        main data-key=(path(&view.location.segments)) tabindex="-1" { (page) }
+        main data-key=(path(&segments[..segments.len().min(2)])) data-path=(path(segments)) tabindex="-1" { (page) }
     }
 }

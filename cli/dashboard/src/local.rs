@@ -12,13 +12,17 @@ use hyper::{body::Incoming, server::conn::http1, service::service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use muster_cli::{
     commands::standalone::dashboard::Args, connect::Daemon, context::Context, error::Error,
+    spec::managers,
 };
 use muster_proto::{access_token::AccessSecret, v1};
+use muster_types::{access::SESSION_VALIDITY, task::SettingsLevel};
+use qrcode::{EcLevel, QrCode, render::unicode::Dense1x2};
 use tokio::{net::TcpListener, sync::mpsc, task::JoinSet};
 use tonic::body::Body;
 use tower::ServiceExt;
 
 use crate::{
+    location::Location,
     server,
     sessions::{LocalSessions, Sessions},
 };
@@ -35,14 +39,24 @@ pub fn open(args: &Args, context: &mut Context<'_>) -> Result<(), Error> {
             .await?
             .into_inner()
             .dashboard_url;
+        let page = page(&args.page, &url)?;
+        if url.is_empty() && args.qr {
+            return Err(Error::Failed(
+                "a phone needs an access host; set one with `muster cluster update --access-host HOST`".to_owned(),
+            ));
+        }
         if url.is_empty() || args.local || args.port.is_some() {
-            return serve(daemon, args, context).await;
+            return serve(daemon, &page, args, context).await;
+        }
+        if args.expires.is_some() {
+            managers::check_settings(&daemon, SettingsLevel::Restrictions).await?;
         }
         let secret = AccessSecret(rand::random());
         let created = daemon
             .access()
             .create_login(v1::SecretHash {
                 hash: secret.hash().to_string(),
+session_ms: args.expires.and_then(|length| length.as_millis().try_into().ok()),
             })
             .await?
             .into_inner();
@@ -53,7 +67,7 @@ pub fn open(args: &Args, context: &mut Context<'_>) -> Result<(), Error> {
         })?;
         offer(
             &format!(
-                "{url}/#{}",
+                "{url}{page}#{}",
                 muster_proto::access_token::Bearer { id, secret }
             ),
             args,
@@ -64,7 +78,42 @@ pub fn open(args: &Args, context: &mut Context<'_>) -> Result<(), Error> {
     })
 }
 
+/// Returns a path with its query. The login code must reach no other site.
+fn page(wanted: &str, origin: &str) -> Result<String, Error> {
+    let path = wanted
+        .strip_prefix(origin)
+        .unwrap_or(wanted)
+        .split('#')
+        .next()
+        .unwrap_or_default();
+    if path.is_empty() || path.starts_with('/') && !path.starts_with("//") {
+        return Ok(Location::parse(path).with("", ""));
+    }
+    Err(Error::Usage(
+        "the page is not one of this cluster's dashboard; write a path such as /services/web, or check \
+         the context".to_owned(),
+    ))
+}
+
+fn draw(link: &str, context: &mut Context<'_>) -> Result<(), Error> {
+    let code = QrCode::with_error_correction_level(link, EcLevel::L).map_err(|_| {
+        Error::Usage("the link is too long for a QR code; name a shorter page".to_owned())
+    })?;
+    // Scanners need dark on light, whatever the terminal's theme is.
+    let style = console::Style::new()
+        .color256(16)
+        .on_color256(231)
+        .force_styling(io::stdout().is_terminal());
+    code.render::<Dense1x2>()
+        .build()
+        .lines()
+        .try_for_each(|row| context.out.line(style.apply_to(row)))
+}
+
 fn offer(link: &str, args: &Args, context: &mut Context<'_>) -> Result<(), Error> {
+    if args.qr {
+        draw(link, context)?;
+    }
     context.out.line(link)?;
     context.out.flush()?;
     let (variable, is_mac) = (
@@ -80,7 +129,7 @@ fn offer(link: &str, args: &Args, context: &mut Context<'_>) -> Result<(), Error
         .or(variable("WAYLAND_DISPLAY"))
         .map(|_| "xdg-open");
     let opener = variable("BROWSER").or(is_mac.then_some("open").or(desktop).map(str::to_owned));
-    let Some(opener) = opener.filter(|_| !args.no_open) else {
+    let Some(opener) = opener.filter(|_| !args.no_open && !args.qr) else {
         return Ok(());
     };
     let started = tokio::process::Command::new(&opener)
@@ -98,7 +147,12 @@ fn offer(link: &str, args: &Args, context: &mut Context<'_>) -> Result<(), Error
     Ok(())
 }
 
-async fn serve(daemon: Daemon, args: &Args, context: &mut Context<'_>) -> Result<(), Error> {
+async fn serve(
+    daemon: Daemon,
+    page: &str,
+    args: &Args,
+    context: &mut Context<'_>,
+) -> Result<(), Error> {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, args.port.unwrap_or(0))).await;
     let listener = listener.map_err(|error| {
         Error::Failed(format!(
@@ -126,12 +180,19 @@ async fn serve(daemon: Daemon, args: &Args, context: &mut Context<'_>) -> Result
         daemon,
         Some(muster_cli::commands::contexts::name_of(&context.host))
             .filter(|name| name != "default"),
+        args.expires.unwrap_or(SESSION_VALIDITY),
     ));
     let (service, mut connections) = (
         server::service(Sessions::Local(Arc::clone(&sessions))),
         JoinSet::new(),
     );
-    let link = || format!("http://{}:{port}/#{}", sessions.host, sessions.new_code());
+    let link = || {
+        format!(
+            "http://{}:{port}{page}#{}",
+            sessions.host,
+            sessions.new_code()
+        )
+    };
     offer(&link(), args, context)?;
     context
         .out

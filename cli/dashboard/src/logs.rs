@@ -4,8 +4,9 @@ use std::{collections::VecDeque, time::Duration};
 
 use futures_util::FutureExt;
 use maud::{Markup, html};
-use muster_cli::{connect::Daemon, error::Error};
+use muster_cli::{commands::service::logs::LogFilter, connect::Daemon, error::Error};
 use muster_proto::v1;
+use muster_types::time::Timestamp;
 use serde_json::json;
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -30,21 +31,34 @@ pub(crate) fn panel(view: &View<'_>, scope: v1::ServiceLogsRequest, is_summary: 
     } else {
         BATCH_LINES
     };
-    let key = format!("logs {}{} {shown} {search}", scope.service_id, scope.stack);
+    let [since, until] = ["since", "until"].map(|key| {
+        view.location
+            .get(key)
+            .parse()
+            .ok()
+            .filter(|at| *at <= Timestamp::MAX.millis())
+    });
+    let key = format!(
+        "logs {}{}{} {shown} {since:?} {until:?} {search}",
+        scope.service_id, scope.task_id, scope.stack
+    );
     let request = v1::ServiceLogsRequest {
-        follow: true,
+        follow: until.is_none_or(|end| end > view.now.millis()),
+        since,
         timestamps: true,
-        tail: Some(if search.is_empty() {
-            shown
-        } else {
-            SEARCHED_LINES
-        }),
+        tail: until
+            .is_none()
+            .then_some(if search.is_empty() && since.is_none() {
+                shown
+            } else {
+                SEARCHED_LINES
+            }),
         ..scope
     };
     let reader = LogReader {
         key: key.clone(),
         request,
-        search: search.to_lowercase(),
+        filter: LogFilter::new(search, until.map(Timestamp::from_millis)),
         is_summary,
         outbox: view.outbox.clone(),
     };
@@ -52,6 +66,9 @@ pub(crate) fn panel(view: &View<'_>, scope: v1::ServiceLogsRequest, is_summary: 
     let tools = html! { @if !is_summary {
         input type="search" data-parameter="search" value=(search) placeholder="Search"
             maxlength="200" aria-label="Search the logs";
+        @for (label, parameter, value) in [("From", "since", since), ("To", "until", until)] {
+            label.muted { (label) " " input type="datetime-local" data-parameter=(parameter) data-millis=[value]; }
+        }
         button #pause data-keep data-key=(key) aria-pressed="false" { "Pause" }
         button #download { "Download" }
     } };
@@ -69,8 +86,7 @@ pub(crate) fn panel(view: &View<'_>, scope: v1::ServiceLogsRequest, is_summary: 
 struct LogReader {
     key: String,
     request: v1::ServiceLogsRequest,
-    /// In lower case.
-    search: String,
+    filter: LogFilter,
     is_summary: bool,
     outbox: Outbox,
 }
@@ -79,7 +95,12 @@ impl LogReader {
     async fn run(self, daemon: Daemon) {
         let mut shown = None;
         loop {
-            if let Err(error) = self.follow(&daemon).await
+            let result = self.follow(&daemon).await;
+            // The log of one task, or of a time in the past, has an end.
+            if result.is_ok() && !(self.request.follow && self.request.task_id.is_empty()) {
+                return;
+            }
+            if let Err(error) = result
                 && !error.is_passing()
                 && shown.replace(error.to_string()) != shown
             {
@@ -122,11 +143,7 @@ impl LogReader {
             );
             let mut failure = None;
             while let Some(mut line) = next.take() {
-                if self.search.is_empty()
-                    || console::strip_ansi_codes(&String::from_utf8_lossy(&line.text))
-                        .to_lowercase()
-                        .contains(&self.search)
-                {
+                if self.filter.passes(&line) {
                     if line.text.len() > LINE_BYTES_MAX {
                         line.text = [&line.text[..LINE_BYTES_MAX], "…".as_bytes()].concat();
                     }
@@ -149,7 +166,7 @@ impl LogReader {
                 @if skipped > 0 && !self.is_summary {
                     p.notice { (skipped) " lines are left out; the search finds them" }
                 }
-                @for one in &batch { (line(one, &self.search)) }
+                @for one in &batch { (line(one, &self.filter.search)) }
             };
             if !batch.is_empty() {
                 self.send(lines, std::mem::take(&mut is_first)).await;

@@ -1,11 +1,16 @@
 //! Finds the page of a URL. The first page says whether anything is wrong, and why.
 
+mod access;
 mod history;
+mod host_loss;
 mod hosts;
+mod jobs;
 mod nodes;
+mod resources;
 mod routes;
 mod services;
 mod stacks;
+mod tasks;
 mod volumes;
 
 use maud::{Markup, html};
@@ -25,12 +30,17 @@ pub(crate) fn render(view: &View<'_>) -> Markup {
         ["stacks"] => Some(stacks::list(view)),
         ["stacks", name, tab @ ..] => stacks::one(view, name, tab),
         ["services"] => Some(services::list(view)),
+        ["services", name, "tasks", id] => tasks::one(view, name, id),
         ["services", name, tab @ ..] => services::one(view, name, tab),
         ["nodes"] => Some(nodes::list(view)),
         ["nodes", name] => nodes::one(view, name),
         ["volumes"] => Some(volumes::list(view)),
         ["volumes", name] => volumes::one(view, name),
         ["routes"] => Some(routes::list(view)),
+        ["jobs"] => Some(jobs::list(view)),
+        ["resources"] => Some(resources::list(view)),
+        ["check"] => Some(host_loss::result(view)),
+        ["access"] => Some(access::list(view)),
         ["events"] => Some(history::events(view)),
         ["audit"] if view.may(Rpc::ListAudit) => Some(history::audit(view)),
         _ => None,
@@ -79,7 +89,7 @@ fn overview(view: &View<'_>) -> Markup {
         }
         (parts::problems(view, |_| true))
         (hosts::picture(view, &services, usage.get(), None))
-        (chart::charts(view, &usage, &services))
+        (chart::charts(view, &usage, &services, &chart::UsageBounds::of_hosts(view, &usage)))
         (services::table(view, "Services", &services, usage.get()))
     }
 }

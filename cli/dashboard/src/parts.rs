@@ -2,14 +2,15 @@
 
 use maud::{Markup, Render, html};
 use muster_types::{
-    problem::{Problem, SubjectKind},
+    container::ContainerSpec,
+    problem::{Incident, Problem, SubjectKind},
     show,
     time::Timestamp,
 };
 
 use crate::{location::path, view::View};
 
-/// Maximum number of problems in a list, unless the user wants all.
+/// Maximum number of incidents in a list, and of problems in each, unless the user wants all.
 const PROBLEMS_MAX: usize = 10;
 
 /// Each colour means one thing, and always comes with a word or a shape. The most urgent is first.
@@ -119,42 +120,47 @@ pub(crate) fn meter(share: f32) -> Markup {
     } }
 }
 
+pub(crate) fn command_of(container: &ContainerSpec) -> String {
+    Vec::from_iter(
+        container
+            .entrypoint
+            .iter()
+            .chain(&container.args)
+            .map(|word| show::shell_word(word)),
+    )
+    .join(" ")
+}
+
+/// Lists each incident in which a problem concerns the page.
 pub(crate) fn problems(view: &View<'_>, concerns: impl Fn(&Problem) -> bool) -> Markup {
-    let all: Vec<_> = view
-        .problems
-        .iter()
-        .filter(|problem| concerns(problem))
-        .collect();
+    let mut all = Incident::group(&view.problems);
+    all.retain(|incident| incident.problems().any(&concerns));
+    for incident in &mut all {
+        incident.effects.sort_by_key(|effect| !concerns(effect));
+    }
     let shown = if view.location.get("problems") == "all" {
-        all.len()
+        usize::MAX
     } else {
         PROBLEMS_MAX
     };
+    let is_cut = all.len() > shown || all.iter().any(|incident| incident.effects.len() >= shown);
     html! { ul.problems {
-        @for problem in all.iter().take(shown) {
-            @let (subject, (reason, next_step)) = (&problem.subject, problem.reason_and_next_step());
-            li {
+        @for incident in all.iter().take(shown) { li {
+            @if incident.needs_headline() { h2 { (incident.headline()) } }
+            @for (Problem { subject, cause, since, .. }, reason, next_step) in incident.entries().take(shown) { div {
                 header {
                     strong {
                         (sentence(subject.kind.as_str())) " "
-                        @if subject.kind != SubjectKind::Cluster {
-                            (link(&format!("{}s", subject.kind.as_str()), &subject.name))
-                        }
+                        (link(&format!("{}s", subject.kind.as_str()), &subject.name))
                     }
-                    (status((Tone::Bad, problem.cause.kind().replace('-', " "))))
-                    @if let Some(since) = problem.since { (ago(view, since.millis())) }
+                    (status((Tone::Bad, cause.kind().replace('-', " "))))
+                    @if let Some(since) = since { (ago(view, since.millis())) }
                 }
                 p { (sentence(&reason)) }
-                p.muted { "Next: " (message(&next_step)) }
-            }
-        }
-        @if all.len() > shown {
-            li {
-                a href=(view.location.with("problems", "all")) {
-                    "Show all " (all.len()) " problems"
-                }
-            }
-        }
+                @if let Some(step) = next_step { p.muted { "Next: " (message(&step)) } }
+            } }
+        } }
+        @if is_cut { li { a href=(view.location.with("problems", "all")) { "Show all problems" } } }
     } }
 }
 

@@ -40,7 +40,12 @@ const HEADERS: [(&str, &str); 6] = [
     ("cross-origin-opener-policy", "same-origin"),
     ("cross-origin-resource-policy", "same-origin"),
 ];
-const ASSETS: [(&str, &str, &str); 5] = [
+const ASSETS: [(&str, &str, &str); 6] = [
+    (
+        "/assets/dialog.js",
+        "text/javascript",
+        include_str!("../assets/dialog.js"),
+    ),
     (
         "/assets/app.js",
         "text/javascript",
@@ -132,13 +137,6 @@ fn outcome(result: Result<String, String>) -> Response<Body> {
     )
 }
 
-fn signed_out() -> Refusal {
-    (
-        StatusCode::UNAUTHORIZED,
-        "run `muster dashboard`, and open the link that it prints".to_owned(),
-    )
-}
-
 fn malformed() -> Refusal {
     (
         StatusCode::BAD_REQUEST,
@@ -147,12 +145,16 @@ fn malformed() -> Refusal {
 }
 
 impl DashboardServer {
+    fn signed_out(&self) -> Refusal {
+        (StatusCode::UNAUTHORIZED, self.sessions.advice().to_owned())
+    }
+
     async fn respond(&self, request: Request<Body>) -> Result<Response<Body>, Refusal> {
         let (request, body) = request.into_parts();
         let origin = self
             .sessions
             .origin(&request)
-            .ok_or((StatusCode::MISDIRECTED_REQUEST, signed_out().1))?;
+            .ok_or((StatusCode::MISDIRECTED_REQUEST, self.signed_out().1))?;
         let has = |name, value: &str| request.headers.get(name).is_some_and(|sent| sent == value);
         match (&request.method, request.uri.path()) {
             (&Method::GET, "/socket") if has("origin", &origin) => self.upgrade(&request).await,
@@ -170,7 +172,10 @@ impl DashboardServer {
             (&Method::GET | &Method::HEAD, path) if path != "/socket" => {
                 Ok(match ASSETS.iter().find(|asset| asset.0 == path) {
                     Some((_, kind, text)) => content(kind, (*text).to_owned()),
-                    None => content("text/html", frame::document().0),
+                    None => content(
+                        "text/html",
+                        frame::document(matches!(self.sessions, Sessions::Hosted)).0,
+                    ),
                 })
             }
             _ => Err((
@@ -197,13 +202,37 @@ impl DashboardServer {
                 .map(with_cookie)
                 .map_err(|why| (StatusCode::UNAUTHORIZED, why));
         }
-        let session = self.sessions.of(request).await.ok_or_else(signed_out);
+        if request.uri.path() == "/sign-in" {
+            let form = serde_json::from_str(body).map_err(|_| malformed())?;
+            let session = self.sessions.sign_in(request, form).await;
+            return session
+                .map(Some)
+                .map(with_cookie)
+                .map_err(|why| (StatusCode::UNAUTHORIZED, why));
+        }
+        let session = self
+            .sessions
+            .of(request)
+            .await
+            .ok_or_else(|| self.signed_out());
         Ok(match request.uri.path() {
             "/session" => outcome(session.map(|_| String::new()).map_err(|(_, why)| why)),
             "/logout" => session?.close().await.map_or_else(
                 |error| outcome(Err(error.to_string())),
                 |()| with_cookie(None),
             ),
+            "/plan" => match actions::plan(
+                &session?.daemon,
+                serde_json::from_str(body).map_err(|_| malformed())?,
+            )
+            .await
+            {
+                Ok((plan, basis)) => content(
+                    "application/json",
+                    json!({"ok": true, "html": plan.0, "basis": basis}).to_string(),
+                ),
+                Err(error) => outcome(Err(error.to_string())),
+            },
             "/action" => outcome(
                 actions::run(
                     &session?.daemon,
@@ -218,7 +247,10 @@ impl DashboardServer {
 
     async fn upgrade(&self, request: &Parts) -> Result<Response<Body>, Refusal> {
         let (session, feeds) = (
-            self.sessions.of(request).await.ok_or_else(signed_out)?,
+            self.sessions
+                .of(request)
+                .await
+                .ok_or_else(|| self.signed_out())?,
             Arc::clone(&self.feeds),
         );
         let (key, upgrade) = request

@@ -8,16 +8,18 @@ use std::{
 use http::{header, request::Parts};
 use muster_cli::{
     connect::{Daemon, HttpService},
+    environment::{CommandEnvironment, ProcessEnvironment},
     error::Error,
 };
 use muster_proto::{
-    access_token::{AccessSecret, Bearer},
+    access_token::{AccessSecret, Bearer, PrintedToken},
     v1,
 };
 use muster_types::{
-    access::{LOGIN_VALIDITY, SESSION_VALIDITY, TokenKind},
+    access::{LOGIN_VALIDITY, SESSION_LENGTHS, TokenKind},
     id::TokenId,
     lock::MutexExt,
+    time::Timestamp,
     trust::Digest,
 };
 use tokio::time::{Instant, timeout};
@@ -39,8 +41,18 @@ pub(crate) struct LocalSessions {
     pub(crate) host: String,
     daemon: Daemon,
     context: Option<String>,
+    length: Duration,
     issued: Mutex<Vec<IssuedSecret>>,
 }
+
+#[derive(serde::Deserialize)]
+pub(crate) struct SignInForm {
+    token: String,
+    hours: Option<u32>,
+}
+
+/// The secret of a new session, and its life.
+pub(crate) type SessionCookie = (Bearer, Duration);
 
 struct IssuedSecret {
     kind: TokenKind,
@@ -60,11 +72,12 @@ pub(crate) struct Session {
 }
 
 impl LocalSessions {
-    pub(crate) fn new(daemon: Daemon, context: Option<String>) -> Self {
+    pub(crate) fn new(daemon: Daemon, context: Option<String>, length: Duration) -> Self {
         Self {
             host: format!("muster-{:016x}.localhost", rand::random::<u64>()),
             daemon,
             context,
+            length,
             issued: Mutex::default(),
         }
     }
@@ -126,39 +139,95 @@ impl Sessions {
     }
 
     /// Returns the value of `Set-Cookie`. `None` removes the cookie.
-    pub(crate) fn set_cookie(&self, session: Option<Bearer>) -> String {
+    pub(crate) fn set_cookie(&self, session: Option<SessionCookie>) -> String {
         let ((name, secure), (value, age)) = (
             self.cookie(),
             session
-                .map(|bearer| (bearer.to_string(), SESSION_VALIDITY.as_secs()))
+                .map(|(bearer, life)| (bearer.to_string(), life.as_secs()))
                 .unwrap_or_default(),
         );
         format!("{name}{value}; Path=/; Max-Age={age}; HttpOnly; SameSite=Strict{secure}")
     }
 
-    pub(crate) async fn log_in(&self, request: &Parts, code: &str) -> Result<Bearer, String> {
+    /// Exchanges a token for a session, so the browser does not keep the token.
+    pub(crate) async fn sign_in(
+        &self,
+        request: &Parts,
+        form: SignInForm,
+    ) -> Result<SessionCookie, String> {
+        // Mail and chat programs wrap long lines.
+        let token = String::from_iter(form.token.split_whitespace()).parse::<PrintedToken>();
+        let daemon = manager(request, token.map_err(|error| error.to_string())?.bearer)
+            .ok_or(self.advice())?;
+        let secret = AccessSecret(rand::random());
+        let login = v1::SecretHash {
+            hash: secret.hash().to_string(),
+            session_ms: form.hours.map(|hours| u64::from(hours) * 3_600_000),
+        };
+        let created = daemon
+            .access()
+            .create_login(login)
+            .await
+            .map_err(|status| Error::from(status).to_string())?;
+        let id = created.into_inner().id.parse().map_err(|_| LINK_USED)?;
+        let (bearer, life) = self
+            .log_in(request, &Bearer { id, secret }.to_string())
+            .await?;
+        // An older leader ignores the length.
+        Ok((
+            bearer,
+            form.hours
+                .map_or(life, |hours| life.min(Duration::from_hours(hours.into()))),
+        ))
+    }
+
+    pub(crate) fn advice(&self) -> &'static str {
+        match self {
+            Self::Local(_) => "run `muster dashboard`, and open the link that it prints",
+            Self::Hosted => "enter a token, or scan the code that `muster dashboard --qr` draws",
+        }
+    }
+
+    pub(crate) async fn log_in(
+        &self,
+        request: &Parts,
+        code: &str,
+    ) -> Result<SessionCookie, String> {
         let code: Bearer = code
             .parse()
             .map_err(|_| "this link is incomplete; get another with `muster dashboard`")?;
         if let Self::Local(local) = self {
-            return Ok(local
-                .find(TokenKind::LoginCode, code)
-                .map(|_| local.issue(TokenKind::Session, SESSION_VALIDITY))
-                .ok_or(LINK_USED)?);
+            local.find(TokenKind::LoginCode, code).ok_or(LINK_USED)?;
+            return Ok((local.issue(TokenKind::Session, local.length), local.length));
         }
-        let secret = AccessSecret(rand::random());
-        match manager(request, code)
-            .ok_or(LINK_USED)?
-            .access()
-            .open_session(v1::SecretHash {
-                hash: secret.hash().to_string(),
-            })
+        let session = Bearer {
+            secret: AccessSecret(rand::random()),
+            ..code
+        };
+        let hash = v1::SecretHash {
+            hash: session.secret.hash().to_string(),
+            session_ms: None,
+        };
+        let access = |bearer| {
+            manager(request, bearer)
+                .map(|daemon| daemon.access())
+                .ok_or(LINK_USED)
+        };
+        match access(code)?.open_session(hash).await {
+            Ok(_) => {}
+            Err(status) if status.code() == Code::Unauthenticated => {
+                return Err(LINK_USED.to_owned());
+            }
+            Err(status) => return Err(Error::from(status).to_string()),
+        }
+        // The managers enforce the end, so a cookie may outlive it.
+        let end = access(session)?
+            .get_access(v1::GetAccessRequest {})
             .await
-        {
-            Ok(_) => Ok(Bearer { secret, ..code }),
-            Err(status) if status.code() == Code::Unauthenticated => Err(LINK_USED.to_owned()),
-            Err(status) => Err(Error::from(status).to_string()),
-        }
+            .ok()
+            .and_then(|it| it.get_ref().expires_at);
+        let life = end.map(|end| Timestamp::from_millis(end).since(ProcessEnvironment.now()));
+        Ok((session, life.unwrap_or(*SESSION_LENGTHS.end())))
     }
 
     pub(crate) async fn of(&self, request: &Parts) -> Option<Session> {

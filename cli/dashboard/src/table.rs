@@ -18,6 +18,8 @@ pub(crate) enum Cell<'a> {
     Message(Cow<'a, str>),
     /// A section, and the name of an object in it.
     Link(&'static str, &'a str),
+    /// A URL, and its text.
+    Url(String, Cow<'a, str>),
     Status((Tone, Cow<'a, str>)),
     Number(Option<f32>, Quantity),
     /// So many of so many.
@@ -41,7 +43,7 @@ impl<'a> Cell<'a> {
     /// The largest number, the newest time and the worst status come first.
     fn key(&self) -> (f64, &str) {
         match self {
-            Self::Text(text) | Self::Message(text) => (0.0, text),
+            Self::Text(text) | Self::Message(text) | Self::Url(_, text) => (0.0, text),
             Self::Link(_, name) => (0.0, name),
             Self::Status((tone, word)) => (f64::from(*tone as u8), word),
             Self::Number(value, _) | Self::Share(value) => (-f64::from(value.unwrap_or(-1.0)), ""),
@@ -70,6 +72,7 @@ impl<'a> Cell<'a> {
             Self::Message(_) => "message",
             Self::Text(_)
             | Self::Link(..)
+            | Self::Url(..)
             | Self::Status(_)
             | Self::Share(_)
             | Self::Ago(_)
@@ -83,6 +86,7 @@ impl<'a> Cell<'a> {
             Self::Text(text) => html! { (text) },
             Self::Message(text) => parts::message(text),
             Self::Link(section, name) => parts::link(section, name),
+            Self::Url(url, text) => html! { a href=(url) { (text) } },
             Self::Status(state) => parts::status(state.clone()),
             Self::Number(Some(value), quantity) => html! { (quantity.format(*value)) },
             Self::Count(count, of) => html! { (count) "/" (of) },
@@ -165,7 +169,9 @@ pub(crate) fn table<'a>(
                         @if !column.is_empty() { a href=(location.with(&sort_key, &next)) { (column) } }
                     }
                 } } }
-                tbody { @for row in shown { tr { @for cell in row { td.(cell.class()) { (cell.render(view)) } } } } }
+                tbody { @for row in shown { tr { @for (cell, column) in row.iter().zip(columns) {
+                    td.(cell.class()) data-label=(column) { (cell.render(view)) }
+                } } } }
             } }
             @if pages > 1 {
                 nav.pager aria-label={ "Pages of " (id) } {

@@ -256,7 +256,8 @@ async fn wait(
     }
 }
 
-fn result(run: &v1::RunRecord) -> String {
+#[must_use]
+pub fn result(run: &v1::RunRecord) -> String {
     RunResult::try_from(run.result())
         .map(|result| result.to_string())
         .unwrap_or_default()

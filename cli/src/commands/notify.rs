@@ -6,12 +6,15 @@ use muster_proto::v1;
 use muster_types::{
     access::{WebhookFormat, check_name},
     parse, show,
+    task::SettingsLevel,
+    time::Timestamp,
 };
 
 use crate::{
     context::{BatchOutcome, Context},
     error::Error,
     format::list::{Column, List, ListFlags},
+    spec::managers,
 };
 
 #[derive(Clone, Debug, clap::Subcommand)]
@@ -28,12 +31,15 @@ pub enum Command {
         /// Secret that holds the URL
         #[arg(long, value_name = "SECRET")]
         url_secret: String,
-        /// Form of the messages: json, slack, ntfy or heartbeat
+        /// Form of the messages: json, slack, discord, teams, ntfy or heartbeat
         #[arg(long, default_value = "json")]
         format: WebhookFormat,
         /// Time for which a problem has to hold, or the interval of a heartbeat
         #[arg(long, value_name = "DURATION", default_value = "1m", value_parser = parse::duration)]
         delay: Duration,
+        /// Post only the problems of this stack, with their causes; can be repeated
+        #[arg(long, value_delimiter = ',')]
+        stack: Vec<String>,
         /// Name of the webhook
         #[arg(value_parser = check_name)]
         name: String,
@@ -44,6 +50,19 @@ pub enum Command {
         after_help = "Examples:\n  muster notify ls\n  muster notify ls --format json"
     )]
     Ls(ListFlags),
+    /// Post nothing to a webhook for a while
+    ///
+    /// Afterwards it gets the problems that still hold.
+    #[command(
+        after_help = "Examples:\n  muster notify mute ops\n  muster notify mute --for 2d ops"
+    )]
+    Mute {
+        /// Length of the silence, up to 30d
+        #[arg(long = "for", value_name = "DURATION", default_value = "1h", value_parser = parse::duration)]
+        duration: Duration,
+        /// Name of the webhook
+        name: String,
+    },
     /// Remove webhooks
     #[command(
         visible_alias = "remove",
@@ -60,6 +79,12 @@ pub enum Command {
         /// Name of the webhook
         name: String,
     },
+    /// End the silence of a webhook
+    #[command(after_help = "Examples:\n  muster notify unmute ops\n  muster notify unmute shop")]
+    Unmute {
+        /// Name of the webhook
+        name: String,
+    },
 }
 
 const COLUMNS: &[Column] = &[
@@ -69,17 +94,39 @@ const COLUMNS: &[Column] = &[
     Column::new("Delay", "DELAY"),
     Column::new("Open", "OPEN PROBLEMS"),
     Column::new("Error", "ERROR"),
+    Column::new("Stacks", "STACKS"),
+    Column::new("MutedUntil", "MUTED UNTIL"),
 ];
 
 pub async fn run(command: Command, context: &mut Context<'_>) -> Result<(), Error> {
-    let mut access = context.connect().await?.access();
+    let daemon = context.connect().await?;
+    let mut access = daemon.access();
+    let mute = async |name: String, duration: Duration| {
+        managers::check_settings(&daemon, SettingsLevel::Restrictions).await?;
+        let duration_ms = duration.as_millis().try_into().unwrap_or(u64::MAX);
+        daemon
+            .access()
+            .mute_webhook(v1::MuteWebhookRequest {
+                name: name.clone(),
+                duration_ms,
+            })
+            .await?;
+        Ok::<_, Error>(name)
+    };
     match command {
+        Command::Mute { duration, name } => context.out.line(mute(name, duration).await?),
+        Command::Unmute { name } => context.out.line(mute(name, Duration::ZERO).await?),
         Command::Add {
             url_secret,
             format,
             delay,
+            stack,
             name,
         } => {
+            if !stack.is_empty() || format > WebhookFormat::Heartbeat {
+                managers::check_settings(&daemon, SettingsLevel::Restrictions).await?;
+            }
+            let warnings = super::token::unknown_stacks(&daemon, &stack).await?;
             let (format, delay_ms) = (
                 v1::WebhookFormat::from(format).into(),
                 delay.as_millis().try_into().unwrap_or(u64::MAX),
@@ -90,9 +137,11 @@ pub async fn run(command: Command, context: &mut Context<'_>) -> Result<(), Erro
                     format,
                     url_secret,
                     delay_ms,
+                    stacks: stack,
                     ..Default::default()
                 })
                 .await?;
+            context.out.warn(&warnings);
             context.out.line(name)
         }
         Command::Ls(shape) => {
@@ -113,6 +162,10 @@ pub async fn run(command: Command, context: &mut Context<'_>) -> Result<(), Erro
                         show::duration(Duration::from_millis(one.delay_ms)),
                         one.open_problems.to_string(),
                         one.failure,
+                        super::token::stacks(&one.stacks),
+                        one.muted_until
+                            .map(|end| Timestamp::from_millis(end).to_string())
+                            .unwrap_or_default(),
                     ]
                 });
             shape.print(&List::new(COLUMNS, rows.collect()), context.out)

@@ -1,7 +1,7 @@
 //! `muster service …`: one file for each command.
 
 pub mod create;
-pub(crate) mod dry_run;
+pub mod dry_run;
 pub mod failures;
 pub mod inspect;
 pub mod logs;

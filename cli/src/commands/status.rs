@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use muster_proto::v1;
 use muster_types::{
-    problem::{Problem, ProblemCause, SubjectKind},
+    problem::{Incident, Problem, ProblemCause, SubjectKind},
     show,
     time::Timestamp,
 };
@@ -46,6 +46,9 @@ const COLUMNS: &[Column] = &[
     Column::new("Reason", "REASON"),
     Column::new("NextStep", "NEXT STEP"),
     Column::new("Affected", "AFFECTED"),
+    Column::new("ID", "ID"),
+    Column::new("CausedBy", "CAUSED BY"),
+    Column::new("Offline", "OFFLINE"),
 ];
 
 /// Maximum number of problems of one kind for people. Further ones mostly have the same cause.
@@ -197,19 +200,28 @@ fn all_well(checked: &v1::ObjectCounts) -> String {
 fn lines(problems: &[Problem], now: Timestamp) -> Vec<String> {
     let mut lines = Vec::new();
     let mut of_kind: BTreeMap<&str, usize> = BTreeMap::new();
-    for problem in problems {
-        let count = of_kind.entry(problem.cause.kind()).or_default();
-        *count += 1;
-        if *count > SHOWN_OF_KIND_MAX {
-            continue;
+    for incident in Incident::group(problems) {
+        let mut headline = incident
+            .needs_headline()
+            .then(|| one_line(&incident.headline()));
+        let indent = if headline.is_some() { "  " } else { "" };
+        for (problem, reason, next_step) in incident.entries() {
+            let count = of_kind.entry(problem.cause.kind()).or_default();
+            *count += 1;
+            if *count > SHOWN_OF_KIND_MAX {
+                continue;
+            }
+            let since = problem
+                .since
+                .map_or_else(String::new, |since| format!(" (since {})", ago(since, now)));
+            let reason = cut(&reason, REASON_CHARS_MAX);
+            lines.extend(headline.take());
+            lines.push(one_line(&format!(
+                "{indent}{}{since}: {reason}",
+                problem.subject
+            )));
+            lines.extend(next_step.map(|step| one_line(&format!("{indent}  -> {step}"))));
         }
-        let (reason, next_step) = problem.reason_and_next_step();
-        let since = problem
-            .since
-            .map_or_else(String::new, |since| format!(" (since {})", ago(since, now)));
-        let reason = cut(&reason, REASON_CHARS_MAX);
-        lines.push(one_line(&format!("{}{since}: {reason}", problem.subject)));
-        lines.push(one_line(&format!("  -> {next_step}")));
     }
     for (kind, count) in of_kind {
         if count > SHOWN_OF_KIND_MAX {
@@ -236,6 +248,9 @@ fn row(problem: &Problem) -> Vec<String> {
         &reason,
         &next_step,
         &problem.cause.affected().join(","),
+        &problem.id(),
+        problem.caused_by.as_deref().unwrap_or_default(),
+        &problem.offline.join(","),
     ];
     cells.map(one_line).to_vec()
 }

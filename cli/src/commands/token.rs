@@ -13,6 +13,7 @@ use muster_types::{
 };
 
 use crate::{
+    connect::Daemon,
     context::{BatchOutcome, Context},
     error::Error,
     format::{
@@ -60,7 +61,7 @@ Roles:
         after_help = "Examples:\n  muster token rm ci\n  muster token rm ci support"
     )]
     Rm {
-        /// Names of tokens, or ids of sessions
+        /// Names of tokens, ids of sessions, or USER@HOST for all sessions of a local user
         #[arg(required = true, value_name = "NAME")]
         names: Vec<String>,
     },
@@ -74,11 +75,13 @@ const COLUMNS: &[Column] = &[
     Column::new("Stacks", "STACKS"),
     Column::new("Expires", "EXPIRES"),
     Column::new("LastUsed", "LAST USED"),
+    Column::new("CreatedBy", "CREATED BY"),
     Column::on_request("CreatedAt", "CREATED AT"),
 ];
 
 pub async fn run(command: Command, context: &mut Context<'_>) -> Result<(), Error> {
-    let mut access = context.connect().await?.access();
+    let daemon = context.connect().await?;
+    let mut access = daemon.access();
     match command {
         Command::Create {
             role,
@@ -91,6 +94,7 @@ pub async fn run(command: Command, context: &mut Context<'_>) -> Result<(), Erro
                 .await?
                 .into_inner()
                 .settings;
+            let warnings = unknown_stacks(&daemon, &stack).await?;
             let secret = AccessSecret(rand::random());
             let ttl_ms = expires.map(|ttl| ttl.as_millis().try_into().unwrap_or(u64::MAX));
             let request = v1::CreateTokenRequest {
@@ -107,7 +111,8 @@ pub async fn run(command: Command, context: &mut Context<'_>) -> Result<(), Erro
                 .ok()
                 .zip(created.certificate_digest.parse().ok())
                 .ok_or_else(|| object::missing("the token's id"))?;
-            if settings.unwrap_or_default() == v1::AccessSettings::default() {
+            context.out.warn(&warnings);
+            if settings.is_none_or(|settings| settings.port.is_none() && settings.host.is_none()) {
                 context
                     .out
                     .warn(&["the access port is closed; open it with \
@@ -132,21 +137,93 @@ pub async fn run(command: Command, context: &mut Context<'_>) -> Result<(), Erro
                 .collect();
             shape.print(&List::new(COLUMNS, rows), context.out)
         }
-        Command::Rm { names } => {
-            let mut each = BatchOutcome::default();
-            for name in names {
-                let removed = access
-                    .remove_token(v1::AccessObjectName { name: name.clone() })
-                    .await;
-                each.note(
-                    removed
-                        .map_err(Error::from)
-                        .and_then(|_| context.out.line(name)),
-                    context.out,
-                )?;
+        Command::Rm { names } => remove(&daemon, &names, context).await,
+    }
+}
+
+/// After sudo, a caller's name ends with that of the person.
+fn is_caller(caller: &str, wanted: &str) -> bool {
+    caller
+        .strip_prefix(wanted)
+        .is_some_and(|rest| rest.is_empty() || rest.starts_with(" ("))
+}
+
+async fn remove(daemon: &Daemon, names: &[String], context: &mut Context<'_>) -> Result<(), Error> {
+    let (mut access, mut each) = (daemon.access(), BatchOutcome::default());
+    let tokens = access
+        .list_tokens(v1::ListTokensRequest {})
+        .await?
+        .into_inner()
+        .tokens;
+    for name in names {
+        let is_of_user =
+            |token: &&v1::AccessToken| name.contains('@') && is_caller(&token.name, name);
+        let mut targets = Vec::from_iter(
+            tokens
+                .iter()
+                .filter(is_of_user)
+                .map(|session| session.id.clone()),
+        );
+        targets.extend(targets.is_empty().then(|| name.clone()));
+        let removed = async {
+            for name in targets {
+                access.remove_token(v1::AccessObjectName { name }).await?;
             }
-            each.outcome()
-        }
+            context.out.line(name)
+        };
+        each.note(removed.await, context.out)?;
+    }
+    let is_named =
+        |token: &&v1::AccessToken| names.contains(&token.name) || names.contains(&token.id);
+    let is_removed = |name: &String| {
+        names.iter().any(|wanted| is_caller(name, wanted))
+            || tokens
+                .iter()
+                .filter(is_named)
+                .any(|one| !one.is_session && one.name == *name)
+    };
+    let heirs = tokens.iter().filter(|token| !is_named(token)).filter_map(|token| {
+        let (name, creator) = (&token.name, token.created_by.as_ref().filter(|name| is_removed(name))?);
+        Some(format!("{creator} has created token {name}, which stays; remove it with `muster token rm {name}`"))
+    });
+    context.out.warn(&Vec::from_iter(heirs));
+    each.outcome()
+}
+
+/// Returns warnings, because a token or a webhook often comes before the first deployment.
+pub(super) async fn unknown_stacks(
+    daemon: &Daemon,
+    stacks: &[String],
+) -> Result<Vec<String>, Error> {
+    if stacks.is_empty() {
+        return Ok(Vec::new());
+    }
+    let services = daemon
+        .control()
+        .list_services(v1::ListServicesRequest::default())
+        .await?
+        .into_inner()
+        .services;
+    let owners = services
+        .iter()
+        .filter_map(|one| muster_types::stack::owner(&one.service.as_ref()?.spec.as_ref()?.labels));
+    let known = std::collections::BTreeSet::from_iter(owners);
+    let unknown = stacks
+        .iter()
+        .filter(|stack| !known.contains(stack.as_str()));
+    Ok(unknown
+        .map(|stack| {
+            format!("there is no stack {stack} yet; compare the name with `muster stack ls`")
+        })
+        .collect())
+}
+
+#[must_use]
+pub fn stacks(names: &[String]) -> String {
+    if names.is_empty() {
+        "(all)".to_owned()
+    } else {
+        names.join(",")
     }
 }
 
@@ -158,11 +235,7 @@ fn row(token: &v1::AccessToken, now: Timestamp) -> Vec<String> {
         AccessRole::try_from(token.role())
             .map(|role| role.to_string())
             .unwrap_or_default(),
-        if token.stacks.is_empty() {
-            "(all)".to_owned()
-        } else {
-            token.stacks.join(",")
-        },
+        stacks(&token.stacks),
         match token.expires_at.map(Timestamp::from_millis) {
             None => "never".to_owned(),
             Some(end) if end <= now => "expired".to_owned(),
@@ -171,6 +244,7 @@ fn row(token: &v1::AccessToken, now: Timestamp) -> Vec<String> {
         token
             .used_at
             .map_or("-".to_owned(), |at| ago(Timestamp::from_millis(at), now)),
+        token.created_by.clone().unwrap_or("-".to_owned()),
         Timestamp::from_millis(token.created_at).to_string(),
     ]
 }

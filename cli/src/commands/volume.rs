@@ -7,7 +7,7 @@ pub mod import;
 pub mod inspect;
 pub mod ls;
 pub mod operation;
-pub(crate) mod progress;
+pub mod progress;
 pub mod prune;
 pub mod replace;
 pub mod rm;

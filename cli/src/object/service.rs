@@ -168,7 +168,7 @@ impl TryFrom<v1::Service> for Service {
     }
 }
 
-pub(crate) fn read_spec(spec: v1::ServiceSpec) -> Result<ServiceSpec, Error> {
+pub fn read_spec(spec: v1::ServiceSpec) -> Result<ServiceSpec, Error> {
     read("a service's spec", spec)
 }
 

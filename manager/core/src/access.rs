@@ -34,6 +34,7 @@ pub(crate) fn add_route(state: &State, routed: &mut BTreeMap<ServiceId, RoutedSe
     let route = Route {
         host: host.clone(),
         port: muster_types::node::PORT_DEFAULT,
+        allow: state.access().settings.allowed.clone(),
         ..Route::default()
     };
     let pages = RouteRule {
@@ -55,6 +56,15 @@ pub(crate) fn add_route(state: &State, routed: &mut BTreeMap<ServiceId, RoutedSe
             ..RoutedService::default()
         },
     );
+}
+
+#[must_use]
+pub fn dashboard_url(state: &State) -> Option<String> {
+    let host = state.access().settings.host.as_ref()?;
+    Some(match state.routing().settings.proxy.https_port {
+        443 => format!("https://{host}"),
+        port => format!("https://{host}:{port}"),
+    })
 }
 
 pub(crate) fn backends(state: &State) -> Option<IngressService> {

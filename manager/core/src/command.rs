@@ -30,7 +30,7 @@ use muster_types::{
 use serde::{Deserialize, Serialize};
 
 pub use self::{
-    access::AccessCommand,
+    access::{AccessChange, AccessCommand},
     operations::OperationCommand,
     routing::{DnsCommand, RoutingCommand},
     runs::{ImageCommand, PruneScope, RunCommand},
@@ -338,6 +338,7 @@ impl Command {
             Command::AdoptFormat(format) => PLATFORMS.max(*format),
             Command::Volumes(command) => command.format(),
             Command::NoteMemory(_) => PROVENANCE,
+            Command::Access(command) if command.needs_provenance() => PROVENANCE,
             Command::UpdateCluster { spec, .. }
                 if spec.keep_for != ClusterSpec::KEEP_FOR || spec.must_survive_host_loss =>
             {

@@ -98,7 +98,7 @@ fn digest_in(task: &TaskSpec) -> Option<&str> {
 }
 
 /// Returns the digest of the cluster's image that the task runs, or that stands for the task's image in backups.
-fn kept_for<'a>(state: &'a State, task: &'a TaskSpec) -> Option<&'a str> {
+pub(crate) fn kept_for<'a>(state: &'a State, task: &'a TaskSpec) -> Option<&'a str> {
     match task.container.pin.as_ref()? {
         ImagePin::Cluster(digest) => Some(digest),
         // Managers of earlier versions keep no image for such a pin, and must reach the same state.

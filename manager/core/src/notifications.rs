@@ -1,7 +1,8 @@
 //! Decides which problems a webhook has to be notified of.
 //!
-//! A problem is announced when it has held for the webhook's delay, and again when it ends. The announced ones are in
-//! the replicated state, so a new leader repeats none. The times of the others are only in the leader's memory.
+//! An incident is announced when one of its problems has held for the webhook's delay, and again when it ends. The
+//! announced problems are in the replicated state, so a new leader repeats none. The times of the others are only in
+//! the leader's memory.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -9,8 +10,8 @@ use std::{
 };
 
 use muster_types::{
-    access::{AnnouncedProblem, Webhook},
-    problem::{Problem, ProblemCause, SubjectKind},
+    access::{AnnouncedProblem, Webhook, WebhookFormat},
+    problem::{Incident, Problem, ProblemCause, SubjectKind},
     time::Timestamp,
 };
 
@@ -18,22 +19,38 @@ use crate::state::State;
 
 /// A problem that returns within this time has not ended. A new leader needs as long to learn of all problems.
 const SETTLE_TIME: Duration = Duration::from_secs(15);
-/// Maximum number of problems that begin, and that end, in one message. Together they bound a log entry.
-const BATCH_MAX: usize = 100;
+/// Time for which the end of a problem waits for the rest of its incident, such as the tasks of a host that is back.
+const RECOVERY_TIME: Duration = Duration::from_mins(1);
+/// Maximum number of problems that begin, and that end, in one log entry.
+pub const BATCH_MAX: usize = 100;
 const TEXT_CHARS_MAX: usize = 500;
 
-/// The problems that this leader has seen lately, with the time at which it last saw each.
+/// The problems that this leader has seen lately, by their ids.
 #[derive(Clone, Debug, Default)]
 pub struct ProblemTracker {
-    seen: BTreeMap<String, (AnnouncedProblem, Timestamp)>,
+    seen: BTreeMap<String, TrackedProblem>,
     /// The time since which the leader knows the state of every node.
     informed_at: Option<Timestamp>,
     now: Timestamp,
 }
 
+#[derive(Clone, Debug)]
+struct TrackedProblem {
+    problem: Problem,
+    /// The id of its last known cause, or its own.
+    incident: String,
+    since: Timestamp,
+    /// The start of its present outage, if it began without one.
+    worsened_at: Option<Timestamp>,
+    seen_at: Timestamp,
+}
+
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Notification {
-    pub begun: BTreeMap<String, AnnouncedProblem>,
+    /// In the order of their incidents. Each has the time at which the leader first saw it.
+    pub begun: Vec<Problem>,
+    /// Their causes that were announced before.
+    pub known: Vec<Problem>,
     pub ended: BTreeMap<String, AnnouncedProblem>,
 }
 
@@ -42,105 +59,180 @@ impl Notification {
     pub fn is_empty(&self) -> bool {
         self.begun.is_empty() && self.ended.is_empty()
     }
+
+    #[must_use]
+    pub fn incidents(&self) -> Vec<Incident<'_>> {
+        Incident::group(self.known.iter().chain(&self.begun))
+    }
+
+    /// Keeps so many problems of each sort. The others stay due.
+    pub fn truncate(&mut self, count: usize) {
+        self.begun.truncate(count);
+        self.known.retain(|cause| {
+            self.begun
+                .iter()
+                .any(|one| one.caused_by == Some(cause.id()))
+        });
+        self.ended = std::mem::take(&mut self.ended)
+            .into_iter()
+            .take(count)
+            .collect();
+    }
 }
 
-/// Identifies a problem while its details change.
-fn key(problem: &Problem) -> String {
-    use ProblemCause::{
-        AcmeNotConfigured, BackupFailed, BackupOverdue, OrderFailed, OwnCertificateExpires,
-        RouteClosed, StoreInherited, WebhookFailed, WildcardNotCertified,
+/// Returns the id and the row of a problem that has begun.
+#[must_use]
+pub fn announcement(problem: &Problem) -> (String, AnnouncedProblem) {
+    let [reason, next_step] = <[String; 2]>::from(problem.reason_and_next_step())
+        .map(|text| text.chars().take(TEXT_CHARS_MAX).collect());
+    let announced = AnnouncedProblem {
+        kind: problem.cause.kind().to_owned(),
+        subject: problem.subject.to_string(),
+        stack: problem.stack.clone(),
+        since: problem.since.unwrap_or_default(),
+        reason,
+        next_step,
     };
-    // Failing tasks pass through several kinds.
-    let is_of_tasks = matches!(
-        problem.cause,
-        ProblemCause::TasksUnplaced { .. }
-            | ProblemCause::CrashLoop { .. }
-            | ProblemCause::TasksUnhealthy { .. }
-            | ProblemCause::TasksGivenUp { .. }
-            | ProblemCause::TasksUnready { .. }
-            | ProblemCause::ReplicasMissing { .. }
-    );
-    let key = format!(
-        "{}/{}/{}",
-        if is_of_tasks {
-            "tasks"
-        } else {
-            problem.cause.kind()
-        },
-        problem.subject.kind.as_str(),
-        problem.subject.name
-    );
-    if let AcmeNotConfigured { route: part }
-    | WildcardNotCertified { route: part }
-    | OrderFailed { route: part, .. }
-    | OwnCertificateExpires { route: part, .. }
-    | RouteClosed { route: part, .. }
-    | BackupFailed { store: part, .. }
-    | BackupOverdue { store: part }
-    | StoreInherited { store: part }
-    | WebhookFailed { webhook: part, .. } = &problem.cause
-    {
-        return format!("{key}/{part}");
-    }
-    key
+    (problem.id(), announced)
 }
 
 impl ProblemTracker {
     pub fn observe(&mut self, problems: &[Problem], knows_all_nodes: bool, now: Timestamp) {
-        self.now = now;
         self.informed_at = self.informed_at.or(Some(now)).filter(|_| knows_all_nodes);
-        for problem in problems {
-            let (key, (reason, next_step)) = (key(problem), problem.reason_and_next_step());
-            let [reason, next_step] =
-                [reason, next_step].map(|text| text.chars().take(TEXT_CHARS_MAX).collect());
-            let announced = AnnouncedProblem {
-                kind: problem.cause.kind().to_owned(),
-                subject: problem.subject.to_string(),
-                stack: problem.stack.clone(),
-                since: self.seen.get(&key).map_or(now, |(known, _)| known.since),
-                reason,
-                next_step,
+        for (id, problem) in
+            BTreeMap::from_iter(problems.iter().map(|problem| (problem.id(), problem)))
+        {
+            let known = self.seen.get(&id).filter(|known| self.holds(known));
+            let tracked = TrackedProblem {
+                incident: problem
+                    .caused_by
+                    .as_ref()
+                    .or(known.map(|known| &known.incident))
+                    .unwrap_or(&id)
+                    .clone(),
+                since: known.map_or(now, |known| known.since),
+                worsened_at: known
+                    .filter(|_| !problem.offline.is_empty())
+                    .and_then(|known| {
+                        known
+                            .worsened_at
+                            .or(known.problem.offline.is_empty().then_some(now))
+                    }),
+                problem: problem.clone(),
+                seen_at: now,
             };
-            self.seen.insert(key, (announced, now));
+            self.seen.insert(id, tracked);
         }
+        self.now = now;
         self.seen
-            .retain(|_, (_, seen_at)| now.since(*seen_at) < SETTLE_TIME);
+            .retain(|_, one| now.since(one.seen_at) < RECOVERY_TIME);
+    }
+
+    fn holds(&self, problem: &TrackedProblem) -> bool {
+        self.now.since(problem.seen_at) < SETTLE_TIME
     }
 
     #[must_use]
     pub fn due(&self, name: &str, webhook: &Webhook) -> Notification {
-        let own_failure = key(&failure_of(name, ""));
-        let held = self.seen.iter().filter(|(_, (problem, seen_at))| {
-            *seen_at == self.now && self.now.since(problem.since) >= webhook.delay
-        });
-        let begun =
-            held.filter(|(key, _)| **key != own_failure && !webhook.announced.contains_key(*key));
-        let is_settled = self
-            .informed_at
-            .is_some_and(|at| self.now.since(at) >= SETTLE_TIME);
-        // A problem that has become another one ends when that is announced.
-        let young: BTreeSet<_> = self
+        let mut due = Notification::default();
+        if webhook.muted_until.is_some_and(|end| self.now < end) {
+            return due;
+        }
+        let own_failure = failure_of(name, "").id();
+        let present = self
             .seen
             .iter()
-            .filter(|(key, (problem, _))| {
-                !webhook.announced.contains_key(*key)
-                    && self.now.since(problem.since) < webhook.delay
-            })
-            .map(|(_, (problem, _))| &problem.subject)
-            .collect();
-        let ended = webhook.announced.iter().filter(|(key, problem)| {
-            is_settled && !self.seen.contains_key(*key) && !young.contains(&problem.subject)
-        });
-        Notification {
-            begun: begun
-                .take(BATCH_MAX)
-                .map(|(key, (problem, _))| (key.clone(), problem.clone()))
-                .collect(),
-            ended: ended
-                .take(BATCH_MAX)
-                .map(|(key, problem)| (key.clone(), problem.clone()))
-                .collect(),
+            .filter(|(id, one)| one.seen_at == self.now && **id != own_failure);
+        let concerns = |problem: &Problem| {
+            webhook.stacks.is_empty()
+                || problem
+                    .stack
+                    .as_ref()
+                    .is_some_and(|stack| webhook.stacks.contains(stack))
+        };
+        // An outage is announced with its own start, so only the first one of a problem is.
+        let is_new = |problem: &&Problem| {
+            let tracked = &self.seen[&problem.id()];
+            let has_worsened = tracked
+                .worsened_at
+                .is_some_and(|at| self.now.since(at) >= webhook.delay);
+            webhook
+                .announced
+                .get(&problem.id())
+                .is_none_or(|announced| has_worsened && announced.since <= tracked.since)
+        };
+        for incident in Incident::group(present.map(|(_, one)| &one.problem)) {
+            let own = incident.problems().filter(|problem| concerns(problem));
+            // People who know that a volume is unavailable expect no backups of it.
+            let is_news = |problem: &Problem| {
+                is_new(&incident.root)
+                    || webhook.format == WebhookFormat::Json
+                    || !matches!(
+                        problem.cause,
+                        ProblemCause::BackupOverdue { .. } | ProblemCause::BackupFailed { .. }
+                    )
+            };
+            if !own
+                .clone()
+                .filter(is_new)
+                .any(|problem| is_news(problem) && self.has_lasted(problem, webhook.delay))
+            {
+                continue;
+            }
+            let shared_root =
+                Some(incident.root).filter(|root| !concerns(root) && root.stack.is_none());
+            due.known
+                .extend((!is_new(&incident.root)).then(|| incident.root.clone()));
+            due.begun.extend(
+                shared_root
+                    .into_iter()
+                    .chain(own)
+                    .filter(is_new)
+                    .map(|problem| Problem {
+                        since: self
+                            .seen
+                            .get(&problem.id())
+                            .map(|one| one.worsened_at.unwrap_or(one.since)),
+                        ..problem.clone()
+                    }),
+            );
         }
+        if self
+            .informed_at
+            .is_some_and(|at| self.now.since(at) >= SETTLE_TIME)
+        {
+            due.ended = self.ended(webhook);
+        }
+        due
+    }
+
+    /// A problem whose cause has just ended gets time to end too.
+    fn has_lasted(&self, problem: &Problem, delay: Duration) -> bool {
+        let tracked = &self.seen[&problem.id()];
+        self.now.since(tracked.since) >= delay
+            && self
+                .seen
+                .get(&tracked.incident)
+                .is_none_or(|cause| cause.seen_at == self.now)
+    }
+
+    fn ended(&self, webhook: &Webhook) -> BTreeMap<String, AnnouncedProblem> {
+        let holding = self.seen.iter().filter(|(_, one)| self.holds(one));
+        // A problem that has become another one ends when that is announced.
+        let young = holding.clone().filter(|(id, one)| {
+            !webhook.announced.contains_key(*id) && self.now.since(one.since) < webhook.delay
+        });
+        let young = BTreeSet::from_iter(young.map(|(_, one)| one.problem.subject.to_string()));
+        let open = BTreeSet::from_iter(holding.map(|(_, one)| &one.incident));
+        let ended = webhook.announced.iter().filter(|(id, problem)| {
+            self.seen
+                .get(*id)
+                .is_none_or(|one| !open.contains(&one.incident))
+                && !young.contains(&problem.subject)
+        });
+        ended
+            .map(|(id, problem)| (id.clone(), problem.clone()))
+            .collect()
     }
 }
 
@@ -165,20 +257,138 @@ pub(crate) fn problems(state: &State) -> impl Iterator<Item = Problem> {
 
 #[cfg(test)]
 mod tests {
-    use muster_types::access::WebhookFormat;
+    use std::ops::Range;
 
     use super::*;
 
-    /// Returns the seconds of the messages about one problem. A new leader knows nothing for 30 s, and so does
-    /// one that regains its majority at 200 s.
-    fn messages(holds: impl Fn(u64) -> bool, election_at: u64) -> Vec<u64> {
-        let mut webhook = Webhook {
-            format: WebhookFormat::Json,
+    fn webhook(format: WebhookFormat) -> Webhook {
+        Webhook {
+            format,
             url_secret: String::new(),
             delay: Duration::from_secs(60),
             announced: BTreeMap::new(),
             failure: None,
+            stacks: BTreeSet::new(),
+            muted_until: None,
+        }
+    }
+
+    /// A manager's host is down from 10 s to 300 s. Returns each message as its second, with the numbers of problems.
+    fn messages_of_loss(mut webhook: Webhook, overdue: Range<u64>) -> Vec<(u64, usize, usize)> {
+        let down = Problem::new(SubjectKind::Node, "host2", ProblemCause::NodeDown);
+        let of_blog = |kind, cause| Problem {
+            stack: Some("blog".to_owned()),
+            ..Problem::new(kind, "db", cause)
         };
+        let unplaced = ProblemCause::TasksUnplaced {
+            tasks: Vec::new(),
+            detail: String::new(),
+        };
+        let effects = [
+            (
+                0..295,
+                Problem::new(
+                    SubjectKind::Cluster,
+                    "",
+                    ProblemCause::QuorumAtRisk {
+                        working: 2,
+                        managers: 3,
+                    },
+                ),
+            ),
+            (20..320, of_blog(SubjectKind::Service, unplaced)),
+            (
+                overdue,
+                of_blog(
+                    SubjectKind::Volume,
+                    ProblemCause::BackupOverdue {
+                        store: String::new(),
+                    },
+                ),
+            ),
+        ];
+        let mut tracker = ProblemTracker::default();
+        let message = |second: u64| {
+            let root = (10..300).contains(&second).then(|| down.clone());
+            let present = effects.iter().filter(|(times, _)| times.contains(&second));
+            let present = present.map(|(_, one)| Problem {
+                caused_by: root.as_ref().map(Problem::id),
+                ..one.clone()
+            });
+            tracker.observe(
+                &Vec::from_iter(present.chain(root.clone())),
+                true,
+                Timestamp::from_millis(second * 1_000),
+            );
+            let due = tracker.due("ops", &webhook);
+            webhook
+                .announced
+                .retain(|id, _| !due.ended.contains_key(id));
+            webhook.announced.extend(due.begun.iter().map(announcement));
+            (!due.is_empty()).then_some((second, due.begun.len(), due.ended.len()))
+        };
+        (0..600).filter_map(message).collect()
+    }
+
+    #[test]
+    fn an_incident_is_one_message_and_its_end_another() {
+        let slack = || webhook(WebhookFormat::Slack);
+        assert_eq!(
+            messages_of_loss(slack(), 100..310),
+            [(60, 3, 0), (334, 0, 3)]
+        );
+        assert_eq!(
+            messages_of_loss(webhook(WebhookFormat::Json), 100..310),
+            [(60, 3, 0), (160, 1, 0), (334, 0, 4)]
+        );
+        assert!(
+            messages_of_loss(slack(), 100..500).contains(&(359, 1, 1)),
+            "an effect outlasts its cause"
+        );
+    }
+
+    #[test]
+    fn a_webhook_gets_only_its_stacks_and_nothing_while_it_is_muted() {
+        let of = |stack: &str| Webhook {
+            stacks: [stack.to_owned()].into(),
+            ..webhook(WebhookFormat::Slack)
+        };
+        assert_eq!(
+            messages_of_loss(of("blog"), 0..0),
+            [(80, 2, 0), (334, 0, 2)]
+        );
+        assert_eq!(messages_of_loss(of("shop"), 0..0), []);
+        let muted = |end: u64| Webhook {
+            muted_until: Some(Timestamp::from_millis(end * 1_000)),
+            ..of("blog")
+        };
+        assert_eq!(
+            messages_of_loss(muted(200), 0..0),
+            [(200, 2, 0), (334, 0, 2)]
+        );
+        assert_eq!(messages_of_loss(muted(400), 0..0), []);
+    }
+
+    #[test]
+    fn the_first_outage_of_a_known_problem_is_announced() {
+        let (mut webhook, mut tracker) = (webhook(WebhookFormat::Slack), ProblemTracker::default());
+        let is_sent = |second: &u64| {
+            let mut problem = Problem::new(SubjectKind::Service, "web", ProblemCause::NoPrimary);
+            problem
+                .offline
+                .extend((second % 200 >= 100).then(|| "a.test".to_owned()));
+            tracker.observe(&[problem], true, Timestamp::from_millis(second * 1_000));
+            let due = tracker.due("ops", &webhook);
+            webhook.announced.extend(due.begun.iter().map(announcement));
+            !due.is_empty()
+        };
+        assert_eq!(Vec::from_iter((0..600).filter(is_sent)), [60, 160]);
+    }
+
+    /// Returns the seconds of the messages about one problem. A new leader knows nothing for 30 s, and so does
+    /// one that regains its majority at 200 s.
+    fn messages(holds: impl Fn(u64) -> bool, election_at: u64) -> Vec<u64> {
+        let mut webhook = webhook(WebhookFormat::Json);
         let mut tracker = ProblemTracker::default();
         let is_sent = |second: &u64| {
             if *second == election_at {
@@ -207,7 +417,7 @@ mod tests {
             webhook
                 .announced
                 .retain(|key, _| !due.ended.contains_key(key));
-            webhook.announced.extend(due.begun.clone());
+            webhook.announced.extend(due.begun.iter().map(announcement));
             !due.is_empty()
         };
         (0..500).filter(is_sent).collect()

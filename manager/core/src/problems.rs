@@ -4,6 +4,7 @@
 //! counts as a problem when the times in its rows show that it has lasted. The time of a call is
 //! linear in the size of the state.
 
+mod causes;
 mod nodes;
 mod observed;
 mod routes;
@@ -12,11 +13,12 @@ mod services;
 use std::{collections::BTreeMap, time::Duration};
 
 use muster_types::{
+    access::TokenKind,
     endpoint::ClosedPort,
     id::NodeId,
     id::TaskId,
     node::{Availability, Node, NodeState},
-    problem::{Problem, ProblemCause, SubjectKind},
+    problem::{LastBackup, Problem, ProblemCause, SubjectKind},
     route::report::DeadPort,
     service::STACK_LABEL,
     stack::{RevisionStatus, Stack},
@@ -39,6 +41,9 @@ pub use services::START_MAX;
 
 /// Time after the start of a task in which its node reports the marker of its volume.
 const MARKER_REPORT_MAX: Duration = Duration::from_mins(2);
+/// A token's expiry is reported in the last quarter of its life, within these limits.
+const TOKEN_NOTICE_MIN: Duration = Duration::from_hours(1);
+const TOKEN_NOTICE_MAX: Duration = Duration::from_hours(7 * 24);
 
 /// What the leader knows besides the replicated state.
 #[derive(Clone, Copy, Debug)]
@@ -90,6 +95,8 @@ pub fn list(state: &State, facts: &LeaderFacts<'_>) -> Vec<Problem> {
     problems.extend(state.services().filter_map(crate::runs::problem));
     problems.extend(crate::notifications::problems(state));
     problems.extend(routes::problems(state, facts));
+    problems.extend(of_tokens(state, facts.now));
+    causes::relate(state, facts, &down, &mut problems);
     problems.sort_by(|one, other| one.subject.cmp(&other.subject));
     problems
 }
@@ -178,10 +185,56 @@ fn of_volumes(state: &State, facts: &LeaderFacts<'_>, down: &Down) -> Vec<Proble
         Some(Problem {
             stack: labels.find_map(|labels| labels.get(STACK_LABEL)).cloned(),
             since,
+            backup: last_backup(state, name, &cause),
             ..Problem::new(SubjectKind::Volume, name.to_string(), cause)
         })
     });
     problems.collect()
+}
+
+fn last_backup(state: &State, volume: &str, cause: &ProblemCause) -> LastBackup {
+    let operations = state.operations();
+    let is_state_older = matches!(
+        cause,
+        ProblemCause::VolumeSuperseded { .. } | ProblemCause::VolumeUnconfirmed { .. }
+    );
+    let may_have_others = operations
+        .stores
+        .values()
+        .any(|store| is_state_older || store.is_inherited);
+    let record = operations.record(&BackupSubject::Volume(volume.to_owned()));
+    match record.and_then(|record| record.success.as_ref()) {
+        _ if may_have_others => LastBackup::Unknown,
+        Some((at, store)) if operations.stores.contains_key(store) => LastBackup::At(*at),
+        // A change of the store's URL clears the record's success.
+        None if record.is_none() && !operations.stores.values().any(|store| store.is_read_only) => {
+            LastBackup::None
+        }
+        Some(_) | None => LastBackup::Unknown,
+    }
+}
+
+/// The problem outlasts the expiry, because its end would read as a repair.
+fn of_tokens(state: &State, now: Timestamp) -> impl Iterator<Item = Problem> {
+    state.access().tokens.values().filter_map(move |token| {
+        let expires_at = token
+            .expires_at
+            .filter(|_| token.kind == TokenKind::Token)?;
+        let notice =
+            (expires_at.since(token.created_at) / 4).clamp(TOKEN_NOTICE_MIN, TOKEN_NOTICE_MAX);
+        let expired_before_upgrade =
+            expires_at <= now && token.created_by.is_none() && token.used_at.is_none();
+        (expires_at.since(now) <= notice && !expired_before_upgrade).then(|| {
+            Problem::new(
+                SubjectKind::Cluster,
+                "",
+                ProblemCause::TokenExpires {
+                    token: token.name.clone(),
+                    expires_at,
+                },
+            )
+        })
+    })
 }
 
 /// A task does not start beside such a container, but the container may have started later.

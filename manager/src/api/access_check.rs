@@ -26,7 +26,6 @@ use muster_proto::{
 use muster_types::{
     access::{AccessRole, AccessToken, TokenKind},
     audit::{AuditResult, AuditedCall},
-    lock::MutexExt,
 };
 use tonic::{Code, Status, body::Body, server::NamedService};
 use tower::{Service, ServiceExt, util::BoxCloneSyncService};
@@ -188,11 +187,7 @@ impl Auditor {
             }
             let now = self.handle.platform.clock.now();
             let known = replica.read(|state| valid_token(state, id, now).cloned())?;
-            self.handle
-                .access
-                .used_at
-                .locked()
-                .extend(known.parent.into_iter().chain([id]).map(|id| (id, now)));
+            self.handle.note_use(&known);
             call.from = if known.kind == TokenKind::Token {
                 name
             } else {

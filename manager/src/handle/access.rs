@@ -6,12 +6,18 @@ use std::{
     time::Duration,
 };
 
-use muster_core::state::State;
+use muster_core::{command::AccessCommand, state::State};
 use muster_proto::{
     access_token::{self, Bearer},
     v1,
 };
-use muster_types::{access::AccessToken, id::TokenId, problem::Problem, time::Timestamp};
+use muster_types::{
+    access::{self, AccessToken},
+    id::TokenId,
+    lock::MutexExt,
+    problem::Problem,
+    time::Timestamp,
+};
 use rustls::sign::CertifiedKey;
 use tokio::time::{Instant, timeout};
 use tonic::Status;
@@ -25,11 +31,15 @@ const UNKNOWN_DELAY: Duration = Duration::from_secs(1);
 const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Time without a leader after which streams end, because the removal of their token could be missed.
 const LEADERLESS_MAX: Duration = Duration::from_secs(10);
+/// A token in constant use costs one log entry in this time.
+const USE_PRECISION: Duration = Duration::from_mins(10);
 
 /// What a manager keeps about its users besides the state.
 #[derive(Debug, Default)]
 pub(crate) struct AccessMemory {
     pub(crate) used_at: Mutex<BTreeMap<TokenId, Timestamp>>,
+    /// The last attempt to store each of those times.
+    use_proposed_at: Mutex<BTreeMap<TokenId, Timestamp>>,
     /// The denied calls in the current minute, by caller.
     pub(crate) denials: Mutex<BTreeMap<String, u32>>,
     /// The last overview, and the time at which its state was read.
@@ -98,13 +108,55 @@ impl Handle {
         })
     }
 
+    /// The call does not wait for the entry.
+    pub(crate) fn note_use(&self, token: &AccessToken) {
+        let (id, now) = (token.id, self.platform.clock.now());
+        self.access
+            .used_at
+            .locked()
+            .extend(token.parent.into_iter().chain([id]).map(|id| (id, now)));
+        if self.replica.leading().is_none() || !self.replica.read(State::uses_provenance) {
+            return;
+        }
+        let (mut proposed, is_recent) = (self.access.use_proposed_at.locked(), |at| {
+            now.since(at) < USE_PRECISION
+        });
+        if !token
+            .used_at
+            .max(proposed.get(&id).copied())
+            .is_some_and(is_recent)
+        {
+            proposed.retain(|_, at| is_recent(*at));
+            proposed.insert(id, now);
+            let (replica, stop) = (self.replica.clone(), self.streams.stop().clone());
+            self.streams.spawn(self.platform.run(async move {
+                stop.run_until_cancelled(replica.propose(AccessCommand::NoteUse { id }.into()))
+                    .await;
+            }));
+        }
+    }
+
+    pub fn check_client(&self, address: &str) -> Result<(), Status> {
+        if self
+            .replica
+            .read(|state| access::allows(&state.access().settings.allowed, address))
+        {
+            return Ok(());
+        }
+        Err(Status::permission_denied(format!(
+            "the cluster accepts no tokens from {address}; connect from another network, or have an admin change \
+             `muster cluster update --access-allow`"
+        )))
+    }
+
     /// Returns when the calls of this token have to end, with the reason.
-    pub async fn revoked(&self, id: TokenId) -> Status {
+    pub async fn revoked(&self, id: TokenId, client: &str) -> Status {
         let (mut changes, mut led_at) = (self.replica.changes(), Instant::now());
         loop {
             if let Err(why) = self
                 .replica
                 .read(|state| valid_token(state, id, self.platform.clock.now()).map(drop))
+                .and_then(|()| self.check_client(client))
             {
                 return why;
             }

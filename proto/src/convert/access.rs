@@ -10,6 +10,7 @@ impl From<&Grant> for v1::StackGrant {
         Self {
             kind: v1::GrantKind::from(grant.kind).into(),
             value: grant.value.clone(),
+            stack: String::new(),
         }
     }
 }

@@ -34,7 +34,7 @@ macro_rules! same_variants {
 
 same_variants! {
     access::AccessRole => AccessRole { Viewer, Operator, Deployer, Admin }
-    access::WebhookFormat => WebhookFormat { Json, Slack, Ntfy, Heartbeat }
+    access::WebhookFormat => WebhookFormat { Json, Slack, Ntfy, Heartbeat, Discord, Teams }
     muster_types::dns::DnsProvider => DnsProvider { Rfc2136, Cloudflare, Desec, DigitalOcean }
     muster_types::dns::IpHealth => IpHealth {
         Serving, Returning, DaemonAway, Unconfirmed, Checking, Down, Unreachable, Unhealthy, ShuttingDown, Drained,

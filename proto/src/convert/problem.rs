@@ -2,7 +2,7 @@
 
 use muster_types::{
     endpoint::ClosedPort,
-    problem::{Problem, ProblemCause, ProblemSubject},
+    problem::{LastBackup, Problem, ProblemCause, ProblemSubject},
     time::Timestamp,
 };
 
@@ -133,6 +133,7 @@ causes! {
     AddressStale { route, detail }
     OrderFailed { route, detail, retry_at }
     OwnCertificateExpires { route, expires_at }
+    TokenExpires { token, expires_at }
 }
 
 impl From<&Problem> for v1::Problem {
@@ -142,6 +143,13 @@ impl From<&Problem> for v1::Problem {
             subject_name: domain.subject.name.clone(),
             stack: domain.stack.clone(),
             since: domain.since.map(Timestamp::millis),
+            caused_by: domain.caused_by.clone(),
+            offline: domain.offline.clone(),
+            backup_at: match domain.backup {
+                LastBackup::Unknown => None,
+                LastBackup::None => Some(0),
+                LastBackup::At(time) => Some(time.millis()),
+            },
             ..cause_to_wire(&domain.cause)
         }
     }
@@ -158,6 +166,13 @@ impl TryFrom<v1::Problem> for Problem {
             },
             stack: wire.stack.clone(),
             since: since.transpose()?,
+            caused_by: wire.caused_by.clone(),
+            offline: wire.offline.clone(),
+            backup: match wire.backup_at {
+                None => LastBackup::Unknown,
+                Some(0) => LastBackup::None,
+                Some(time) => LastBackup::At(field::timestamp("backup_at", time)?),
+            },
             cause: cause_from_wire(wire)?,
         })
     }

@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 pub use self::grant::{Grant, GrantKind, GuardedSetting};
 use crate::{
     id::{ServiceId, TokenId},
+    route::AddressRange,
     time::Timestamp,
     trust::Digest,
 };
@@ -24,8 +25,11 @@ pub const EVERY_STACK: &str = "*";
 pub const NAME_BYTES_MAX: usize = 63;
 /// Time in which the link of `muster dashboard` has to be opened.
 pub const LOGIN_VALIDITY: Duration = Duration::from_secs(60);
-/// Life of a browser's session: one working day.
+/// Default life of a browser's session: one working day.
 pub const SESSION_VALIDITY: Duration = Duration::from_hours(12);
+/// Limits of a chosen life.
+pub const SESSION_LENGTHS: std::ops::RangeInclusive<Duration> =
+    Duration::from_mins(1)..=Duration::from_hours(30 * 24);
 
 /// Declares an enum whose variants users write by name.
 macro_rules! named_enum {
@@ -81,6 +85,8 @@ named_enum! {
         Slack = "slack",
         Ntfy = "ntfy",
         Heartbeat = "heartbeat",
+        Discord = "discord",
+        Teams = "teams",
     }
 }
 
@@ -101,6 +107,15 @@ pub struct AccessToken {
     pub parent: Option<TokenId>,
     pub created_at: Timestamp,
     pub expires_at: Option<Timestamp>,
+    /// The caller that has created a token. Version 0.2 recorded none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub created_by: Option<String>,
+    /// The leader has later uses in its memory for some minutes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub used_at: Option<Timestamp>,
+    /// Of a login code: the life of its session, unless that is the default.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub session_length: Option<Duration>,
 }
 
 impl AccessToken {
@@ -124,6 +139,47 @@ pub struct AccessSettings {
     /// What services may have of their hosts.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub privileges: BTreeSet<crate::privileges::Privilege>,
+    /// Names the cluster in notifications and in the dashboard.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cluster_name: Option<String>,
+    /// The clients of the port and of the host. Empty for all.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub allowed: Vec<AddressRange>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub session_max: Option<Duration>,
+}
+
+impl AccessSettings {
+    #[must_use]
+    pub fn session_max(&self) -> Duration {
+        self.session_max.unwrap_or(*SESSION_LENGTHS.end())
+    }
+}
+
+/// Returns whether a list of allowed clients has this one. An unknown address is only in the empty list.
+#[must_use]
+pub fn allows(allowed: &[AddressRange], client: &str) -> bool {
+    allowed.is_empty()
+        || client
+            .parse()
+            .is_ok_and(|address| AddressRange::any_contains(allowed, address))
+}
+
+pub fn session_length(text: &str) -> Result<Duration, crate::parse::ParseError> {
+    crate::parse::duration(text).and_then(check_session_length)
+}
+
+pub fn check_session_length(length: Duration) -> Result<Duration, crate::parse::ParseError> {
+    if SESSION_LENGTHS.contains(&length) {
+        return Ok(length);
+    }
+    let text = crate::show::duration(length);
+    Err(crate::parse::ParseError::new(
+        "length of a session",
+        &text,
+        "it is out of range",
+        "choose one from 1m to 30d",
+    ))
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -137,6 +193,11 @@ pub struct Webhook {
     pub announced: BTreeMap<String, AnnouncedProblem>,
     /// Why the last delivery failed.
     pub failure: Option<String>,
+    /// Empty for the whole cluster.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub stacks: BTreeSet<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub muted_until: Option<Timestamp>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

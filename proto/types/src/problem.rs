@@ -3,8 +3,10 @@
 //! The leader computes them (`muster_core::problems`), and clients display them. They are never
 //! stored. Work in progress, such as a rollout, is not a problem.
 
+mod incident;
 mod text;
 
+pub use self::incident::Incident;
 use crate::{endpoint::ClosedPort, time::Timestamp};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -15,6 +17,20 @@ pub struct Problem {
     /// Start of the problem, if the managers know it.
     pub since: Option<Timestamp>,
     pub cause: ProblemCause,
+    /// The [`Problem::id`] of the problem from which this one follows. That one follows from no other.
+    pub caused_by: Option<String>,
+    /// The routes that it takes offline, or the subject's name if that has none.
+    pub offline: Vec<String>,
+    pub backup: LastBackup,
+}
+
+/// What a restore of the subject would load.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LastBackup {
+    /// A store may have backups that the state does not record.
+    Unknown,
+    None,
+    At(Timestamp),
 }
 
 /// The object that has a problem. Problems are listed in this order.
@@ -299,6 +315,11 @@ pub enum ProblemCause {
         route: String,
         expires_at: Timestamp,
     },
+    /// The token expires soon, or has expired.
+    TokenExpires {
+        token: String,
+        expires_at: Timestamp,
+    },
     /// A newer leader has reported a cause that this version does not know.
     Unknown,
 }
@@ -313,6 +334,9 @@ impl Problem {
             stack: None,
             since: None,
             cause,
+            caused_by: None,
+            offline: Vec::new(),
+            backup: LastBackup::Unknown,
         }
     }
 }
@@ -399,6 +423,7 @@ impl ProblemCause {
             Self::OrderFailed { .. } => "order-failed",
             Self::OwnCertificateExpires { .. } => "own-certificate-expires",
             Self::WebhookFailed { .. } => "webhook-failed",
+            Self::TokenExpires { .. } => "token-expires",
             Self::RunFailed { .. } => "run-failed",
             Self::ImageUnavailable { .. } => "image-unavailable",
             Self::Unknown => "unknown",
@@ -473,6 +498,7 @@ impl ProblemCause {
             | Self::OrderFailed { .. }
             | Self::OwnCertificateExpires { .. }
             | Self::WebhookFailed { .. }
+            | Self::TokenExpires { .. }
             | Self::RunFailed { .. }
             | Self::ImageUnavailable { .. }
             | Self::Unknown => &[],

@@ -37,6 +37,7 @@ fn the_logs_of_100_services_on_one_node_are_complete() {
             .collect::<BTreeSet<_>>()
     };
     assert_eq!(tasks(&[]).len(), 200);
+    assert_eq!(tasks(&["--search", "FROM S7"]).len(), 22);
     assert_eq!(Vec::from_iter(tasks(&["s7"])), ["shop_s7.1", "shop_s7.2"]);
 }
 

@@ -61,15 +61,21 @@ pub async fn probe_port(address: IpAddr, port: RoutedPort, host: &str) -> PortSt
         let (mut reply, expected) = match port {
             RoutedPort::Tls(_) => return speaks_tls(stream).await.then_some(PortState::Open),
             RoutedPort::H2c(_) => (send(stream, HTTP2_PREFACE).await, Http2),
-            RoutedPort::Plain(_) => (send(stream, head_request(host).as_bytes()).await, Http1),
+            RoutedPort::Plain(_) => (
+                send(stream, head_request(host, HEALTH_PATH).as_bytes()).await,
+                Http1,
+            ),
         };
         // The handshake comes second, because a plain server logs it as an error.
         if matches!(reply, BadRequest | Foreign) && speaks_tls(connect().await?).await {
             return Some(PortState::Dead(DeadPort::NeedsTls(port)));
         }
-        if expected == Http1 && matches!(reply, Foreign | Timeout) {
-            reply = send(connect().await?, INVALID_REQUEST).await;
-        }
+        reply = match (expected, reply) {
+            (Http1, Foreign) => send(connect().await?, INVALID_REQUEST).await,
+            // Some applications never respond at a path that they do not know.
+            (Http1, Timeout) => send(connect().await?, head_request(host, "/").as_bytes()).await,
+            _ => reply,
+        };
         Some(match (expected, reply) {
             (Http1, Http1 | BadRequest) | (Http2, Http2) => PortState::Open,
             (_, Timeout) => PortState::Silent,
@@ -81,14 +87,14 @@ pub async fn probe_port(address: IpAddr, port: RoutedPort, host: &str) -> PortSt
         .unwrap_or(PortState::Dead(DeadPort::Closed(port)))
 }
 
-fn head_request(host: &str) -> String {
+fn head_request(host: &str, path: &str) -> String {
     let host = match host {
         "" => "localhost".to_owned(),
         ipv6 if ipv6.contains(':') => format!("[{ipv6}]"),
         name => name.replace('*', "www"),
     };
     format!(
-        "HEAD {HEALTH_PATH} HTTP/1.1\r\nHost: {host}\r\nUser-Agent: muster\r\nConnection: close\r\n\r\n"
+        "HEAD {path} HTTP/1.1\r\nHost: {host}\r\nUser-Agent: muster\r\nConnection: close\r\n\r\n"
     )
 }
 

@@ -178,8 +178,8 @@ impl AccessGateway {
         parts.extensions.insert(Caller::Token(token.id));
         parts.extensions.insert(CallerName(call.from));
         let revoked = || {
-            let manager = self.manager.clone();
-            async move { manager.revoked(token.id).await }
+            let (manager, address) = (self.manager.clone(), client.address.clone());
+            async move { manager.revoked(token.id, &address).await }
         };
         // The input of a command ends too, in case its client does not read the response.
         let request = Request::from_parts(parts, until(body, revoked().map(Err).boxed()));
@@ -213,10 +213,11 @@ impl AccessGateway {
         if let Some(name) = bearer.and_then(|bearer| self.manager.name_of(bearer)) {
             call.by = name;
         }
+        self.manager.check_client(&client.address)?;
         let token = self.manager.authenticate(bearer).await?;
         call.by.clone_from(&token.name);
         let expected = match (client.is_dashboard, path) {
-            (false, _) => TokenKind::Token,
+            (false, _) | (true, "/muster.v1.Access/CreateLogin") => TokenKind::Token,
             (true, "/muster.v1.Access/OpenSession") => TokenKind::LoginCode,
             (true, _) => TokenKind::Session,
         };

@@ -56,6 +56,21 @@ async fn follow(daemon: &Daemon, slot: &ResultSlot) -> Result<(), Error> {
     Ok(())
 }
 
+fn subject(event: &v1::Event) -> Cell<'_> {
+    let name = &event.name;
+    match event.r#type.as_str() {
+        "service" => Cell::Link("services", name),
+        "stack" => Cell::Link("stacks", name),
+        "node" => Cell::Link("nodes", name),
+        "volume" => Cell::Link("volumes", name),
+        "task" => Cell::Url(
+            super::tasks::url(name.rsplit_once('.').map_or(name, |it| it.0), &event.id),
+            name.into(),
+        ),
+        _ => Cell::text(name),
+    }
+}
+
 pub(super) fn events(view: &View<'_>) -> Markup {
     let recent = view.job::<RecentEvents>("events".to_owned(), |daemon, slot| {
         async move {
@@ -79,7 +94,7 @@ pub(super) fn events(view: &View<'_>) -> Markup {
                 Cell::Time(Some(event.at)),
                 Cell::text(&event.r#type),
                 Cell::status((tone, &event.action)),
-                Cell::text(&event.name),
+                subject(event),
                 Cell::text(by),
                 Cell::Message(details.into()),
             ]

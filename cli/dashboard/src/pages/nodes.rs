@@ -170,7 +170,7 @@ pub(super) fn one(view: &View<'_>, name: &str) -> Option<Markup> {
             button(view, action, name, 0)
         ))
         (parts::problems(view, is_about(SubjectKind::Node, name)))
-        (chart::charts(view, &usage, &services))
+        (chart::charts(view, &usage, &services, &chart::UsageBounds::of_hosts(view, &usage)))
         (table(view, "Services", &["Name", "Status", "Tasks", "CPU", "Memory"], "No task runs here.", rows.collect()))
         (parts::section("Details", "", details))
     })

@@ -20,6 +20,22 @@ fn certificate_state<'a>(view: &View<'_>, certificate: &v1::CertificateInfo) -> 
     Cell::status((tone, cert::status(certificate, view.now)))
 }
 
+fn name<'a>(view: &View<'_>, route: &v1::RouteInfo) -> Cell<'a> {
+    let (host, path) = (&route.host, &route.path);
+    let settings = view.load((), ON_CHANGE.end..ON_CHANGE.end, |daemon, ()| async move {
+        daemon.routing_settings().await
+    });
+    let is_plain = !host.is_empty()
+        && !host.contains(['*', ':'])
+        && (path.is_empty() || path.starts_with('/'));
+    let url = match (settings.get().filter(|_| is_plain), &route.certificate) {
+        (Some(Some(ports)), Some(_)) => format!("https://{host}:{}{path}", ports.https_port()),
+        (Some(Some(ports)), None) => format!("http://{host}:{}{path}", ports.http_port()),
+        _ => return Cell::text(format!("{host}{path}")),
+    };
+    Cell::Url(url, format!("{host}{path}").into())
+}
+
 pub(super) fn list(view: &View<'_>) -> Markup {
     let routes = view.load(
         v1::ListRoutesRequest::default(),
@@ -34,7 +50,16 @@ pub(super) fn list(view: &View<'_>) -> Markup {
         },
     );
     let routes = routes.show(|routes| {
-        let rows = routes.iter().map(|route| {
+        // The access host has a second route for RPCs.
+        let host = view
+            .access
+            .settings
+            .as_ref()
+            .and_then(|settings| settings.host.as_ref());
+        let shown = routes
+            .iter()
+            .filter(|route| Some(&route.host) != host || route.path.len() <= 1);
+        let rows = shown.map(|route| {
             let state = match (&route.problem, route.ready_tasks) {
                 (Some(_), _) => (Tone::Bad, "closed".to_owned()),
                 _ if !route.redirect.is_empty() => (Tone::Good, "redirect".to_owned()),
@@ -49,7 +74,7 @@ pub(super) fn list(view: &View<'_>) -> Markup {
             let [requests, errors] = [route.requests, route.errors]
                 .map(|count| Cell::Number(Some(count as f32), Quantity::Whole));
             vec![
-                Cell::text(format!("{}{}", route.host, route.path)),
+                name(view, route),
                 Cell::status(state),
                 if has_page {
                     Cell::Link("services", &route.service)
@@ -62,7 +87,9 @@ pub(super) fn list(view: &View<'_>) -> Markup {
                     .map_or(Cell::text("none"), |one| certificate_state(view, one)),
                 requests,
                 errors,
-                Cell::Message(cert::explain(route.problem.as_ref()).into()),
+                Cell::Message(
+                    cert::explain(route.problem.as_ref().or(route.refusal.as_ref())).into(),
+                ),
             ]
         });
         let if_empty =
@@ -83,6 +110,10 @@ pub(super) fn list(view: &View<'_>) -> Markup {
             rows.collect(),
         )
     });
+    html! { (parts::header("Routes", None, "Host names that every node serves", "")) (routes) (certificates(view)) }
+}
+
+fn certificates(view: &View<'_>) -> Markup {
     let certificates = view.load(
         v1::ListCertificatesRequest {},
         ON_CHANGE,
@@ -95,7 +126,7 @@ pub(super) fn list(view: &View<'_>) -> Markup {
                 .certificates)
         },
     );
-    let certificates = certificates.show(|certificates| {
+    certificates.show(|certificates| {
         let rows = certificates.iter().map(|one| {
             vec![
                 Cell::text(one.names.join(", ")),
@@ -113,6 +144,5 @@ pub(super) fn list(view: &View<'_>) -> Markup {
             "Each route gets a certificate by itself.",
             rows.collect(),
         )
-    });
-    html! { (parts::header("Routes", None, "Host names that every node serves", "")) (routes) (certificates) }
+    })
 }

@@ -1,6 +1,6 @@
 //! The list of services, and the pages of one: its tasks and rollout, its logs, and a terminal.
 
-use std::{cmp::Reverse, collections::BTreeSet};
+use std::collections::BTreeSet;
 
 use maud::{Markup, html};
 use muster_cli::{
@@ -14,7 +14,7 @@ use muster_types::{
     task_state::TaskState,
 };
 
-use super::{hosts, nodes};
+use super::{hosts, jobs, stacks, tasks};
 use crate::{
     actions::{ActionKind, button},
     chart::{self, Quantity},
@@ -31,6 +31,8 @@ fn state(service: &v1::ServiceOverview, has_problem: bool) -> (Tone, &'static st
     match (service.is_job, service.running >= service.desired) {
         _ if has_problem => (Tone::Bad, "problem"),
         _ if service.is_updating => (Tone::Busy, "updating"),
+        (true, true) if service.has_schedule => (Tone::Idle, "scheduled"),
+        (false, true) if service.desired == 0 && service.waiting > 0 => (Tone::Idle, "waiting"),
         (true, true) => (Tone::Idle, "completed"),
         (true, false) => (Tone::Busy, "working"),
         (false, true) if service.desired == 0 => (Tone::Idle, "stopped"),
@@ -129,17 +131,6 @@ pub(super) fn one(view: &View<'_>, name: &str, tab: &[&str]) -> Option<Markup> {
     let service = view.load(summary.id.clone(), ON_CHANGE, |daemon, id| async move {
         daemon.service(&id).await
     });
-    let of_service = v1::ListTasksRequest {
-        service_id: summary.id.clone(),
-        node_id: String::new(),
-    };
-    let load_tasks = || {
-        view.load(
-            of_service.clone(),
-            ON_CHANGE,
-            |daemon, request| async move { daemon.tasks(request).await },
-        )
-    };
     let logs = |is_summary| {
         logs::panel(
             view,
@@ -151,19 +142,26 @@ pub(super) fn one(view: &View<'_>, name: &str, tab: &[&str]) -> Option<Markup> {
         )
     };
     let (concerns, may_exec) = (is_about(SubjectKind::Service, name), view.may(Rpc::Exec));
+    let (has_problem, is_failing) = (
+        view.problems.iter().any(&concerns),
+        tasks::are_failing(view, name),
+    );
     let body = match tab {
         [] => html! {
             @let usage = chart::usage(view, &[summary], "");
             (parts::problems(view, &concerns))
+            @if is_failing { (tasks::evidence(view, summary)) }
+            @if has_problem { (logs(true)) }
+            @if summary.has_schedule { (jobs::runs(view, summary)) }
             @if let Some(service) = service.get() { (rollout(view, service, summary)) }
-            (hosts::picture(view, &[summary], usage.get(), summary.stack.as_deref()))
-            (chart::charts(view, &usage, &[summary]))
-            (load_tasks().show(|all| tasks(view, all)))
-            (logs(true))
+            (tasks::list(view, summary))
+            @if !summary.tasks.is_empty() { (hosts::picture(view, &[summary], usage.get(), summary.stack.as_deref())) }
+            (chart::charts(view, &usage, &[summary], &chart::UsageBounds::of_services(&[summary])))
+            @if !has_problem { (logs(true)) }
             (parts::section("Details", "", service.show(details)))
         },
         ["logs"] => logs(false),
-        ["terminal"] if may_exec => terminal(name, load_tasks().get().map_or(&[], Vec::as_slice)),
+        ["terminal"] if may_exec => Markup::default(),
         _ => return None,
     };
     let subtitle = html! {
@@ -178,15 +176,22 @@ pub(super) fn one(view: &View<'_>, name: &str, tab: &[&str]) -> Option<Markup> {
         @if let Mode::Replicated { replicas } = service.spec.mode {
             (button(view, ActionKind::Scale, name, replicas.into()))
         }
-        (button(view, ActionKind::Restart, name, 0))
+        @if summary.has_schedule { (jobs::buttons(view, summary)) } @else {
+            (button(view, ActionKind::Restart, name, 0))
+        }
         @if service.previous.is_some() && !summary.is_job {
             (button(view, ActionKind::RollBack, name, service.template_version))
         }
+        @if has_problem { (stacks::rollback_button(view, summary.stack())) }
     } };
     Some(html! {
-        (parts::header(name, Some(state(summary, view.problems.iter().any(concerns))), subtitle, actions))
+        (parts::header(name, Some(state(summary, has_problem)), subtitle, actions))
         (parts::tabs(view, &["Summary", "Logs", "Terminal"][..2 + usize::from(may_exec)]))
         (body)
+        // It stays in the document, so the shell outlasts a visit to another tab.
+        @if may_exec { div #shell hidden[tab != ["terminal"]] {
+            (terminal(name, tasks::load(view, summary).get().map_or(&[], Vec::as_slice)))
+        } }
     })
 }
 
@@ -240,49 +245,16 @@ fn rollout(view: &View<'_>, service: &Service, summary: &v1::ServiceOverview) ->
     )
 }
 
-fn tasks(view: &View<'_>, all: &[Task]) -> Markup {
-    // Tasks that were stopped as planned explain nothing.
-    let mut shown: Vec<_> = all
-        .iter()
-        .filter(|task| task.status.state != TaskState::Shutdown)
-        .collect();
-    shown.sort_by_key(|task| (!task.is_active(), task.slot, Reverse(task.created_at)));
-    let rows = shown.into_iter().map(|task| {
-        let (state, node) = (
-            task.status.state,
-            nodes::all(view).find(|(_, node)| Some(&node.id) == task.node_id.as_ref()),
-        );
-        let word = task
-            .mark()
-            .map_or_else(|| state.to_string().to_lowercase(), str::to_owned);
-        let status = match (task.is_active(), state == TaskState::Running) {
-            _ if task.is_lost() => (Tone::Bad, "lost".to_owned()),
-            _ if state.is_failure() => (Tone::Bad, word),
-            (true, true) if !task.status.is_ready() => (Tone::Bad, word),
-            (true, true) => (Tone::Good, word),
-            (true, false) => (Tone::Busy, word),
-            (false, true) => (Tone::Idle, "stopping".to_owned()),
-            (false, false) => (Tone::Idle, word),
-        };
-        vec![
-            Cell::text(task.name()),
-            Cell::status(status),
-            Cell::Link("nodes", node.map_or("", |(name, _)| name)),
-            Cell::text(Truncate::Short.image(&task.spec.container.image)),
-            Cell::Ago(Some(task.status.at.millis())),
-            Cell::Message(task.problem().unwrap_or(task.pending_reason()).into()),
-        ]
-    });
-    table::table(
-        view,
-        "Tasks",
-        &["Name", "Status", "Node", "Image", "Since", "Reason"],
-        "The service has no tasks.",
-        rows.collect(),
-    )
-}
-
-fn details(Service { spec, ports, .. }: &Service) -> Markup {
+fn details(
+    Service {
+        spec,
+        ports,
+        limits,
+        ..
+    }: &Service,
+) -> Markup {
+    let limits = limits.as_ref().unwrap_or(&spec.task.resources.limits);
+    let limit = |value, show: fn(u64) -> String| html! { @if value == 0 { "none" } @else { (show(value)) } };
     let container = &spec.task.container;
     let mounts = html! { @for mount in &container.mounts { div.mono {
         @match &mount.source {
@@ -294,6 +266,12 @@ fn details(Service { spec, ports, .. }: &Service) -> Markup {
     } } };
     parts::facts(&[
         ("Image", parts::lines([&container.image])),
+        (
+            "Command",
+            parts::lines(Some(parts::command_of(container)).filter(|words| !words.is_empty())),
+        ),
+        ("Memory limit", limit(limits.memory_bytes, show::bytes)),
+        ("CPU limit", limit(limits.nano_cpus, show::cpus)),
         ("Routes", parts::lines(&spec.endpoint.routes)),
         (
             "Ports",

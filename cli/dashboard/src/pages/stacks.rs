@@ -11,7 +11,7 @@ use muster_proto::v1::{
 };
 use muster_types::{service::ServiceSpec, show};
 
-use super::{hosts, services};
+use super::{hosts, services, tasks};
 use crate::{
     actions::{ActionKind, button},
     chart::{self, Quantity},
@@ -80,6 +80,14 @@ impl StackSummary<'_> {
             (Some(state @ (Tone::Busy, _)), _) => state,
             _ if self.has_problem => (Tone::Bad, "problem"),
             (_, (running, desired)) if running < desired => (Tone::Busy, "starting"),
+            (_, (_, 0))
+                if self
+                    .services
+                    .iter()
+                    .any(|one| one.waiting > 0 || one.has_schedule) =>
+            {
+                (Tone::Idle, "waiting")
+            }
             (_, (_, 0)) => (Tone::Idle, "stopped"),
             _ => (Tone::Good, "running"),
         }
@@ -123,12 +131,29 @@ pub(super) fn list(view: &View<'_>) -> Markup {
 
 pub(super) fn one(view: &View<'_>, name: &str, tab: &[&str]) -> Option<Markup> {
     let stack = all(view).remove(name)?;
+    let failed = stack
+        .revisions
+        .last()
+        .and_then(|latest| latest.failure.as_ref());
+    let culprit = stack
+        .services
+        .iter()
+        .find(|service| failed.is_some_and(|failure| failure.name == service.name));
+    let failing = culprit.or_else(|| {
+        stack
+            .services
+            .iter()
+            .find(|service| tasks::are_failing(view, &service.name))
+    });
     let body = match tab {
         [] => html! {
             @let usage = chart::usage(view, &stack.services, "");
             (parts::problems(view, |problem| problem.stack.as_deref() == Some(name)))
+            @if let Some(service) = failing { (tasks::evidence(view, service)) }
             (hosts::picture(view, &stack.services, usage.get(), Some(name)))
-            @if !stack.services.is_empty() { (chart::charts(view, &usage, &stack.services)) }
+            @if !stack.services.is_empty() {
+                (chart::charts(view, &usage, &stack.services, &chart::UsageBounds::of_services(&stack.services)))
+            }
             (services::table(view, "Services", &stack.services, usage.get()))
         },
         ["revisions"] => revisions(view, name, stack.revisions),
@@ -150,9 +175,19 @@ pub(super) fn one(view: &View<'_>, name: &str, tab: &[&str]) -> Option<Markup> {
     };
     Some(html! {
         (
-            parts::header(name, Some(stack.state()), subtitle, "")
+            parts::header(name, Some(stack.state()), subtitle, rollback_button(view, name))
         ) (parts::tabs(view, &["Summary", "Revisions", "Logs"])) (body)
     })
+}
+
+/// Undoes the stack's last deployment.
+pub(super) fn rollback_button(view: &View<'_>, name: &str) -> Markup {
+    let has_earlier = view
+        .cluster
+        .stacks
+        .iter()
+        .any(|stack| stack.name == name && stack.revisions.len() > 1);
+    html! { @if has_earlier { (button(view, ActionKind::RollBackStack, name, 0)) } }
 }
 
 fn revisions(view: &View<'_>, name: &str, all: &[v1::StackRevision]) -> Markup {

@@ -8,7 +8,7 @@ use muster_proto::v1::{self, volume::State, volume_operation::Kind};
 use muster_types::problem::SubjectKind;
 
 use crate::{
-    actions::{ActionKind, button},
+    actions::{ActionKind, button, restore_button},
     chart::Quantity,
     parts::{self, Tone, is_about},
     table::{Cell, table},
@@ -58,6 +58,7 @@ fn state(volume: &v1::Volume) -> (Tone, &'static str) {
         (Some(Kind::Move), _) => return (Tone::Busy, "moving"),
         (Some(Kind::Backup), _) => return (Tone::Busy, "backing up"),
         (Some(Kind::Restore), _) => return (Tone::Busy, "restoring"),
+        (Some(Kind::Verification), _) => return (Tone::Busy, "verifying"),
         (_, State::InUse) => Tone::Good,
         (_, State::New | State::Unused | State::Unspecified) => Tone::Idle,
         (
@@ -82,6 +83,19 @@ fn backup_state(view: &View<'_>, volume: &v1::Volume) -> (Tone, String) {
     (tone, backups::age(volume.backup.as_ref(), view.now))
 }
 
+fn verification_state(view: &View<'_>, volume: &v1::Volume) -> (Tone, String) {
+    let tone = match volume
+        .backup
+        .as_ref()
+        .and_then(|backup| backup.verification.as_ref())
+    {
+        None => return (Tone::Idle, "never".to_owned()),
+        Some(last) if last.is_overdue || !last.error.is_empty() => Tone::Bad,
+        Some(last) => last.succeeded_at.map_or(Tone::Idle, |_| Tone::Good),
+    };
+    (tone, backups::verified(volume.backup.as_ref(), view.now))
+}
+
 /// Only a pinned volume has an id, and backups.
 fn back_up(view: &View<'_>, volume: &v1::Volume) -> Markup {
     html! { @if !volume.id.is_empty() { (button(view, ActionKind::BackUp, &volume.name, 0)) } }
@@ -98,6 +112,7 @@ pub(super) fn list(view: &View<'_>) -> Markup {
                 Cell::Number(size(volume), Quantity::Bytes),
                 Cell::text(volume.services.join(", ")),
                 Cell::status(backup_state(view, volume)),
+                Cell::status(verification_state(view, volume)),
                 Cell::Time(volume.backup.as_ref().and_then(|it| it.next_at)),
                 Cell::Custom(0, back_up(view, volume)),
             ]
@@ -109,6 +124,7 @@ pub(super) fn list(view: &View<'_>) -> Markup {
             "Size",
             "Services",
             "Last backup",
+            "Verified",
             "Next backup",
             "",
         ];
@@ -138,8 +154,11 @@ pub(super) fn one(view: &View<'_>, name: &str) -> Option<Markup> {
     let policy = volume.backup.clone().unwrap_or_default();
     let details = parts::facts(&[
         (
-            "Progress",
+            "Last operation",
             html! {
+                @if let Some(it) = &volume.operation {
+                    p.bad[!it.error.is_empty()] { (parts::message(&volume::progress::describe(it))) }
+                }
                 @if let Some(it) = active_operation(volume) {
                     progress value=(it.done_bytes) max=(it.total_bytes.max(1))
                         aria-label="Copied bytes" {}
@@ -156,29 +175,43 @@ pub(super) fn one(view: &View<'_>, name: &str) -> Option<Markup> {
             html! { @for service in &volume.services { div { (parts::link("services", service)) } } },
         ),
         ("Last backup", parts::status(backup_state(view, volume))),
+        ("Verified", parts::status(verification_state(view, volume))),
         ("Store", html! { (policy.store) }),
         ("Schedule", html! { (policy.schedule) }),
         ("Method", html! { (policy.method) }),
         ("Keeps", html! { (policy.keep) }),
     ]);
-    let request = (
-        v1::ListBackupsRequest {
-            name: name.to_owned(),
-            store: String::new(),
+    let actions = html! {
+        (back_up(view, volume))
+        @if policy.succeeded_at.is_some() { (button(view, ActionKind::Verify, name, 0)) }
+    };
+    Some(html! {
+        (parts::header(name, Some(state(volume)), "Volume", actions))
+        (parts::problems(view, is_about(SubjectKind::Volume, name)))
+        (parts::section("Details", "", details))
+        (stored_backups(view, name, &policy))
+    })
+}
+
+fn stored_backups(view: &View<'_>, name: &str, policy: &v1::BackupStatus) -> Markup {
+    let request = v1::ListBackupsRequest {
+        name: name.to_owned(),
+        store: String::new(),
+    };
+    let stored = view.load(
+        (request, policy.succeeded_at),
+        RARELY,
+        |daemon, (request, _)| async move {
+            Ok(daemon.volumes().list_backups(request).await?.into_inner())
         },
-        policy.succeeded_at,
     );
-    let stored = view.load(request, RARELY, |daemon, (request, _)| async move {
-        Ok(daemon
-            .volumes()
-            .list_backups(request)
-            .await?
-            .into_inner()
-            .backups)
-    });
-    let stored = stored.show(|stored| {
+    stored.show(|stored| {
         let bytes = |bytes: u64| Cell::Number(Some(bytes as f32), Quantity::Bytes);
-        let rows = stored.iter().rev().map(|one| {
+        let rows = stored.backups.iter().rev().map(|one| {
+            let is_verified = policy
+                .verification
+                .iter()
+                .any(|last| last.backup_id == one.id && last.error.is_empty());
             vec![
                 Cell::text(one.short_id()),
                 Cell::Time(Some(one.created_at)),
@@ -186,20 +219,24 @@ pub(super) fn one(view: &View<'_>, name: &str) -> Option<Markup> {
                 bytes(one.size_bytes),
                 bytes(one.added_bytes),
                 Cell::text(one.describe_origin()),
+                if is_verified {
+                    Cell::status((Tone::Good, "verified"))
+                } else {
+                    Cell::text("")
+                },
+                if one.is_dump {
+                    Cell::Message("a dump needs `volume restore --as`".into())
+                } else {
+                    Cell::Custom(0, restore_button(view, name, &one.id))
+                },
             ]
         });
-        table(
-            view,
-            "Backups",
-            &["ID", "Created", "Method", "Size", "Added", "Origin"],
-            "No backups yet.",
-            rows.collect(),
-        )
-    });
-    Some(html! {
-        (parts::header(name, Some(state(volume)), "Volume", back_up(view, volume)))
-        (parts::problems(view, is_about(SubjectKind::Volume, name)))
-        (parts::section("Details", "", details))
-        (stored)
+        let columns = [
+            "ID", "Created", "Method", "Size", "Added", "Origin", "Check", "",
+        ];
+        html! {
+            @for warning in &stored.warnings { p.bad { (parts::sentence(warning)) } }
+            (table(view, "Backups", &columns, "No backups yet.", rows.collect()))
+        }
     })
 }

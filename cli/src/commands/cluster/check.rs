@@ -41,14 +41,15 @@ pub enum CheckFormat {
 const NAMES_MAX: usize = 8;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum LossVerdict {
+pub enum LossVerdict {
     Survives,
     Unknown,
     Fails,
 }
 
 impl LossVerdict {
-    fn of(loss: &v1::HostLoss) -> Self {
+    #[must_use]
+    pub fn of(loss: &v1::HostLoss) -> Self {
         let effects = loss.effects.iter().filter(|effect| !effect.may_stop);
         let verdicts = effects.map(|effect| match effect.outcome() {
             Outcome::Stops | Outcome::Overloads => Self::Fails,
@@ -62,7 +63,8 @@ impl LossVerdict {
         verdicts.max().unwrap_or(Self::Survives)
     }
 
-    fn as_str(self) -> &'static str {
+    #[must_use]
+    pub fn as_str(self) -> &'static str {
         match self {
             Self::Survives => "survives",
             Self::Unknown => "unknown",
@@ -129,7 +131,8 @@ fn survives(losses: &[v1::HostLoss]) -> bool {
     losses.iter().map(LossVerdict::of).max() == Some(LossVerdict::Survives)
 }
 
-fn summary(losses: &[v1::HostLoss], unit: &str) -> String {
+#[must_use]
+pub fn summary(losses: &[v1::HostLoss], unit: &str) -> String {
     let worst = losses.iter().map(LossVerdict::of).max();
     let names = losses
         .iter()

@@ -36,10 +36,17 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
             ) => {}
         response => {
             let settings = response?.into_inner().settings.unwrap_or_default();
+            let session_max = settings.session_max_ms.map_or(
+                *muster_types::access::SESSION_LENGTHS.end(),
+                std::time::Duration::from_millis,
+            );
             shown["Spec"]["Access"] = serde_json::json!({
                 "Port": settings.port(),
                 "Host": settings.host(),
-                "Privileges": settings.privileges()
+                "Privileges": settings.privileges(),
+                "ClusterName": settings.cluster_name(),
+                "Allow": Vec::from_iter(settings.allowed().split_terminator(',')),
+                "SessionMax": session_max.as_secs() * 1_000_000_000
             });
             lines
                 .heading("Access")
@@ -50,6 +57,9 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
                         .map_or("closed".to_owned(), |port| port.to_string()),
                 )
                 .under("Host", settings.host())
+                .under("Cluster name", settings.cluster_name())
+                .under("Allow", settings.allowed())
+                .under("Session max", muster_types::show::duration(session_max))
                 .under("Privileges", settings.privileges());
         }
     }

@@ -108,6 +108,15 @@ pub struct Args {
     /// Host name of a route to the managers, for the dashboard and for tokens, or none (default)
     #[arg(long, value_name = "HOST")]
     pub access_host: Option<String>,
+    /// Subnets that may use the access port and the access host, separated by commas, or all (default)
+    #[arg(long, value_name = "SUBNETS", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    pub access_allow: Option<String>,
+    /// Longest session that a user may choose at the access host (default 30d); it also shortens open ones
+    #[arg(long, value_name = "DURATION", value_parser = muster_types::access::session_length)]
+    pub session_max: Option<Duration>,
+    /// Name of the cluster in notifications and in the dashboard, or none (default)
+    #[arg(long, value_parser = muster_types::access::check_name)]
+    pub name: Option<String>,
 
     /// What services may have of their hosts: all, none (default), or a list of devices,
     /// generic-resources, privileged, security-opt, pid and ipc
@@ -142,13 +151,18 @@ fn access_port(text: &str) -> Result<u16, parse::ParseError> {
 
 pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     let routing = args.routing.change(context.environment)?;
-    let host = args
-        .access_host
-        .clone()
-        .map(|host| if host == "none" { String::new() } else { host });
+    let cleared_by = |word: &str, flag: &Option<String>| {
+        flag.clone()
+            .map(|value| if value == word { String::new() } else { value })
+    };
     let access = Some(v1::AccessSettings {
         port: args.access_port.map(Into::into),
-        host,
+        host: cleared_by("none", &args.access_host),
+        cluster_name: cleared_by("none", &args.name),
+        allowed: cleared_by("all", &args.access_allow),
+        session_max_ms: args
+            .session_max
+            .and_then(|max| max.as_millis().try_into().ok()),
         privileges: args.allow_privileges.clone(),
     })
     .filter(|access| *access != v1::AccessSettings::default());
@@ -165,7 +179,13 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
         let maps_entry_points = routing
             .iter()
             .any(|change| change.traefik_entry_points.is_some());
-        if maps_entry_points || args.keep_for.is_some() || spec.must_survive_host_loss {
+        let limits_access = args.access_allow.is_some() || args.session_max.is_some();
+        if maps_entry_points
+            || limits_access
+            || args.name.is_some()
+            || args.keep_for.is_some()
+            || spec.must_survive_host_loss
+        {
             managers::check_settings(&daemon, SettingsLevel::Restrictions).await?;
         }
         if let Some(change) = &routing {

@@ -60,7 +60,7 @@ pub(super) async fn roll_back(daemon: &Daemon, service: &str, out: &mut Out) -> 
     preview::print(&response, out)
 }
 
-pub(crate) async fn simulate(
+pub async fn simulate(
     daemon: &Daemon,
     requests: impl IntoIterator<Item = Request>,
 ) -> Result<v1::PreviewResponse, Error> {

@@ -1,9 +1,11 @@
 //! `muster service logs`, and the flags and the output that `muster stack logs` shares with it.
 
+mod filter;
 mod since;
 
 use std::{collections::BTreeMap, time::Duration};
 
+pub use filter::LogFilter;
 use muster_proto::{log_cursor::LogCursor, v1};
 use muster_types::parse;
 pub(crate) use since::LogTime;
@@ -58,6 +60,14 @@ pub struct LogFlags {
     /// 2026-01-02T15:04:05+01:00, 2026-01-02 and the Unix time 1767366245.
     #[arg(long, value_name = "TIME", value_parser = LogTime::parse)]
     pub since: Option<LogTime>,
+    /// Show only lines older than a time or an age, written as for --since
+    #[arg(long, value_name = "TIME", value_parser = LogTime::parse)]
+    pub until: Option<LogTime>,
+    /// Show only lines that contain this text, in any case
+    ///
+    /// Like --until, it selects among the lines of --tail.
+    #[arg(long, value_name = "TEXT", allow_hyphen_values = true)]
+    pub search: Option<String>,
     /// Show the time before each line
     #[arg(short, long)]
     pub timestamps: bool,
@@ -75,6 +85,10 @@ pub struct LogFlags {
 impl LogFlags {
     /// Rejects flags that contradict each other.
     pub fn check(&self) -> Result<(), Error> {
+        flags::apart(
+            ("--until", self.until.is_some()),
+            &[("--follow", self.follow)],
+        )?;
         flags::apart(
             ("--raw", self.raw),
             &[
@@ -119,6 +133,14 @@ pub async fn print(
     daemon: &Daemon,
     context: &mut Context<'_>,
 ) -> Result<(), Error> {
+    let now = context.environment.now();
+    let [since, until] = [args.since, args.until].map(|time| Some(time?.at(now)));
+    if until.is_some() && until <= since {
+        return Err(Error::Usage(
+            "--until is not after --since, so no line can match; swap them".to_owned(),
+        ));
+    }
+    let filter = LogFilter::new(args.search.as_deref().unwrap_or_default(), until);
     let nodes = daemon.nodes().await?;
     let hostnames = nodes
         .iter()
@@ -131,15 +153,13 @@ pub async fn print(
             Tail::All => None,
             Tail::Lines(lines) => Some(lines),
         },
-        since: args
-            .since
-            .map(|since| since.at(context.environment.now()).millis()),
+        since: since.map(|since| since.millis()),
         // Timestamps identify the lines that were already shown before a stream broke.
-        timestamps: args.timestamps || args.follow,
+        timestamps: args.timestamps || args.follow || until.is_some(),
         ..scope
     };
     let outcome = tokio::select! {
-        outcome = show(request, daemon, &prefix, context) => outcome,
+        outcome = show(request, daemon, &filter, &prefix, context) => outcome,
         _ = tokio::signal::ctrl_c() => Ok(()),
     };
     outcome.and_then(|()| context.out.flush())
@@ -150,6 +170,7 @@ pub async fn print(
 async fn show(
     mut request: v1::ServiceLogsRequest,
     daemon: &Daemon,
+    filter: &LogFilter,
     prefix: &Prefix,
     context: &mut Context<'_>,
 ) -> Result<(), Error> {
@@ -162,7 +183,9 @@ async fn show(
     loop {
         match stream.message().await.map_err(Error::from) {
             Ok(None) => return Ok(()),
-            Ok(Some(line)) if seen.is_new(&line) => prefix.print(line, context.out)?,
+            Ok(Some(line)) if seen.is_new(&line) && filter.passes(&line) => {
+                prefix.print(line, context.out)?
+            }
             Ok(Some(_)) => {}
             Err(error) if request.follow && error.is_passing() => {
                 context.out.flush()?;

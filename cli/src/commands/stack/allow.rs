@@ -1,9 +1,12 @@
 //! `muster stack allow`.
 
 use muster_proto::v1;
-use muster_types::access::{Grant, GrantKind};
+use muster_types::{
+    access::{Grant, GrantKind},
+    task::SettingsLevel,
+};
 
-use crate::{context::Context, error::Error};
+use crate::{context::Context, error::Error, spec::managers};
 
 /// Let the tokens of a stack use something outside of it, and print its grants
 ///
@@ -13,7 +16,8 @@ use crate::{context::Context, error::Error};
 #[command(after_help = "Examples:
   muster stack allow shop --route '*.example.com' --network proxy --port 8000 --bind /srv/shop
   muster stack allow shop --revoke --port 8000
-  muster stack allow shop")]
+  muster stack allow shop
+  muster stack allow")]
 pub struct Args {
     /// Routes for this host; *.example.com includes its hosts that no other stack uses
     #[arg(long, value_name = "HOST")]
@@ -59,9 +63,9 @@ pub struct Args {
     /// Take these grants back; running services keep what they have
     #[arg(long)]
     revoke: bool,
-    /// Name of the stack, or * for every stack and for services without one
-    #[arg(value_name = "STACK")]
-    stack: String,
+    /// Name of the stack, or * for every stack and for services without one; leave it out to list all grants
+    #[arg(value_name = "STACK", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    stack: Option<String>,
 }
 
 pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
@@ -79,11 +83,9 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
         (GrantKind::Device, args.device),
         (GrantKind::Image, args.image),
     ];
-    let grants = flags.iter().flat_map(|(kind, values)| {
-        values
-            .iter()
-            .map(|value| Grant::parse(*kind, value).map(|grant| (&grant).into()))
-    });
+    let grants = flags
+        .iter()
+        .flat_map(|(kind, values)| values.iter().map(|value| Grant::parse(*kind, value)));
     let grants: Vec<_> = grants
         .collect::<Result<_, _>>()
         .map_err(|error| Error::Usage(error.to_string()))?;
@@ -92,26 +94,55 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
             "--revoke needs the grants to take back; name them as in --port 8000".to_owned(),
         ));
     }
-    let mut access = context.connect().await?.access();
-    if !grants.is_empty() {
-        access
-            .update_grants(v1::UpdateGrantsRequest {
-                stack: args.stack.clone(),
-                grants,
-                revoke: args.revoke,
-            })
-            .await?;
+    let (stack, revoke) = (args.stack.unwrap_or_default(), args.revoke);
+    if stack.is_empty() && !grants.is_empty() {
+        return Err(Error::Usage(
+            "the stack is missing; name it as in `muster stack allow shop --port 8000`".to_owned(),
+        ));
     }
-    let listed = access
-        .list_grants(v1::AccessObjectName { name: args.stack })
+    let daemon = context.connect().await?;
+    if stack.is_empty() {
+        managers::check_settings(&daemon, SettingsLevel::Restrictions).await?;
+    } else if !grants.is_empty() {
+        let request = v1::UpdateGrantsRequest {
+            stack: stack.clone(),
+            grants: grants.iter().map(Into::into).collect(),
+            revoke,
+        };
+        daemon.access().update_grants(request).await?;
+    }
+    for grant in grants.iter().filter(|grant| !revoke && grant.equals_root()) {
+        context.out.warn(&[format!(
+            "with {grant}, the stack's deployers can become root on a host, and so take over the cluster; \
+             --revoke takes it back"
+        )]);
+    }
+    let listed = daemon
+        .access()
+        .list_grants(v1::AccessObjectName {
+            name: stack.clone(),
+        })
         .await?
         .into_inner()
         .grants;
     if listed.is_empty() {
-        context.out.note("the stack has no grants of its own");
+        context.out.note(if stack.is_empty() {
+            "no stack has grants"
+        } else {
+            "the stack has no grants of its own"
+        });
     }
-    listed
+    for (owner, grant) in listed
         .into_iter()
-        .filter_map(|grant| Grant::try_from(grant).ok())
-        .try_for_each(|grant| context.out.line(grant))
+        .filter_map(|one| Some((one.stack.clone(), Grant::try_from(one).ok()?)))
+    {
+        context
+            .out
+            .line(match (stack.is_empty(), grant.equals_root()) {
+                (false, _) => grant.to_string(),
+                (true, false) => format!("{owner} {grant}"),
+                (true, true) => format!("{owner} {grant} (equals root)"),
+            })?;
+    }
+    Ok(())
 }

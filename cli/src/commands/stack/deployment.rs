@@ -2,7 +2,7 @@
 //! it without this client.
 
 mod hook_output;
-mod plan;
+pub mod plan;
 mod progress;
 
 use std::collections::BTreeMap;

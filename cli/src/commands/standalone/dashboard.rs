@@ -1,5 +1,7 @@
 //! The flags of `muster dashboard`.
 
+use std::time::Duration;
+
 use crate::flags::whole;
 
 /// Open the cluster in a browser, with your own rights
@@ -11,6 +13,7 @@ use crate::flags::whole;
 #[command(after_help = "Examples:
   muster dashboard
   muster --context prod dashboard
+  muster dashboard --qr --expires 7d /services/shop_web
   muster dashboard --no-open --port 8400")]
 pub struct Args {
     /// Only print the link
@@ -22,4 +25,13 @@ pub struct Args {
     /// Serve the pages here, at this port (default a free one)
     #[arg(long, value_parser = whole(1..=u16::MAX))]
     pub port: Option<u16>,
+    /// Draw the link as a QR code for a phone, and open no browser
+    #[arg(long, conflicts_with_all = ["local", "port"])]
+    pub qr: bool,
+    /// Length of the session, from 1m to 30d (default 12h)
+    #[arg(long, value_name = "DURATION", value_parser = muster_types::access::session_length)]
+    pub expires: Option<Duration>,
+    /// Page to open: a path such as /services/web, or the link of a notification
+    #[arg(default_value = "/")]
+    pub page: String,
 }

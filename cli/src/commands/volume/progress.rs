@@ -84,7 +84,8 @@ pub(super) fn title(operation: &v1::VolumeOperation) -> String {
 }
 
 /// Returns a line such as `move to host2: copying, 1GiB of 2GiB`.
-pub(super) fn describe(operation: &v1::VolumeOperation) -> String {
+#[must_use]
+pub fn describe(operation: &v1::VolumeOperation) -> String {
     let to = if operation.kind() == Kind::Backup {
         &operation.store
     } else {

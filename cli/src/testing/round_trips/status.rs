@@ -111,7 +111,7 @@ fn each_problem_has_its_reason_and_next_step() {
         exit code 1
     "#]].assert_eq(&shown(&run(with(&problems), "status")));
     expect![[r#"
-        {"Kind":"crash-loop","SubjectKind":"service","Subject":"shop_web","Stack":"shop","Since":"2026-11-21T23:55:00.000Z","Reason":"shop_web.1, shop_web.2, shop_web.3, shop_web.4 and 2 more keep failing: exit code 3  [2J","NextStep":"read `muster service logs shop_web`","Affected":"shop_web.1,shop_web.2,shop_web.3,shop_web.4,shop_web.5,shop_web.6"}
+        {"Kind":"crash-loop","SubjectKind":"service","Subject":"shop_web","Stack":"shop","Since":"2026-11-21T23:55:00.000Z","Reason":"shop_web.1, shop_web.2, shop_web.3, shop_web.4 and 2 more keep failing: exit code 3  [2J","NextStep":"read `muster service logs shop_web`","Affected":"shop_web.1,shop_web.2,shop_web.3,shop_web.4,shop_web.5,shop_web.6","ID":"tasks/service/shop_web","CausedBy":"","Offline":""}
         exit code 1
     "#]].assert_eq(&shown(&run(with(&[crash_loop()]), "status --format json")));
 }
@@ -146,7 +146,7 @@ fn the_local_daemon_reports_what_no_leader_can() {
     (member.leaderless, member.trouble) = (true, Some("the managers have no leader".to_owned()));
     locked.membership.as_mut().unwrap().locked = true;
     expect![[r#"
-        {"Kind":"no-leader","SubjectKind":"cluster","Subject":"","Stack":"","Since":"","Reason":"the managers have no leader","NextStep":"run `muster doctor` on each manager","Affected":""}
+        {"Kind":"no-leader","SubjectKind":"cluster","Subject":"","Stack":"","Since":"","Reason":"the managers have no leader","NextStep":"run `muster doctor` on each manager","Affected":"","ID":"no-leader/cluster/","CausedBy":"","Offline":""}
         exit code 1
     "#]].assert_eq(&shown(&run(leaderless, "status --format json")));
     expect![[r#"

@@ -11,7 +11,7 @@ use muster_types::{
 
 use super::{EntryStamp, TouchedObjects};
 use crate::{
-    command::AccessCommand,
+    command::{AccessChange, AccessCommand},
     rejection::AccessError,
     state::{AccessState, State},
 };
@@ -30,29 +30,31 @@ pub(super) fn apply(
     command: &AccessCommand,
     touched: &mut TouchedObjects,
 ) -> Result<Version, AccessError> {
-    if let AccessCommand::Configure { port, host, .. } = command {
-        check_settings(state, *port, host.as_deref())?;
+    if let AccessCommand::Configure(change) = command {
+        check_settings(state, change.port, change.host.as_deref())?;
     }
     let access = Arc::make_mut(&mut state.access);
     match command {
-        AccessCommand::Configure {
-            port,
-            host,
-            privileges,
-        } => {
-            let settings = &mut access.settings;
-            if let Some(privileges) = privileges {
-                settings.privileges.clone_from(privileges);
+        AccessCommand::Configure(change) => configure(access, change, touched),
+        AccessCommand::NoteUse { id } => {
+            let token = access
+                .tokens
+                .get_mut(id)
+                .ok_or_else(|| AccessError::NoToken(id.to_string()))?;
+            token.used_at = token.used_at.max(Some(stamp.at));
+            if let Some(parent) = token
+                .parent
+                .and_then(|parent| access.tokens.get_mut(&parent))
+            {
+                parent.used_at = parent.used_at.max(Some(stamp.at));
             }
-            settings.port = port.or(settings.port).filter(|port| *port != 0);
-            if host.is_some() && *host != settings.host {
-                settings.host = host.clone().filter(|host| !host.is_empty());
-                // Browsers would send their cookies to whoever gets the former name.
-                access
-                    .tokens
-                    .retain(|_, token| token.kind == TokenKind::Token);
-                touched.ingress = true;
-            }
+        }
+        AccessCommand::MuteWebhook { name, duration } => {
+            let webhook = access
+                .webhooks
+                .get_mut(name)
+                .ok_or_else(|| AccessError::NoWebhook(name.clone()))?;
+            webhook.muted_until = (!duration.is_zero()).then(|| stamp.at + *duration);
         }
         AccessCommand::CreateToken { token, certificate } => {
             create_token(access, token, stamp.at)?;
@@ -77,11 +79,11 @@ pub(super) fn apply(
                 .filter(|code| code.kind == TokenKind::LoginCode && !code.is_expired(stamp.at));
             let code = code.ok_or(AccessError::LinkUsed)?;
             (code.kind, code.hash) = (TokenKind::Session, *hash);
-            code.expires_at = Some(
-                limit
-                    .unwrap_or(Timestamp::MAX)
-                    .min(stamp.at + SESSION_VALIDITY),
-            );
+            let length = code
+                .session_length
+                .unwrap_or(SESSION_VALIDITY)
+                .min(access.settings.session_max());
+            code.expires_at = Some(limit.unwrap_or(Timestamp::MAX).min(stamp.at + length));
         }
         AccessCommand::RemoveToken { id } => {
             access
@@ -141,6 +143,46 @@ pub(super) fn apply(
     }
     access.grants.retain(|_, grants| !grants.is_empty());
     Ok(stamp.version())
+}
+
+fn configure(access: &mut AccessState, change: &AccessChange, touched: &mut TouchedObjects) {
+    let AccessChange {
+        port,
+        host,
+        privileges,
+        cluster_name,
+        allowed,
+        session_max,
+    } = change.clone();
+    let settings = &mut access.settings;
+    if let Some(privileges) = privileges {
+        settings.privileges = privileges;
+    }
+    settings.port = port.or(settings.port).filter(|port| *port != 0);
+    settings.cluster_name = cluster_name
+        .or(settings.cluster_name.take())
+        .filter(|name| !name.is_empty());
+    if let Some(allowed) = allowed {
+        (settings.allowed, touched.ingress) = (allowed, true);
+    }
+    if let Some(max) = session_max {
+        settings.session_max = session_max;
+        for session in access
+            .tokens
+            .values_mut()
+            .filter(|token| token.kind == TokenKind::Session)
+        {
+            session.expires_at = session.expires_at.min(Some(session.created_at + max));
+        }
+    }
+    if host.is_some() && host != settings.host {
+        settings.host = host.filter(|host| !host.is_empty());
+        // Browsers would send their cookies to whoever gets the former name.
+        access
+            .tokens
+            .retain(|_, token| token.kind == TokenKind::Token);
+        touched.ingress = true;
+    }
 }
 
 fn check_room(what: &str, count: usize, max: usize) -> Result<(), AccessError> {

@@ -1,10 +1,14 @@
 //! Commands about tokens, grants and webhooks.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use muster_types::{
-    access::{AccessToken, AnnouncedProblem, Grant, Webhook},
+    access::{AccessToken, AnnouncedProblem, Grant, Webhook, WebhookFormat},
     id::TokenId,
+    route::AddressRange,
     trust::Digest,
 };
 use serde::{Deserialize, Serialize};
@@ -14,13 +18,7 @@ use crate::state::AccessCertificate;
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum AccessCommand {
-    /// `None` keeps a setting. Zero and an empty host close it.
-    Configure {
-        port: Option<u16>,
-        host: Option<String>,
-        #[serde(default, skip_serializing_if = "Option::is_none")]
-        privileges: Option<BTreeSet<muster_types::privileges::Privilege>>,
-    },
+    Configure(AccessChange),
     /// The certificate is stored unless the token's root has one.
     CreateToken {
         token: Box<AccessToken>,
@@ -30,6 +28,9 @@ pub enum AccessCommand {
     OpenSession {
         id: TokenId,
         hash: Digest,
+    },
+    NoteUse {
+        id: TokenId,
     },
     /// Also removes the token's sessions.
     RemoveToken {
@@ -50,6 +51,11 @@ pub enum AccessCommand {
     RemoveWebhook {
         name: String,
     },
+    /// Zero ends the silence.
+    MuteWebhook {
+        name: String,
+        duration: Duration,
+    },
     /// Records an attempt at a delivery.
     NoteDelivery {
         name: String,
@@ -57,6 +63,46 @@ pub enum AccessCommand {
         ended: Vec<String>,
         failure: Option<String>,
     },
+}
+
+/// `None` keeps a setting. Zero and an empty value remove it.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct AccessChange {
+    pub port: Option<u16>,
+    pub host: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub privileges: Option<BTreeSet<muster_types::privileges::Privilege>>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cluster_name: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub allowed: Option<Vec<AddressRange>>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub session_max: Option<Duration>,
+}
+
+impl AccessCommand {
+    pub(super) fn needs_provenance(&self) -> bool {
+        match self {
+            Self::Configure(change) => {
+                change.cluster_name.is_some()
+                    || change.allowed.is_some()
+                    || change.session_max.is_some()
+            }
+            Self::CreateToken { token, .. } => {
+                token.created_by.is_some() || token.session_length.is_some()
+            }
+            Self::AddWebhook { webhook, .. } => {
+                !webhook.stacks.is_empty() || webhook.format > WebhookFormat::Heartbeat
+            }
+            Self::NoteUse { .. } | Self::MuteWebhook { .. } => true,
+            Self::OpenSession { .. }
+            | Self::RemoveToken { .. }
+            | Self::Grant { .. }
+            | Self::Revoke { .. }
+            | Self::RemoveWebhook { .. }
+            | Self::NoteDelivery { .. } => false,
+        }
+    }
 }
 
 impl From<AccessCommand> for Command {

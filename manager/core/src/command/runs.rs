@@ -103,13 +103,7 @@ pub(super) fn are_in(command: &Command) -> bool {
                 .iter()
                 .any(|grant| matches!(grant.kind, GrantKind::Device | GrantKind::Image));
         }
-        return matches!(
-            **command,
-            AccessCommand::Configure {
-                privileges: Some(_),
-                ..
-            }
-        );
+        return matches!(&**command, AccessCommand::Configure(change) if change.privileges.is_some());
     }
     matches!(command, Command::DescribeNode { description, .. } if description.settings >= SettingsLevel::Privileges)
         || services::any(command, |spec| spec.settings() >= SettingsLevel::Privileges)

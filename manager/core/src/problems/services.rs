@@ -18,7 +18,7 @@ use muster_types::{
     task::{Slot, Task},
     task_state::TaskState,
     time::Timestamp,
-    waiting::FilterFailure,
+    waiting::{FilterFailure, WaitingOn},
 };
 
 use super::LeaderFacts;
@@ -93,7 +93,7 @@ fn of_slots(service: &Service, slots: &[SlotTasks<'_>], now: Timestamp) -> Vec<F
                 .filter(|_| fault == SlotFault::Unplaced)
                 .map(|task| {
                     let waiting = task.waiting.as_ref();
-                    waiting.map_or_else(|| "the node is down".to_owned(), ToString::to_string)
+                    waiting.map_or_else(|| "the node is down".to_owned(), obstacle)
                 });
             groups.entry((fault, reason)).or_default().push(slot);
         }
@@ -132,6 +132,14 @@ fn of_slots(service: &Service, slots: &[SlotTasks<'_>], now: Timestamp) -> Vec<F
         }
     };
     groups.into_iter().map(finding).collect()
+}
+
+/// The problem of a volume has the next step, and knows its backups.
+fn obstacle(waiting: &WaitingOn) -> String {
+    if let WaitingOn::Volume { name, obstacle } = waiting {
+        return obstacle.fault(name);
+    }
+    waiting.to_string()
 }
 
 fn fault(service: &Service, slot: &SlotTasks<'_>, now: Timestamp) -> Option<SlotFault> {
@@ -179,7 +187,10 @@ fn offline(
     let finding = |task: &Task, since| {
         (
             ProblemCause::ServiceOffline {
-                detail: words::cause(task),
+                detail: task
+                    .waiting
+                    .as_ref()
+                    .map_or_else(|| words::cause(task), obstacle),
             },
             since,
         )

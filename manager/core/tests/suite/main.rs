@@ -6,6 +6,7 @@ mod agents;
 mod erring_operator;
 mod events;
 mod host_loss;
+mod incidents;
 mod members;
 mod memory;
 mod nonsense;

@@ -65,7 +65,7 @@ impl TestCluster {
         self.world.as_mut().expect("a world")
     }
 
-    fn problems(&self) -> Vec<Problem> {
+    pub(crate) fn problems(&self) -> Vec<Problem> {
         let world = self.world.as_ref().expect("a world");
         let nodes = world.state.nodes();
         let facts = LeaderFacts {

@@ -250,11 +250,15 @@ fn dispatch(check: &mut RequestCheck<'_>, message: &mut Bytes) -> Verdict {
         Rpc::Export => with!(|it: ExportVolumeRequest| check.volume(&it.name)),
         Rpc::Upload => with!(|it: UploadVolumeRequest| check.volume(&it.name)),
         Rpc::UpdateAccessSettings => with!(|it: AccessSettings| {
-            check.call.detail.extend(
+            let changed = [
                 it.privileges
                     .as_ref()
                     .map(|list| format!("privileges {list}")),
-            );
+                it.allowed.as_ref().map(|_| "access-allow".to_owned()),
+                it.session_max_ms.map(|_| "session-max".to_owned()),
+                it.cluster_name.as_ref().map(|_| "name".to_owned()),
+            ];
+            check.call.detail = Vec::from_iter(changed.into_iter().flatten()).join(", ");
             check.name("access")
         }),
         Rpc::CreateToken => with!(|it: CreateTokenRequest| {
@@ -279,6 +283,11 @@ fn dispatch(check: &mut RequestCheck<'_>, message: &mut Bytes) -> Verdict {
             check.stack(&it.stack)
         }),
         Rpc::AddWebhook => with!(|it: Webhook| check.name(&it.name)),
+        Rpc::MuteWebhook => with!(|it: MuteWebhookRequest| {
+            check.call.detail =
+                muster_types::show::duration(std::time::Duration::from_millis(it.duration_ms));
+            check.name(&muster_types::access::check_name(&it.name).unwrap_or_default())
+        }),
         Rpc::RemoveToken | Rpc::RemoveWebhook | Rpc::TestWebhook => {
             with!(|it: AccessObjectName| {
                 // A user may have pasted a token or a URL instead of its name.

@@ -7,6 +7,7 @@ use muster_core::{state::State, volumes::owners};
 use muster_proto::{rights::Rpc, v1};
 use muster_types::{
     access::{AccessRole, AccessToken, Grant, GrantKind},
+    problem::Problem,
     route::wildcard_of,
     stack::owner,
 };
@@ -55,7 +56,14 @@ pub(super) fn filter(
         }),
         Rpc::ListTasks => with!(|view, it: ListTasksResponse| view.tasks(&mut it.tasks)),
         Rpc::PreviewServices => with!(|view, it: PreviewResponse| {
-            it.specs.iter_mut().for_each(|spec| redact(spec, token));
+            for spec in &mut it.specs {
+                let present = view.state.service_named(&spec.name);
+                redact_change(
+                    present.map_or(&[], |one| &one.spec.task.container.env),
+                    spec,
+                    token,
+                );
+            }
             view.sentences(&mut it.warnings);
             view.preview(&mut it.preview)
         }),
@@ -159,6 +167,28 @@ pub(super) fn redact(spec: &mut v1::ServiceSpec, token: &AccessToken) {
         redact_labels(&mut spec.labels);
         redact_task(&mut spec.task);
     }
+}
+
+/// Hides the values of `after`, but shows which variables differ from `before`, because a plan has to name them.
+fn redact_change(before: &[String], after: &mut v1::ServiceSpec, token: &AccessToken) {
+    let before = std::collections::BTreeSet::from_iter(before);
+    let changed = Vec::from_iter(
+        variables(after)
+            .iter()
+            .map(|one| one.contains('=') && !before.contains(one)),
+    );
+    redact(after, token);
+    for (variable, is_changed) in variables(after).iter_mut().zip(changed) {
+        variable
+            .extend((is_changed && token.role < AccessRole::Deployer).then_some(" (new value)"));
+    }
+}
+
+fn variables(spec: &mut v1::ServiceSpec) -> &mut [String] {
+    let container = spec.task.as_mut().and_then(|task| task.container.as_mut());
+    container
+        .map(|container| container.env.as_mut_slice())
+        .unwrap_or_default()
 }
 
 fn redact_labels(labels: &mut BTreeMap<String, String>) {
@@ -308,7 +338,13 @@ impl TokenView<'_> {
     }
 
     fn changes(&self, changes: &mut Vec<v1::StackChange>) {
-        changes.retain_mut(|change| self.spec(&mut change.before) && self.spec(&mut change.after));
+        changes.retain_mut(|change| {
+            let (Some(before), Some(after)) = (&mut change.before, &mut change.after) else {
+                return self.spec(&mut change.before) && self.spec(&mut change.after);
+            };
+            redact_change(variables(before), after, self.token);
+            self.has(&after.labels) && self.spec(&mut change.before)
+        });
     }
 
     fn plan(&self, plan: &mut v1::StackPlan) {
@@ -344,9 +380,14 @@ impl TokenView<'_> {
             is_shared || self.token.covers(problem.stack.as_deref())
         });
         self.sentences(problems.iter_mut().map(|problem| &mut problem.detail));
-        problems
-            .iter_mut()
-            .for_each(|problem| problem.users.clear());
+        let visible = problems
+            .iter()
+            .filter_map(|problem| Some(Problem::try_from(problem.clone()).ok()?.id()));
+        let visible = std::collections::BTreeSet::from_iter(visible);
+        for problem in problems {
+            problem.users.clear();
+            problem.caused_by.take_if(|id| !visible.contains(id));
+        }
     }
 
     fn losses(&self, losses: &mut [v1::HostLoss]) {

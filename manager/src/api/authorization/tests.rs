@@ -107,6 +107,7 @@ fn each_method_lists_its_allowed_callers() {
         Access/ListGrants: manager, local
         Access/ListTokens: manager, local
         Access/ListWebhooks: manager, local
+        Access/MuteWebhook: manager, local
         Access/OpenSession: manager, local
         Access/RemoveToken: manager, local
         Access/RemoveWebhook: manager, local

@@ -1,9 +1,13 @@
 //! The Access service: tokens, sessions of browsers, grants and webhooks.
 
+mod settings;
+mod webhooks;
+
 use std::time::Duration;
 
 use muster_core::{
     command::{AccessCommand, Command},
+    formats::PROVENANCE,
     rejection::{AccessError, Rejection},
     state::State,
 };
@@ -12,10 +16,7 @@ use muster_proto::v1::{
     access_server::{Access, AccessServer},
 };
 use muster_types::{
-    access::{
-        self, AccessRole, AccessToken, EVERY_STACK, Grant, LOGIN_VALIDITY, TokenKind, Webhook,
-    },
-    endpoint::Protocol,
+    access::{self, AccessRole, AccessToken, EVERY_STACK, Grant, LOGIN_VALIDITY, TokenKind},
     lock::MutexExt,
     parse, stack,
     time::{DURATION_MAX, Timestamp},
@@ -30,14 +31,11 @@ use crate::{
     api::{audit::UNKNOWN_CALLER, authorization::CallerName, forward::PassedOn},
     ca,
     handle::Handle,
-    notifier, status,
+    status,
 };
 
-/// Maximum number of stacks of one token.
+/// Maximum number of stacks of one token or webhook.
 const STACKS_MAX: usize = 100;
-/// Limits of a webhook's delay.
-const DELAYS: std::ops::RangeInclusive<Duration> =
-    Duration::from_secs(1)..=Duration::from_hours(24);
 
 impl PassedOn for AccessServer<Control> {
     const REQUEST_BYTES_MAX: usize = 64 << 10;
@@ -146,6 +144,9 @@ impl Control {
             parent: None,
             created_at: now,
             expires_at: ttl.map(|ttl| now + ttl),
+            created_by: None,
+            used_at: None,
+            session_length: None,
         }))
     }
 
@@ -162,27 +163,17 @@ impl Access for Control {
         request: Request<v1::GetAccessRequest>,
     ) -> RpcResult<v1::GetAccessResponse> {
         let (caller, role, stacks) = caller(&request);
-        self.read(|state| {
-            let settings = &state.access().settings;
-            let dashboard_url = match (&settings.host, state.routing().settings.proxy.https_port) {
-                (None, _) => String::new(),
-                (Some(host), 443) => format!("https://{host}"),
-                (Some(host), port) => format!("https://{host}:{port}"),
-            };
-            let settings = Some(v1::AccessSettings {
-                port: settings.port.map(Into::into),
-                host: settings.host.clone(),
-                privileges: (!settings.privileges.is_empty()).then(|| {
-                    Vec::from_iter(settings.privileges.iter().map(ToString::to_string)).join(",")
-                }),
-            });
-            v1::GetAccessResponse {
-                caller,
-                role: v1::AccessRole::from(role).into(),
-                stacks,
-                settings,
-                dashboard_url,
-            }
+        let expires_at = request
+            .extensions()
+            .get::<AccessToken>()
+            .and_then(|token| token.expires_at);
+        self.read(|state| v1::GetAccessResponse {
+            caller,
+            role: v1::AccessRole::from(role).into(),
+            stacks,
+            settings: Some(settings::show(&state.access().settings)),
+            dashboard_url: muster_core::access::dashboard_url(state).unwrap_or_default(),
+            expires_at: expires_at.map(Timestamp::millis),
         })
         .await
     }
@@ -191,56 +182,17 @@ impl Access for Control {
         &self,
         request: Request<v1::AccessSettings>,
     ) -> RpcResult<v1::AccessChanged> {
-        let (context, state) = (self.context(&request)?, self.handle.state().await?);
-        let v1::AccessSettings {
-            port,
-            mut host,
-            privileges,
-        } = request.into_inner();
-        let privileges = privileges
-            .map(|list| list.split_terminator(',').map(str::parse).collect())
-            .transpose()
-            .map_err(invalid)?;
-        let (port, preflight) = (
-            port.map(u16::try_from).transpose().map_err(invalid)?,
-            &*self.handle.config.preflight,
-        );
-        if let Some(port) = port.filter(|new| *new != 0 && port != state.access().settings.port)
-            && preflight
-                .check_ingress_port(Protocol::Tcp, port, None)
-                .await
-                .is_err()
-        {
-            return Err(Status::failed_precondition(format!(
-                "the leader's host cannot open port {port}; choose another, or stop the process that uses it"
-            )));
-        }
-        if let Some(host) = host.as_mut().filter(|host| !host.is_empty()) {
-            *host = parse::route_host(host).map_err(invalid)?;
-            if host.starts_with('*') || host.parse::<std::net::IpAddr>().is_ok() {
-                return Err(Status::invalid_argument(
-                    "the dashboard needs a host name of its own; write one like muster.example.com",
-                ));
-            }
-            self.check_nodes_serve_routes()?;
-            self.check_route_ports(preflight, &state.routing().settings.proxy.ports())
-                .await?;
-        }
-        self.change_access(
-            context,
-            AccessCommand::Configure {
-                port,
-                host,
-                privileges,
-            },
-        )
-        .await
+        let context = self.context(&request)?;
+        let change = self.checked_access_change(request).await?;
+        self.change_access(context, AccessCommand::Configure(change))
+            .await
     }
 
     async fn create_token(
         &self,
         request: Request<v1::CreateTokenRequest>,
     ) -> RpcResult<v1::CreateTokenResponse> {
+        let (creator, ..) = caller(&request);
         let (context, request) = (self.context(&request)?, request.into_inner());
         let (role, ttl) = (
             request.role().try_into().map_err(invalid)?,
@@ -269,9 +221,11 @@ impl Access for Control {
             }
         }
         let name = access::check_name(&request.name).map_err(invalid)?;
-        let token = self
+        let mut token = self
             .new_token(context, (name, role, request.stacks), &request.hash, ttl)
             .await?;
+        token.created_by =
+            (self.handle.replica.read(State::log_format) >= PROVENANCE).then_some(creator);
         let certificate = ca::access::create(&self.handle.config.cluster_key)
             .map_err(|error| Status::internal(error.to_string()))?;
         self.change_access(
@@ -320,7 +274,12 @@ impl Access for Control {
                 stacks: token.stacks.iter().cloned().collect(),
                 created_at: token.created_at.millis(),
                 expires_at: token.expires_at.map(Timestamp::millis),
-                used_at: used_at.get(&token.id).map(|at| at.millis()),
+                used_at: used_at
+                    .get(&token.id)
+                    .copied()
+                    .max(token.used_at)
+                    .map(Timestamp::millis),
+                created_by: token.created_by.clone(),
                 is_session: token.kind != TokenKind::Token,
             });
             v1::ListTokensResponse {
@@ -367,6 +326,21 @@ impl Access for Control {
                 Some(LOGIN_VALIDITY),
             )
             .await?;
+        let length = request.get_ref().session_ms.map(Duration::from_millis);
+        token.session_length = length
+            .map(access::check_session_length)
+            .transpose()
+            .map_err(invalid)?;
+        let max = self
+            .handle
+            .replica
+            .read(|state| state.access().settings.session_max());
+        if length > Some(max) {
+            return Err(Status::invalid_argument(format!(
+                "a session in this cluster lasts at most {}; choose a shorter one",
+                muster_types::show::duration(max)
+            )));
+        }
         (token.kind, token.parent) = (
             TokenKind::LoginCode,
             request
@@ -420,15 +394,22 @@ impl Access for Control {
         &self,
         request: Request<v1::AccessObjectName>,
     ) -> RpcResult<v1::ListGrantsResponse> {
-        self.read(|state| v1::ListGrantsResponse {
-            grants: state
+        let wanted = &request.get_ref().name;
+        self.read(|state| {
+            let stacks = state
                 .access()
                 .grants
-                .get(&request.get_ref().name)
-                .into_iter()
-                .flatten()
-                .map(Into::into)
-                .collect(),
+                .iter()
+                .filter(|(stack, _)| wanted.is_empty() || *stack == wanted);
+            let grants = stacks.flat_map(|(stack, grants)| {
+                grants.iter().map(|grant| v1::StackGrant {
+                    stack: stack.clone(),
+                    ..grant.into()
+                })
+            });
+            v1::ListGrantsResponse {
+                grants: grants.collect(),
+            }
         })
         .await
     }
@@ -465,47 +446,26 @@ impl Access for Control {
     }
 
     async fn add_webhook(&self, request: Request<v1::Webhook>) -> RpcResult<v1::AccessChanged> {
-        let (context, request) = (self.context(&request)?, request.into_inner());
-        let webhook = Webhook {
-            format: request.format().try_into().map_err(invalid)?,
-            url_secret: request.url_secret,
-            delay: Duration::from_millis(request.delay_ms),
-            announced: [].into(),
-            failure: None,
-        };
-        if !DELAYS.contains(&webhook.delay) {
-            return Err(Status::invalid_argument(
-                "the delay is out of range; choose one from 1s to 24h",
-            ));
-        }
-        self.up_to_date().await?;
-        notifier::url(&self.handle, &webhook).map_err(Status::failed_precondition)?;
-        self.change_access(
-            context,
-            AccessCommand::AddWebhook {
-                name: access::check_name(&request.name).map_err(invalid)?,
-                webhook,
-            },
-        )
-        .await
+        let context = self.context(&request)?;
+        self.change_access(context, self.new_webhook(request.into_inner()).await?)
+            .await
+    }
+
+    async fn mute_webhook(
+        &self,
+        request: Request<v1::MuteWebhookRequest>,
+    ) -> RpcResult<v1::AccessChanged> {
+        let context = self.context(&request)?;
+        self.change_access(context, self.silence(request.into_inner()).await?)
+            .await
     }
 
     async fn list_webhooks(
         &self,
         _: Request<v1::ListWebhooksRequest>,
     ) -> RpcResult<v1::ListWebhooksResponse> {
-        let show = |(name, webhook): (&String, &Webhook)| v1::Webhook {
-            name: name.clone(),
-            format: v1::WebhookFormat::from(webhook.format).into(),
-            url_secret: webhook.url_secret.clone(),
-            delay_ms: webhook.delay.as_millis().try_into().unwrap_or(u64::MAX),
-            open_problems: webhook.announced.len().try_into().unwrap_or(u32::MAX),
-            failure: webhook.failure.clone().unwrap_or_default(),
-        };
-        self.read(|state| v1::ListWebhooksResponse {
-            webhooks: state.access().webhooks.iter().map(show).collect(),
-        })
-        .await
+        self.read(|state| webhooks::list(state, self.handle.platform.clock.now()))
+            .await
     }
 
     async fn remove_webhook(
@@ -525,29 +485,7 @@ impl Access for Control {
         request: Request<v1::AccessObjectName>,
     ) -> RpcResult<v1::AccessChanged> {
         let (context, name) = (self.context(&request)?, request.into_inner().name);
-        let webhook = self
-            .read(|state| state.access().webhooks.get(&name).cloned())
-            .await?
-            .into_inner();
-        let webhook = webhook
-            .ok_or_else(|| status::rejected(&AccessError::NoWebhook(name.clone()).into()))?;
-        notifier::post(&self.handle, &webhook, &Default::default())
+        self.change_access(context, self.post_test(name).await?)
             .await
-            .map_err(|why| {
-                Status::failed_precondition(format!(
-                    "webhook {name} has failed: {why}; check its server, and the URL in secret {}",
-                    webhook.url_secret
-                ))
-            })?;
-        self.change_access(
-            context,
-            AccessCommand::NoteDelivery {
-                name,
-                begun: [].into(),
-                ended: Vec::new(),
-                failure: None,
-            },
-        )
-        .await
     }
 }

@@ -25,7 +25,8 @@ use muster_types::{
     service::{Mode, Service},
     stack::{Release, RevisionStatus, owner},
     task::{Slot, Task},
-    task_state::TaskState,
+    task_state::{DesiredState, TaskState},
+    waiting::WaitingOn,
 };
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tonic::{Request, Response, Status};
@@ -142,20 +143,48 @@ fn of_service(
     service: &Service,
 ) -> v1::ServiceOverview {
     // A periodic service also waits between its tasks.
-    let has_failed = state
-        .tasks_of_service(service.id)
-        .any(|task| matches!(task.status.state, TaskState::Failed | TaskState::Rejected));
+    let follows_success = |task: &Task| {
+        let former = state
+            .tasks_of_slot(service.id, task.slot)
+            .filter(|one| one.status.state.is_final());
+        former
+            .max_by_key(|one| one.created_at)
+            .is_some_and(|last| last.status.state == TaskState::Complete)
+    };
+    let waits = |task: &Task| {
+        task.template.spec.restart.delay.is_some()
+            && service.run.is_none()
+            && (task.desired == DesiredState::Ready && task.start_after.is_some()
+                || matches!(task.waiting, Some(WaitingOn::RestartDelay { .. })))
+            && task.desired <= DesiredState::Running
+            && follows_success(task)
+    };
+    let count = |has: &dyn Fn(&Task) -> bool| {
+        state
+            .tasks_of_service(service.id)
+            .map(|task| u32::from(has(task)))
+            .sum::<u32>()
+    };
+    // No other node takes the task of a global service.
+    let is_without_node = |task: &Task| {
+        service.spec.mode == Mode::Global && task.is_active() && listing::is_lost(task, down)
+    };
+    let (waiting, unwanted) = (
+        count(&waits),
+        count(&|task| waits(task) || is_without_node(task)),
+    );
+    let limits = &service.template.spec.resources.limits;
     let phase = |task: &Task| match (task.is_active(), task.status.is_ready()) {
         _ if listing::is_lost(task, down) => Phase::Lost,
         (false, _) => Phase::Stopping,
         (true, true) if task.template_version == service.template_version => Phase::Running,
         (true, true) => Phase::Outdated,
-        (true, false) if has_failed && task.start_after.is_some() => Phase::Restarting,
+        (true, false) if task.start_after.is_some() && !follows_success(task) => Phase::Restarting,
         (true, false) => Phase::Starting,
     };
     let tasks = state
         .tasks_of_service(service.id)
-        .filter(|task| !task.status.state.is_final())
+        .filter(|task| !task.status.state.is_final() && !waits(task))
         .map(|task| v1::TaskOverview {
             node: task.node_id.and_then(|node| positions.get(&node).copied()),
             slot: match task.slot {
@@ -178,7 +207,8 @@ fn of_service(
             _ if service.is_dormant() => completed.unwrap_or(0),
             Mode::ReplicatedJob { completions, .. } => completions,
             Mode::Replicated { .. } | Mode::Global | Mode::GlobalJob => {
-                listing::desired(state, down, service) + completed.unwrap_or(0)
+                listing::desired(state, down, service).saturating_sub(unwanted)
+                    + completed.unwrap_or(0)
             }
         },
         is_job: completed.is_some(),
@@ -192,6 +222,13 @@ fn of_service(
             .map_or(service.created_at, |rollout| rollout.started_at)
             .millis(),
         tasks: tasks.collect(),
+        waiting,
+        has_schedule: service.schedule().is_some(),
+        nano_cpus_limit: limits.nano_cpus,
+        memory_bytes_limit: match (limits.memory_bytes, state.cluster()) {
+            (0, Some(cluster)) => cluster.spec.default_memory_limit_bytes,
+            (own, _) => own,
+        },
     }
 }
 

@@ -69,17 +69,7 @@ impl AcmeClient {
                 )
             })?;
         let (mut parts, body) = Response::<reqwest::Body>::from(response).into_parts();
-        let field = |name| parts.headers.get(name)?.to_str().ok();
-        let date = |name| httpdate::parse_http_date(field(name)?).ok();
-        let seconds = field(header::RETRY_AFTER)
-            .and_then(|seconds| seconds.parse().ok())
-            .map(Duration::from_secs);
-        let delay = seconds
-            .or_else(|| {
-                date(header::RETRY_AFTER)?
-                    .duration_since(date(header::DATE)?)
-                    .ok()
-            })
+        let delay = crate::ca::https::retry_after(&parts.headers)
             .unwrap_or_default()
             .min(RETRY_AFTER_MAX);
         *self.retry_after.locked() = RetryAfter {

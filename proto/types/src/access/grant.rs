@@ -1,6 +1,6 @@
 //! Grants: what the deployers of a stack may use beyond the stack's own objects.
 
-use std::{fmt, ops::RangeInclusive};
+use std::{fmt, ops::RangeInclusive, path::Path};
 
 use serde::{Deserialize, Serialize};
 
@@ -117,6 +117,42 @@ impl Grant {
             | GrantKind::Image
             | GrantKind::BackupStore => Ok(Self::new(kind, value)),
         }
+    }
+
+    /// Returns whether this is a well-known way to become root on a host. Other grants may be one too.
+    #[must_use]
+    pub fn equals_root(&self) -> bool {
+        use GuardedSetting::{HostPid, Privileged, VolumeDriver};
+        const WRITTEN: &str = "/etc/passwd /etc/shadow /etc/cron.d /etc/sudoers.d /etc/systemd /etc/ssh /boot /dev/sda \
+                               /proc/sys /sys/kernel /usr/bin /usr/lib /bin /sbin /lib /var/spool/cron /var/lib/docker";
+        // A read-only mount still lets a process connect to a socket.
+        const READ: &str =
+            "/root/.ssh /var/lib/muster /run/muster /run/docker.sock /run/containerd /run/podman";
+        const DISKS: [&str; 4] = ["/dev/sd", "/dev/vd", "/dev/nvme", "/dev/mem"];
+        const CAPABILITIES: [&str; 5] = [
+            "ALL",
+            "SYS_ADMIN",
+            "SYS_MODULE",
+            "SYS_RAWIO",
+            "DAC_READ_SEARCH",
+        ];
+        let value = self.value.replacen("/var/run", "/run", 1);
+        let (path, written) = value
+            .strip_suffix(":ro")
+            .map_or((&*value, WRITTEN), |path| (path, ""));
+        let overlaps =
+            |other: &str| Path::new(other).starts_with(path) || Path::new(path).starts_with(other);
+        self.kind == GrantKind::Bind
+            && !path.starts_with("/run/muster/read-only")
+            && READ
+                .split(' ')
+                .chain(written.split_whitespace())
+                .any(overlaps)
+            || self.kind == GrantKind::Device && DISKS.iter().any(|disk| path.starts_with(disk))
+            || self.kind == GrantKind::Capability && CAPABILITIES.contains(&path)
+            || [Privileged, HostPid, VolumeDriver]
+                .map(Self::from)
+                .contains(self)
     }
 
     /// A path does not include those below it, because a container could turn one of them into a symbolic link.

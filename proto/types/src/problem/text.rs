@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use super::{Problem, ProblemCause as Cause, ProblemSubject};
+use super::{LastBackup, Problem, ProblemCause as Cause, ProblemSubject};
 use crate::waiting::VolumeObstacle;
 use crate::{endpoint::ClosedReason, show};
 
@@ -28,6 +28,7 @@ impl Problem {
         let history = format_args!("read `muster stack history {name}`");
         let reset = format_args!("start empty with `muster volume reset {name}`");
         let import = format_args!("load a copy with `muster volume import {name}`");
+        let restore = self.backup.advice(name);
         match &self.cause {
             Cause::NoLeader { detail } => (
                 detail.clone(),
@@ -290,34 +291,34 @@ impl Problem {
             Cause::VolumeNodeDown { node } => (
                 format!("it is on node {node}, which is down"),
                 format!(
-                    "start that host, run `muster volume restore {name}`, or give up the data \
-                     with `muster volume reset {name}`"
+                    "start that host, {restore}or give up the data with `muster volume reset {name}`"
                 ),
             ),
             Cause::VolumeNodeRemoved { node } => (
                 format!("it is on node {node}, which has left the cluster"),
-                format!(
-                    "join that host again, run `muster volume restore {name}`, {import}, or \
-                     {reset}"
-                ),
+                format!("join that host again, {restore}{import}, or {reset}"),
+            ),
+            Cause::VolumeMissing { node } if crate::host_storage::is_path(name) => (
+                format!("its data was removed or replaced on node {node}"),
+                format!("put it back or mount its disk, {restore}or {reset}"),
             ),
             Cause::VolumeMissing { node } => (
                 format!("its data was removed or replaced on node {node}"),
                 format!(
-                    "run `muster volume restore {name}`, {import}, choose one with \
+                    "{restore}{import}, choose one with \
                      `muster volume adopt {name}`, or {reset}"
                 ),
             ),
             Cause::VolumeSuperseded { node } => (
                 format!("its data on node {node} was superseded by newer data"),
-                VolumeObstacle::after_supersession(name, node),
+                VolumeObstacle::after_supersession(name, node, &restore),
             ),
             Cause::VolumeUnconfirmed { .. } => (
                 format!(
                     "it may have newer data on nodes that have not reported since the cluster's \
                      recovery: {affected}"
                 ),
-                VolumeObstacle::while_unreported(name),
+                VolumeObstacle::while_unreported(name, &restore),
             ),
             Cause::VolumeInaccessible { node } => (
                 format!(
@@ -491,10 +492,29 @@ impl Problem {
                      `muster cert rm '{route}'`"
                 ),
             ),
+            Cause::TokenExpires { token, expires_at } => (
+                format!("token {token} is valid only until {expires_at}"),
+                format!(
+                    "give its user a new one from `muster token create`, and run `muster token rm {token}`"
+                ),
+            ),
             Cause::Unknown => (
                 "it has a problem that this version of muster does not know".to_owned(),
                 "run `muster status` on the leader, which has a newer version".to_owned(),
             ),
+        }
+    }
+}
+
+impl LastBackup {
+    /// Returns an item of a list of steps with its comma, or an empty string.
+    pub(crate) fn advice(self, volume: &str) -> String {
+        match self {
+            Self::Unknown => format!("run `muster volume restore {volume}` if it has a backup, "),
+            Self::None => String::new(),
+            Self::At(time) => {
+                format!("load its backup of {time} with `muster volume restore {volume}`, ")
+            }
         }
     }
 }

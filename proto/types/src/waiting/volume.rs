@@ -5,6 +5,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use super::FilterFailure;
+use crate::problem::LastBackup;
 
 /// Nodes are given by the names that users know.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -54,18 +55,18 @@ pub enum VolumeObstacle {
 }
 
 impl VolumeObstacle {
-    pub(crate) fn after_supersession(name: &str, node: &str) -> String {
+    pub(crate) fn after_supersession(name: &str, node: &str, restore: &str) -> String {
         format!(
             "start or join the host that `muster volume inspect --pretty {name}` names, adopt the \
-             newer copy if that host is up, run `muster volume restore {name}`, or give up the \
+             newer copy if that host is up, {restore}or give up the \
              newer data with `muster volume adopt {name} --node {node}`"
         )
     }
 
-    pub(crate) fn while_unreported(name: &str) -> String {
+    pub(crate) fn while_unreported(name: &str, restore: &str) -> String {
         format!(
             "start those hosts, or give up their data: remove lost ones with `muster node rm --force`, \
-             load a backup with `muster volume restore {name}`, keep the present copy with \
+             {restore}keep the present copy with \
              `muster volume adopt {name}`, or start empty with `muster volume reset {name}`"
         )
     }
@@ -73,47 +74,77 @@ impl VolumeObstacle {
     /// Returns what is wrong with the volume `name`, and the next step.
     #[must_use]
     pub fn describe(&self, name: &str) -> String {
+        self.fault(name)
+            + &self
+                .repair(name)
+                .map(|step| format!("; {step}"))
+                .unwrap_or_default()
+    }
+
+    /// Returns the next step if the obstacle is a problem of the volume itself.
+    fn repair(&self, name: &str) -> Option<String> {
         let reset = format_args!("start empty with `muster volume reset {name}`");
+        let import = format_args!("load a copy with `muster volume import {name}`");
+        let restore = LastBackup::Unknown.advice(name);
+        Some(match self {
+            Self::Node {
+                rejection: FilterFailure::NodeDown,
+                ..
+            } => {
+                format!(
+                    "start that host, {restore}or give up the data with `muster volume reset {name}`"
+                )
+            }
+            Self::NodeRemoved { .. } => {
+                format!("join that host again, {restore}{import}, or {reset}")
+            }
+            Self::Missing { .. } if crate::host_storage::is_path(name) => {
+                format!("put it back or mount its disk, {restore}or {reset}")
+            }
+            Self::Missing { .. } => {
+                format!("{import}, choose one with `muster volume adopt {name}`, or {reset}")
+            }
+            Self::Superseded { node } => Self::after_supersession(name, node, &restore),
+            Self::Unreported { .. } => Self::while_unreported(name, &restore),
+            Self::Copies { .. } => format!(
+                "compare them with `muster volume inspect --pretty {name}`, and choose one with \
+                 `muster volume adopt {name} --node NODE`"
+            ),
+            Self::Node { .. }
+            | Self::Split { .. }
+            | Self::Writer { .. }
+            | Self::OfOriginal
+            | Self::Unconfirmed
+            | Self::Held => return None,
+        })
+    }
+
+    /// As `describe`, but without the step that the volume's own problem has.
+    #[must_use]
+    pub fn fault(&self, name: &str) -> String {
         match self {
             Self::Node { node, rejection } => {
-                let next = NextStep {
-                    name,
-                    node,
-                    rejection,
-                };
+                let next = NextStep { node, rejection };
                 format!(
                     "volume {name} is on node {node}, which {}{next}",
                     rejection.describe_for(1)
                 )
             }
-            Self::NodeRemoved { node } => format!(
-                "volume {name} is on node {node}, which has left the cluster; join that host \
-                 again, restore a backup, load a copy with `muster volume import {name}`, or \
-                 {reset}"
-            ),
-            Self::Missing { node } if crate::host_storage::is_path(name) => format!(
-                "volume {name} was removed or replaced on node {node}; put it back or mount its \
-                 disk, run `muster volume restore {name}`, or {reset}"
-            ),
-            Self::Missing { node } => format!(
-                "volume {name} was removed or replaced on node {node}; load a copy with \
-                 `muster volume import {name}`, choose one with `muster volume adopt {name}`, or \
-                 {reset}"
-            ),
-            Self::Superseded { node } => format!(
-                "volume {name} was superseded on node {node} by newer data; {}",
-                Self::after_supersession(name, node)
-            ),
+            Self::NodeRemoved { node } => {
+                format!("volume {name} is on node {node}, which has left the cluster")
+            }
+            Self::Missing { node } => {
+                format!("volume {name} was removed or replaced on node {node}")
+            }
+            Self::Superseded { node } => {
+                format!("volume {name} was superseded on node {node} by newer data")
+            }
             Self::Unreported { nodes } => format!(
-                "volume {name} may have newer data on nodes that have not reported since the \
-                 cluster's recovery ({}); {}",
-                nodes.join(", "),
-                Self::while_unreported(name)
+                "volume {name} may have newer data on nodes that have not reported since the cluster's recovery ({})",
+                nodes.join(", ")
             ),
             Self::Copies { nodes } => format!(
-                "volume {name} exists on several nodes ({}); compare them with \
-                 `muster volume inspect --pretty {name}`, and choose one with \
-                 `muster volume adopt {name} --node NODE`",
+                "volume {name} exists on several nodes ({})",
                 nodes.join(", ")
             ),
             Self::Split {
@@ -145,25 +176,15 @@ impl VolumeObstacle {
 
 /// The next step for a volume whose node rejects the task.
 struct NextStep<'a> {
-    name: &'a str,
     node: &'a str,
     rejection: &'a FilterFailure,
 }
 
 impl fmt::Display for NextStep<'_> {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self {
-            name,
-            node,
-            rejection,
-        } = self;
+        let Self { node, rejection } = self;
         let moving = "move the data with `muster volume move`";
         match rejection {
-            FilterFailure::NodeDown => write!(
-                out,
-                "; start that host, run `muster volume restore {name}`, or give up the data with \
-                 `muster volume reset {name}`"
-            ),
             FilterFailure::NodePaused | FilterFailure::NodeDrained => {
                 write!(
                     out,
@@ -182,7 +203,8 @@ impl fmt::Display for NextStep<'_> {
                      {{{{.Task.Slot}}}}"
                 )
             }
-            FilterFailure::NodeUnknown
+            FilterFailure::NodeDown
+            | FilterFailure::NodeUnknown
             | FilterFailure::EngineUnavailable(_)
             | FilterFailure::NetworksUnavailable(_)
             | FilterFailure::Device(_)

@@ -19,7 +19,7 @@ const INDENT: &str = "         ";
 /// Maximum number of tasks that a line names.
 const TASKS_MAX: usize = 10;
 
-pub(super) fn lines(
+pub fn lines(
     request: &v1::DeployStackRequest,
     plan: &v1::StackPlan,
     notes: &[String],

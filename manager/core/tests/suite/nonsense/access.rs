@@ -1,6 +1,8 @@
 //! Commands about tokens, grants and webhooks, with few names, so they collide.
 
-use muster_core::command::AccessCommand;
+use std::time::Duration;
+
+use muster_core::command::{AccessChange, AccessCommand};
 use muster_types::{
     access::{AccessRole, AccessToken, Grant, GrantKind, TokenKind, Webhook, WebhookFormat},
     id::TokenId,
@@ -15,7 +17,7 @@ pub(super) fn command() -> impl Strategy<Value = AccessCommand> {
         TokenKind::LoginCode,
         TokenKind::Session,
     ]);
-    (0..10, "[ab]?", 0..3_u128, kinds, option::of(0..3_u16)).prop_map(
+    (0..12, "[ab]?", 0..3_u128, kinds, option::of(0..3_u16)).prop_map(
         |(choice, name, id, kind, number)| {
             let (id, hash, grants) = (
                 TokenId::from_bits(id),
@@ -23,10 +25,17 @@ pub(super) fn command() -> impl Strategy<Value = AccessCommand> {
                 [Grant::new(GrantKind::Port, &id.to_string())].into(),
             );
             match choice {
-                0 => AccessCommand::Configure {
+                0 => AccessCommand::Configure(AccessChange {
                     port: number,
+                    cluster_name: number.map(|_| name.clone()),
                     host: Some(name),
-                    privileges: None,
+                    session_max: number.map(|_| Duration::MAX),
+                    ..AccessChange::default()
+                }),
+                8 => AccessCommand::NoteUse { id },
+                9 => AccessCommand::MuteWebhook {
+                    name,
+                    duration: Duration::MAX,
                 },
                 1 => AccessCommand::OpenSession { id, hash },
                 2 => AccessCommand::RemoveToken { id },
@@ -45,6 +54,8 @@ pub(super) fn command() -> impl Strategy<Value = AccessCommand> {
                         url_secret: name.clone(),
                         delay: Default::default(),
                         announced: [].into(),
+                        stacks: [].into(),
+                        muted_until: None,
                         failure: None,
                     },
                     name,
@@ -67,6 +78,9 @@ pub(super) fn command() -> impl Strategy<Value = AccessCommand> {
                         parent: number.map(|id| TokenId::from_bits(id.into())),
                         created_at: Timestamp::EPOCH,
                         expires_at: None,
+                        created_by: None,
+                        used_at: None,
+                        session_length: None,
                     }),
                     certificate: None,
                 },

@@ -38,6 +38,9 @@ fn token(role: AccessRole) -> AccessToken {
         parent: None,
         created_at: Timestamp::EPOCH,
         expires_at: None,
+        created_by: None,
+        used_at: None,
+        session_length: None,
     }
 }
 
@@ -134,7 +137,8 @@ proptest! {
         let stack = "shop".to_owned();
         world.world.commit(AccessCommand::Grant { stack, grants }.into());
         let privileges = Some(BTreeSet::from_iter(allows_pid.then_some(Privilege::HostPid)));
-        world.world.commit(AccessCommand::Configure { port: None, host: None, privileges }.into());
+        let change = muster_core::command::AccessChange { privileges, ..Default::default() };
+        world.world.commit(AccessCommand::Configure(change).into());
 
         let web = world.service("shop_web");
         let (id, version, spec) = (web.id, web.version, Box::new(service(&wanted).spec));

@@ -226,6 +226,7 @@ async fn every_rpc_by_every_caller() {
         Access/AddWebhook: manager, local
         Access/ListWebhooks: manager, local
         Access/RemoveWebhook: manager, local
+        Access/MuteWebhook: manager, local
         Access/TestWebhook: manager, local
         Audit/ListAudit: manager, local
         Overview/WatchOverview: manager, local

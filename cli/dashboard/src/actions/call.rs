@@ -1,0 +1,193 @@
+//! The request behind a button. The same value is planned and then sent.
+
+use muster_cli::{
+    commands::service::update::PreparedUpdate, connect::Daemon, error::Error,
+    object::service::Service,
+};
+use muster_proto::v1;
+use muster_types::service::Mode;
+
+use super::{ActionKind, ActionRequest};
+
+pub(super) enum ActionCall {
+    Update(Box<Service>, Box<v1::UpdateServiceRequest>),
+    RollBack(Box<Service>, v1::RollbackServiceRequest),
+    Promote(Box<Service>),
+    RollBackStack(Box<v1::DeployStackRequest>),
+    UpdateNode(v1::UpdateNodeRequest),
+    BackUp(v1::BackUpVolumeRequest),
+    Verify(v1::VerifyVolumeRequest),
+    Restore(v1::RestoreVolumeRequest),
+    Job(JobVerb, v1::JobRequest),
+}
+
+#[derive(Clone, Copy)]
+pub(super) enum JobVerb {
+    Start,
+    Stop,
+    Pause,
+    Resume,
+}
+
+impl ActionCall {
+    pub(super) async fn prepare(daemon: &Daemon, request: &ActionRequest) -> Result<Self, Error> {
+        let (kind, name, number) = (request.kind, request.name.clone(), request.number);
+        let job = |verb| {
+            Self::Job(
+                verb,
+                v1::JobRequest {
+                    service: request.name.clone(),
+                    detached: None,
+                },
+            )
+        };
+        Ok(match kind {
+            ActionKind::Scale | ActionKind::Restart => {
+                let service = daemon.service(&name).await?;
+                let mut spec = service.spec.clone();
+                if kind == ActionKind::Scale {
+                    spec.mode = Mode::Replicated {
+                        replicas: number.try_into().unwrap_or(u32::MAX),
+                    };
+                } else {
+                    spec.task.force_update = spec.task.force_update.wrapping_add(1);
+                }
+                let update = PreparedUpdate::request(&service, &spec);
+                Self::Update(service.into(), update.into())
+            }
+            ActionKind::Promote | ActionKind::RollBack => {
+                let service = Box::new(daemon.service(&name).await?);
+                if service.template_version != number {
+                    return Err(Error::Failed(
+                        "the service has changed meanwhile; check its page, and try again"
+                            .to_owned(),
+                    ));
+                }
+                let (id, version) = (service.id.clone(), service.version);
+                if kind == ActionKind::Promote {
+                    Self::Promote(service)
+                } else {
+                    Self::RollBack(service, v1::RollbackServiceRequest { id, version })
+                }
+            }
+            ActionKind::RollBackStack => Self::RollBackStack(Box::new(v1::DeployStackRequest {
+                stack: name,
+                target: Some(v1::deploy_stack_request::Target::RollbackTo(number)),
+                restore_secrets: false,
+            })),
+            ActionKind::Drain | ActionKind::Activate => {
+                let node = daemon.node(&name).await?;
+                let availability = if kind == ActionKind::Drain {
+                    v1::Availability::Drain
+                } else {
+                    v1::Availability::Active
+                };
+                Self::UpdateNode(v1::UpdateNodeRequest {
+                    node: node.id,
+                    version: node.version,
+                    availability: availability.into(),
+                    labels: node.labels,
+                    ..Default::default()
+                })
+            }
+            ActionKind::BackUp => Self::BackUp(v1::BackUpVolumeRequest {
+                name,
+                ..Default::default()
+            }),
+            ActionKind::Verify => Self::Verify(v1::VerifyVolumeRequest {
+                name,
+                ..Default::default()
+            }),
+            ActionKind::Restore => Self::Restore(v1::RestoreVolumeRequest {
+                name,
+                backup_id: request.backup.clone(),
+                ..Default::default()
+            }),
+            ActionKind::StartJob => job(JobVerb::Start),
+            ActionKind::StopJob => job(JobVerb::Stop),
+            ActionKind::PauseJob => job(JobVerb::Pause),
+            ActionKind::ResumeJob => job(JobVerb::Resume),
+        })
+    }
+
+    pub(super) async fn make(self, daemon: &Daemon, name: &str) -> Result<String, Error> {
+        let (mut control, mut volumes, mut jobs) =
+            (daemon.control(), daemon.volumes(), daemon.jobs());
+        let (what, warnings) = match self {
+            Self::Update(_, request) => (
+                "update",
+                control
+                    .update_service(*request)
+                    .await?
+                    .into_inner()
+                    .warnings,
+            ),
+            Self::RollBack(_, request) => (
+                "rollback",
+                control
+                    .rollback_service(request)
+                    .await?
+                    .into_inner()
+                    .warnings,
+            ),
+            Self::Promote(service) => {
+                let request = v1::SteerRolloutRequest {
+                    id: service.id,
+                    version: service.version,
+                };
+                (
+                    "promotion",
+                    control
+                        .promote_service(request)
+                        .await?
+                        .into_inner()
+                        .warnings,
+                )
+            }
+            Self::RollBackStack(request) => {
+                let begun = daemon.stacks().deploy_stack(*request).await?.into_inner();
+                if begun.unchanged {
+                    return Ok(format!("stack {name} is unchanged"));
+                }
+                ("rollback", begun.plan.unwrap_or_default().warnings)
+            }
+            Self::UpdateNode(request) => {
+                let what = if request.availability() == v1::Availability::Drain {
+                    "drain"
+                } else {
+                    "activation"
+                };
+                (
+                    what,
+                    control.update_node(request).await?.into_inner().warnings,
+                )
+            }
+            Self::BackUp(request) => (
+                "backup",
+                volumes.back_up_volume(request).await?.into_inner().warnings,
+            ),
+            Self::Verify(request) => (
+                "verification",
+                volumes.verify_volume(request).await?.into_inner().warnings,
+            ),
+            Self::Restore(request) => (
+                "restore",
+                volumes.restore_volume(request).await?.into_inner().warnings,
+            ),
+            Self::Job(verb, request) => {
+                let (response, result) = match verb {
+                    JobVerb::Start => (jobs.start_job(request).await, "has a new run"),
+                    JobVerb::Stop => (jobs.stop_job(request).await, "stops its run"),
+                    JobVerb::Pause => (jobs.pause_job(request).await, "is paused"),
+                    JobVerb::Resume => {
+                        (jobs.resume_job(request).await, "follows its schedule again")
+                    }
+                };
+                return Ok(response.map(|_| format!("job {name} {result}"))?);
+            }
+        };
+        Ok([vec![format!("the {what} of {name} has begun")], warnings]
+            .concat()
+            .join("; "))
+    }
+}

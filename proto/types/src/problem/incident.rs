@@ -1,0 +1,213 @@
+//! Groups problems by their cause. `muster status`, the dashboard and notifications all show these groups.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::{Problem, ProblemCause as Cause};
+use crate::show;
+
+/// A headline has to fit a phone's notification.
+const OFFLINE_SHOWN_MAX: usize = 3;
+
+/// A problem, with those that follow from it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Incident<'a> {
+    pub root: &'a Problem,
+    pub effects: Vec<&'a Problem>,
+}
+
+impl<'a> Incident<'a> {
+    /// Outages of routes come first. A problem whose cause is not among these is an incident of its own.
+    pub fn group(problems: impl IntoIterator<Item = &'a Problem>) -> Vec<Self> {
+        let (roots, effects): (Vec<&Problem>, Vec<_>) = problems
+            .into_iter()
+            .partition(|one| one.caused_by.is_none());
+        let alone = |root| Self {
+            root,
+            effects: Vec::new(),
+        };
+        let places = BTreeMap::from_iter(
+            roots
+                .iter()
+                .enumerate()
+                .rev()
+                .map(|(at, root)| (root.id(), at)),
+        );
+        let mut incidents = Vec::from_iter(roots.into_iter().map(alone));
+        for effect in effects {
+            match effect.caused_by.as_ref().and_then(|id| places.get(id)) {
+                Some(at) => incidents[*at].effects.push(effect),
+                None => incidents.push(alone(effect)),
+            }
+        }
+        incidents.sort_by_cached_key(|incident| !incident.problems().any(Problem::closes_routes));
+        incidents
+    }
+
+    pub fn problems(&self) -> impl Iterator<Item = &'a Problem> + Clone {
+        [self.root].into_iter().chain(self.effects.iter().copied())
+    }
+
+    /// Returns whether the headline says more than the root's own reason.
+    #[must_use]
+    pub fn needs_headline(&self) -> bool {
+        !self.effects.is_empty() || self.root.closes_routes()
+    }
+
+    /// Returns the effect and its cause. It has no output of tasks.
+    #[must_use]
+    pub fn headline(&self) -> String {
+        let offline = self.problems().flat_map(|one| {
+            one.offline
+                .iter()
+                .map(move |name| (!one.closes_routes(), name))
+        });
+        let offline = Vec::from_iter(
+            BTreeSet::from_iter(offline)
+                .into_iter()
+                .map(|(_, name)| name.clone()),
+        );
+        let (names, cause) = (
+            show::listed(&offline, OFFLINE_SHOWN_MAX),
+            self.root.clause(),
+        );
+        match offline.as_slice() {
+            [] => cause,
+            [_] if !self.needs_headline() => cause,
+            [_] => format!("{names} is offline, because {cause}"),
+            _ => format!("{names} are offline, because {cause}"),
+        }
+    }
+
+    /// Returns each problem with its reason, and with its next step unless only the root's can help.
+    pub fn entries(&self) -> impl Iterator<Item = (&'a Problem, String, Option<String>)> {
+        self.problems().enumerate().map(|(at, problem)| {
+            let (reason, next_step) = problem.reason_and_next_step();
+            let only_waits = matches!(
+                problem.cause,
+                Cause::TasksUnplaced { .. }
+                    | Cause::NoEligibleNode { .. }
+                    | Cause::ServiceOffline { .. }
+                    | Cause::BackupOverdue { .. }
+            );
+            (
+                problem,
+                reason,
+                (at == 0 || !only_waits).then_some(next_step),
+            )
+        })
+    }
+}
+
+impl Cause {
+    /// Failing tasks pass through several of these kinds.
+    #[must_use]
+    pub fn is_of_tasks(&self) -> bool {
+        matches!(
+            self,
+            Self::TasksUnplaced { .. }
+                | Self::CrashLoop { .. }
+                | Self::TasksUnhealthy { .. }
+                | Self::TasksGivenUp { .. }
+                | Self::TasksUnready { .. }
+                | Self::ReplicasMissing { .. }
+        )
+    }
+}
+
+impl Problem {
+    /// Identifies the problem while its details change. Webhooks get this, and the state keeps it.
+    #[must_use]
+    pub fn id(&self) -> String {
+        let kind = if self.cause.is_of_tasks() {
+            "tasks"
+        } else {
+            self.cause.kind()
+        };
+        let id = format!(
+            "{kind}/{}/{}",
+            self.subject.kind.as_str(),
+            self.subject.name
+        );
+        if let Cause::AcmeNotConfigured { route: part }
+        | Cause::WildcardNotCertified { route: part }
+        | Cause::OrderFailed { route: part, .. }
+        | Cause::OwnCertificateExpires { route: part, .. }
+        | Cause::RouteClosed { route: part, .. }
+        | Cause::ZoneInherited { route: part }
+        | Cause::AddressNotUpdated { route: part, .. }
+        | Cause::AddressConflict { route: part, .. }
+        | Cause::AddressUnserved { route: part }
+        | Cause::AddressUnreachable { route: part, .. }
+        | Cause::AddressStale { route: part, .. }
+        | Cause::BackupFailed { store: part, .. }
+        | Cause::BackupOverdue { store: part }
+        | Cause::StoreInherited { store: part }
+        | Cause::TokenExpires { token: part, .. }
+        | Cause::WebhookFailed { webhook: part, .. } = &self.cause
+        {
+            return format!("{id}/{part}");
+        }
+        id
+    }
+
+    fn closes_routes(&self) -> bool {
+        self.offline.iter().any(|name| *name != self.subject.name)
+    }
+
+    fn clause(&self) -> String {
+        let (subject, name) = (&self.subject, &self.subject.name);
+        match &self.cause {
+            Cause::NodeDown => format!("{name} is down"),
+            Cause::EngineUnavailable { .. } => format!("the engine of {name} is unavailable"),
+            Cause::ManagerUnreachable => format!("the manager on {name} does not respond"),
+            Cause::DiskLow { .. } | Cause::ManagerDiskFull => {
+                format!("a disk of {name} is nearly full")
+            }
+            Cause::MemoryLow { .. } => format!("{name} is short of memory"),
+            Cause::DeploymentFailed { revision, .. } => {
+                format!("revision {revision} of {subject} failed")
+            }
+            Cause::DeploymentRolledBack { revision, .. } => {
+                format!("revision {revision} of {subject} was rolled back")
+            }
+            Cause::RollbackFailed { .. } => format!("the rollback of {subject} failed"),
+            Cause::RolloutFailed { .. } => format!("the rollout of {subject} failed"),
+            Cause::RolledBack { .. } => format!("the update of {subject} was rolled back"),
+            Cause::TasksUnplaced { .. } | Cause::NoEligibleNode { .. } => {
+                format!("{subject} cannot be placed")
+            }
+            Cause::CrashLoop { .. } => format!("{subject} keeps failing"),
+            Cause::TasksUnhealthy { .. } => format!("{subject} fails its health check"),
+            Cause::TasksGivenUp { .. } | Cause::JobFailed { .. } | Cause::RunFailed { .. } => {
+                format!("{subject} failed")
+            }
+            Cause::ReplicasMissing { .. }
+            | Cause::ServiceOffline { .. }
+            | Cause::TasksUnready { .. } => {
+                format!("{subject} is not ready")
+            }
+            Cause::RouteRefused { .. } => format!("a route of {subject} does not reach its server"),
+            Cause::WebhookFailed { webhook, .. } => format!("webhook {webhook} fails"),
+            Cause::QuorumAtRisk { .. } => "the cluster stops if another manager fails".to_owned(),
+            Cause::BackupOverdue { store } => {
+                format!("the backup of {subject} to {store} is overdue")
+            }
+            Cause::OrderFailed { route, .. } => {
+                format!("the order of a certificate for {route} failed")
+            }
+            Cause::NoPrimary => format!("{subject} has no primary"),
+            Cause::RouteClosed { .. } => format!("a route of {subject} is closed"),
+            Cause::VolumeNodeDown { node } => format!("{subject} is on {node}, which is down"),
+            Cause::VolumeNodeRemoved { .. } | Cause::VolumeMissing { .. } => {
+                format!("{subject} is missing")
+            }
+            Cause::BackupFailed { store, .. } => {
+                format!("the backup of {subject} to {store} failed")
+            }
+            Cause::TokenExpires { token, expires_at } => {
+                format!("token {token} is valid only until {expires_at}")
+            }
+            other => format!("{subject} has the problem {}", other.kind()),
+        }
+    }
+}

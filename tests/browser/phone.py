@@ -1,0 +1,141 @@
+"""From an alert to its repair at the width of a phone, and the other daily work there."""
+
+import json
+import os
+from pathlib import Path
+
+from browser import Browser, hosted_link, muster, until
+
+WIDTH, HEIGHT = 390, 844
+COMPOSE = """
+services:
+  web:
+    image: dashboard-test:%d
+    command: [sh, -c, "%s"]
+    environment: {PASSWORD: hunter%d}
+    volumes: ["data:/data"]
+    deploy: {update_config: {monitor: 1s}, rollback_config: {monitor: 1s}, resources: {limits: {memory: 64M}}}
+    x-muster: {routes: ["app.example.test:80"]}
+volumes: {data: {}}
+"""
+# It passes its rollout, and fails later.
+BAD_RELEASE = (
+    "[ -e /data/lock ] && echo lock file exists && exit 1; "
+    "serve & until [ -e /data/lock ]; do sleep 1; done; echo ROOT CAUSE; exit 3"
+)
+SECTIONS = "stacks services jobs nodes volumes routes resources check events access audit"
+OBJECTS = "stacks/shop stacks/shop/revisions services/shop_web services/shop_web/logs services/report volumes/shop_data"
+HIDDEN = """[...document.querySelectorAll("main :is(td, dd, button, input, figure small), aside a")]
+    .filter((one) => one.getBoundingClientRect().right > innerWidth || one.scrollWidth > one.offsetWidth + 1)
+    .map((one) => one.outerHTML)"""
+browser = Browser()
+
+
+def deploy(version: int, command: str) -> None:
+    Path("compose.yml").write_text(COMPOSE % (version, command, version))
+    muster("stack deploy -c compose.yml shop")
+
+
+def confirm(label: str, *plan: str) -> None:
+    browser.click(label)
+    for line in plan:
+        browser.see(line, "dialog[open] #plan")
+    assert "hunter" not in browser.page_source
+    browser.one("#confirm:enabled").click()
+    browser.until(lambda: not browser.texts("dialog[open]"))
+
+
+def sign_in(token: str) -> None:
+    field = browser.one("[data-state=signed-out] #token")
+    field.clear()
+    field.send_keys(token)
+    browser.click("Sign in")
+
+
+def repair() -> None:
+    deploy(1, "exec serve")
+    deploy(2, BAD_RELEASE)
+    hosted_link()
+    muster("cluster update --name prod")
+    muster("notify add ops --url-secret url --stack shop --delay 5s")
+    muster("exec shop_web touch /data/lock")
+    messages = Path("messages")
+    message = json.loads(until(lambda: messages.exists() and messages.read_text()).splitlines()[0].split(" ", 1)[1])
+    print(message["title"], message["text"], sep="\n")
+    assert message["title"] == "Muster: prod: app.example.test is offline, because service shop_web keeps failing"
+    until(lambda: muster("events --since 1h --until 0s").count("code 1") > 5)
+    assert muster("service logs --raw --search root --until 0s shop_web") == "ROOT CAUSE"
+    assert not muster("service logs --until 1h shop_web")
+
+    browser.get(message["url"])
+    token = muster("token create olga --role operator --stack shop")
+    sign_in(token[:-6] + "000000")
+    browser.see("token is wrong", "#rejection")
+    assert all("401" in line for line in browser.console())
+    sign_in(token)
+    browser.see("ROOT CAUSE", ".evidence")
+    assert browser.current_url == message["url"] and browser.texts(".brand .tag") == ["prod"]
+    assert browser.js("document.querySelector('.evidence').getBoundingClientRect().bottom") < HEIGHT
+    browser.js("addEventListener('click', () => window.taps = (window.taps ?? 0) + 1)")
+    confirm("Roll back stack", "dashboard-test:2 -> dashboard-test:1", "PASSWORD")
+    browser.see("running", ".page .status")
+    until(lambda: muster("status", check=False))
+    print(browser.js("taps"), "taps after the sign-in")
+    browser.see("limit: 64 MiB")
+
+
+def a_dialog_does_only_what_it_shows() -> None:
+    muster("service create --name api --replicas 3 --update-monitor 1s dashboard-test:1")
+    muster("service scale api=4")
+    browser.get(muster("dashboard /services/api"))
+    browser.click("Roll back")
+    browser.see("4 -> 3", "#plan")
+    muster("service scale api=1")
+    browser.one("#confirm:enabled").click()
+    browser.see("nothing was done", "#failure")
+    browser.see("1 -> 4", "#plan")
+    assert muster("service inspect -f '{{.Spec.Mode.Replicated.Replicas}}' api") == "1"
+
+
+def jobs_and_backups() -> None:
+    muster("service create -d --name tick --restart-delay 1h dashboard-test:1 true")
+    muster("service create -d --name report --schedule '0 3 29 2 *' dashboard-test:1 echo sent the report")
+    browser.visit("/services/tick")
+    browser.see("waiting", ".page .status")
+    browser.visit("/jobs")
+    confirm("Pause", "0 3 29 2 *")
+    browser.see("paused")
+    confirm("Run now", "echo sent the report")
+    browser.see("succeeded")
+    browser.click("report")
+    browser.click("Run 1")
+    browser.see("sent the report", "#log")
+
+    muster(f"backup-store add here {os.getcwd()}/store")
+    muster("service update --health-cmd true --health-interval 1s shop_web")
+    browser.visit("/volumes/shop_data")
+    confirm("Back up", "copy shop_data")
+    confirm("Verify", "check backup")
+    browser.see("verified", "td")
+    muster("exec shop_web rm /data/lock")
+    confirm("Restore", "tasks of shop_web")
+    until(lambda: "lock" in muster("exec shop_web ls /data", check=False))
+
+
+def nothing_is_hidden() -> None:
+    muster("stack allow shop --bind /var/run/docker.sock")
+    expected = {"access": "equals root", "check": "would cause an outage", "resources": "shop_default"}
+    for page in ["", *SECTIONS.split(), *OBJECTS.split()]:
+        browser.visit(f"/{page}")
+        browser.see(expected.get(page, ""))
+        assert not browser.js(HIDDEN), (page, browser.js(HIDDEN))
+    browser.visit("//other.example.test/")
+    browser.see("Not found")
+
+
+browser.resize(WIDTH, HEIGHT)
+for step in [repair, a_dialog_does_only_what_it_shows, jobs_and_backups, nothing_is_hidden]:
+    print(step.__name__)
+    step()
+    assert not (lines := browser.console()), lines
+print("passed")
