@@ -82,13 +82,7 @@ impl Daemon {
 
     /// Fails if the leader would ignore this flag of a backup or a store.
     pub(crate) async fn check_provenance(&self, flag: &str) -> Result<(), Error> {
-        let listed = self
-            .volumes()
-            .list_backup_stores(v1::ListBackupStoresRequest {})
-            .await?;
-        listed
-            .into_inner()
-            .knows_provenance
+        (self.cluster().await?.settings >= muster_types::task::SettingsLevel::Restrictions)
             .then_some(())
             .ok_or_else(|| {
                 Error::Failed(format!(

@@ -218,7 +218,6 @@ impl Control {
             });
             v1::ListBackupStoresResponse {
                 stores: stores.collect(),
-                knows_provenance: true,
                 avoids_shared_storage: state.operations().original.is_some(),
             }
         })
