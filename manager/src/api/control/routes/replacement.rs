@@ -12,6 +12,13 @@ use rustls::{CertificateError, Error, RootCertStore, pki_types::UnixTime};
 
 use crate::ca::routes::certificates_in;
 
+/// MD5 and SHA-1 with RSA, and SHA-1 with ECDSA.
+const WEAK_SIGNATURES: [&str; 3] = [
+    "1.2.840.113549.1.1.4",
+    "1.2.840.113549.1.1.5",
+    "1.2.840.10045.4.1",
+];
+
 /// Why clients would reject a certificate, from the mildest reason on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
 pub(super) enum ChainFlaw {
@@ -21,7 +28,9 @@ pub(super) enum ChainFlaw {
         "the certificate of its issuer is neither in the files nor trusted by the leader's host"
     )]
     MissingIssuer,
-    #[error("a certificate of the chain has expired, or is not for TLS servers")]
+    #[error(
+        "a certificate of the chain has expired, is signed with SHA-1 or MD5, or is not for TLS servers"
+    )]
     Unusable,
 }
 
@@ -59,11 +68,17 @@ pub(super) fn flaw(
     let is_for_servers = leaf
         .extended_key_usage()
         .is_ok_and(|usage| usage.is_none_or(|usage| usage.value.server_auth));
+    // Clients ignore the signature of a root.
+    let mut issued = parsed
+        .iter()
+        .filter(|one| one.subject().as_raw() != one.issuer().as_raw());
+    let is_weak = issued
+        .any(|one| WEAK_SIGNATURES.contains(&&*one.signature_algorithm.algorithm.to_id_string()));
     Some(match verified.err()? {
         Error::InvalidCertificate(
             CertificateError::Expired | CertificateError::ExpiredContext { .. },
         ) => ChainFlaw::Unusable,
-        _ if !is_for_servers => ChainFlaw::Unusable,
+        _ if !is_for_servers || is_weak => ChainFlaw::Unusable,
         _ if parsed
             .iter()
             .any(|one| one.subject().as_raw() == leaf.issuer().as_raw()) =>
