@@ -171,7 +171,7 @@ impl RuleSet {
         Some(RequestTarget {
             is_https,
             host: if next.is_empty() { host } else { next }.to_ascii_lowercase(),
-            path: format!("/{path}"),
+            path: without_dot_segments(path),
         })
     }
 
@@ -215,7 +215,21 @@ impl RuleSet {
     }
 }
 
-fn labels_of(labels: &BTreeMap<String, String>) -> Vec<(&String, &String)> {
+/// Resolves a path without its first slash, as a client does.
+fn without_dot_segments(path: &str) -> String {
+    let mut segments = Vec::new();
+    for segment in path.split('/') {
+        match segment {
+            "." => {}
+            ".." => segments.truncate(segments.len().saturating_sub(1)),
+            name => segments.push(name),
+        }
+    }
+    segments.extend(matches!(path.rsplit('/').next(), Some("." | "..")).then_some(""));
+    format!("/{}", segments.join("/"))
+}
+
+pub(super) fn labels_of(labels: &BTreeMap<String, String>) -> Vec<(&String, &String)> {
     labels
         .iter()
         .filter(|(key, _)| key.starts_with("traefik."))
