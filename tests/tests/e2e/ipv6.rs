@@ -134,6 +134,7 @@ fn hosts_without_ipv4_form_a_cluster_without_flags() {
 fn an_internal_network_has_no_way_to_its_host() {
     require!(busybox::present());
     let laptop = start(binary());
+    laptop.ok("admin cluster update --allow-privileges security-opt");
     laptop.ok(&format!(
         "admin network create --internal net; {CREATE} --network net --cap-add NET_RAW \
          --security-opt systempaths=unconfined app:1 serve
