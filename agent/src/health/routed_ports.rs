@@ -73,6 +73,19 @@ impl RoutedPortProber {
             .collect()
     }
 
+    pub(crate) fn is_updating(&self) -> bool {
+        self.ingress
+            .routes()
+            .services
+            .get(&self.service)
+            .is_some_and(|service| service.is_updating)
+    }
+
+    /// One open port is enough, or an unused route would prevent every update.
+    fn must_not_replace(&self) -> bool {
+        self.open.is_empty() && self.is_updating()
+    }
+
     /// A mistake in another service's route must not hold up an authentication service.
     fn delays_start(&self, port: RoutedPort) -> bool {
         let table = self.ingress.routes();
@@ -87,17 +100,23 @@ impl RoutedPortProber {
     pub(crate) fn verdicts(
         self,
         is_awaited: bool,
+        has_checks: bool,
     ) -> impl Stream<Item = Result<(), String>> + Send {
+        let start_max = if has_checks {
+            Duration::ZERO
+        } else {
+            START_MAX
+        };
         stream::unfold(
             (self, is_awaited, false),
-            |(mut prober, is_awaited, has_failed)| async move {
+            move |(mut prober, is_awaited, has_failed)| async move {
                 loop {
                     let closed = prober.probe().await;
                     let waited = prober.whole_at.elapsed();
                     match closed
                         .iter()
                         .find(|dead| prober.delays_start(dead.port()))
-                        .filter(|_| waited < START_MAX)
+                        .filter(|_| waited < start_max || prober.must_not_replace())
                     {
                         None if is_awaited => return Some((Ok(()), (prober, false, false))),
                         Some(port) if is_awaited && !has_failed && waited >= REPORT_AFTER => {
@@ -134,7 +153,6 @@ impl RoutedPortProber {
             match state {
                 PortState::Open => self.open.insert(port),
                 PortState::Dead(dead) => closed.insert(dead),
-                PortState::Silent => continue,
             };
         }
         if closed.is_empty() {

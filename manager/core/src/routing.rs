@@ -169,6 +169,7 @@ pub fn services_with(
                     name,
                     rules,
                     split,
+                    is_updating: transition::guards_update(state, service),
                     ..RoutedService::default()
                 },
             );
@@ -177,6 +178,7 @@ pub fn services_with(
     if settings.traefik_labels {
         traefik::close_shadowed(&mut routed);
     }
+    transition::add_updating_authenticators(state, &mut routed);
     crate::access::add_route(state, &mut routed);
     routed
 }

@@ -248,7 +248,7 @@ pub enum ProblemCause {
         route: String,
         detail: String,
     },
-    /// A ready task has never accepted a connection at the route's port.
+    /// A ready task has never responded at the route's port, in its protocol.
     RouteRefused {
         route: String,
         detail: String,

@@ -20,6 +20,8 @@ use super::backend::TASK_TLS;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
+/// For the second request to a silent server. Commands wait 45 s for both.
+const SLOW_RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The preface and an empty SETTINGS frame.
 const HTTP2_PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
 /// A server rejects this itself, also if its application drops unknown requests, as nginx does with `return 444`.
@@ -28,8 +30,6 @@ const INVALID_REQUEST: &[u8] = b"GET / HTTP/1.1\r\nContent-Length: none\r\n\r\n"
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PortState {
     Open,
-    /// It accepts connections, and has not responded yet.
-    Silent,
     Dead(DeadPort),
 }
 
@@ -60,9 +60,14 @@ pub async fn probe_port(address: IpAddr, port: RoutedPort, host: &str) -> PortSt
         let stream = connect().await?;
         let (mut reply, expected) = match port {
             RoutedPort::Tls(_) => return speaks_tls(stream).await.then_some(PortState::Open),
-            RoutedPort::H2c(_) => (send(stream, HTTP2_PREFACE).await, Http2),
+            RoutedPort::H2c(_) => (send(stream, HTTP2_PREFACE, RESPONSE_TIMEOUT).await, Http2),
             RoutedPort::Plain(_) => (
-                send(stream, head_request(host, HEALTH_PATH).as_bytes()).await,
+                send(
+                    stream,
+                    head_request(host, HEALTH_PATH).as_bytes(),
+                    RESPONSE_TIMEOUT,
+                )
+                .await,
                 Http1,
             ),
         };
@@ -71,14 +76,21 @@ pub async fn probe_port(address: IpAddr, port: RoutedPort, host: &str) -> PortSt
             return Some(PortState::Dead(DeadPort::NeedsTls(port)));
         }
         reply = match (expected, reply) {
-            (Http1, Foreign) => send(connect().await?, INVALID_REQUEST).await,
+            (Http1, Foreign) => send(connect().await?, INVALID_REQUEST, RESPONSE_TIMEOUT).await,
             // Some applications never respond at a path that they do not know.
-            (Http1, Timeout) => send(connect().await?, head_request(host, "/").as_bytes()).await,
+            (Http1, Timeout) => {
+                send(
+                    connect().await?,
+                    head_request(host, "/").as_bytes(),
+                    SLOW_RESPONSE_TIMEOUT,
+                )
+                .await
+            }
             _ => reply,
         };
         Some(match (expected, reply) {
             (Http1, Http1 | BadRequest) | (Http2, Http2) => PortState::Open,
-            (_, Timeout) => PortState::Silent,
+            (_, Timeout) => PortState::Dead(DeadPort::Silent(port)),
             _ => PortState::Dead(DeadPort::OtherProtocol(port)),
         })
     };
@@ -98,7 +110,7 @@ fn head_request(host: &str, path: &str) -> String {
     )
 }
 
-async fn send(mut stream: TcpStream, request: &[u8]) -> ProbeReply {
+async fn send(mut stream: TcpStream, request: &[u8], limit: Duration) -> ProbeReply {
     let exchange = async {
         stream.write_all(request).await?;
         let (mut start, mut status) = ([0; "HTTP/1.1 ".len()], [0; 3]);
@@ -116,7 +128,7 @@ async fn send(mut stream: TcpStream, request: &[u8]) -> ProbeReply {
             _ => ProbeReply::Foreign,
         })
     };
-    let Ok(reply) = timeout(RESPONSE_TIMEOUT, exchange).await else {
+    let Ok(reply) = timeout(limit, exchange).await else {
         return ProbeReply::Timeout;
     };
     // A close with unread input is a reset, which servers log.

@@ -26,6 +26,7 @@ enum ContainerEvent {
     Exited(Result<Exit, ExecutorError>),
     Examined(HealthFinding),
     Checked(CheckKind, Result<(), String>),
+    RoutesProbed(Result<(), String>),
     NetworkLost,
 }
 
@@ -33,9 +34,11 @@ enum ContainerEvent {
 struct CheckVerdicts {
     is_healthy: bool,
     is_ready: bool,
+    serves_routes: bool,
     is_primary: bool,
     /// The output of the readiness check while it fails.
     why_unready: Option<String>,
+    route_fault: Option<String>,
 }
 
 /// The state that is found once an unavailable engine responds again.
@@ -74,7 +77,9 @@ impl Actor {
             is_healthy: checkup.is_none() || self.phase == Phase::Running,
             is_ready: checks.ready.is_none() || status.is_ready(),
             is_primary: status.checks.primary_since.is_some(),
+            serves_routes: true,
             why_unready: None,
+            route_fault: None,
         };
         let target = ProbeTarget {
             container: &container,
@@ -90,12 +95,15 @@ impl Actor {
             let (ingress, service) = (self.context.ingress.clone(), self.assignment().service_id);
             let prober = RoutedPortProber::new(ingress, service, self.task(), address);
             let has_checks = checkup.is_some() || !changes.is_empty();
+            // A standby need not listen.
+            let must_listen = !has_checks || prober.is_updating() && checks.primary.is_none();
             let is_awaited =
-                !has_checks && self.phase != Phase::Running && !prober.unproven().is_empty();
-            verdicts.is_ready &= !is_awaited;
-            let own = prober.verdicts(is_awaited);
+                must_listen && self.phase != Phase::Running && !prober.unproven().is_empty();
+            verdicts.serves_routes = !is_awaited;
             changes.push(
-                own.map(|verdict| ContainerEvent::Checked(CheckKind::Ready, verdict))
+                prober
+                    .verdicts(is_awaited, has_checks)
+                    .map(ContainerEvent::RoutesProbed)
                     .boxed(),
             );
         }
@@ -132,6 +140,11 @@ impl Actor {
                 ContainerEvent::Examined(finding) => {
                     let retries = checkup.as_ref().map_or(0, HealthMonitor::retries);
                     self.handle_finding(finding, retries, &mut verdicts).await;
+                }
+                ContainerEvent::RoutesProbed(verdict) => {
+                    verdicts.serves_routes = verdict.is_ok();
+                    verdicts.route_fault = verdict.err();
+                    self.follow(&verdicts).await;
                 }
                 ContainerEvent::Checked(kind, verdict) => {
                     match kind {
@@ -185,10 +198,11 @@ impl Actor {
 
     /// Reports what the checks have found. The task becomes Running once it is both healthy and ready.
     async fn follow(&mut self, verdicts: &CheckVerdicts) {
-        let passes = verdicts.is_healthy && verdicts.is_ready;
+        let passes = verdicts.is_healthy && verdicts.is_ready && verdicts.serves_routes;
         if let Some(why) = verdicts
             .why_unready
             .as_ref()
+            .or(verdicts.route_fault.as_ref())
             .filter(|_| verdicts.is_healthy)
         {
             self.reporter

@@ -68,6 +68,9 @@ impl TouchedObjects {
                 .map(|service| service.ports.clone())
         };
         self.ingress |= ports(before) != ports(after);
+        // Any service may authenticate the requests of a route.
+        let rollout = |service: Option<&Service>| Some(service?.rollout.as_ref()?.state);
+        self.ingress |= rollout(before) != rollout(after);
         self.ingress |= before
             .into_iter()
             .chain(after)

@@ -64,7 +64,8 @@ pub(super) fn relate(
     );
     for (problem, cause) in problems.iter_mut().zip(causes) {
         problem.caused_by = cause;
-        problem.offline = offline(state, facts, down, problem).unwrap_or_default();
+        let offline = offline(state, facts, down, problem);
+        problem.offline.extend(offline.unwrap_or_default());
     }
 }
 

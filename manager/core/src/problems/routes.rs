@@ -1,11 +1,15 @@
 //! Problems of routes and their certificates.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use muster_types::{
     endpoint::{ClosedPort, Protocol},
+    id::TaskId,
     problem::{Problem, ProblemCause, SubjectKind},
-    route::{report::RoutedPort, table::RouteTable},
+    route::{
+        report::RoutedPort,
+        table::{RouteRule, RouteTable},
+    },
 };
 
 use super::LeaderFacts;
@@ -30,6 +34,21 @@ pub(super) fn problems(state: &State, facts: &LeaderFacts<'_>) -> Vec<Problem> {
         Some(((task.service_id, port.port()), (task, port)))
     });
     let dead = BTreeMap::from_iter(dead);
+    let by_task = BTreeSet::from_iter(
+        facts
+            .dead_ports
+            .iter()
+            .map(|(task, dead)| (*task, dead.port())),
+    );
+    let are_all_dead = |service, port_of: &dyn Fn(TaskId) -> RoutedPort| {
+        let serving = state
+            .tasks_of_service(service)
+            .filter(|task| crate::rows::serving(task).is_some());
+        serving
+            .map(|task| by_task.contains(&(task.id, port_of(task.id))))
+            .min()
+            == Some(true)
+    };
     for (id, service) in table.services.iter().filter(|_| !dead.is_empty()) {
         let cause = service.rules.iter().find_map(|rule| {
             let own = dead
@@ -46,7 +65,23 @@ pub(super) fn problems(state: &State, facts: &LeaderFacts<'_>) -> Vec<Problem> {
                 detail,
             })
         });
-        problems.extend(cause.map(|cause| of_service(state, &service.name, cause)));
+        let is_offline = |rule: &&RouteRule| {
+            are_all_dead(*id, &|task| rule.port_of(task))
+                || rule
+                    .authenticators()
+                    .any(|(id, port)| are_all_dead(id, &|_| RoutedPort::Plain(port)))
+        };
+        problems.extend(cause.map(|cause| {
+            Problem {
+                offline: service
+                    .rules
+                    .iter()
+                    .filter(is_offline)
+                    .map(RouteRule::name)
+                    .collect(),
+                ..of_service(state, &service.name, cause)
+            }
+        }));
     }
     problems.extend(
         certificates::statuses(state, table, facts.now)

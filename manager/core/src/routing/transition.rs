@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 
 use muster_types::{
     id::{ServiceId, TaskId},
-    route::Route,
+    rollout::RolloutState,
+    route::{Route, table::RoutedService},
     service::{Service, ServiceSpec},
     stack::{StepState, owner},
     task::Task,
@@ -19,6 +20,51 @@ pub(crate) fn counterpart<'a>(spec: &'a ServiceSpec, route: &Route) -> Option<&'
         .routes
         .iter()
         .find(|other| (&other.host, &other.path) == (&route.host, &route.path))
+}
+
+/// Returns whether the service's starting tasks have to respond at a routed port.
+pub(super) fn guards_update(state: &State, service: &Service) -> bool {
+    let (Some(rollout), Some(previous)) = (&service.rollout, &service.previous) else {
+        return false;
+    };
+    let has_same_routes = || {
+        let [before, after] = [&previous.spec, &service.spec].map(|spec| {
+            (
+                &spec.endpoint.routes,
+                super::review::labels_of(&spec.labels),
+            )
+        });
+        before == after
+    };
+    // A sidecar may serve a new route, and its deployment waits for this service.
+    let has_sidecar = || {
+        let revision = owner(&service.spec.labels).and_then(|stack| state.stack(stack)?.latest());
+        let mut others = revision
+            .iter()
+            .flat_map(|revision| revision.release.services.values());
+        others.any(|other| other.spec.task.network_owner() == Some(&service.spec.name))
+    };
+    // During a pause, tasks of the previous spec start too.
+    rollout.state.may_roll_back()
+        && (has_same_routes() || rollout.state == RolloutState::Updating && !has_sidecar())
+}
+
+/// An authentication service needs no route of its own to take routes offline.
+pub(super) fn add_updating_authenticators(
+    state: &State,
+    routed: &mut BTreeMap<ServiceId, RoutedService>,
+) {
+    let asked = routed
+        .values()
+        .flat_map(RoutedService::authenticators)
+        .filter_map(|(id, _)| state.service(id));
+    for service in Vec::from_iter(asked.filter(|service| guards_update(state, service))) {
+        routed.entry(service.id).or_insert_with(|| RoutedService {
+            name: service.spec.name.clone(),
+            is_updating: true,
+            ..RoutedService::default()
+        });
+    }
 }
 
 fn ready_tasks<'a>(

@@ -389,7 +389,8 @@ impl Problem {
                     &format!("its route {route} does not reach its server"),
                     detail,
                 ),
-                "correct the route's port and protocol, or let the server listen at 0.0.0.0"
+                "correct the route's port and protocol, let the server listen at 0.0.0.0, or give it a \
+                 health check if it starts slowly"
                     .to_owned(),
             ),
             Cause::RouteExposed { route, detail } => (

@@ -48,12 +48,17 @@ pub enum DeadPort {
     Closed(RoutedPort),
     NeedsTls(RoutedPort),
     OtherProtocol(RoutedPort),
+    /// It accepts connections, and does not respond.
+    Silent(RoutedPort),
 }
 
 impl DeadPort {
     #[must_use]
     pub fn port(self) -> RoutedPort {
-        let (Self::Closed(port) | Self::NeedsTls(port) | Self::OtherProtocol(port)) = self;
+        let (Self::Closed(port)
+        | Self::NeedsTls(port)
+        | Self::OtherProtocol(port)
+        | Self::Silent(port)) = self;
         port
     }
 
@@ -64,6 +69,7 @@ impl DeadPort {
                 "nothing speaks HTTPS"
             }
             Self::Closed(_) => "nothing listens",
+            Self::Silent(_) => "the server does not respond",
             Self::NeedsTls(_) => "the server speaks only HTTPS",
             Self::OtherProtocol(RoutedPort::Plain(_)) => "the server does not speak HTTP/1.1",
             Self::OtherProtocol(RoutedPort::H2c(_)) => "the server does not speak h2c",

@@ -56,6 +56,8 @@ pub struct RoutedService {
     pub split: Option<TrafficSplit>,
     /// The contents of the configs that its rules name.
     pub error_pages: BTreeMap<String, String>,
+    /// An update can still be rolled back, so a new task is not ready until it serves the routes.
+    pub is_updating: bool,
 }
 
 /// The share of a service's requests that goes to its canaries.

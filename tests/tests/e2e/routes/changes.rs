@@ -125,6 +125,67 @@ fn no_request_fails_at_a_slow_start_or_a_move_and_a_closed_port_is_reported() {
     laptop.ok("admin service rm next 2>&1 | grep 'warning: .*b.test.*there is no service next'");
 }
 
+#[muster_lab::test(full(embedded, docker), minutes = 10)]
+fn a_release_that_does_not_serve_its_route_replaces_no_task() {
+    require!(busybox::present());
+    let laptop = start(binary());
+    laptop.ok(&format!(
+        "{CREATE} --name web --route a.test:80 app:1 serve"
+    ));
+    let identity = "admin exec web hostname";
+    let before = laptop.ok(identity);
+    // Outside of an update, the first is ready after a minute, and the second at once.
+    for flags in ["70s", "20s --health-cmd true --health-interval 1s"] {
+        let update = format!(
+            "admin service update -q --args 'httpd -f -p 81' --update-progress-deadline {flags} web"
+        );
+        assert!(
+            laptop
+                .fails(&update, "rolled back")
+                .contains("nothing listens at port 80")
+        );
+        assert_eq!(laptop.ok(identity), before);
+    }
+    laptop.ok(
+        "admin service update -q --args 'sh -c \"nc -ll -p 81 -e sleep 999 & exec serve\"' web",
+    );
+    laptop.fails(
+        "admin service update -q --route-add b.test:81 web",
+        "does not respond at port 81",
+    );
+    laptop.fails("admin status", "b.test is offline");
+    laptop.ok(&format!(
+        "{CREATE} --name auth --health-cmd true --health-interval 1s app:1 serve
+        admin service update -q --route-add b.test:80,forward-auth=auth:80 web"
+    ));
+    laptop.fails(
+        "admin service update -q --args 'sleep 999' --update-progress-deadline 15s auth",
+        "rolled back",
+    );
+}
+
+#[muster_lab::test(full(embedded))]
+fn a_certificate_with_a_weak_signature_replaces_none() {
+    require!(busybox::present());
+    let laptop = start(binary());
+    laptop.ok(&format!(
+        "{CREATE} --name web --route a.test:80 app:1 serve"
+    ));
+    laptop.until(&format!("{CURL} -f https://a.test/"));
+    let request = "openssl req -x509 -newkey rsa:2048 -nodes";
+    laptop.ok(&format!(
+        "{request} -sha1 -subj /CN=root -keyout ca.key -out ca.pem"
+    ));
+    let add = |digest: &str| {
+        format!(
+            "{request} -{digest} -subj /CN=a.test -addext subjectAltName=DNS:a.test -addext basicConstraints=CA:false \
+         -CA ca.pem -CAkey ca.key -keyout a.key -out a.pem; admin cert add a.pem a.key ca.pem"
+        )
+    };
+    laptop.fails(&add("sha1"), "SHA-1");
+    laptop.ok(&add("sha256"));
+}
+
 #[muster_lab::test(gate(embedded))]
 fn a_change_says_beforehand_what_it_closes_and_opens() {
     require!(busybox::present());
@@ -192,6 +253,10 @@ fn a_change_says_beforehand_what_it_closes_and_opens() {
             "no config typo",
         ),
         (&format!("{update} --route-rm l.test/app"), "never end"),
+        (
+            &format!("{update} --route-add m.test:80,redirect-path=/a=/./a"),
+            "never end",
+        ),
         (
             &format!("{update} --route-add 'm.test:80,redirect-path=/a/*=/a/b/*'"),
             "never end",

@@ -18,6 +18,8 @@ pub(super) struct WireService {
     whole_rules: Vec<(usize, RouteRule)>,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     error_pages: BTreeMap<String, String>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    is_updating: bool,
 }
 
 fn reduce(rule: &mut RouteRule) {
@@ -53,6 +55,7 @@ impl From<RoutedService> for WireService {
             rules: whole,
             split,
             error_pages,
+            is_updating,
         } = service;
         let mut rules = whole.clone();
         rules.iter_mut().for_each(reduce);
@@ -67,6 +70,7 @@ impl From<RoutedService> for WireService {
             split,
             whole_rules,
             error_pages,
+            is_updating,
         }
     }
 }
@@ -79,6 +83,7 @@ impl From<WireService> for RoutedService {
             split,
             whole_rules,
             error_pages,
+            is_updating,
         } = wire;
         for (position, whole) in whole_rules {
             if let Some(rule) = rules.get_mut(position) {
@@ -90,6 +95,7 @@ impl From<WireService> for RoutedService {
             rules,
             split,
             error_pages,
+            is_updating,
         }
     }
 }
