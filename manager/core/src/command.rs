@@ -352,6 +352,7 @@ impl Command {
             Command::Run { command, .. } if matches!(**command, RunCommand::Stop { .. }) => {
                 PROVENANCE
             }
+            Command::Stack(StackCommand::NoteRoutes { .. }) => PROVENANCE,
             Command::Stack(StackCommand::Begin(begin))
                 if !begin.author.is_empty()
                     || begin.known_services.is_some()

@@ -133,7 +133,7 @@ fn is_part_of_deployment(state: &State, problem: &Problem) -> bool {
         .and_then(|stack| state.stack(stack));
     matches!(problem.cause, ProblemCause::RolledBack { .. })
         && stack.and_then(Stack::latest).is_some_and(|latest| {
-            let failed = latest.failure.as_ref().map(|failure| &failure.name);
+            let failed = latest.failed_step().map(|failure| &failure.name);
             failed == Some(&problem.subject.name) || problem.since <= Some(latest.created_at)
         })
 }

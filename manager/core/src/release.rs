@@ -304,6 +304,14 @@ pub(crate) fn is_running(state: &State, release: &Release, current: &Release) ->
         && release.services.values().all(is_same)
 }
 
+/// Returns whether nobody has changed the stack since its latest revision.
+#[must_use]
+pub fn runs_latest(state: &State, stack: &Stack) -> bool {
+    stack
+        .latest()
+        .is_some_and(|latest| is_running(state, &latest.release, &current(state, &stack.name)))
+}
+
 /// Returns the release with the budgets that a rollback to it has kept.
 pub(crate) fn with_smaller_budgets(state: &State, release: &Release) -> Release {
     let mut release = release.clone();

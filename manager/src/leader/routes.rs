@@ -5,8 +5,10 @@
 mod acme_http;
 mod addresses;
 mod dns_challenge;
+pub(crate) mod listeners;
 mod order;
 mod records;
+mod revisions;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -189,8 +191,18 @@ impl RouteKeeper {
             } else {
                 canary::verdicts(&state, &counts, now)
             };
+            let notes = self.notes_on_revisions(&state);
             // A copy that is kept makes each write copy a table.
             drop(state);
+            for note in notes {
+                if let Err(error) = self
+                    .replica
+                    .propose(muster_core::command::Command::Stack(note))
+                    .await
+                {
+                    tracing::debug!(%error, "the failed route of a revision was not saved");
+                }
+            }
             for verdict in verdicts {
                 if let Err(error) = propose(&self.replica, verdict).await {
                     tracing::debug!(%error, "a verdict on canaries was not saved");

@@ -222,6 +222,18 @@ pub enum FailureReason {
     DeadlineExceeded,
     /// The cluster was recovered or restored from a state with the deployment in progress.
     Interrupted,
+    /// No ready task serves a route. The revision is in effect, so its status stays `Deployed`.
+    RouteRefused,
+}
+
+impl StackRevision {
+    /// Returns the failure that has ended the deployment. That of a route comes afterwards.
+    #[must_use]
+    pub fn failed_step(&self) -> Option<&StepFailure> {
+        self.failure
+            .as_deref()
+            .filter(|_| self.status != RevisionStatus::Deployed)
+    }
 }
 
 impl Stack {
@@ -379,6 +391,7 @@ impl StepFailure {
                 "the cluster was recovered or restored meanwhile".to_owned()
             }
             FailureReason::TasksFail => format!("service {name} does not stay up"),
+            FailureReason::RouteRefused => format!("a route of service {name} does not work"),
             FailureReason::JobFailed => format!("job {name} has failed"),
             FailureReason::NoNode => format!("no node takes a task of service {name}"),
             FailureReason::DeadlineExceeded => {

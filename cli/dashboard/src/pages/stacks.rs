@@ -64,6 +64,7 @@ fn all<'a>(view: &View<'a>) -> BTreeMap<&'a str, StackSummary<'a>> {
 fn revision_state(revision: &v1::StackRevision) -> (Tone, &'static str) {
     let tone = match revision.status() {
         Status::Deploying | Status::RollingBack => Tone::Busy,
+        Status::Deployed if revision.failure.is_some() => Tone::Bad,
         Status::Deployed => Tone::Good,
         Status::Failed | Status::RolledBack | Status::RollbackFailed => Tone::Bad,
         Status::Cancelled | Status::Unspecified => Tone::Idle,
@@ -134,6 +135,7 @@ pub(super) fn one(view: &View<'_>, name: &str, tab: &[&str]) -> Option<Markup> {
     let failed = stack
         .revisions
         .last()
+        .filter(|_| stack.has_problem)
         .and_then(|latest| latest.failure.as_ref());
     let culprit = stack
         .services

@@ -96,6 +96,7 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
 pub fn status(revision: &v1::StackRevision) -> &'static str {
     match revision.status() {
         Status::Deploying => "deploying",
+        Status::Deployed if revision.failure.is_some() => "route failed",
         Status::Deployed => "deployed",
         Status::Failed => "failed",
         Status::RollingBack => "rolling back",

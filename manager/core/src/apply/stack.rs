@@ -78,6 +78,24 @@ pub(super) fn apply(
                 forget_empty(state);
             }
         }
+        StackCommand::NoteRoutes {
+            stack,
+            deployment,
+            failure,
+        } => {
+            let row = state
+                .stacks
+                .rows
+                .get_mut(stack)
+                .filter(|row| row.deployment.id == *deployment);
+            let latest = row
+                .and_then(|row| Arc::make_mut(row).revisions.last_mut())
+                .filter(|latest| latest.status == RevisionStatus::Deployed);
+            latest
+                .ok_or_else(|| Rejection::StackChanged(stack.clone()))?
+                .failure
+                .clone_from(failure);
+        }
         StackCommand::Forget { stack } => _ = state.stacks.rows.remove(stack),
     }
     touched.stacks = true;

@@ -38,6 +38,12 @@ pub enum StackCommand {
     },
     /// Forgets the revisions, and stops a deployment. The objects stay.
     Forget { stack: String },
+    /// Records whether the routes of the revision work that this deployment has finished.
+    NoteRoutes {
+        stack: String,
+        deployment: Version,
+        failure: Option<Box<StepFailure>>,
+    },
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

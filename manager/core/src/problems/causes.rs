@@ -193,7 +193,7 @@ impl<'a> CauseFinder<'a> {
 
     fn of_deployment(&self, problem: &Problem) -> Option<&'a Problem> {
         let stack = problem.stack.as_deref()?;
-        let failure = self.state.stack(stack)?.latest()?.failure.as_ref()?;
+        let failure = self.state.stack(stack)?.latest()?.failed_step()?;
         self.root(SubjectKind::Stack, stack)
             .filter(|_| failure.name == problem.subject.name)
     }

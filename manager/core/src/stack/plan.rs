@@ -197,9 +197,11 @@ fn chosen<'a>(
             services.all(|service| service.spec.role != ServiceRole::Held)
         };
         let newest_first = row.revisions.iter().rev();
-        let mut candidates = newest_first.filter(is_deployed).filter(has_no_held);
+        let mut candidates = Vec::from_iter(newest_first.filter(is_deployed).filter(has_no_held));
+        // A revision whose route has failed is the last resort.
+        candidates.sort_by_key(|one| one.failure.is_some());
         let has_failed = row.latest().is_some_and(|latest| !is_deployed(&latest));
-        let found = candidates.find(|one| {
+        let found = candidates.into_iter().find(|one| {
             let mut target = restored(state, request, one).0;
             if matches!(one.cause, RevisionCause::Rollback { .. })
                 && row

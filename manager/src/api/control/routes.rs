@@ -1,7 +1,6 @@
 //! The service `Routes`, and the checks of a spec's routes for which the state is not enough.
 
 mod dns;
-mod listeners;
 mod moves;
 mod older_nodes;
 mod replacement;
@@ -261,7 +260,11 @@ impl routes_server::Routes for Control {
                     .map(|(id, service)| (id, service.into())),
             );
         }
-        let listeners = listeners::RouteListeners::of(&self.handle, &state);
+        let listeners = crate::leader::routes::listeners::RouteListeners::of(
+            &self.handle.leases,
+            &self.handle.sessions,
+            &state,
+        );
         for (id, service) in &services {
             for rule in &service.rules {
                 let mut counts = muster_types::route::report::RequestCounts::default();

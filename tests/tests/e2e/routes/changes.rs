@@ -164,6 +164,33 @@ fn a_release_that_does_not_serve_its_route_replaces_no_task() {
     );
 }
 
+#[muster_lab::test(full(embedded, docker))]
+fn the_history_keeps_a_failed_route_and_a_rollback_passes_over_it() {
+    require!(busybox::present());
+    let laptop = start(binary());
+    let deploy = |host: &str, port: u16| {
+        let routes = format!("[{{host: a.test, port: 80}}, {{host: {host}, port: {port}}}]");
+        let web =
+            format!("{{image: app:1, init: true, command: serve, x-muster: {{routes: {routes}}}}}");
+        format!("echo 'services: {{web: {web}}}' >c.yml; admin stack deploy -c c.yml s")
+    };
+    let history = "admin stack history --format '{{.Cause}}: {{.Status}}' s";
+    laptop.ok(&deploy("b.test", 80));
+    laptop.fails(&deploy("b.test", 81), "nothing listens at port 81");
+    laptop.until("admin stack history --no-trunc s | grep 'route failed.*port 81 for b.test'");
+    laptop.ok(&deploy("c.test", 80));
+    laptop.ok("admin stack rollback s");
+    assert_eq!(
+        laptop.ok(history),
+        "deploy: deployed\ndeploy: route failed\ndeploy: deployed\nrollback to 1: deployed"
+    );
+
+    laptop.fails(&deploy("b.test", 82), "nothing listens at port 82");
+    laptop.until(&format!("{history} | tail -1 | grep 'route failed'"));
+    let _late_server = laptop.spawn(2, "admin exec s_web httpd -f -p 82");
+    laptop.until(&format!("{history} | tail -1 | grep deployed"));
+}
+
 #[muster_lab::test(full(embedded))]
 fn a_certificate_with_a_weak_signature_replaces_none() {
     require!(busybox::present());

@@ -234,8 +234,10 @@ fn next_step(failure: &v1::StackFailure) -> String {
         | Reason::DeadlineExceeded => {
             format!("check `muster service ps {name}`, ")
         }
-        Reason::Rejected | Reason::Interrupted | Reason::Removed | Reason::Unspecified => {
-            String::new()
-        }
+        Reason::Rejected
+        | Reason::Interrupted
+        | Reason::Removed
+        | Reason::RouteRefused
+        | Reason::Unspecified => String::new(),
     }
 }

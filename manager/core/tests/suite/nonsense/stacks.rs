@@ -130,7 +130,9 @@ pub(super) fn command() -> impl Strategy<Value = StackCommand> {
 pub(super) fn inform(state: &State, command: &mut StackCommand) {
     match command {
         StackCommand::Begin(begin) => begin.basis = Version(state.applied().index),
-        StackCommand::Step { deployment, .. } | StackCommand::Finish { deployment, .. } => {
+        StackCommand::Step { deployment, .. }
+        | StackCommand::Finish { deployment, .. }
+        | StackCommand::NoteRoutes { deployment, .. } => {
             *deployment = state
                 .stack(STACK)
                 .map_or(*deployment, |stack| stack.deployment.id);

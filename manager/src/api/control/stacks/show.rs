@@ -151,6 +151,7 @@ fn failure(failure: &StepFailure) -> v1::StackFailure {
         FailureReason::TasksFail => Reason::TasksFail,
         FailureReason::JobFailed => Reason::JobFailed,
         FailureReason::Interrupted => Reason::Interrupted,
+        FailureReason::RouteRefused => Reason::RouteRefused,
         FailureReason::NoNode => Reason::NoNode,
         FailureReason::DeadlineExceeded => Reason::DeadlineExceeded,
     };

@@ -14,13 +14,13 @@ use muster_types::{
     task::SettingsLevel,
 };
 
-use crate::handle::Handle;
+use crate::{dispatcher::sessions::Sessions, leases::Leases};
 
 /// A task with the report of its node, or `None` if that checks no ports.
 type ReportedTask = (TaskId, Option<Arc<RouteReport>>);
 
 /// The ready tasks of each service.
-pub(super) struct RouteListeners(BTreeMap<ServiceId, Vec<ReportedTask>>);
+pub(crate) struct RouteListeners(BTreeMap<ServiceId, Vec<ReportedTask>>);
 
 #[derive(Default)]
 struct PortTally {
@@ -30,12 +30,21 @@ struct PortTally {
     dead: Option<DeadPort>,
 }
 
+pub(super) struct RouteCheck {
+    ready_tasks: u32,
+    is_unchecked: bool,
+    /// A task has responded, and so has one of each authentication service.
+    pub(super) works: bool,
+    /// Why none of the ready tasks serves the route.
+    pub(super) refusal: Option<String>,
+}
+
 impl RouteListeners {
-    pub(super) fn of(handle: &Handle, state: &State) -> Self {
+    pub(crate) fn of(leases: &Leases, sessions: &Sessions, state: &State) -> Self {
         let (down, reports, levels) = (
-            handle.leases.down_now(),
-            handle.sessions.route_reports(),
-            handle.sessions.settings(),
+            leases.down_now(),
+            sessions.route_reports(),
+            sessions.settings(),
         );
         let report_of = |node| {
             state
@@ -81,12 +90,13 @@ impl RouteListeners {
         tally
     }
 
-    /// Returns only the fields about tasks.
-    pub(super) fn describe(&self, id: ServiceId, name: &str, rule: &RouteRule) -> v1::RouteInfo {
+    pub(super) fn check(&self, id: ServiceId, rule: &RouteRule) -> RouteCheck {
         let own = self.tally(id, |task| rule.port_of(task));
-        let mut info = v1::RouteInfo {
+        let mut check = RouteCheck {
             ready_tasks: own.ready,
-            ..v1::RouteInfo::default()
+            is_unchecked: false,
+            works: rule.closed.is_none(),
+            refusal: None,
         };
         let asked = rule.authenticators().map(|(id, port)| {
             (
@@ -98,15 +108,27 @@ impl RouteListeners {
             .chain((rule.port != 0).then_some((own, "")))
             .filter(|_| rule.closed.is_none())
         {
-            info.is_unchecked |= tally.ready > 0 && tally.unchecked == tally.ready;
+            check.is_unchecked |= tally.ready > 0 && tally.unchecked == tally.ready;
+            check.works &= tally.ready > tally.unchecked;
             if let (0, Some(port)) = (tally.ready, tally.dead) {
-                let cause = ProblemCause::RouteRefused {
-                    route: rule.name(),
-                    detail: port.fault() + whose,
-                };
-                info.refusal = Some((&Problem::new(SubjectKind::Service, name, cause)).into());
+                check.refusal = Some(port.fault() + whose);
             }
         }
-        info
+        check
+    }
+
+    /// Returns only the fields about tasks.
+    pub(crate) fn describe(&self, id: ServiceId, name: &str, rule: &RouteRule) -> v1::RouteInfo {
+        let check = self.check(id, rule);
+        let cause = check.refusal.map(|detail| ProblemCause::RouteRefused {
+            route: rule.name(),
+            detail,
+        });
+        v1::RouteInfo {
+            ready_tasks: check.ready_tasks,
+            is_unchecked: check.is_unchecked,
+            refusal: cause.map(|cause| (&Problem::new(SubjectKind::Service, name, cause)).into()),
+            ..v1::RouteInfo::default()
+        }
     }
 }
