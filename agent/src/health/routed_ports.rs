@@ -6,7 +6,10 @@ use std::{
     time::Duration,
 };
 
-use futures_util::{Stream, future::join_all, stream};
+use futures_util::{
+    Stream, StreamExt as _,
+    stream::{self, FuturesUnordered},
+};
 use muster_types::{
     id::{ServiceId, TaskId},
     route::report::{DeadPort, RoutedPort},
@@ -61,7 +64,7 @@ impl RoutedPortProber {
             .into_iter()
             .flat_map(|service| service.ports_of(self.task));
         let rules = table.services.values().flat_map(|service| &service.rules);
-        let asked = rules.flat_map(|rule| {
+        let asked = rules.filter(|rule| rule.closed.is_none()).flat_map(|rule| {
             let ports = rule.authenticators().filter(|(id, _)| *id == self.service);
             ports.map(|(_, port)| (RoutedPort::Plain(port), rule.host.as_str()))
         });
@@ -78,7 +81,8 @@ impl RoutedPortProber {
             .routes()
             .services
             .get(&self.service)
-            .is_some_and(|service| service.is_updating)
+            .and_then(|service| service.update.as_ref())
+            .is_some_and(|update| !update.exempt.contains(&self.task))
     }
 
     /// One open port is enough, or an unused route would prevent every update.
@@ -86,7 +90,7 @@ impl RoutedPortProber {
         self.open.is_empty() && self.is_updating()
     }
 
-    /// A mistake in another service's route must not hold up an authentication service.
+    /// A mistake in another service's route must not hold up an authentication service that has an open port.
     fn delays_start(&self, port: RoutedPort) -> bool {
         let table = self.ingress.routes();
         self.open.is_empty()
@@ -111,7 +115,7 @@ impl RoutedPortProber {
             (self, is_awaited, false),
             move |(mut prober, is_awaited, has_failed)| async move {
                 loop {
-                    let closed = prober.probe().await;
+                    let closed = prober.probe(is_awaited && has_checks).await;
                     let waited = prober.whole_at.elapsed();
                     match closed
                         .iter()
@@ -144,16 +148,20 @@ impl RoutedPortProber {
     }
 
     /// Returns the closed ports.
-    async fn probe(&mut self) -> BTreeSet<DeadPort> {
+    async fn probe(&mut self, is_one_enough: bool) -> BTreeSet<DeadPort> {
         let (mut closed, address) = (BTreeSet::new(), self.address);
         let attempts = self.unproven().into_iter().map(|(port, host)| async move {
             (port, ingress::probe_port(address, port, &host).await)
         });
-        for (port, state) in join_all(attempts).await {
+        let mut attempts = FuturesUnordered::from_iter(attempts);
+        while let Some((port, state)) = attempts.next().await {
             match state {
                 PortState::Open => self.open.insert(port),
                 PortState::Dead(dead) => closed.insert(dead),
             };
+            if is_one_enough && !self.open.is_empty() {
+                break;
+            }
         }
         if closed.is_empty() {
             self.whole_at = Instant::now();

@@ -169,7 +169,7 @@ pub fn services_with(
                     name,
                     rules,
                     split,
-                    is_updating: transition::guards_update(state, service),
+                    update: transition::guarded_update(state, service),
                     ..RoutedService::default()
                 },
             );

@@ -229,7 +229,7 @@ fn without_dot_segments(path: &str) -> String {
     format!("/{}", segments.join("/"))
 }
 
-pub(super) fn labels_of(labels: &BTreeMap<String, String>) -> Vec<(&String, &String)> {
+fn labels_of(labels: &BTreeMap<String, String>) -> Vec<(&String, &String)> {
     labels
         .iter()
         .filter(|(key, _)| key.starts_with("traefik."))

@@ -4,11 +4,14 @@ use std::collections::BTreeMap;
 
 use muster_types::{
     id::{ServiceId, TaskId},
-    rollout::RolloutState,
-    route::{Route, table::RoutedService},
+    route::{
+        Route,
+        table::{GuardedUpdate, RoutedService},
+    },
     service::{Service, ServiceSpec},
     stack::{StepState, owner},
     task::Task,
+    task_state::TaskState,
     version::TemplateVersion,
 };
 
@@ -22,31 +25,28 @@ pub(crate) fn counterpart<'a>(spec: &'a ServiceSpec, route: &Route) -> Option<&'
         .find(|other| (&other.host, &other.path) == (&route.host, &route.path))
 }
 
-/// Returns whether the service's starting tasks have to respond at a routed port.
-pub(super) fn guards_update(state: &State, service: &Service) -> bool {
-    let (Some(rollout), Some(previous)) = (&service.rollout, &service.previous) else {
-        return false;
-    };
-    let has_same_routes = || {
-        let [before, after] = [&previous.spec, &service.spec].map(|spec| {
-            (
-                &spec.endpoint.routes,
-                super::review::labels_of(&spec.labels),
-            )
-        });
-        before == after
-    };
-    // A sidecar may serve a new route, and its deployment waits for this service.
-    let has_sidecar = || {
-        let revision = owner(&service.spec.labels).and_then(|stack| state.stack(stack)?.latest());
-        let mut others = revision
-            .iter()
-            .flat_map(|revision| revision.release.services.values());
-        others.any(|other| other.spec.task.network_owner() == Some(&service.spec.name))
-    };
-    // During a pause, tasks of the previous spec start too.
-    rollout.state.may_roll_back()
-        && (has_same_routes() || rollout.state == RolloutState::Updating && !has_sidecar())
+pub(super) fn guarded_update(state: &State, service: &Service) -> Option<GuardedUpdate> {
+    service
+        .rollout
+        .as_ref()
+        .filter(|rollout| rollout.state.may_roll_back() && service.previous.is_some())?;
+    // A sidecar may serve the routes, and it waits for this service.
+    let revision = owner(&service.spec.labels).and_then(|stack| state.stack(stack)?.latest());
+    let planned = revision
+        .iter()
+        .flat_map(|revision| revision.release.services.values());
+    let mut specs = planned
+        .map(|other| &other.spec)
+        .chain(state.services().map(|other| &other.spec));
+    if specs.any(|other| other.task.network_owner() == Some(&service.spec.name)) {
+        return None;
+    }
+    let exempt = state.tasks_of_service(service.id).filter(|task| {
+        task.template_version != service.template_version && task.status.state < TaskState::Running
+    });
+    Some(GuardedUpdate {
+        exempt: exempt.map(|task| task.id).collect(),
+    })
 }
 
 /// An authentication service needs no route of its own to take routes offline.
@@ -58,10 +58,14 @@ pub(super) fn add_updating_authenticators(
         .values()
         .flat_map(RoutedService::authenticators)
         .filter_map(|(id, _)| state.service(id));
-    for service in Vec::from_iter(asked.filter(|service| guards_update(state, service))) {
+    let asked = BTreeMap::from_iter(asked.map(|service| (service.id, service)));
+    for (service, update) in asked
+        .into_values()
+        .filter_map(|service| Some((service, guarded_update(state, service)?)))
+    {
         routed.entry(service.id).or_insert_with(|| RoutedService {
             name: service.spec.name.clone(),
-            is_updating: true,
+            update: Some(update),
             ..RoutedService::default()
         });
     }

@@ -105,7 +105,7 @@ impl RouteListeners {
             )
         });
         for (tally, whose) in asked
-            .chain((rule.port != 0).then_some((own, "")))
+            .chain(rule.reaches_tasks().then_some((own, "")))
             .filter(|_| rule.closed.is_none())
         {
             check.is_unchecked |= tally.ready > 0 && tally.unchecked == tally.ready;

@@ -56,8 +56,14 @@ pub struct RoutedService {
     pub split: Option<TrafficSplit>,
     /// The contents of the configs that its rules name.
     pub error_pages: BTreeMap<String, String>,
-    /// An update can still be rolled back, so a new task is not ready until it serves the routes.
-    pub is_updating: bool,
+    pub update: Option<GuardedUpdate>,
+}
+
+/// An update that can still be rolled back. Its tasks are not ready until they serve the routes.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GuardedUpdate {
+    /// Starting tasks of other versions, which may listen at other ports.
+    pub exempt: Vec<TaskId>,
 }
 
 /// The share of a service's requests that goes to its canaries.
@@ -285,16 +291,29 @@ impl RoutedService {
     /// Returns the ports at which the task gets requests, with one host for each.
     #[must_use]
     pub fn ports_of(&self, task: TaskId) -> BTreeMap<RoutedPort, &str> {
-        let open = self
-            .rules
-            .iter()
-            .filter(|rule| rule.closed.is_none() && rule.port != 0);
+        let open = self.rules.iter().filter(|rule| rule.reaches_tasks());
         open.map(|rule| (rule.port_of(task), rule.host.as_str()))
             .collect()
     }
 }
 
 impl RouteRule {
+    /// Traefik's labels need a port even for a router that only redirects.
+    #[must_use]
+    pub fn reaches_tasks(&self) -> bool {
+        let is_plain = self.tls == TlsMode::Off;
+        let always_redirects = |middleware: &Middleware| {
+            if let Middleware::RedirectRegex { substitution, .. } = middleware {
+                let base = format!("http{}://{}", if is_plain { "" } else { "s" }, self.name());
+                let urls = ["/", "/any/page.html"]
+                    .map(|path| format!("{}{path}", base.trim_end_matches('/')));
+                return urls.iter().all(|url| substitution.apply(url).is_some());
+            }
+            is_plain && matches!(middleware, Middleware::RedirectToHttps { .. })
+        };
+        self.closed.is_none() && self.port != 0 && !self.middlewares.iter().any(always_redirects)
+    }
+
     #[must_use]
     pub fn port_of(&self, task: TaskId) -> RoutedPort {
         let port = *self.task_ports.get(&task).unwrap_or(&self.port);

@@ -191,6 +191,44 @@ fn the_history_keeps_a_failed_route_and_a_rollback_passes_over_it() {
     laptop.until(&format!("{history} | tail -1 | grep deployed"));
 }
 
+#[muster_lab::test(full(embedded, docker))]
+fn tasks_that_serve_no_route_themselves_can_be_updated() {
+    require!(busybox::present());
+    let laptop = start(binary());
+    laptop.write(
+        "c.yml",
+        r#"
+x-idle: &idle
+  image: app:1
+  init: true
+  command: sleep 999
+  environment: [RELEASE]
+  healthcheck: {test: "true", interval: 1s}
+services:
+  owner:
+    <<: *idle
+    deploy: {update_config: {order: start-first}}
+    x-muster: {routes: [{host: a.test, port: 80}]}
+  sidecar: {image: "app:1", init: true, command: serve, network_mode: "service:owner"}
+  moved:
+    <<: *idle
+    deploy:
+      labels:
+        traefik.enable: "true"
+        traefik.http.routers.moved.rule: Host(`b.test`)
+        traefik.http.routers.moved.middlewares: away
+        traefik.http.middlewares.away.redirectregex.regex: ^https?://b.test/(.*)
+        traefik.http.middlewares.away.redirectregex.replacement: https://a.test/
+        traefik.http.services.moved.loadbalancer.server.port: "9999"
+"#,
+    );
+    laptop.ok("admin cluster update --traefik-labels true");
+    for release in 1..=2 {
+        laptop.ok(&format!("RELEASE={release} admin stack deploy -c c.yml s"));
+    }
+    laptop.until(&format!("{CURL} -fL http://b.test/old; admin status"));
+}
+
 #[muster_lab::test(full(embedded))]
 fn a_certificate_with_a_weak_signature_replaces_none() {
     require!(busybox::present());

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Middleware, RouteRule, RoutedService, TrafficSplit};
+use super::{GuardedUpdate, Middleware, RouteRule, RoutedService, TrafficSplit};
 
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
@@ -18,8 +18,8 @@ pub(super) struct WireService {
     whole_rules: Vec<(usize, RouteRule)>,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     error_pages: BTreeMap<String, String>,
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    is_updating: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    update: Option<GuardedUpdate>,
 }
 
 fn reduce(rule: &mut RouteRule) {
@@ -55,7 +55,7 @@ impl From<RoutedService> for WireService {
             rules: whole,
             split,
             error_pages,
-            is_updating,
+            update,
         } = service;
         let mut rules = whole.clone();
         rules.iter_mut().for_each(reduce);
@@ -70,7 +70,7 @@ impl From<RoutedService> for WireService {
             split,
             whole_rules,
             error_pages,
-            is_updating,
+            update,
         }
     }
 }
@@ -83,7 +83,7 @@ impl From<WireService> for RoutedService {
             split,
             whole_rules,
             error_pages,
-            is_updating,
+            update,
         } = wire;
         for (position, whole) in whole_rules {
             if let Some(rule) = rules.get_mut(position) {
@@ -95,7 +95,7 @@ impl From<WireService> for RoutedService {
             rules,
             split,
             error_pages,
-            is_updating,
+            update,
         }
     }
 }
