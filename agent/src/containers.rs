@@ -51,8 +51,8 @@ type Orders = watch::Receiver<Option<NodeOrders>>;
 #[derive(Clone)]
 pub struct Containers {
     orders: Orders,
-    executor: Arc<dyn Executor>,
-    directory: Arc<ContainerDirectory>,
+    pub(crate) executor: Arc<dyn Executor>,
+    pub(crate) directory: Arc<ContainerDirectory>,
     volumes: Volumes,
     pub(crate) cleanup: ImageCleanup,
     /// Processes that the executor has reported, so it is not queried again each second.

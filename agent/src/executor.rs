@@ -471,6 +471,11 @@ pub trait Executor: fmt::Debug + Send + Sync + 'static {
         Ok(0)
     }
 
+    /// Returns a file of this host that changes with the container's log.
+    async fn log_file(&self, _container: &ContainerId) -> Result<Option<std::path::PathBuf>> {
+        Ok(None)
+    }
+
     /// Returns the id of the container's first process on this host.
     async fn process(&self, container: &ContainerId) -> Result<u32>;
 

@@ -4,6 +4,7 @@
 pub(crate) mod history;
 pub(crate) mod host;
 pub(crate) mod limits;
+mod log_tails;
 
 use std::{
     fs, io,

@@ -37,7 +37,8 @@ use crate::{
     events::History,
     leases::Leases,
     membership::{attempts::Attempts, leaderless::LastCheck},
-    platform::{Platform, preflight::Preflight},
+    node_copies::NodeCopies,
+    platform::{Platform, connect::Connect, preflight::Preflight},
     raft::{
         inbox::Inbox, leadership::QuorumContact, members::Members, peer_authorization::Dismissal,
     },
@@ -79,6 +80,7 @@ pub struct Handle {
     pub(crate) reports: ReportBatcher,
     pub(crate) sessions: Sessions,
     pub(crate) route_tables: Arc<RouteTables>,
+    pub(crate) node_copies: Arc<NodeCopies>,
     pub(crate) attempts: Attempts,
     pub(crate) last_check: LastCheck,
     pub(crate) history: History,
@@ -98,6 +100,14 @@ pub struct Handle {
 }
 
 impl Handle {
+    /// Copies the usage and the last log lines of the other nodes.
+    pub async fn copy_nodes(self, connect: Arc<dyn Connect>) -> std::convert::Infallible {
+        let connect = self.platform.slowdown.adapt(connect);
+        self.node_copies
+            .keep(&self.replica, self.config.node_id, connect)
+            .await
+    }
+
     /// Returns a copy of the state that has every change acknowledged before the call.
     pub async fn state(&self) -> Result<Arc<State>, Status> {
         let read = self.replica.barrier().await;

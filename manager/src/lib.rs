@@ -23,6 +23,7 @@ pub mod leases;
 pub mod manager;
 pub mod membership;
 mod names;
+mod node_copies;
 mod notifier;
 pub mod platform;
 pub mod raft;

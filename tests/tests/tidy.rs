@@ -251,6 +251,7 @@ const MANAGER_LAYERS: &[&str] = &[
     "leases",
     "dispatcher",
     "leader",
+    "node_copies",
     "handle",
     "notifier",
     "api",

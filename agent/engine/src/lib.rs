@@ -54,7 +54,7 @@ pub use self::{
         Network, PortReservation, Protocol, Rlimit,
     },
     detach::detach,
-    log::{Line, Reader},
+    log::{Line, Reader, newest_log},
     own_binary::OwnBinary,
     processes::signal_command,
     shim::{ShimReport, StartedContainer},

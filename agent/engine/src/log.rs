@@ -29,6 +29,12 @@ fn path(dir: &Path, age: u32) -> PathBuf {
     }
 }
 
+/// Returns the file that the container in this directory writes to.
+#[must_use]
+pub fn newest_log(dir: &Path) -> PathBuf {
+    path(dir, 0)
+}
+
 pub(crate) struct Writer {
     dir: PathBuf,
     limits: LogLimits,

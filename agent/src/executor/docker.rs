@@ -571,6 +571,11 @@ impl Executor for Docker {
         attach::process(self.inspected(&container.0).await?)
     }
 
+    async fn log_file(&self, container: &ContainerId) -> Result<Option<PathBuf>> {
+        let found = self.inspected(&container.0).await?;
+        Ok(found.log_path.map(PathBuf::from))
+    }
+
     fn logs(
         &self,
         container: &ContainerId,

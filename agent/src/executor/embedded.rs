@@ -449,6 +449,12 @@ impl Executor for EmbeddedExecutor {
         }
     }
 
+    async fn log_file(&self, container: &ContainerId) -> Result<Option<std::path::PathBuf>> {
+        Ok(Some(muster_engine::newest_log(
+            &self.0.containers.dir(&container.0),
+        )))
+    }
+
     fn logs(
         &self,
         container: &ContainerId,

@@ -3,13 +3,13 @@
 //! Samples are taken at multiples of the step on the wall clock, so the points of several nodes can be added.
 
 use std::{
-    collections::{BTreeMap, VecDeque},
+    collections::BTreeMap,
     sync::Mutex,
     time::{Duration, SystemTime},
 };
 
 use muster_proto::{
-    usage::{self, UsageValues, step_and_span},
+    usage::{self, UsageSeries, UsageValues, seconds, step_and_span},
     v1::{self, node_usage_server::NodeUsage},
 };
 use muster_types::{
@@ -19,7 +19,7 @@ use muster_types::{
 use tokio::time::{Instant, sleep, timeout};
 use tonic::{Request, Response, Status};
 
-use super::{Usage, host};
+use super::{Usage, host, log_tails::LogTails};
 use crate::Handle;
 
 const STEP: Duration = step_and_span(false).0;
@@ -28,14 +28,11 @@ const SETTLE_TIME: Duration = Duration::from_secs(2);
 /// Maximum number of services. A day of one takes 50 kB.
 const SERIES_MAX: usize = 2_000;
 
-/// The hour and the day. Each point has its time in seconds since 1970.
-#[derive(Debug, Default)]
-struct UsageSeries([VecDeque<(u32, UsageValues)>; 2]);
-
 #[derive(Debug)]
 pub struct UsageRecorder {
     agent: Handle,
     node: NodeId,
+    tails: LogTails,
     /// The host's is under `None`.
     series: Mutex<BTreeMap<Option<ServiceId>, UsageSeries>>,
 }
@@ -49,50 +46,14 @@ fn now() -> Duration {
         .unwrap_or_default()
 }
 
-fn seconds(time: Duration) -> u32 {
-    time.as_secs().try_into().unwrap_or(u32::MAX)
-}
-
-impl UsageSeries {
-    fn push(&mut self, at: u32, values: UsageValues) {
-        let minute = at - at % seconds(step_and_span(true).0);
-        put(&mut self.0[0], at, values);
-        let of_minute = self.0[0].iter().rev().take_while(|(at, _)| *at >= minute);
-        let mean = std::array::from_fn(|series| {
-            of_minute
-                .clone()
-                .map(|(_, values)| values[series])
-                .sum::<f32>()
-                / of_minute.clone().count() as f32
-        });
-        put(&mut self.0[1], minute, mean);
-    }
-
-    /// Returns whether a point is left.
-    fn expire(&mut self, now: u32) -> bool {
-        for (ring, is_day) in self.0.iter_mut().zip([false, true]) {
-            ring.drain(
-                ..ring.partition_point(|(at, _)| {
-                    now.saturating_sub(*at) >= seconds(step_and_span(is_day).1)
-                }),
-            );
-        }
-        !self.0[1].is_empty()
-    }
-
-    fn points(&self, is_day: bool) -> impl DoubleEndedIterator<Item = v1::UsagePoint> {
-        let settled = seconds(now().saturating_sub(SETTLE_TIME));
-        self.0[usize::from(is_day)]
-            .iter()
-            .filter(move |(at, _)| *at <= settled)
-            .map(|(at, values)| v1::UsagePoint::new(u64::from(*at) * 1_000, *values))
-    }
-}
-
-/// Replaces the points from `at` on. There are several if the clock was set back.
-fn put(ring: &mut VecDeque<(u32, UsageValues)>, at: u32, values: UsageValues) {
-    ring.truncate(ring.partition_point(|(earlier, _)| *earlier < at));
-    ring.push_back((at, values));
+fn settled(
+    series: &UsageSeries,
+    is_day: bool,
+    now: Duration,
+) -> impl DoubleEndedIterator<Item = v1::UsagePoint> {
+    series
+        .points(is_day)
+        .filter(move |point| Duration::from_millis(point.at) + SETTLE_TIME <= now)
 }
 
 /// A counter that is new or was reset adds no rate.
@@ -131,6 +92,7 @@ impl UsageRecorder {
             agent,
             node,
             series: Mutex::default(),
+            tails: LogTails::default(),
         }
     }
 
@@ -198,32 +160,55 @@ fn of(usage: Usage) -> [u64; 6] {
 
 #[tonic::async_trait]
 impl NodeUsage for UsageRecorder {
+    async fn get_recent(
+        &self,
+        request: Request<v1::RecentRequest>,
+    ) -> Result<Response<v1::RecentActivity>, Status> {
+        self.agent.containers.manager(&request)?;
+        let (known, now) = (request.into_inner(), now());
+        let logs = self
+            .tails
+            .changed(&self.agent.containers, &known, now)
+            .await;
+        // The clock may have been set back.
+        let until = Some(known.usage_until).filter(|until| Duration::from_millis(*until) <= now);
+        let series = self.series.locked();
+        let new = series
+            .iter()
+            .map(|(service, one)| v1::recent_activity::Series {
+                service_id: service.map(|id| id.to_string()).unwrap_or_default(),
+                points: settled(one, false, now)
+                    .filter(|point| Some(point.at) > until)
+                    .collect(),
+            });
+        let usage = new
+            .filter(|one| !one.points.is_empty())
+            .take(usage::COPIED_SERIES_MAX)
+            .collect();
+        Ok(Response::new(v1::RecentActivity { usage, logs }))
+    }
+
     async fn get_usage(
         &self,
         request: Request<v1::UsageRequest>,
     ) -> Result<Response<v1::UsageHistory>, Status> {
         self.agent.containers.manager(&request)?;
         let (request, disk_share) = (request.into_inner(), host::disk_share(&self.agent.dir));
-        let (series, mut history) = (self.series.locked(), v1::UsageHistory::default());
-        let wanted = request
-            .service_ids
-            .iter()
-            .filter_map(|id| id.parse().ok())
-            .map(Some)
-            .chain(request.service_ids.is_empty().then_some(None));
+        let (series, now, mut history) = (self.series.locked(), now(), v1::UsageHistory::default());
         history.points = usage::sum(
-            wanted
+            request
+                .series()
                 .filter_map(|key| series.get(&key))
-                .flat_map(|one| one.points(request.is_day)),
+                .flat_map(|one| settled(one, request.is_day, now)),
         );
         let newest = series
             .get(&None)
-            .and_then(|host| host.points(false).next_back())
+            .and_then(|host| settled(host, false, now).next_back())
             .map(|point| point.at);
         for (key, one) in &*series {
             match (
                 key,
-                one.points(false)
+                settled(one, false, now)
                     .next_back()
                     .filter(|point| Some(point.at) == newest),
             ) {
@@ -249,24 +234,6 @@ impl NodeUsage for UsageRecorder {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_series_keeps_an_hour_and_the_means_of_a_day() {
-        let mut series = UsageSeries::default();
-        for at in (0..2 * 86_400).step_by(10) {
-            series.push(at, [(at % 60) as f32; 6]);
-            assert!(series.expire(at));
-        }
-        assert_eq!(series.0.each_ref().map(VecDeque::len), [360, 1_440]);
-        assert!(series.points(true).all(|point| point.cpus == 25.0));
-        series.push(600, [1.0; 6]);
-        assert_eq!(
-            series.0.each_ref().map(VecDeque::len),
-            [1, 1],
-            "the clock was set back"
-        );
-        assert!(!series.expire(600 + 86_400));
-    }
 
     #[test]
     fn new_and_reset_counters_cause_no_spike() {

@@ -363,14 +363,17 @@ impl Member {
         );
         let part = Component::run("manager", &self.environment.failures, |shutdown| {
             let gateway = Arc::clone(&gateway);
-            let images = handle.images(Arc::new(crate::transport::dial::TlsDialer::new(
-                self.keeper.clone(),
-            )));
+            let dialer = Arc::new(crate::transport::dial::TlsDialer::new(self.keeper.clone()));
+            let (images, copies) = (
+                handle.images(dialer.clone()),
+                handle.clone().copy_nodes(dialer),
+            );
             async move {
                 tokio::select! {
                     exited = run_until_shutdown(manager, proxy, shutdown) => exited,
                     never = gateway.run() => match never {},
                     never = images.keep_copies() => match never {},
+                    never = copies => match never {},
                 }
             }
         });

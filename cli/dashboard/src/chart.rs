@@ -222,7 +222,7 @@ pub(crate) fn charts(
         html! {
             div.charts { @for series in 0..CHARTS.len() { (chart(&axis, points, series, &marks, bounds)) } }
             @if let Some(history) = history.get().filter(|history| !history.unreachable_nodes.is_empty()) {
-                p.muted { "No data from " (show::listed(&history.unreachable_nodes, 5)) "." }
+                p.muted { "No new data from " (show::listed(&history.unreachable_nodes, 5)) "." }
             }
         },
     )

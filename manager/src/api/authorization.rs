@@ -82,6 +82,7 @@ const TABLE: &[(&str, &str, Audience)] = &[
     (EVENTS, "NoteExec", Audience::Nodes),
     ("muster.v1.Audit", "NoteCall", Audience::Nodes),
     ("muster.v1.NodeUsage", "GetUsage", Audience::Managers),
+    ("muster.v1.NodeUsage", "GetRecent", Audience::Managers),
     (NODE_VOLUME_DATA, "Export", Audience::Managers),
     (NODE_VOLUME_DATA, "Upload", Audience::Managers),
     ("muster.v1.ImageData", "FindImage", Audience::Nodes),

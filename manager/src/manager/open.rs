@@ -435,6 +435,7 @@ pub(super) async fn start(
         reports,
         sessions,
         route_tables,
+        node_copies: Arc::default(),
         attempts: Attempts::default(),
         last_check: LastCheck::default(),
         history,

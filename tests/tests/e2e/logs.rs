@@ -1,12 +1,14 @@
-//! The merged logs of a stack, with simulated containers.
+//! The merged logs of a stack, and those of a lost host.
 
 use std::{collections::BTreeSet, fs, process::Stdio};
 
-use muster_lab::wait;
+use muster_lab::{require, wait};
 use muster_tests::{
-    binary,
+    binary, busybox,
     cluster::Cluster,
     daemon::{Daemon, Engine},
+    engine,
+    laptop::Laptop,
 };
 
 /// Deploys the stack `shop` with the services `s0`, `s1` and so on. Each logs `from` and its name.
@@ -77,4 +79,69 @@ fn a_followed_stack_gains_services_before_and_after_a_leader_change() {
         .kill()
         .and_then(|()| follow.wait())
         .expect("it is ours");
+}
+
+#[muster_lab::test(full(embedded, docker), lease = 15)]
+fn the_last_lines_and_the_charts_outlast_the_host_of_the_leader() {
+    require!(busybox::present());
+    let mut laptop = Laptop::new(binary(), &engine::real(), 3);
+    laptop.load_busybox(&["app:1"]);
+    let lost = laptop.cluster.leader();
+    let other = laptop.cluster.after(lost);
+    let node = laptop.ok(&format!(
+        "muster -H $SOCKET{lost} node inspect --format '{{{{.ID}}}}' self"
+    ));
+    laptop.ok(&format!("admin service create -q --name web --constraint node.id=={node} app:1 sh -c 'seq 500; exec sleep 999'"));
+    let times = |laptop: &Laptop| {
+        let request = muster_proto::v1::UsageRequest {
+            node_id: node.clone(),
+            ..Default::default()
+        };
+        usage_times(&laptop.cluster[other], request)
+    };
+    // Two further points take at least 10 s, in which the managers copy several times.
+    let count = wait::until("the usage", || times(&laptop)).len();
+    let before = wait::until("two points", || {
+        times(&laptop).and_then(|all| {
+            all.get(count + 1)
+                .map(|_| all[count])
+                .ok_or_else(String::new)
+        })
+    });
+    let logs = format!("muster -H $SOCKET{other} service logs --raw web");
+    laptop.while_powered_off(lost, |laptop| {
+        laptop.until(&format!(
+            "{logs} 2>notice | cmp - <(seq 301 500); grep 'a manager has copied' notice"
+        ));
+        assert_eq!(
+            laptop.ok(&format!("{logs} --tail 2 2>/dev/null")),
+            "499\n500"
+        );
+        assert!(wait::until("the usage", || times(laptop)).contains(&before));
+    });
+    laptop.until(&format!("{logs} | grep -x 1"));
+    assert!(wait::until("the usage", || times(&laptop)).contains(&before));
+}
+
+fn usage_times(
+    daemon: &Daemon,
+    request: muster_proto::v1::UsageRequest,
+) -> Result<Vec<u64>, String> {
+    let history = tokio::runtime::Runtime::new()
+        .expect("a runtime")
+        .block_on(async {
+            let endpoint = tonic::transport::Endpoint::from_shared(format!(
+                "unix://{}",
+                daemon.socket().display()
+            ))?;
+            let mut client =
+                muster_proto::v1::overview_client::OverviewClient::new(endpoint.connect().await?);
+            anyhow::Ok(client.get_usage(request).await?.into_inner())
+        });
+    Ok(history
+        .map_err(|error| error.to_string())?
+        .points
+        .iter()
+        .map(|point| point.at)
+        .collect())
 }

@@ -229,6 +229,7 @@ fn each_method_lists_its_allowed_callers() {
         NodeImages/IdentifyImages: new manager, demoted, manager
         NodeImages/PutBlob: new manager, demoted, manager
         NodeImages/RetainBlobs: new manager, demoted, manager
+        NodeUsage/GetRecent: new manager, demoted, manager
         NodeUsage/GetUsage: new manager, demoted, manager
         NodeVolumeData/Export: new manager, demoted, manager
         NodeVolumeData/Upload: new manager, demoted, manager

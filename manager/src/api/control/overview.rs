@@ -26,6 +26,7 @@ use muster_types::{
     stack::{Release, RevisionStatus, owner},
     task::{Slot, Task},
     task_state::{DesiredState, TaskState},
+    time::Timestamp,
     waiting::WaitingOn,
 };
 use tokio::time::{Instant, sleep, sleep_until, timeout};
@@ -398,7 +399,7 @@ impl Overview for OverviewService {
                         } else {
                             None
                         };
-                        response.map(Response::into_inner).ok_or(name)
+                        (peer.node_id, response.map(Response::into_inner).ok_or(name))
                     }
                 })
                 .collect()
@@ -407,7 +408,22 @@ impl Overview for OverviewService {
             stream::iter(queries).buffered(QUERIES_MAX),
             v1::UsageHistory::default(),
         );
-        while let Some(response) = responses.next().await {
+        let (now, span) = (
+            self.handle.platform.clock.now(),
+            usage::step_and_span(request.is_day).1,
+        );
+        while let Some((node, response)) = responses.next().await {
+            // A node that has restarted lacks the time before.
+            let first = response
+                .iter()
+                .flat_map(|own| &own.points)
+                .next()
+                .map_or(u64::MAX, |point| point.at);
+            let mut copied = self.handle.node_copies.points(node, &request);
+            copied.retain(|point| {
+                point.at < first && now.since(Timestamp::from_millis(point.at)) < span
+            });
+            sum.points = usage::sum(sum.points.into_iter().chain(copied));
             match response {
                 Err(name) => sum.unreachable_nodes.push(name),
                 Ok(of_node) => {

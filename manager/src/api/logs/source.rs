@@ -1,9 +1,12 @@
 //! The log of one task, read through its node's session. A followed log continues in the node's next session.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use futures_util::{Stream, stream};
-use muster_proto::{log_cursor::LogCursor, v1};
+use muster_proto::{
+    log_cursor::{LogCursor, written_at},
+    v1,
+};
 use tokio::{sync::mpsc, time::sleep};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
@@ -14,6 +17,8 @@ use crate::{
         sessions::Sessions,
     },
     handle::Handle,
+    leases::Leases,
+    node_copies::NodeCopies,
     replica::Replica,
 };
 
@@ -23,6 +28,8 @@ const RETRY: Duration = Duration::from_millis(250);
 struct LogSource {
     sessions: Sessions,
     replica: Replica,
+    leases: Leases,
+    copies: Arc<NodeCopies>,
     subject: LogSubject,
     options: Options,
     credit: u32,
@@ -64,6 +71,8 @@ pub(super) fn open(
     let source = LogSource {
         sessions: handle.sessions.clone(),
         replica: handle.replica.clone(),
+        leases: handle.leases.clone(),
+        copies: handle.node_copies.clone(),
         subject,
         options,
         credit,
@@ -83,12 +92,7 @@ impl LogSource {
             match &mut self.state {
                 State::New => match self.request().await {
                     Some(reader) => self.state = State::Open(reader),
-                    None => {
-                        return Some(self.interrupt(
-                            "its node has no session with this manager",
-                            "its log can be read once the node is back",
-                        ));
-                    }
+                    None => return Some(self.read_copy()),
                 },
                 State::Open(reader) => {
                     let Some(part) = reader.parts.recv().await else {
@@ -114,6 +118,52 @@ impl LogSource {
         }
     }
 
+    fn is_node_down(&self) -> bool {
+        self.leases.down_now().contains(&self.subject.node)
+    }
+
+    /// Returns the last lines of a node that cannot be reached.
+    fn read_copy(&mut self) -> Batch {
+        let (
+            is_down,
+            Options {
+                follow,
+                tail,
+                since,
+            },
+        ) = (self.is_node_down(), self.options);
+        let mut lines = self.copies.lines(self.subject.node, self.subject.task);
+        // After an election, a followed log waits for all lines.
+        let wanted = if follow && !is_down {
+            0
+        } else {
+            tail.map_or(usize::MAX, |tail| tail as usize)
+        };
+        lines.drain(..lines.len().saturating_sub(wanted));
+        lines.retain(|line| written_at(&line.timestamp).map(|at| at.millis()) >= since);
+        let (cause, next) = if lines.is_empty() {
+            (
+                "its node has no session with this manager",
+                "its log can be read once the node is back",
+            )
+        } else {
+            (
+                "its node is unreachable, so these are the last lines that a manager has copied",
+                "the whole log can be read once the node is back",
+            )
+        };
+        let mut batch = self.take(LogBatch {
+            lines,
+            caught_up: false,
+            end: None,
+        });
+        batch.lines.extend(self.interrupt(cause, next).lines);
+        Batch {
+            caught_up: true,
+            ..batch
+        }
+    }
+
     /// Closes the log, or prepares a followed one to continue behind its last line.
     fn interrupt(&mut self, cause: &str, mut next: &'static str) -> Batch {
         self.state = State::Done;
@@ -132,7 +182,11 @@ impl LogSource {
     }
 
     async fn request(&self) -> Option<Reader> {
-        let session = self.sessions.log_requests(self.subject.node)?;
+        // The session of a host without power stays open for a while.
+        let session = self
+            .sessions
+            .log_requests(self.subject.node)
+            .filter(|_| !self.is_node_down())?;
         let stream = self.sessions.log_stream_number();
         let (sink, parts) = mpsc::channel(parts_max(self.credit));
         let abandoned = CancellationToken::new();

@@ -171,6 +171,7 @@ async fn every_rpc_by_every_caller() {
         Events/NoteExec: new worker, new manager, worker, another worker, promoted, demoted, manager
         Audit/NoteCall: new worker, new manager, worker, another worker, promoted, demoted, manager
         NodeUsage/GetUsage: new manager, demoted, manager
+        NodeUsage/GetRecent: new manager, demoted, manager
         NodeVolumeData/Export: new manager, demoted, manager
         NodeVolumeData/Upload: new manager, demoted, manager
         ImageData/FindImage: new worker, new manager, worker, another worker, promoted, demoted, manager
