@@ -32,6 +32,7 @@ use crate::{
     files::Files,
     ingress::{self, Ingress},
     isolation::{Isolation, sentinel::Sentinel, stamp::LeaseStamp},
+    log_sink::{LogShipper, SinkContext, SinkProgress},
     monitor::HostMonitor,
     networks::{self, NetworkList, Networks},
     roster::{self, Roster},
@@ -60,6 +61,8 @@ pub(crate) const ROUTES_FILE: &str = "ingress.json";
 const ROUTE_TABLE_FILE: &str = "routes.json";
 const NETWORKS_FILE: &str = "networks.json";
 const IMAGES_FILE: &str = "images.json";
+const LOG_SINK_FILE: &str = "log-sink.json";
+const LOG_BUFFER_DIR: &str = "log-sink";
 
 #[derive(Debug)]
 pub struct Config {
@@ -132,6 +135,7 @@ pub struct Agent {
     sentinel: Sentinel,
     describer: NodeDescriber,
     monitor: HostMonitor,
+    log_shipper: LogShipper,
     census: watch::Sender<Option<Arc<Vec<FoundContainer>>>>,
     sessions: Sessions,
     roster: Roster,
@@ -146,6 +150,7 @@ struct StoreWriters {
     route_table: ValueWriter<StoredRouteTable>,
     networks: ValueWriter<NetworkList>,
     images: ValueWriter<ImageLedger>,
+    log_sink: ValueWriter<SinkProgress>,
 }
 
 /// Data from an earlier agent over the same directory.
@@ -157,6 +162,7 @@ struct RestoredState {
     route_table: PersistedValue<StoredRouteTable>,
     networks: PersistedValue<NetworkList>,
     images: PersistedValue<ImageLedger>,
+    log_sink: PersistedValue<SinkProgress>,
     writers: StoreWriters,
     /// Expiry of the node's lease, as time since boot. `None` if it is unknown or from another boot of
     /// the host.
@@ -172,6 +178,7 @@ impl RestoredState {
             let (route_table, route_table_keeper) = kept::open(&data_dir, ROUTE_TABLE_FILE)?;
             let (networks, networks_keeper) = kept::open(&data_dir, NETWORKS_FILE)?;
             let (images, images_keeper) = kept::open(&data_dir, IMAGES_FILE)?;
+            let (log_sink, log_sink_keeper) = kept::open(&data_dir, LOG_SINK_FILE)?;
             let boot_id = clock::boot_id();
             let until = LeaseStamp::read(&data_dir)
                 .filter(|stamp| stamp.boot_id == boot_id)
@@ -184,7 +191,9 @@ impl RestoredState {
                 route_table,
                 networks,
                 images,
+                log_sink,
                 writers: StoreWriters {
+                    log_sink: log_sink_keeper,
                     tasks: writer,
                     known: known_keeper,
                     routes: routes_keeper,
@@ -299,6 +308,17 @@ impl Agent {
             networks: context.networks.clone(),
             dial: config.dial.clone(),
         };
+        let log_shipper = LogShipper {
+            link: monitor.link.clone(),
+            context: SinkContext {
+                executor: config.executor.clone(),
+                directory: context.directory.clone(),
+                clock: context.clock.clone(),
+                host: handle.description().hostname,
+            },
+            buffer_dir: config.data_dir.join(LOG_BUFFER_DIR),
+            stored: stored.log_sink,
+        };
         let sessions = Sessions {
             monitor: monitor.link.clone(),
             grace: Default::default(),
@@ -349,6 +369,7 @@ impl Agent {
             },
             describer,
             monitor,
+            log_shipper,
             census,
             sessions,
             roster,
@@ -373,6 +394,7 @@ impl Agent {
             stop.clone(),
         ));
         parts.spawn(self.monitor.run(stop.clone()));
+        parts.spawn(self.log_shipper.run(self.writers.log_sink, stop.clone()));
         parts.spawn(self.sessions.run(stop.clone()));
         parts.spawn(self.writers.known.run(stop.clone()));
         parts.spawn(self.writers.routes.run(stop.clone()));

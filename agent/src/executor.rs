@@ -479,6 +479,7 @@ pub trait Executor: fmt::Debug + Send + Sync + 'static {
     /// Returns the id of the container's first process on this host.
     async fn process(&self, container: &ContainerId) -> Result<u32>;
 
+    /// Fails with [`ExecutorError::Rejected`] if the container keeps no log.
     fn logs(
         &self,
         container: &ContainerId,

@@ -21,6 +21,7 @@ mod description;
 mod files;
 mod health;
 mod isolation;
+mod log_sink;
 pub mod metrics;
 mod monitor;
 mod networks;

@@ -4,74 +4,80 @@
 //! A task's lines are identified by the timestamp from the executor. Several lines may have the
 //! same timestamp, so the shown lines with the latest timestamp are counted.
 
-use std::collections::BTreeMap;
+use std::{cmp::Ordering, collections::BTreeMap};
 
 use crate::v1;
 use muster_types::time::Timestamp;
 
 #[derive(Debug, Default)]
-pub struct LogCursor(BTreeMap<String, LatestPosition>);
+pub struct LogCursor(BTreeMap<String, LogPosition>);
 
-#[derive(Debug)]
-struct LatestPosition {
+/// The position in one task's log.
+#[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+pub struct LogPosition {
     /// RFC 3339 with a fixed number of digits, so the order of the strings is the order of the
     /// times.
     timestamp: String,
     lines: u32,
     /// Set after a stream was reopened. The stream then repeats earlier lines, and this many lines
     /// with the latest timestamp.
+    #[serde(skip)]
     again: Option<u32>,
+}
+
+impl LogPosition {
+    /// Moves behind the next line of the stream. Returns false if that is a repetition.
+    pub fn advance(&mut self, timestamp: &str) -> bool {
+        match (timestamp.cmp(&self.timestamp), &mut self.again) {
+            (Ordering::Greater, _) => {
+                timestamp.clone_into(&mut self.timestamp);
+                (self.lines, self.again) = (1, None);
+                true
+            }
+            (Ordering::Less, Some(_)) => false,
+            (Ordering::Equal, Some(left)) if *left > 0 => {
+                *left -= 1;
+                false
+            }
+            (Ordering::Equal, _) => {
+                self.lines += 1;
+                true
+            }
+            // Lines from stdout and stderr of a container may arrive out of order.
+            (Ordering::Less, None) => true,
+        }
+    }
+
+    /// Returns whether a line was read, and none of this time or later.
+    #[must_use]
+    pub fn is_before(&self, timestamp: &str) -> bool {
+        self.lines > 0 && self.timestamp.as_str() < timestamp
+    }
+
+    /// As [`LogCursor::resume`].
+    pub fn resume(&mut self) -> Option<Timestamp> {
+        self.again = Some(self.lines);
+        written_at(&self.timestamp)
+    }
 }
 
 impl LogCursor {
     /// Returns true if the line has to be shown. A line without a timestamp cannot be recognized
     /// and is always shown.
     pub fn is_new(&mut self, line: &v1::LogLine) -> bool {
-        if line.timestamp.is_empty() || line.notice {
-            return true;
-        }
-        let Some(latest) = self.0.get_mut(&line.task_id) else {
-            let latest = LatestPosition {
-                timestamp: line.timestamp.clone(),
-                lines: 1,
-                again: None,
-            };
-            self.0.insert(line.task_id.clone(), latest);
-            return true;
-        };
-        match (line.timestamp.cmp(&latest.timestamp), &mut latest.again) {
-            (std::cmp::Ordering::Greater, _) => {
-                *latest = LatestPosition {
-                    timestamp: line.timestamp.clone(),
-                    lines: 1,
-                    again: None,
-                };
-                true
-            }
-            (std::cmp::Ordering::Less, Some(_)) => false,
-            (std::cmp::Ordering::Equal, Some(left)) if *left > 0 => {
-                *left -= 1;
-                false
-            }
-            (std::cmp::Ordering::Equal, _) => {
-                latest.lines += 1;
-                true
-            }
-            // Lines from stdout and stderr of a container may arrive out of order.
-            (std::cmp::Ordering::Less, None) => true,
-        }
+        line.timestamp.is_empty()
+            || line.notice
+            || self
+                .0
+                .entry(line.task_id.clone())
+                .or_default()
+                .advance(&line.timestamp)
     }
 
     /// Prepares for a reopened stream. Returns the time at which the stream has to begin, or `None`
     /// if no line with a timestamp was shown.
     pub fn resume(&mut self) -> Option<Timestamp> {
-        for latest in self.0.values_mut() {
-            latest.again = Some(latest.lines);
-        }
-        self.0
-            .values()
-            .filter_map(|latest| written_at(&latest.timestamp))
-            .min()
+        self.0.values_mut().filter_map(LogPosition::resume).min()
     }
 }
 

@@ -12,7 +12,7 @@ const SPLIT: &str = " [split by muster: the line is longer than 256 KiB]";
 
 /// Explains why a container has no log.
 pub(super) fn none_kept() -> ExecutorError {
-    ExecutorError::Failed(
+    ExecutorError::Rejected(
         "its driver keeps no lines on the node; check where the driver sends them, or update the \
          service with --log-driver local"
             .to_owned(),

@@ -44,6 +44,7 @@ pub(crate) struct ContainerDirectory {
     containers: Mutex<BTreeMap<TaskId, DirectoryEntry>>,
     /// Wakes its one reader when a container has started.
     pub(crate) started: Notify,
+    pub(crate) sink_readers: crate::log_sink::SinkReaders,
 }
 
 #[derive(Debug)]

@@ -440,7 +440,14 @@ impl Actor {
         let executor = &self.context.executor;
         match &self.leftover {
             LeftoverState::Nothing => Ok(()),
-            LeftoverState::Container(container) => executor.remove(container).await,
+            LeftoverState::Container(container) => {
+                self.context
+                    .directory
+                    .sink_readers
+                    .finish(&**executor, container)
+                    .await;
+                executor.remove(container).await
+            }
             LeftoverState::Perhaps => {
                 let task = self.task();
                 for found in executor

@@ -83,11 +83,12 @@ pub(crate) fn backends(state: &State) -> Option<IngressService> {
     })
 }
 
-/// Returns whether a webhook, a DNS zone or a backup store uses the secret. It then belongs to no stack.
+/// Returns whether a webhook, the log sink, a DNS zone or a backup store uses the secret. It then belongs to no stack.
 #[must_use]
 pub fn is_cluster_secret(state: &State, name: &str) -> bool {
     let mut stores = state.operations().stores.values();
     state.access().webhook_with(name).is_some()
+        || state.access().is_sink_secret(name)
         || state.routing().dns.zone_with(name).is_some()
         || stores.any(|store| store.credentials.as_deref() == Some(name))
 }

@@ -153,6 +153,8 @@ pub fn monitor_orders(state: &State, node: NodeId, down: &BTreeSet<NodeId>) -> M
             .take(MonitorOrders::PEERS_MAX)
             .map(|(id, peer)| (*id, peer.address.clone()))
             .collect(),
+        // The session adds it, because its URL may be encrypted.
+        log_sink: None,
         outage_max: state.cluster().map(|cluster| cluster.spec.outage_max()),
         task_memory_bytes: state
             .node(node)

@@ -5,6 +5,7 @@
 //! linear in the size of the state.
 
 mod causes;
+mod log_sink;
 mod nodes;
 mod observed;
 mod routes;
@@ -83,6 +84,7 @@ pub fn list(state: &State, facts: &LeaderFacts<'_>) -> Vec<Problem> {
     let down: Down = state.nodes().filter(is_down).map(|node| node.id).collect();
     let mut problems = nodes::problems(state, facts, &down);
     problems.extend(observed::problems(state, facts));
+    problems.extend(log_sink::problems(state, facts));
     problems.extend(services::problems(state, facts, &down));
     problems.retain(|problem| !is_part_of_deployment(state, problem));
     problems.extend(state.stacks().filter_map(of_stack));

@@ -12,9 +12,11 @@ use muster_core::{
     routing::{self, certificates},
     state::{LogPosition, State},
 };
+use muster_dial::log_sink::SinkUrl;
 use muster_types::{
     file::{FileKind, SealedContent},
     lock::MutexExt,
+    log_sink::SinkAddress,
     route::{
         htpasswd,
         options::ERROR_PAGE_BYTES_MAX,
@@ -198,6 +200,23 @@ impl RouteTables {
             .and_then(|file| Some((file.newest_pin(), file.revisions.get(&file.newest())?)))
             .ok_or_else(|| routing::missing_file(kind, name).to_string())?;
         ca::files::open(&self.cluster_key, pin, sealed).map_err(|error| error.to_string())
+    }
+
+    /// Returns `None` if the secret is missing, and an empty string if it cannot be a URL.
+    pub(crate) fn sink_url(&self, state: &State, address: &SinkAddress) -> Option<String> {
+        match address {
+            SinkAddress::Url(url) => Some(url.clone()),
+            SinkAddress::Secret(name) => {
+                let content = self.content(state, FileKind::Secret, name).ok()?;
+                let text = muster_types::parse::decode(&content).unwrap_or_default();
+                // Other content must not reach every node.
+                Some(if text.trim().parse::<SinkUrl>().is_ok() {
+                    text.trim().to_owned()
+                } else {
+                    String::new()
+                })
+            }
+        }
     }
 }
 

@@ -134,6 +134,8 @@ causes! {
     OrderFailed { route, detail, retry_at }
     OwnCertificateExpires { route, expires_at }
     TokenExpires { token, expires_at }
+    LogSinkFailed { nodes, detail }
+    LogsDropped { nodes, detail }
 }
 
 impl From<&Problem> for v1::Problem {

@@ -147,6 +147,8 @@ pub struct AccessSettings {
     pub allowed: Vec<AddressRange>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub session_max: Option<Duration>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub log_sink: Option<crate::log_sink::LogSinkSetting>,
 }
 
 impl AccessSettings {

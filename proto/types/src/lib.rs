@@ -25,6 +25,7 @@ pub mod host_storage;
 pub mod id;
 pub mod isolation;
 pub mod lock;
+pub mod log_sink;
 pub mod members;
 pub mod mount;
 pub mod network;

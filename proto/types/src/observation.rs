@@ -9,7 +9,10 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-use crate::id::{NodeId, ServiceId};
+use crate::{
+    id::{NodeId, ServiceId},
+    log_sink::{LogSinkOrders, LogSinkReport},
+};
 
 /// The leader's settings for a node's measurements and limits.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -21,6 +24,7 @@ pub struct MonitorOrders {
     pub task_memory_bytes: Option<u64>,
     /// See [`crate::cluster::ClusterSpec::outage_max`].
     pub outage_max: Option<Duration>,
+    pub log_sink: Option<LogSinkOrders>,
 }
 
 impl MonitorOrders {
@@ -39,6 +43,7 @@ pub struct NodeObservation {
     pub unreachable: BTreeMap<NodeId, TrafficPath>,
     /// The peers that have been reached, or are unreachable. Nothing is known yet of the others.
     pub probed: BTreeSet<NodeId>,
+    pub log_sink: LogSinkReport,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -315,6 +315,15 @@ pub enum ProblemCause {
         route: String,
         expires_at: Timestamp,
     },
+    /// `detail` is empty while the nodes have not tried the sink yet.
+    LogSinkFailed {
+        nodes: Vec<String>,
+        detail: String,
+    },
+    LogsDropped {
+        nodes: Vec<String>,
+        detail: String,
+    },
     /// The token expires soon, or has expired.
     TokenExpires {
         token: String,
@@ -423,6 +432,8 @@ impl ProblemCause {
             Self::OrderFailed { .. } => "order-failed",
             Self::OwnCertificateExpires { .. } => "own-certificate-expires",
             Self::WebhookFailed { .. } => "webhook-failed",
+            Self::LogSinkFailed { .. } => "log-sink-failed",
+            Self::LogsDropped { .. } => "logs-dropped",
             Self::TokenExpires { .. } => "token-expires",
             Self::RunFailed { .. } => "run-failed",
             Self::ImageUnavailable { .. } => "image-unavailable",
@@ -446,6 +457,8 @@ impl ProblemCause {
             Self::RootRotationBlocked { nodes }
             | Self::NodeUnreachable { nodes, .. }
             | Self::HostLossRisk { nodes, .. }
+            | Self::LogSinkFailed { nodes, .. }
+            | Self::LogsDropped { nodes, .. }
             | Self::PortClosed { nodes, .. }
             | Self::RoutePortClosed { nodes, .. }
             | Self::VolumeUnconfirmed { nodes }

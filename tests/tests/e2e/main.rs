@@ -51,6 +51,7 @@ mod interrupted_operations;
 mod ipv6;
 mod jobs;
 mod locked;
+mod log_sink;
 mod logs;
 mod members;
 mod membership;

@@ -45,6 +45,7 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
                 "Host": settings.host(),
                 "Privileges": settings.privileges(),
                 "ClusterName": settings.cluster_name(),
+                "LogSink": settings.log_sink(),
                 "Allow": Vec::from_iter(settings.allowed().split_terminator(',')),
                 "SessionMax": session_max.as_secs() * 1_000_000_000
             });
@@ -58,6 +59,7 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
                 )
                 .under("Host", settings.host())
                 .under("Cluster name", settings.cluster_name())
+                .under("Log sink", settings.log_sink())
                 .under("Allow", settings.allowed())
                 .under("Session max", muster_types::show::duration(session_max))
                 .under("Privileges", settings.privileges());

@@ -9,15 +9,26 @@ use muster_types::{
     network::{AddressPool, Subnet},
     parse,
     practice::Requirement,
+    problem::ProblemCause,
     resources::PIDS_MAX,
     task::SettingsLevel,
     validate,
 };
+use tokio::time::{Instant, sleep};
 
 use crate::{
-    commands::unlock_key, connect::retry, context::Context, error::Error, flags::whole,
+    commands::{status, unlock_key},
+    connect::{Daemon, retry},
+    context::Context,
+    error::Error,
+    flags::whole,
+    format::text::one_line,
     spec::managers,
 };
+
+/// A node gets the setting with its next heartbeat, and waits 20 s for the sink.
+const SINK_WAIT_MAX: Duration = Duration::from_mins(1);
+const SINK_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Change settings of the cluster
 ///
@@ -117,6 +128,11 @@ pub struct Args {
     /// Name of the cluster in notifications and in the dashboard, or none (default)
     #[arg(long, value_parser = muster_types::access::check_name)]
     pub name: Option<String>,
+    /// Receiver of all logs of containers: a URL, secret:NAME of a secret with the URL, or none (default)
+    ///
+    /// With http or https, it gets lines of JSON. The other schemes are syslog+tcp, syslog+tls and syslog+udp.
+    #[arg(long, value_name = "URL", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    pub log_sink: Option<String>,
 
     /// What services may have of their hosts: all, none (default), or a list of devices,
     /// generic-resources, privileged, security-opt, pid and ipc
@@ -159,6 +175,7 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
         port: args.access_port.map(Into::into),
         host: cleared_by("none", &args.access_host),
         cluster_name: cleared_by("none", &args.name),
+        log_sink: cleared_by("none", &args.log_sink),
         allowed: cleared_by("all", &args.access_allow),
         session_max_ms: args
             .session_max
@@ -182,6 +199,7 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
         let limits_access = args.access_allow.is_some() || args.session_max.is_some();
         if maps_entry_points
             || limits_access
+            || args.log_sink.is_some()
             || args.name.is_some()
             || args.keep_for.is_some()
             || spec.must_survive_host_loss
@@ -227,14 +245,48 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
         daemon.volumes().replace_original(request).await?;
     }
     context.out.line(id)?;
-    let change = match args.autolock {
-        None => return Ok(()),
-        Some(true) => LockChange::On,
-        Some(false) => LockChange::Off,
-    };
-    match daemon.change_lock(change, context.out).await? {
-        Some(key) => unlock_key::print_instructions(&key, context),
-        None => Ok(()),
+    if let Some(locks) = args.autolock {
+        let change = if locks {
+            LockChange::On
+        } else {
+            LockChange::Off
+        };
+        if let Some(key) = daemon.change_lock(change, context.out).await? {
+            unlock_key::print_instructions(&key, context)?;
+        }
+    }
+    if access.is_some_and(|access| !access.log_sink().is_empty()) {
+        context
+            .out
+            .note("waiting until each node has sent a line to the log sink");
+        confirm_sink(&daemon).await?;
+    }
+    Ok(())
+}
+
+async fn confirm_sink(daemon: &Daemon) -> Result<(), Error> {
+    let began = Instant::now();
+    loop {
+        let unconfirmed = status::problems(daemon)
+            .await?
+            .into_iter()
+            .find_map(|problem| {
+                let has_failed = match &problem.cause {
+                    ProblemCause::LogSinkFailed { detail, .. } => !detail.is_empty(),
+                    ProblemCause::NoLeader { .. } | ProblemCause::NodeUnknown => false,
+                    _ => return None,
+                };
+                Some((has_failed, one_line(&problem.to_string())))
+            });
+        match unconfirmed {
+            None => return Ok(()),
+            Some((false, _)) if began.elapsed() < SINK_WAIT_MAX => sleep(SINK_POLL_INTERVAL).await,
+            Some((_, why)) => {
+                return Err(Error::Failed(format!(
+                    "the log sink is set, but not confirmed\n{why}"
+                )));
+            }
+        }
     }
 }
 

@@ -5,6 +5,8 @@ use std::sync::Arc;
 use muster_types::{
     access::{AccessToken, SESSION_VALIDITY, TokenKind},
     endpoint::Protocol,
+    file::FileKind,
+    log_sink::{LogSinkSetting, SinkAddress},
     time::Timestamp,
     version::Version,
 };
@@ -32,10 +34,15 @@ pub(super) fn apply(
 ) -> Result<Version, AccessError> {
     if let AccessCommand::Configure(change) = command {
         check_settings(state, change.port, change.host.as_deref())?;
+        if let Some(SinkAddress::Secret(name)) = change.log_sink.as_deref().map(SinkAddress::from)
+            && state.file_named(FileKind::Secret, &name).is_none()
+        {
+            return Err(AccessError::NoSinkSecret(name));
+        }
     }
     let access = Arc::make_mut(&mut state.access);
     match command {
-        AccessCommand::Configure(change) => configure(access, change, touched),
+        AccessCommand::Configure(change) => configure(access, change, stamp.at, touched),
         AccessCommand::NoteUse { id } => {
             let token = access
                 .tokens
@@ -145,7 +152,12 @@ pub(super) fn apply(
     Ok(stamp.version())
 }
 
-fn configure(access: &mut AccessState, change: &AccessChange, touched: &mut TouchedObjects) {
+fn configure(
+    access: &mut AccessState,
+    change: &AccessChange,
+    now: Timestamp,
+    touched: &mut TouchedObjects,
+) {
     let AccessChange {
         port,
         host,
@@ -153,6 +165,7 @@ fn configure(access: &mut AccessState, change: &AccessChange, touched: &mut Touc
         cluster_name,
         allowed,
         session_max,
+        log_sink,
     } = change.clone();
     let settings = &mut access.settings;
     if let Some(privileges) = privileges {
@@ -162,6 +175,12 @@ fn configure(access: &mut AccessState, change: &AccessChange, touched: &mut Touc
     settings.cluster_name = cluster_name
         .or(settings.cluster_name.take())
         .filter(|name| !name.is_empty());
+    if let Some(text) = log_sink {
+        settings.log_sink = (!text.is_empty()).then(|| LogSinkSetting {
+            address: text.as_str().into(),
+            set_at: now,
+        });
+    }
     if let Some(allowed) = allowed {
         (settings.allowed, touched.ingress) = (allowed, true);
     }

@@ -161,6 +161,9 @@ pub(super) fn check_unused(state: &State, file: &StoredFile) -> Result<(), Rejec
         }
         .into());
     }
+    if kind == FileKind::Secret && state.access().is_sink_secret(&name) {
+        return Err(crate::rejection::AccessError::SinkSecretInUse(name).into());
+    }
     if let (FileKind::Secret, Some(webhook)) = (kind, state.access().webhook_with(&name)) {
         return Err(crate::rejection::AccessError::SecretInUse {
             secret: name,

@@ -78,6 +78,8 @@ pub struct AccessChange {
     pub allowed: Option<Vec<AddressRange>>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub session_max: Option<Duration>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub log_sink: Option<String>,
 }
 
 impl AccessCommand {
@@ -87,6 +89,7 @@ impl AccessCommand {
                 change.cluster_name.is_some()
                     || change.allowed.is_some()
                     || change.session_max.is_some()
+                    || change.log_sink.is_some()
             }
             Self::CreateToken { token, .. } => {
                 token.created_by.is_some() || token.session_length.is_some()

@@ -26,7 +26,7 @@ pub fn unprobed(state: &State, liveness: &Liveness, probers: &[NodeId]) -> BTree
     peers.filter(is_up).collect()
 }
 
-fn is_up(liveness: &Liveness, node: NodeId) -> bool {
+pub(super) fn is_up(liveness: &Liveness, node: NodeId) -> bool {
     liveness.of(node) == NodeState::Ready && !liveness.shutting_down().contains(&node)
 }
 

@@ -27,6 +27,12 @@ pub enum AccessError {
         "secret {secret} has the URL of webhook {webhook}; remove that first with `muster notify rm {webhook}`"
     )]
     SecretInUse { secret: String, webhook: String },
+    #[error(
+        "secret {0} has the URL of the log sink; first run `muster cluster update --log-sink none`"
+    )]
+    SinkSecretInUse(String),
+    #[error("there is no secret {0:?}; store the URL with `muster secret create NAME FILE`")]
+    NoSinkSecret(String),
     #[error("service {service} has a route for {host}; give the dashboard a host name of its own")]
     HostRouted { host: String, service: String },
     #[error(

@@ -46,6 +46,12 @@ impl AccessState {
             .flatten()
     }
 
+    #[must_use]
+    pub fn is_sink_secret(&self, secret: &str) -> bool {
+        let address = self.settings.log_sink.as_ref().map(|sink| &sink.address);
+        matches!(address, Some(muster_types::log_sink::SinkAddress::Secret(name)) if name == secret)
+    }
+
     /// Returns the name of a webhook whose URL is in this secret.
     #[must_use]
     pub fn webhook_with(&self, secret: &str) -> Option<&String> {

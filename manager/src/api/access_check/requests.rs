@@ -256,6 +256,7 @@ fn dispatch(check: &mut RequestCheck<'_>, message: &mut Bytes) -> Verdict {
                     .map(|list| format!("privileges {list}")),
                 it.allowed.as_ref().map(|_| "access-allow".to_owned()),
                 it.session_max_ms.map(|_| "session-max".to_owned()),
+                it.log_sink.as_ref().map(|_| "log-sink".to_owned()),
                 it.cluster_name.as_ref().map(|_| "name".to_owned()),
             ];
             check.call.detail = Vec::from_iter(changed.into_iter().flatten()).join(", ");

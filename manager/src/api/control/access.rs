@@ -171,7 +171,7 @@ impl Access for Control {
             caller,
             role: v1::AccessRole::from(role).into(),
             stacks,
-            settings: Some(settings::show(&state.access().settings)),
+            settings: Some(settings::show(&state.access().settings, role)),
             dashboard_url: muster_core::access::dashboard_url(state).unwrap_or_default(),
             expires_at: expires_at.map(Timestamp::millis),
         })

@@ -1,10 +1,14 @@
-//! Takes the observations of a node, and sends it the peers to probe and the memory for its tasks.
+//! Takes the observations of a node, and sends it the peers to probe, the memory for its tasks and the log sink.
 
 use std::sync::Arc;
 
 use muster_core::assign;
 use muster_proto::v1::manager_message::Message;
-use muster_types::observation::{MonitorOrders, NodeObservation};
+use muster_types::{
+    log_sink::LogSinkOrders,
+    observation::{MonitorOrders, NodeObservation},
+    route::table::SecretString,
+};
 use tonic::Status;
 
 use super::Session;
@@ -32,9 +36,22 @@ impl Session {
         };
         self.leases.observe(self.node, &monitor.observation);
         let down = self.leases.down_now();
-        let orders = self
-            .replica
-            .read(|state| assign::monitor_orders(state, self.node, &down));
+        let orders = self.replica.read(|state| MonitorOrders {
+            log_sink: state
+                .access()
+                .settings
+                .log_sink
+                .as_ref()
+                .map(|sink| LogSinkOrders {
+                    url: SecretString(
+                        self.route_tables
+                            .sink_url(state, &sink.address)
+                            .unwrap_or_default(),
+                    ),
+                    set_at: sink.set_at,
+                }),
+            ..assign::monitor_orders(state, self.node, &down)
+        });
         if monitor.sent.as_ref() != Some(&orders)
             && self.outbox.may_take_log()
             && let Ok(json) = serde_json::to_vec(&orders)

@@ -195,6 +195,8 @@ impl Problem {
             Cause::OrderFailed { route, .. } => {
                 format!("the order of a certificate for {route} failed")
             }
+            Cause::LogSinkFailed { .. } => "logs do not reach their sink".to_owned(),
+            Cause::LogsDropped { .. } => "the log sink lacks lines".to_owned(),
             Cause::NoPrimary => format!("{subject} has no primary"),
             Cause::RouteClosed { .. } => format!("a route of {subject} is closed"),
             Cause::VolumeNodeDown { node } => format!("{subject} is on {node}, which is down"),

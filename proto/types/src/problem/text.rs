@@ -493,6 +493,18 @@ impl Problem {
                      `muster cert rm '{route}'`"
                 ),
             ),
+            Cause::LogSinkFailed { detail, .. } if detail.is_empty() => (
+                format!("the log sink has not responded to {affected} yet"),
+                "run `muster status` again in 30 seconds".to_owned(),
+            ),
+            Cause::LogSinkFailed { detail, .. } => (
+                format!("{affected} cannot send logs to the sink: {detail}"),
+                "fix that, or change the sink with `muster cluster update --log-sink URL`".to_owned(),
+            ),
+            Cause::LogsDropped { detail, .. } => (
+                format!("the log sink lacks lines of {affected}: {detail}"),
+                "look for them with `muster service logs`; this problem ends an hour after the last loss".to_owned(),
+            ),
             Cause::TokenExpires { token, expires_at } => (
                 format!("token {token} is valid only until {expires_at}"),
                 format!(

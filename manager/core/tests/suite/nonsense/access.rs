@@ -28,6 +28,7 @@ pub(super) fn command() -> impl Strategy<Value = AccessCommand> {
                 0 => AccessCommand::Configure(AccessChange {
                     port: number,
                     cluster_name: number.map(|_| name.clone()),
+                    log_sink: number.map(|_| name.clone()),
                     host: Some(name),
                     session_max: number.map(|_| Duration::MAX),
                     ..AccessChange::default()

@@ -2,11 +2,13 @@
 
 use std::time::Duration;
 
-use muster_core::command::AccessChange;
+use muster_core::{command::AccessChange, rejection::AccessError, state::State};
+use muster_dial::log_sink::SinkUrl;
 use muster_proto::v1;
 use muster_types::{
-    access::{self, AccessSettings, AccessToken},
+    access::{self, AccessRole, AccessSettings, AccessToken},
     endpoint::Protocol,
+    log_sink::SinkAddress,
     parse,
     route::AddressRange,
 };
@@ -18,7 +20,7 @@ use crate::api::authorization::CallerName;
 /// Each call is compared with all of them.
 const SUBNETS_MAX: usize = 100;
 
-pub(super) fn show(settings: &AccessSettings) -> v1::AccessSettings {
+pub(super) fn show(settings: &AccessSettings, role: AccessRole) -> v1::AccessSettings {
     fn joined(items: impl IntoIterator<Item = impl ToString>) -> Option<String> {
         Some(Vec::from_iter(items.into_iter().map(|one| one.to_string())).join(","))
             .filter(|list| !list.is_empty())
@@ -29,6 +31,11 @@ pub(super) fn show(settings: &AccessSettings) -> v1::AccessSettings {
         privileges: joined(&settings.privileges),
         cluster_name: settings.cluster_name.clone(),
         allowed: joined(&settings.allowed),
+        log_sink: settings
+            .log_sink
+            .as_ref()
+            .filter(|_| role == AccessRole::Admin)
+            .map(|sink| sink.address.to_string()),
         session_max_ms: settings
             .session_max
             .and_then(|max| max.as_millis().try_into().ok()),
@@ -57,6 +64,25 @@ fn subnets<T>(list: &str, request: &Request<T>) -> Result<Vec<AddressRange>, Sta
 }
 
 impl Control {
+    fn check_sink(&self, state: &State, address: &SinkAddress) -> Result<(), Status> {
+        match (address, self.handle.route_tables.sink_url(state, address)) {
+            (SinkAddress::Secret(name), None) => {
+                Err(invalid(AccessError::NoSinkSecret(name.clone())))
+            }
+            (SinkAddress::Secret(_), Some(url)) => {
+                url.parse::<SinkUrl>().map(drop).map_err(invalid)
+            }
+            (SinkAddress::Url(url), _)
+                if url.parse::<SinkUrl>().map_err(invalid)?.has_credentials() =>
+            {
+                Err(Status::invalid_argument(
+                    "the URL has credentials; store it with `muster secret create NAME FILE`, and pass secret:NAME",
+                ))
+            }
+            (SinkAddress::Url(_), _) => Ok(()),
+        }
+    }
+
     pub(super) async fn checked_access_change(
         &self,
         request: Request<v1::AccessSettings>,
@@ -69,7 +95,11 @@ impl Control {
             cluster_name,
             allowed,
             session_max_ms,
+            log_sink,
         } = request.get_ref().clone();
+        if let Some(text) = log_sink.as_deref().filter(|text| !text.is_empty()) {
+            self.check_sink(&state, &text.into())?;
+        }
         let allowed = allowed.map(|list| subnets(&list, &request)).transpose()?;
         let session_max = session_max_ms
             .map(Duration::from_millis)
@@ -115,6 +145,7 @@ impl Control {
             cluster_name,
             allowed,
             session_max,
+            log_sink,
         })
     }
 }

@@ -1,0 +1,135 @@
+//! The log sink, through outages of the sink and of the node.
+
+use muster_lab::require;
+use muster_tests::{
+    binary, busybox, engine,
+    laptop::{Laptop, PYTHON},
+};
+
+/// Appends each message to a file with the name of its service.
+const SERVER: &str = r#"
+import http.server, json, os, socketserver, threading
+class Handler(http.server.BaseHTTPRequestHandler):
+    def do_POST(self):
+        body = self.rfile.read(int(self.headers["content-length"]))
+        if os.path.exists("hangs"):
+            threading.Event().wait()
+        status = 400 if b"poison" in body or os.path.exists("rejects") else 204
+        status = status if self.headers["authorization"] == "Bearer hunter2=" else 401
+        for record in map(json.loads, body.splitlines() if status == 204 else []):
+            with open(record["service"] + ".log", "a") as file:
+                print(record["message"], file=file)
+        self.send_response(status)
+        self.end_headers()
+socketserver.ThreadingTCPServer(("", 8000), Handler).serve_forever()
+"#;
+
+const RSYSLOG: &str = r#"
+module(load="imtcp")
+module(load="imudp")
+input(type="imtcp" port="514")
+input(type="imudp" port="514")
+template(name="fields" type="string" string="%inputname% %syslogseverity-text% %app-name% %procid% %msg%\n")
+action(type="omfile" file="/dev/stdout" template="fields")
+"#;
+
+const CREATE: &str = "admin service create -q --init --constraint node.role==worker";
+
+fn start() -> Laptop {
+    let laptop = Laptop::with_nodes(binary(), &engine::real(), 2, 1);
+    laptop.load_busybox(&["app:1"]);
+    laptop
+}
+
+/// Returns the command that writes the script's output to the log of the service `web`.
+fn say(script: &str) -> String {
+    format!("admin exec web sh -c '({script}) >/proc/1/fd/1 2>/proc/1/fd/2'")
+}
+
+#[muster_lab::test(full(embedded, docker), minutes = 10)]
+fn each_line_reaches_an_http_sink_or_is_counted() {
+    require!(busybox::present());
+    let mut laptop = start();
+    laptop.write("server.py", SERVER);
+    let _server = laptop.spawn(2, &format!("{PYTHON} server.py 2>/dev/null"));
+    let (sink, set) = (laptop.hosts.address(2), "admin cluster update --log-sink");
+    laptop.ok(&format!("{CREATE} --name web --log-driver json-file --log-opt max-size=1m --log-opt max-file=2 app:1 sleep 999"));
+    laptop.ok(&say("echo earlier"));
+    laptop.until(&format!(
+        "curl -s {sink}:8000; admin service logs web | grep earlier"
+    ));
+    laptop.fails(&format!("{set} {sink}:8000"), "not valid");
+    laptop.fails(
+        &format!("{set} http://:hunter2=@{sink}:8000"),
+        "secret:NAME",
+    );
+    laptop.fails(&format!("{set} secret:url"), "no secret");
+    laptop.fails(&format!("{set} http://{sink}:8000"), "401");
+    laptop.ok(&say("seq 1000"));
+    laptop.ok(&format!(
+        "echo http://:hunter2=@{sink}:8000 | admin secret create url -; {set} secret:url"
+    ));
+    laptop.fails("admin secret rm url", "--log-sink none");
+    laptop.until("seq 1000 | cmp - web.log; admin status");
+
+    // The container is gone, and the daemon has restarted, before the sink takes a line.
+    laptop.ok(&format!("touch rejects; {}", say("seq 1001 2000")));
+    laptop.until(
+        "(admin status || true) | grep 'cannot send logs to the sink: it responds with 400'",
+    );
+    laptop.ok(&format!("mv rejects hangs; {CREATE} --name job --mode replicated-job app:1 seq 9999; admin service rm job"));
+    laptop.cluster[1].stop();
+    laptop.cluster[1].restart();
+    laptop
+        .until("(admin status || true) | grep 'cannot send logs to the sink: it does not respond'");
+    laptop.ok("rm hangs");
+    laptop.until("seq 2000 | cmp - web.log; seq 9999 | cmp - job.log; admin status");
+
+    laptop.ok(&say("seq 2001 3000"));
+    laptop.cluster[1].kill();
+    laptop.cluster[1].restart();
+    laptop.until("sort -nu web.log | cmp - <(seq 3000)");
+    laptop.until(&say("echo before; echo poison; echo after"));
+    laptop.until(
+        "grep before web.log; grep after web.log; (admin status || true) | grep ' 1 line rejected'",
+    );
+
+    laptop.ok(&format!(
+        "mkdir signals; {CREATE} --name flood --log-driver json-file --log-opt max-size=10k --log-opt max-file=2 \
+         --mount type=bind,src=$PWD/signals,dst=/s app:1 \
+         sh -c 'echo first; until [ -e /s/go ]; do sleep 1; done; seq 50000; touch /s/done; sleep 999'"
+    ));
+    laptop.until("grep first flood.log");
+    laptop.cluster[1].stop();
+    laptop.until("touch signals/go; ls signals/done");
+    laptop.cluster[1].restart();
+    laptop.until("grep 50000 flood.log; (admin status || true) | grep '1 line rejected.* rotated'");
+    laptop.ok(&format!("{set} none; admin secret rm url"));
+    laptop.until("admin status; [ ! -e $DATA1/agent/log-sink ]");
+}
+
+#[muster_lab::test(full(embedded))]
+fn rsyslog_reads_the_lines_also_after_its_restart() {
+    require!(busybox::present().and_then(|()| require::command(&["rsyslogd", "-v"])));
+    let laptop = start();
+    laptop.write("rsyslog.conf", RSYSLOG);
+    let serve = || laptop.spawn(2, "rsyslogd -n -i NONE -f $PWD/rsyslog.conf >>received");
+    let set = |scheme: &str| {
+        format!(
+            "admin cluster update --log-sink {scheme}://{}",
+            laptop.hosts.address(2)
+        )
+    };
+    laptop.ok(&format!("{CREATE} --name web app:1 sleep 999"));
+    laptop.fails(&set("syslog+udp"), "refused");
+    let server = serve();
+    laptop.until(&set("syslog+udp"));
+    laptop.ok(&say("echo \"<1>größe\" >&2"));
+    laptop.until("grep -x 'imudp err web web.1 <1>größe' received");
+    laptop.ok(&set("syslog+tcp"));
+    drop(server);
+    laptop.ok(&say("seq 20000"));
+    laptop.until("(admin status || true) | grep refused");
+    let _server = serve();
+    laptop.until("sed -n 's/^imtcp info web web.1 //p' received | sort -n | cmp - <(seq 20000); admin status");
+}
