@@ -3,7 +3,7 @@
 # shellcheck disable=SC2016 # The hosts expand the variables in their commands.
 set -euo pipefail
 
-all_steps=(install upgrade limits memory reload ufw doctor reboot power routes project volumes package swarm)
+all_steps=(install upgrade limits memory reload ufw doctor apparmor reboot power routes project volumes package swarm)
 
 usage() {
     cat <<TEXT
@@ -357,6 +357,24 @@ step_doctor() {
     run 1 muster doctor
     run 2 muster doctor
     rejected 2 nftables 'mv /usr/sbin/nft /root; muster doctor; status=$?; mv /root/nft /usr/sbin; exit $status'
+}
+
+step_apparmor() {
+    local create="muster service create -q --constraint node.hostname==host1 --init --cap-add SYS_ADMIN" profile=muster-default
+    [[ " ${docker_hosts[*]} " != *" 1 "* ]] || profile=docker-default
+    run 1 muster cluster update --allow-privileges security-opt
+    run 1 "$create --name confined box:1 sleep 9999 && $create --name free --security-opt apparmor=unconfined box:1 sleep 9999"
+    expect "every process has the profile" "$profile (enforce)" \
+        "$(on 1 "muster exec confined sh -c 'cat /proc/[0-9]*/attr/current'" | sort -u)"
+    run 1 "muster exec confined sh -c 'kill -0 1 && echo hello >/dev/stderr'"
+    rejected 1 'ermission denied' 'muster exec confined busybox mount -t tmpfs none /data'
+    run 1 muster exec free busybox mount -t tmpfs none /data
+    # The host has a profile for a path that also exists in the containers.
+    run 1 "echo 'profile /tmp/cat { }' | apparmor_parser --replace"
+    local copied="sh -c 'busybox cp /bin/busybox /tmp/cat && /tmp/cat /etc/hosts'"
+    run 1 "muster exec confined $copied"
+    ! try 1 "muster exec free $copied" || fail "the host's profile has no effect"
+    run 1 'muster service rm confined free && muster cluster update --allow-privileges none'
 }
 
 # since HOST SERVICE LINES: the log after its first LINES lines, up to the next start.

@@ -189,6 +189,8 @@ pub struct HostAccess {
     /// It may open every device, and write to `/sys`.
     pub is_privileged: bool,
     pub lacks_seccomp: bool,
+    /// It runs under [`crate::apparmor::PROFILE`].
+    pub has_apparmor: bool,
     pub shows_system_paths: bool,
     pub shares_pid: bool,
     pub shares_ipc: bool,

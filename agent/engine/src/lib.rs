@@ -11,6 +11,7 @@
 //!
 //! Deliberately absent: images, tasks, and anything asynchronous.
 
+pub mod apparmor;
 mod cgroup;
 mod command;
 mod containers;

@@ -27,7 +27,7 @@ use rustix::{
     thread::{CapabilitySet, capabilities, set_capabilities},
 };
 
-use crate::{Definition, Error, TerminalSize, init::Reaper, seccomp, spec};
+use crate::{Definition, Error, TerminalSize, apparmor, init::Reaper, seccomp, spec};
 
 /// Begins the part of an error that is for users. `libcontainer` passes it on as text, with words of
 /// its own around it.
@@ -42,6 +42,7 @@ pub(crate) struct Workload {
     pub(crate) filter: Vec<sock_filter>,
     /// `CAP_SYS_ADMIN` was kept only for the installation of the filter.
     pub(crate) drops_sys_admin: bool,
+    pub(crate) has_apparmor: bool,
     /// Stays in the container as the command's parent.
     pub(crate) reaper: Option<Reaper>,
     /// The process whose exit kills this one. `None` for commands in a container.
@@ -91,6 +92,7 @@ impl Workload {
                 seccomp::filter(&definition.capabilities)
             },
             drops_sys_admin: definition.allows_new_privileges && !is_admin,
+            has_apparmor: definition.host.has_apparmor,
             ..Self::default()
         }
     }
@@ -196,6 +198,9 @@ impl Executor for Workload {
     /// A container that is never started would otherwise wait for ever.
     fn validate(&self, spec: &Spec) -> Result<(), ExecutorValidationError> {
         let reject = |why: String| ExecutorValidationError::ArgValidationError(why);
+        if self.has_apparmor {
+            apparmor::enter().map_err(|error| reject(format!("AppArmor profile: {error}")))?;
+        }
         self.restrict()
             .map_err(|error| reject(format!("system call filter: {error}")))?;
         self.exit_with_shim()

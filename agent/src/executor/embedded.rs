@@ -39,7 +39,7 @@ use muster_types::{
 };
 use tokio::sync::{OnceCell, Semaphore};
 
-pub use muster_engine::host;
+pub use muster_engine::{apparmor, host};
 pub use muster_images::{Config as ImageConfig, check_host_roots};
 
 pub use self::images::declarations;
@@ -339,6 +339,10 @@ impl Executor for EmbeddedExecutor {
     }
 
     async fn start(&self, container: &ContainerId) -> Result<Option<IpAddr>> {
+        // The host may have booted since the preparation. A container that needs the profile fails without it.
+        if apparmor::is_enabled() {
+            drop(self.blocking(|_| apparmor::load()).await?);
+        }
         self.run(container).await
     }
 

@@ -3,11 +3,12 @@
 //! [`examine_without_daemon`].
 //!
 //! The engine and the networks define what they need from a host, and this module collects their results.
-//! Nothing is repaired. The checks load missing kernel modules, as the daemon would.
+//! Nothing is repaired. The checks load missing kernel modules and the AppArmor profile, as the daemon would.
 
 mod clock;
 mod disk;
 mod nodes;
+mod security_modules;
 
 use std::{
     net::{SocketAddr, TcpListener},
@@ -261,7 +262,12 @@ impl ExaminedHost {
             EngineKind::Docker | EngineKind::Sim => None,
         };
         let release = embedded::host::release();
-        problems_or(HostCheck::Kernel, problem, format!("Linux {release}"))
+        let mut findings = problems_or(HostCheck::Kernel, problem, format!("Linux {release}"));
+        if self.kind == EngineKind::Embedded && self.has_rights {
+            findings.extend(security_modules::apparmor());
+        }
+        findings.extend(security_modules::selinux(self.kind));
+        findings
     }
 
     async fn engine(&self) -> Vec<Finding> {

@@ -7,7 +7,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use muster_engine::{DeviceNode, HostAccess};
+use muster_engine::{DeviceNode, HostAccess, apparmor};
 use muster_types::privileges::Privileges;
 
 use crate::{
@@ -76,6 +76,12 @@ pub(super) fn host_access(all: &Privileges) -> Result<HostAccess> {
         devices: nodes.into_values().collect(),
         is_privileged: *is_privileged,
         lacks_seccomp: all.is_unconfined("seccomp"),
+        // `muster doctor` reports a host that cannot load the profile.
+        has_apparmor: !all.is_unconfined("apparmor")
+            && apparmor::is_enabled()
+            && apparmor::load()
+                .inspect_err(|error| tracing::warn!(%error, "a container gets no AppArmor profile"))
+                .is_ok(),
         shows_system_paths: all.is_unconfined("systempaths"),
         shares_pid: *host_pid,
         shares_ipc: *host_ipc,

@@ -1,0 +1,41 @@
+//! What the host's AppArmor and SELinux mean for containers.
+
+use muster_agent::executor::embedded::apparmor::{PROFILE, is_enabled, load};
+use muster_proto::v1::{Finding, HostCheck, Severity};
+
+use super::finding;
+use crate::engine::EngineKind;
+
+pub(super) fn apparmor() -> Option<Finding> {
+    let (severity, message) = match is_enabled().then(load)? {
+        Ok(()) => (
+            Severity::Ok,
+            format!("new containers get the AppArmor profile {PROFILE}"),
+        ),
+        Err(error) => (
+            Severity::Warning,
+            format!(
+                "containers get no AppArmor profile ({error}), so the host's profiles apply to their programs; \
+                 install the package apparmor, and restart the services"
+            ),
+        ),
+    };
+    Some(finding(HostCheck::Kernel, severity, message))
+}
+
+pub(super) fn selinux(engine: EngineKind) -> Option<Finding> {
+    std::fs::read("/sys/fs/selinux/enforce")
+        .ok()
+        .filter(|flag| flag.starts_with(b"1"))?;
+    let effect = match engine {
+        EngineKind::Embedded => "containers have no label of their own",
+        EngineKind::Docker => {
+            "if Docker Engine labels containers, they may be denied their secrets and configs"
+        }
+        EngineKind::Sim => return None,
+    };
+    let message = format!(
+        "SELinux is enforcing, which is untested: {effect}; look for denials with `ausearch -m avc`"
+    );
+    Some(finding(HostCheck::Kernel, Severity::Warning, message))
+}
