@@ -18,7 +18,7 @@ use nix::sys::socket::{setsockopt, sockopt};
 use rtnetlink::{
     IpVersion, RouteMessageBuilder,
     packet_route::{
-        route::{RouteScope, RouteType},
+        route::{RouteProtocol, RouteScope, RouteType},
         rule::{RuleAction, RuleAttribute, RuleMessage},
     },
 };
@@ -147,7 +147,7 @@ fn route() -> RouteMessageBuilder<Ipv4Addr> {
 }
 
 async fn add_route(kernel: &Kernel) -> io::Result<()> {
-    let rule = kernel
+    let mut rule = kernel
         .handle
         .rule()
         .add()
@@ -156,6 +156,10 @@ async fn add_route(kernel: &Kernel) -> io::Result<()> {
         .priority(PRIORITY)
         .fw_mark(MARK)
         .table_id(TABLE);
+    // systemd-networkd removes all other rules at its start.
+    rule.message_mut()
+        .attributes
+        .push(RuleAttribute::Protocol(RouteProtocol::Kernel));
     accept_existing(rule.execute().await)?;
     accept_existing(kernel.handle.route().add(route().build()).execute().await)
 }
