@@ -8,10 +8,9 @@ verify:
 full *ARGS:
     tests/full {{ARGS}}
 
-# Licences, bans and sources of the dependencies; advisories where there is a network
+# Licences, bans, sources and advisories of the dependencies; it needs a network
 deny:
-    cargo deny check licenses bans sources
-    cargo deny check advisories || true
+    cargo deny check
 
 # Format, apply what clippy can mend, and rewrite golden files
 fix:
