@@ -60,6 +60,21 @@ pub enum Command {
         after_help = "Examples:\n  muster context show\n  MUSTER_CONTEXT=prod muster context show"
     )]
     Show,
+    /// Replace the token or the managers of a context
+    #[command(after_help = "Examples:
+  muster context update --token-file token.txt prod
+  muster context update prod https://host2:7443 https://host3:7443")]
+    Update {
+        /// Store the token from this file, or - for standard input
+        #[arg(long, value_name = "FILE", required_unless_present = "hosts")]
+        token_file: Option<PathBuf>,
+        /// Name of the context
+        #[arg(value_name = "CONTEXT")]
+        name: String,
+        /// All managers, as for `muster context add`
+        #[arg(value_name = "ADDRESS")]
+        hosts: Vec<Host>,
+    },
     /// Send all further commands to this context; default is this host's daemon
     #[command(after_help = "Examples:\n  muster context use prod\n  muster context use default")]
     Use {
@@ -100,8 +115,8 @@ pub fn run(command: Command, context: &mut Context<'_>) -> Result<(), Error> {
             ContextFile::change(environment, |file| {
                 if name == DEFAULT || file.contexts.insert(name.clone(), stored).is_some() {
                     return Err(Error::Failed(format!(
-                        "a context named {name} exists already; choose another name, or remove it \
-                         with `muster context rm`"
+                        "a context named {name} exists already; choose another name, or change it \
+                         with `muster context update`"
                     )));
                 }
                 Ok(())
@@ -153,6 +168,14 @@ pub fn run(command: Command, context: &mut Context<'_>) -> Result<(), Error> {
             names.iter().try_for_each(|name| context.out.line(name))
         }
         Command::Show => context.out.line(name_of(&context.host)),
+        Command::Update {
+            token_file,
+            name,
+            hosts,
+        } => {
+            update(&name, hosts, token_file, environment)?;
+            context.out.line(name)
+        }
         Command::Use { name } => {
             ContextFile::change(environment, |file| {
                 file.host(Some(&name))
@@ -170,6 +193,32 @@ pub fn run(command: Command, context: &mut Context<'_>) -> Result<(), Error> {
             context.out.line(name)
         }
     }
+}
+
+fn update(
+    name: &str,
+    mut hosts: Vec<Host>,
+    token_file: Option<PathBuf>,
+    environment: &dyn CommandEnvironment,
+) -> Result<(), Error> {
+    ContextFile::change(environment, |file| {
+        let stored = file.contexts.get_mut(name).ok_or_else(|| unknown(name))?;
+        let keeps_hosts = hosts.is_empty();
+        if keeps_hosts {
+            hosts.extend(
+                stored
+                    .hosts
+                    .iter()
+                    .filter_map(|host| host.parse::<Host>().ok()),
+            );
+        }
+        let new = new_context(&hosts, token_file, environment)?;
+        stored.token = new.token.or(stored.token.take());
+        if !keeps_hosts {
+            stored.hosts = new.hosts;
+        }
+        Ok(())
+    })
 }
 
 fn new_context(

@@ -421,3 +421,27 @@ fn a_single_run_goes_through_the_entrypoint_on_request() {
     laptop.ok("admin service update --entrypoint 'env DB=service' web");
     assert_eq!(run("--with-entrypoint"), "service");
 }
+
+#[muster_lab::test(full(embedded))]
+fn a_grant_covers_the_images_below_a_path_and_outlasts_stack_and_token() {
+    require!(busybox::present());
+    let laptop = Laptop::with_nodes(binary(), &engine::real(), 3, 1);
+    laptop.load_busybox(&["app:1"]);
+    laptop.add_token("ci", "--role deployer --stack shop");
+    let push = "muster --context ci image push --archive image.tar";
+    laptop.ok(&format!(
+        "admin stack allow shop --image 'shop/*'; {push} shop/api:1"
+    ));
+    laptop.fails(&format!("{push} shopping/api:1"), "--image shopping/api");
+    laptop.ok("admin service create -q --name foreign --replicas 0 shop/api:1");
+    laptop.fails(&format!("{push} shop/api:1"), "--image shop/api");
+    laptop.write("c.yml", "services: {web: {image: 'app:1', scale: 0}}");
+    laptop
+        .ok("admin stack deploy -c c.yml shop; admin stack rm shop |& grep 'grants of shop stay'");
+    laptop.ok("admin token rm ci; admin token create next --role deployer --stack shop >next");
+    laptop.ok(
+        "muster context update --token-file next ci; muster context update ci https://$HOST0:7443",
+    );
+    laptop.fails("muster context update --token-file c.yml ci", "token");
+    laptop.until(&format!("{push} shop/web:1"));
+}

@@ -44,7 +44,7 @@ pub struct Args {
     #[arg(long, value_name = "DEVICE")]
     device: Vec<String>,
 
-    /// Pushes of this image, without its tag
+    /// Pushes of this image, without its tag, or of all below a path, as in shop/*
     #[arg(long, value_name = "IMAGE")]
     image: Vec<String>,
 

@@ -56,6 +56,21 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
             let outcome = removed.and_then(|()| context.out.line(&object.name));
             each.note(outcome, context.out)?;
         }
+        let grants = daemon
+            .access()
+            .list_grants(v1::AccessObjectName {
+                name: stack.clone(),
+            })
+            .await;
+        if grants.is_ok_and(|listed| {
+            listed
+                .get_ref()
+                .grants
+                .iter()
+                .any(|grant| grant.stack == *stack)
+        }) {
+            context.out.note(format_args!("the grants of {stack} stay for its next deployment; `muster stack allow {stack}` lists them"));
+        }
     }
     closed.warn_of_new(&daemon, context.out).await;
     each.outcome()

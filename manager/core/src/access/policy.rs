@@ -484,13 +484,21 @@ impl<'a> PolicyCheck<'a> {
             self.present(spec);
         }
         let (grant, stacks) = (Grant::new(GrantKind::Image, repository), &self.token.stacks);
+        let is_below = |granted: &Grant| {
+            let path = granted
+                .value
+                .strip_suffix('*')
+                .filter(|path| path.ends_with('/'));
+            granted.kind == GrantKind::Image
+                && path.is_some_and(|path| repository.starts_with(path))
+        };
         let may_push = |stack: &String| {
             !is_shared && self.may_name(&stack.to_ascii_lowercase(), repository)
                 || self
                     .state
                     .access()
                     .grants_of(stack)
-                    .any(|granted| *granted == grant)
+                    .any(|granted| *granted == grant || !is_shared && is_below(granted))
         };
         if let Some(stack) = stacks.first().filter(|_| !stacks.iter().any(may_push)) {
             self.need(stack, grant);
