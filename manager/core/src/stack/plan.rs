@@ -198,8 +198,9 @@ fn chosen<'a>(
         };
         let newest_first = row.revisions.iter().rev();
         let mut candidates = Vec::from_iter(newest_first.filter(is_deployed).filter(has_no_held));
-        // A revision whose route has failed is the last resort.
-        candidates.sort_by_key(|one| one.failure.is_some());
+        // A revision with a failed route is the last resort, unless that route fails now too.
+        let present = row.last_deployed().and_then(|one| one.failure.as_ref());
+        candidates.sort_by_key(|one| one.failure.is_some() && one.failure.as_ref() != present);
         let has_failed = row.latest().is_some_and(|latest| !is_deployed(&latest));
         let found = candidates.into_iter().find(|one| {
             let mut target = restored(state, request, one).0;
