@@ -242,6 +242,11 @@ impl ImageCleanup {
             Err(ExecutorError::Gone) => false,
             Err(error) => return Err(error),
         };
+        self.0
+            .directory
+            .sink_readers
+            .finish(&*self.0.executor, &container)
+            .await;
         self.0.executor.remove(&container).await?;
         self.0.directory.note_removal(task);
         Ok(was_there)

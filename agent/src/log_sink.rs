@@ -138,7 +138,7 @@ impl LogShipper {
 
     async fn turned_on(&self) -> Timestamp {
         let stored = self.stored.get().since;
-        self.ordered(|orders| stored.or(orders.log_sink.as_ref().map(|sink| sink.set_at)))
+        self.ordered(|orders| stored.or(orders.log_sink.as_ref().map(|sink| sink.since)))
             .await
     }
 
@@ -164,7 +164,12 @@ impl LogShipper {
         };
         // The orders are empty until a leader has sent some.
         let turned_off = self.ordered(|orders| {
-            (orders.log_sink.is_none() && *orders != MonitorOrders::default()).then_some(())
+            (orders
+                .log_sink
+                .as_ref()
+                .is_none_or(|sink| sink.since != since)
+                && *orders != MonitorOrders::default())
+            .then_some(())
         });
         tokio::select! {
             () = collector.run(since, stop) => return,
@@ -207,6 +212,9 @@ impl LineCollector<'_> {
         let (mut readers, mut known) = (JoinSet::new(), BTreeMap::<String, TaskId>::new());
         let (mut ticks, mut saved_at) = (interval(FLUSH_INTERVAL), began);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        // Their containers may have been removed while no daemon ran.
+        let mut unadopted = self.progress.logs.clone();
+        unadopted.retain(|_, log| !log.is_complete);
         while !stop.is_cancelled() {
             tokio::select! {
                 Some(read) = queue.recv(), if self.unwritten.len() < SEGMENT_BYTES => {
@@ -225,6 +233,7 @@ impl LineCollector<'_> {
                     .insert(container.0.clone(), assignment.task_id)
                     .is_none()
                 {
+                    unadopted.remove(&container.0);
                     let progress = self
                         .progress
                         .logs
@@ -242,6 +251,9 @@ impl LineCollector<'_> {
                 }
             }
             if began.elapsed() > ADOPTION_MAX {
+                shipper.report(|report| {
+                    report.losses.unread_logs += std::mem::take(&mut unadopted).len()
+                });
                 self.progress
                     .logs
                     .retain(|container, _| known.contains_key(container));

@@ -403,6 +403,10 @@ impl Volumes {
             .filter_map(|task| self.containers.get(task))
             .collect::<Vec<_>>()
         {
+            self.containers
+                .sink_readers
+                .finish(&*self.executor, &container)
+                .await;
             self.executor.remove(&container).await?;
         }
         store.remove(&name).await

@@ -82,7 +82,7 @@ impl TaskLogReader {
     }
 
     pub(super) async fn run(mut self, since: Timestamp) {
-        let (mut has_started, mut has_followed) = (false, false);
+        let (mut has_started, mut has_followed) = (self.progress != ReadProgress::default(), false);
         while !self.progress.is_complete {
             let state = self.executor.inspect(&self.container).await;
             let has_exited = matches!(state, Ok(ContainerState::Exited(_)));
@@ -100,7 +100,9 @@ impl TaskLogReader {
                 Ok(()) => (has_exited, false),
                 Err(ExecutorError::Rejected(_)) => (true, false),
                 Err(ExecutorError::Gone) => (true, has_started),
-                Err(ExecutorError::Failed(_)) => (has_exited && is_damaged, is_damaged),
+                Err(ExecutorError::Failed(_)) => {
+                    (has_exited && is_damaged, self.failures == FAILURES_MAX)
+                }
                 Err(ExecutorError::Unavailable(_)) => (false, false),
             };
             self.progress.is_complete = is_complete;

@@ -24,6 +24,8 @@ const RETRY_STEP: Duration = Duration::from_secs(1);
 const RETRY_MAX: Duration = Duration::from_secs(30);
 /// A sink that has worked may fail this often in a row, as at its restart, before that is a problem.
 const FAILURES_TOLERATED: u32 = 3;
+/// Rejected requests between two checks that the sink takes other lines.
+const PROBE_EVERY: u32 = 32;
 
 /// No reason has the URL.
 pub(super) struct SendFailure {
@@ -170,13 +172,14 @@ impl LogShipper {
                 untried.insert(client)
             }
         };
-        let mut takes_other_lines = false;
+        let mut rejections = 0_u32;
         while let Some(part) = parts.last_mut() {
             match client.send(part).await {
                 Ok(()) => _ = parts.pop(),
                 Err(failure) if failure.blames_content => {
-                    // A sink that rejects everything must not cost any line.
-                    if !std::mem::replace(&mut takes_other_lines, true) {
+                    // A sink that rejects everything must not empty the buffer.
+                    rejections += 1;
+                    if rejections % PROBE_EVERY == 1 {
                         let note = format!("the sink has rejected lines: {}", failure.reason);
                         client.send(&self.own_line(&note)).await?;
                     }

@@ -13,7 +13,7 @@ use muster_dial::log_sink::{SyslogServer, SyslogTransport};
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
     net::{TcpStream, UdpSocket, lookup_host},
-    time::sleep,
+    time::{Instant, sleep},
 };
 use tokio_rustls::{TlsConnector, rustls::pki_types::ServerName};
 
@@ -28,6 +28,7 @@ const BURST_MAX: usize = 16;
 const BURST_INTERVAL: Duration = Duration::from_millis(1);
 /// Time for the reset or the ICMP error of a server that has not read the batch.
 const REFUSAL_DELAY: Duration = Duration::from_millis(20);
+const ROUND_TRIP_MAX: Duration = Duration::from_secs(1);
 
 pub(super) async fn send(
     server: &SyslogServer,
@@ -45,17 +46,17 @@ pub(super) async fn send(
     if server.transport == SyslogTransport::Udp {
         return send_datagrams(address, &all).await;
     }
+    let began = Instant::now();
     let mut stream = TcpStream::connect(address).await?;
+    let round_trip = began.elapsed().min(ROUND_TRIP_MAX);
     if server.transport == SyslogTransport::Tls {
         let name = ServerName::try_from(server.host.clone()).map_err(io::Error::other)?;
         send_stream(tls.connect(name, &mut stream).await?, &all).await?;
     } else {
         send_stream(&mut stream, &all).await?;
     }
-    // The server may have closed the connection before a small batch arrived, as a proxy without a backend does.
-    if records.len() < super::buffer::SEGMENT_BYTES {
-        sleep(REFUSAL_DELAY).await;
-    }
+    // The server may have closed the connection before the batch arrived, as a proxy without a backend does.
+    sleep(REFUSAL_DELAY + round_trip * 2).await;
     stream.take_error()?.map_or(Ok(()), Err)
 }
 

@@ -127,6 +127,7 @@ async fn read(
                 });
             }
             Err(ExecutorError::Unavailable(_)) => return None,
+            Err(ExecutorError::Failed(_)) if lines.is_empty() => return None,
             Ok(_) | Err(_) => {}
         }
     }

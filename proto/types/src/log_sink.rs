@@ -37,6 +37,8 @@ impl fmt::Display for SinkAddress {
 pub struct LogSinkSetting {
     pub address: SinkAddress,
     pub set_at: Timestamp,
+    /// The cluster has had a sink without a break since then.
+    pub since: Timestamp,
 }
 
 /// The setting as a node gets it.
@@ -44,6 +46,8 @@ pub struct LogSinkSetting {
 pub struct LogSinkOrders {
     pub url: SecretString,
     pub set_at: Timestamp,
+    /// The cluster has had a sink without a break since then.
+    pub since: Timestamp,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

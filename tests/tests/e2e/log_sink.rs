@@ -33,7 +33,8 @@ template(name="fields" type="string" string="%inputname% %syslogseverity-text% %
 action(type="omfile" file="/dev/stdout" template="fields")
 "#;
 
-const CREATE: &str = "admin service create -q --init --constraint node.role==worker";
+const CREATE: &str =
+    "admin service create -q --stop-grace-period 1s --constraint node.role==worker";
 
 fn start() -> Laptop {
     let laptop = Laptop::with_nodes(binary(), &engine::real(), 2, 1);
@@ -53,7 +54,9 @@ fn each_line_reaches_an_http_sink_or_is_counted() {
     laptop.write("server.py", SERVER);
     let _server = laptop.spawn(2, &format!("{PYTHON} server.py 2>/dev/null"));
     let (sink, set) = (laptop.hosts.address(2), "admin cluster update --log-sink");
-    laptop.ok(&format!("{CREATE} --name web --log-driver json-file --log-opt max-size=1m --log-opt max-file=2 app:1 sleep 999"));
+    laptop.ok(&format!(
+        "{CREATE} --name web --log-driver json-file --log-opt max-size=1m app:1 sleep 999"
+    ));
     laptop.ok(&say("echo earlier"));
     laptop.until(&format!(
         "curl -s {sink}:8000; admin service logs web | grep earlier"
@@ -77,7 +80,10 @@ fn each_line_reaches_an_http_sink_or_is_counted() {
     laptop.until(
         "(admin status || true) | grep 'cannot send logs to the sink: it responds with 400'",
     );
-    laptop.ok(&format!("mv rejects hangs; {CREATE} --name job --mode replicated-job app:1 seq 9999; admin service rm job"));
+    laptop.ok(&format!(
+        "mv rejects hangs; {CREATE} --name job --mode replicated-job app:1 seq 9999"
+    ));
+    laptop.ok("admin service rm job");
     laptop.cluster[1].stop();
     laptop.cluster[1].restart();
     laptop

@@ -91,7 +91,10 @@ fn the_last_lines_and_the_charts_outlast_the_host_of_the_leader() {
     let node = laptop.ok(&format!(
         "muster -H $SOCKET{lost} node inspect --format '{{{{.ID}}}}' self"
     ));
-    laptop.ok(&format!("admin service create -q --name web --constraint node.id=={node} app:1 sh -c 'seq 500; exec sleep 999'"));
+    laptop.ok(&format!(
+        "admin service create -q --name web --constraint node.id=={node} \
+         app:1 sh -c 'seq 500; exec sleep 999'"
+    ));
     let times = |laptop: &Laptop| {
         let request = muster_proto::v1::UsageRequest {
             node_id: node.clone(),

@@ -179,6 +179,7 @@ fn configure(
         settings.log_sink = (!text.is_empty()).then(|| LogSinkSetting {
             address: text.as_str().into(),
             set_at: now,
+            since: settings.log_sink.as_ref().map_or(now, |sink| sink.since),
         });
     }
     if let Some(allowed) = allowed {

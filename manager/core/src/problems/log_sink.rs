@@ -61,7 +61,7 @@ pub(super) fn problems(state: &State, facts: &LeaderFacts<'_>) -> Vec<Problem> {
         (
             sum.unread_logs,
             "log",
-            "rotated or removed before the node had read it",
+            "rotated or removed ahead of the node's reading, with an unknown number of lines",
         ),
     ];
     let parts = parts.iter().filter(|(count, ..)| *count > 0);

@@ -49,6 +49,7 @@ impl Session {
                             .unwrap_or_default(),
                     ),
                     set_at: sink.set_at,
+                    since: sink.since,
                 }),
             ..assign::monitor_orders(state, self.node, &down)
         });

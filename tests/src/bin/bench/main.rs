@@ -18,6 +18,7 @@ mod etcd;
 mod failover;
 mod hop;
 mod idle;
+mod log_sink;
 mod memory;
 mod networks;
 mod nodes;
@@ -141,6 +142,8 @@ enum Benchmark {
     Routes(routes::RoutesOptions),
     /// Two hosts: a published port and an idle worker, compared with another version
     Ports(ports::PortsOptions),
+    /// Lines per second into a log sink, and memory while it is down
+    LogSink,
     /// The dashboard in Chromium: loads, changes, the cost of ten tabs, and a long log
     Dashboard {
         /// Services, each with ten simulated tasks
@@ -207,6 +210,7 @@ fn main() -> anyhow::Result<()> {
         Some(Benchmark::VolumeData(size)) => volume_data::run(&binary, &size)?,
         Some(Benchmark::Routes(size)) => routes::run(&binary, &size)?,
         Some(Benchmark::Dashboard { services }) => dashboard::run(&binary, services),
+        Some(Benchmark::LogSink) => log_sink::run(&binary),
         Some(Benchmark::Delivery { part }) => delivery::run(&binary, &part),
         Some(Benchmark::Ports(size)) => ports::run(&binary, &size)?,
         Some(Benchmark::Engine(size)) => engine::run(&binary, size)?,
