@@ -174,7 +174,9 @@ impl TaskLogReader {
             .logs(&self.container, LogOptions::default())
             .next()
             .await;
-        let is_overtaken = matches!(oldest, Some(Ok(LogItem::Line(line))) if self.progress.position.is_before(&line.timestamp));
+        let position = &self.progress.position;
+        let is_overtaken =
+            matches!(oldest, Some(Ok(LogItem::Line(line))) if position.is_before(&line.timestamp));
         if !std::mem::replace(&mut self.is_overtaken, is_overtaken) && is_overtaken {
             self.send(true).await;
         }

@@ -260,6 +260,7 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
             .out
             .note("waiting until each node has sent a line to the log sink");
         confirm_sink(&daemon).await?;
+        context.out.note("each node that is up sends its logs");
     }
     Ok(())
 }

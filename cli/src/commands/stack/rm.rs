@@ -69,7 +69,9 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
                 .iter()
                 .any(|grant| grant.stack == *stack)
         }) {
-            context.out.note(format_args!("the grants of {stack} stay for its next deployment; `muster stack allow {stack}` lists them"));
+            context.out.note(format_args!(
+                "the grants of {stack} stay; `muster stack allow {stack}` lists them"
+            ));
         }
     }
     closed.warn_of_new(&daemon, context.out).await;

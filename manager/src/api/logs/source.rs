@@ -96,6 +96,10 @@ impl LogSource {
                 },
                 State::Open(reader) => {
                     let Some(part) = reader.parts.recv().await else {
+                        if !self.options.follow && self.cursor.resume().is_none() && self.has_copy()
+                        {
+                            return Some(self.read_copy());
+                        }
                         return Some(self.interrupt(
                             "the log broke off: its node lost the session",
                             "request the logs again",
@@ -120,6 +124,13 @@ impl LogSource {
 
     fn is_node_down(&self) -> bool {
         self.leases.down_now().contains(&self.subject.node)
+    }
+
+    fn has_copy(&self) -> bool {
+        !self
+            .copies
+            .lines(self.subject.node, self.subject.task)
+            .is_empty()
     }
 
     /// Returns the last lines of a node that cannot be reached.
