@@ -1,7 +1,8 @@
-//! Finds out whether a task listens at the ports of its routes. A port is probed only until it is found open.
+//! Finds out whether a task listens at the ports of its routes. An open port gets no further requests.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    io,
     net::IpAddr,
     time::Duration,
 };
@@ -14,7 +15,11 @@ use muster_types::{
     id::{ServiceId, TaskId},
     route::report::{DeadPort, RoutedPort},
 };
-use tokio::time::{Instant, sleep};
+use tokio::{
+    net::TcpStream,
+    sync::watch,
+    time::{Instant, sleep, timeout},
+};
 
 use crate::ingress::{self, PortState};
 
@@ -26,6 +31,9 @@ const INTERVAL_STARTING: Duration = Duration::from_millis(100);
 const INTERVAL_CLOSED: Duration = Duration::from_millis(500);
 /// Routes change without a new task.
 const INTERVAL: Duration = Duration::from_secs(5);
+/// Time between two connections to an open port.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(15);
+const REFUSAL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Withdraws its report when it is dropped.
 pub(crate) struct RoutedPortProber {
@@ -36,6 +44,8 @@ pub(crate) struct RoutedPortProber {
     open: BTreeSet<RoutedPort>,
     /// The last time at which no port was closed.
     whole_at: Instant,
+    recheck_at: Instant,
+    sidecar_steps: watch::Receiver<()>,
 }
 
 impl RoutedPortProber {
@@ -44,6 +54,7 @@ impl RoutedPortProber {
         service: ServiceId,
         task: TaskId,
         address: IpAddr,
+        sidecar_steps: watch::Receiver<()>,
     ) -> Self {
         Self {
             ingress,
@@ -52,6 +63,8 @@ impl RoutedPortProber {
             address,
             open: BTreeSet::new(),
             whole_at: Instant::now(),
+            recheck_at: Instant::now() + RECHECK_INTERVAL,
+            sidecar_steps,
         }
     }
 
@@ -132,19 +145,37 @@ impl RoutedPortProber {
                             let is_foreign = closed
                                 .iter()
                                 .any(|dead| !matches!(dead, DeadPort::Closed(_)));
-                            sleep(if is_foreign || closed.is_empty() {
-                                INTERVAL
-                            } else if is_awaited {
-                                INTERVAL_STARTING
-                            } else {
-                                INTERVAL_CLOSED
-                            })
-                            .await;
+                            prober
+                                .pause(if is_foreign || closed.is_empty() {
+                                    INTERVAL
+                                } else if is_awaited {
+                                    INTERVAL_STARTING
+                                } else {
+                                    INTERVAL_CLOSED
+                                })
+                                .await;
                         }
                     }
                 }
             },
         )
+    }
+
+    /// Afterwards, a port that refuses connections no longer counts as open.
+    async fn pause(&mut self, interval: Duration) {
+        tokio::select! {
+            () = sleep(interval) => {}
+            Ok(()) = self.sidecar_steps.changed() => self.recheck_at = Instant::now(),
+        }
+        if Instant::now() < self.recheck_at {
+            return;
+        }
+        self.recheck_at = Instant::now() + RECHECK_INTERVAL;
+        for port in self.open.clone() {
+            if is_refused(self.address, port).await {
+                self.open.remove(&port);
+            }
+        }
     }
 
     /// Returns the closed ports.
@@ -174,6 +205,19 @@ impl RoutedPortProber {
         );
         closed
     }
+}
+
+/// A busy or frozen task does not refuse.
+async fn is_refused(address: IpAddr, port: RoutedPort) -> bool {
+    // Some servers log each connection without a handshake.
+    if matches!(port, RoutedPort::Tls(_))
+        && ingress::probe_port(address, port, "").await == PortState::Open
+    {
+        return false;
+    }
+    let (RoutedPort::Plain(number) | RoutedPort::H2c(number) | RoutedPort::Tls(number)) = port;
+    let connected = timeout(REFUSAL_TIMEOUT, TcpStream::connect((address, number))).await;
+    matches!(connected, Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused)
 }
 
 impl Drop for RoutedPortProber {

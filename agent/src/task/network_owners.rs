@@ -18,9 +18,13 @@ pub(super) struct NetworkOwner {
     pub(super) has_host_network: bool,
 }
 
-/// By the name of the service.
 #[derive(Debug, Default)]
-pub(super) struct NetworkOwners(watch::Sender<BTreeMap<String, BTreeMap<TaskId, NetworkOwner>>>);
+pub(super) struct NetworkOwners {
+    /// By the name of the service.
+    tasks: watch::Sender<BTreeMap<String, BTreeMap<TaskId, NetworkOwner>>>,
+    /// Changes at each step of a sidecar, which may close a port of its owner.
+    pub(super) sidecar_steps: watch::Sender<()>,
+}
 
 impl NetworkOwners {
     pub(super) fn note(
@@ -30,6 +34,9 @@ impl NetworkOwners {
         phase: Phase,
         container: Option<ContainerId>,
     ) {
+        if task.template.spec.network_owner().is_some() {
+            self.sidecar_steps.send_replace(());
+        }
         if !task.slot.can_have_sidecars() {
             return;
         }
@@ -39,7 +46,7 @@ impl NetworkOwners {
             container: container.filter(|_| phase.has_process()),
             has_host_network: task.template.spec.container.options.host_network,
         };
-        self.0.send_modify(|services| {
+        self.tasks.send_modify(|services| {
             let tasks = services.entry(task.service_name.clone()).or_default();
             tasks.insert(task.task_id, owner);
             tasks.retain(|id, _| !is_over || *id != task.task_id);
@@ -50,14 +57,14 @@ impl NetworkOwners {
     }
 
     pub(super) fn runs(&self, service: &str, container: &ContainerId) -> bool {
-        let services = self.0.borrow();
+        let services = self.tasks.borrow();
         let mut tasks = services.get(service).into_iter().flat_map(BTreeMap::values);
         tasks.any(|owner| owner.container.as_ref() == Some(container))
     }
 
     /// Waits until a task of the service runs. Returns `None` if this node has none.
     pub(super) async fn running(&self, service: &str) -> Option<NetworkOwner> {
-        let mut changes = self.0.subscribe();
+        let mut changes = self.tasks.subscribe();
         loop {
             let tasks = changes.borrow_and_update().get(service).cloned();
             let Some(tasks) = tasks else {

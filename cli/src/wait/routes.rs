@@ -17,6 +17,8 @@ use crate::{
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// A port may have opened since its node's last report.
 const REFUSAL_MIN: Duration = Duration::from_secs(5);
+/// Time until the leader knows that a port has closed with a sidecar. Nodes report each second.
+const REPORT_DELAY: Duration = Duration::from_secs(3);
 /// Nodes report a port after 10 s.
 const CHECK_MAX: Duration = Duration::from_secs(45);
 
@@ -35,12 +37,13 @@ fn sentence(wire: Option<v1::Problem>) -> Option<String> {
     Some(one_line(&Problem::try_from(wire?).ok()?.to_string()))
 }
 
-/// Fails if a route of these services has ready tasks, and none of them listens.
+/// Fails if a route of these services, or of the owners of their networks, has ready tasks, and none of them listens.
 pub async fn confirm(host: &Host, specs: &[&ServiceSpec]) -> Result<(), Error> {
     let routed = specs
         .iter()
         .filter(|spec| !spec.endpoint.routes.is_empty() || spec.enables_traefik());
-    let names = BTreeSet::from_iter(routed.map(|spec| &spec.name));
+    let owners = BTreeSet::from_iter(specs.iter().filter_map(|spec| spec.task.network_owner()));
+    let names = &BTreeSet::from_iter(routed.map(|spec| spec.name.as_str())) | &owners;
     if names.is_empty() {
         return Ok(());
     }
@@ -64,10 +67,12 @@ pub async fn confirm(host: &Host, specs: &[&ServiceSpec]) -> Result<(), Error> {
                 )));
             }
         };
+        let may_be_stale = began.elapsed() < REPORT_DELAY
+            && routes.iter().any(|route| owners.contains(&*route.service));
         routes.retain(|route| {
-            names.contains(&route.service) && (route.is_unchecked || route.refusal.is_some())
+            names.contains(&*route.service) && (route.is_unchecked || route.refusal.is_some())
         });
-        if routes.is_empty() {
+        if routes.is_empty() && !may_be_stale {
             return Ok(());
         }
         refused_since.take_if(|_| routes.iter().all(|route| route.refusal.is_none()));

@@ -93,7 +93,9 @@ impl Actor {
         // Simulated containers have no image, and listen nowhere.
         if let Some(address) = target.address.filter(|_| executor.images().is_some()) {
             let (ingress, service) = (self.context.ingress.clone(), self.assignment().service_id);
-            let prober = RoutedPortProber::new(ingress, service, self.task(), address);
+            let sidecar_steps = self.context.network_owners.sidecar_steps.subscribe();
+            let prober =
+                RoutedPortProber::new(ingress, service, self.task(), address, sidecar_steps);
             let has_checks = checkup.is_some() || !changes.is_empty();
             // A standby need not listen.
             let must_listen = !has_checks || prober.is_updating() && checks.primary.is_none();

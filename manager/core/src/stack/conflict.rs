@@ -102,6 +102,15 @@ pub enum Conflict {
     )]
     NoEarlierRevision(String),
     #[error(
+        "revision {previous} has a failed route too, and the last one without is {working}; choose one, as in \
+         `muster stack rollback {stack} {working}`"
+    )]
+    RouteFailedBefore {
+        stack: String,
+        previous: u64,
+        working: u64,
+    },
+    #[error(
         "that revision has content of the removed secret {0} that `muster secret update` had \
          replaced; deploy its files with the new content, or add --restore-secrets"
     )]

@@ -198,6 +198,10 @@ fn chosen<'a>(
         };
         let newest_first = row.revisions.iter().rev();
         let mut candidates = Vec::from_iter(newest_first.filter(is_deployed).filter(has_no_held));
+        let working = candidates
+            .iter()
+            .find(|one| one.failure.is_none())
+            .map(|one| one.number);
         // A revision with a failed route is the last resort, unless that route fails now too.
         let present = row.last_deployed().and_then(|one| one.failure.as_ref());
         candidates.sort_by_key(|one| one.failure.is_some() && one.failure.as_ref() != present);
@@ -217,6 +221,19 @@ fn chosen<'a>(
                     .latest()
                     .is_some_and(|latest| release::has_other_scale(&one.release, &latest.release))
         });
+        // Only the user knows whether that route matters more than the changes since.
+        if let Some((previous, working)) = found
+            .filter(|one| one.failure.is_some())
+            .map(|one| one.number)
+            .zip(working)
+            && working < previous
+        {
+            return Err(Conflict::RouteFailedBefore {
+                stack: name,
+                previous,
+                working,
+            });
+        }
         return found.ok_or(Conflict::NoEarlierRevision(name));
     };
     match row.revision(number) {

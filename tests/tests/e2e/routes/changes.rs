@@ -187,6 +187,12 @@ fn the_history_keeps_a_failed_route_and_a_rollback_passes_over_it() {
 
     laptop.fails(&deploy("b.test", 82), "nothing listens at port 82");
     laptop.until(&format!("{history} | tail -1 | grep 'route failed'"));
+    laptop.fails(
+        &deploy("b.test", 82).replace("init: true", "init: true, labels: {a: b}"),
+        "port 82",
+    );
+    laptop.until(&format!("{history} | tail -1 | grep 'route failed'"));
+    laptop.fails("admin stack rollback s", "muster stack rollback s 4");
     let _late_server = laptop.spawn(2, "admin exec s_web httpd -f -p 82");
     laptop.until(&format!("{history} | tail -1 | grep deployed"));
 }
@@ -227,6 +233,12 @@ services:
         laptop.ok(&format!("RELEASE={release} admin stack deploy -c c.yml s"));
     }
     laptop.until(&format!("{CURL} -fL http://b.test/old; admin status"));
+
+    laptop.fails("sed -i 's/command: serve/command: httpd -f -p 81/' c.yml; RELEASE=2 admin stack deploy -c c.yml s", "nothing listens at port 80");
+    laptop.until("admin stack history s | grep 'route failed'");
+    laptop.ok("admin service update -q --args 'sh -c \"httpd -p 80; sleep 999\"' s_sidecar");
+    laptop.ok("admin exec s_sidecar killall httpd");
+    laptop.until("(admin status || true) | grep 'a.test is offline'");
 }
 
 #[muster_lab::test(full(embedded))]
