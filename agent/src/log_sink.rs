@@ -258,7 +258,7 @@ impl LineCollector<'_> {
                     .logs
                     .retain(|container, _| known.contains_key(container));
             }
-            let saves = saved_at.elapsed() >= SAVE_INTERVAL || stop.is_cancelled();
+            let saves = saved_at.elapsed() >= SAVE_INTERVAL;
             let failure = self.flush(saves).await.err();
             if saves && failure.is_none() {
                 saved_at = Instant::now();
@@ -268,6 +268,8 @@ impl LineCollector<'_> {
                     failure.map(|error| format!("the buffer cannot be written ({error})"))
             });
         }
+        // After a failure, the next daemon reads those lines again.
+        drop(self.flush(true).await);
     }
 
     /// Returns whether the lines should be written now.
