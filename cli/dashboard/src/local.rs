@@ -40,6 +40,11 @@ pub fn open(args: &Args, context: &mut Context<'_>) -> Result<(), Error> {
             .into_inner()
             .dashboard_url;
         let page = page(&args.page, &url)?;
+        if args.qr && (args.local || args.port.is_some()) {
+            return Err(Error::Usage(
+                "a phone cannot open local pages; leave out --qr".to_owned(),
+            ));
+        }
         if url.is_empty() && args.qr {
             return Err(Error::Failed(
                 "a phone needs an access host; set one with `muster cluster update --access-host HOST`".to_owned(),

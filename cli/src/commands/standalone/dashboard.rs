@@ -26,7 +26,7 @@ pub struct Args {
     #[arg(long, value_parser = whole(1..=u16::MAX))]
     pub port: Option<u16>,
     /// Draw the link as a QR code for a phone, and open no browser
-    #[arg(long, conflicts_with_all = ["local", "port"])]
+    #[arg(long)]
     pub qr: bool,
     /// Length of the session, from 1m to 30d (default 12h)
     #[arg(long, value_name = "DURATION", value_parser = muster_types::access::session_length)]

@@ -234,7 +234,11 @@ services:
     }
     laptop.until(&format!("{CURL} -fL http://b.test/old; admin status"));
 
-    laptop.fails("sed -i 's/command: serve/command: httpd -f -p 81/' c.yml; RELEASE=2 admin stack deploy -c c.yml s", "nothing listens at port 80");
+    laptop.ok("sed -i 's/command: serve/command: httpd -f -p 81/' c.yml");
+    laptop.fails(
+        "RELEASE=2 admin stack deploy -c c.yml s",
+        "nothing listens at port 80",
+    );
     laptop.until("admin stack history s | grep 'route failed'");
     laptop.ok("admin service update -q --args 'sh -c \"httpd -p 80; sleep 999\"' s_sidecar");
     laptop.ok("admin exec s_sidecar killall httpd");
