@@ -99,8 +99,10 @@ impl Containers {
         })
     }
 
-    /// Removes what a crash has left. Only the daemon calls this, when it starts.
+    /// Removes what a crash has left. Only the daemon calls this, when it opens the engine.
     pub fn sweep(&self) -> io::Result<()> {
+        let lock = fs::File::open(&self.dir)?;
+        lock.lock()?;
         for entry in fs::read_dir(&self.dir)? {
             let name = entry?.file_name();
             let name = name.to_string_lossy();

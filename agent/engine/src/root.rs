@@ -40,6 +40,11 @@ pub(crate) fn check(dir: &Path) -> Result<()> {
     host::check_cgroups().map_err(Error::Failed)?;
     enter_namespace()?;
     network::check()?;
+    // A sweep would take the directory for the remains of a crash.
+    let _lock = fs::create_dir_all(dir)
+        .and_then(|()| fs::File::open(dir))
+        .and_then(|dir| dir.lock_shared().map(|()| dir))
+        .map_err(|error| Error::failed("cannot use the engine's directory", error))?;
     let own = dir.join(format!("new-check-{}", std::process::id()));
     let layers_in = own.join("layers");
     let layers = ["lower".to_owned()];

@@ -101,6 +101,10 @@ fn start(
     let others = kept.len();
     let (builder, mut output, console) = connect(definition, dir, builder, ids, kept)?;
     let mut input = kept.get(others).map(AsRawFd::as_raw_fd);
+    // The library fails if another first container creates it at the same time.
+    if cgroup::is_unified() {
+        fs::create_dir_all(Path::new(cgroup::ROOT).join(cgroup::PARENT)).map_err(failed)?;
+    }
     let built = builder
         .as_init(dir)
         .with_systemd(false)
