@@ -2,6 +2,7 @@
 
 mod cdi;
 pub(crate) mod claims;
+mod hooks;
 
 use std::{
     collections::VecDeque,

@@ -34,7 +34,10 @@ pub(super) struct CdiDevice {
 struct ContainerEdits {
     env: Vec<String>,
     devices: Vec<Device>,
-    mounts: Vec<Mount>,
+    /// Each with its path on the host.
+    mounts: Vec<(String, Mount)>,
+    /// The arguments of each.
+    hooks: Vec<Vec<String>>,
     groups: Vec<String>,
 }
 
@@ -97,8 +100,8 @@ fn read(text: &str) -> Option<Vec<CdiDevice>> {
 
 fn edits(owner: &Node) -> Option<ContainerEdits> {
     let all = owner.get("containerEdits");
-    let strings = |key| {
-        list(all, key)
+    let strings = |node, key| {
+        list(node, key)
             .filter_map(Node::as_text)
             .map(str::to_owned)
             .collect()
@@ -112,15 +115,22 @@ fn edits(owner: &Node) -> Option<ContainerEdits> {
         })
     };
     let mount = |node: &Node| {
-        Some(Mount {
-            source: MountSource::bind(node.text_of("hostPath")?),
-            target: node.text_of("containerPath")?.to_owned(),
-            read_only: list(Some(node), "options").any(|option| option.as_text() == Some("ro")),
-        })
+        let source = node.text_of("hostPath")?;
+        Some((
+            source.to_owned(),
+            Mount {
+                source: MountSource::bind(source),
+                target: node.text_of("containerPath")?.to_owned(),
+                read_only: list(Some(node), "options").any(|option| option.as_text() == Some("ro")),
+            },
+        ))
     };
     Some(ContainerEdits {
-        env: strings("env"),
-        groups: strings("additionalGids"),
+        env: strings(all, "env"),
+        hooks: list(all, "hooks")
+            .map(|hook| strings(Some(hook), "args"))
+            .collect(),
+        groups: strings(all, "additionalGids"),
         devices: list(all, "deviceNodes")
             .map(device)
             .collect::<Option<_>>()?,
@@ -153,6 +163,7 @@ impl CdiDevice {
             env,
             devices,
             mounts,
+            hooks,
             groups,
         } in [&self.common, &self.own]
         {
@@ -162,7 +173,9 @@ impl CdiDevice {
             merge(&mut spec.options.privileges.devices, devices, |device| {
                 &device.target
             });
-            merge(&mut spec.mounts, mounts, |mount| &mount.target);
+            let links = super::hooks::as_mounts(hooks, mounts);
+            let mounts = Vec::from_iter(mounts.iter().map(|(_, mount)| mount.clone()).chain(links));
+            merge(&mut spec.mounts, &mounts, |mount| &mount.target);
             merge(&mut spec.options.groups, groups, |group| group);
         }
     }

@@ -370,6 +370,39 @@ fn privileges_need_the_consent_of_the_cluster_and_each_card_goes_to_one_task() {
     laptop.ok("admin service rm cards");
 }
 
+#[muster_lab::test(full(embedded, docker))]
+fn a_program_finds_the_driver_of_a_cdi_device() {
+    require!(busybox::present().and_then(|()| command(&["cc", "--version"])));
+    fs::create_dir_all("/var/run/cdi").expect("a directory");
+    let file = tempfile::NamedTempFile::with_suffix_in(".yaml", "/var/run/cdi").expect("a file");
+    let (laptop, class) = (laptop(1), format!("card{:x}", rand::random::<u32>()));
+    laptop.write(
+        "load.c",
+        "#include <dlfcn.h>\nint main(int n, char **a) { return !dlopen(a[1], RTLD_NOW); }",
+    );
+    laptop.ok(&format!(
+        r#"cc -o load load.c; cc -shared -Wl,-soname,libcard.so.1 -o driver -x c /dev/null
+cat >{} <<END
+kind: muster.test/{class}
+devices: [{{name: '0', containerEdits: {{env: [CARD=0]}}}}]
+containerEdits:
+  hooks:
+    - args: [nvidia-cdi-hook, create-symlinks, --link, 'libcard.so.1::/opt/card/libcard.so']
+    - args: [nvidia-cdi-hook, update-ldcache, --folder, /opt/card]
+  mounts:
+    - {{hostPath: $PWD/driver, containerPath: /opt/card/libcard.so.999.88, options: [ro]}}
+    - {{hostPath: $PWD/load, containerPath: /load, options: [ro]}}
+$(ldd load | grep -o '/[^ ]*' | sed 's/.*/    - {{hostPath: &, containerPath: &, options: [ro]}}/')
+END
+admin image push --archive image.tar box:1; admin cluster update --allow-privileges all
+admin service create -d --name card --user 1000 --read-only --generic-resource {class}=1 box:1 2>&1 | grep hooks"#,
+        file.path().display()
+    ));
+    laptop.until(
+        "admin exec card sh -c '/load libcard.so.1 && /load libcard.so && ! /load libcard.so.2'",
+    );
+}
+
 #[muster_lab::test(full(embedded), lease = 5)]
 fn an_image_is_pushed_while_the_second_node_is_down() {
     require!(busybox::present());

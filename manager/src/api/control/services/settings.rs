@@ -35,6 +35,14 @@ pub(super) fn complete(
         warnings.push(format!(
             "service {name} gets this of its hosts: {privileges}"
         ));
+        if !privileges.resources.is_empty()
+            || privileges.devices.iter().any(|device| device.is_cdi())
+        {
+            warnings.push(format!(
+                "service {name} gets the files and libraries of its CDI devices, but their hooks do not run; see \
+                 docs/devices.md"
+            ));
+        }
     }
     if privileges.is_privileged && !spec.task.container.cap_drop.is_empty() {
         warnings.push(format!(
