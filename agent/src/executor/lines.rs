@@ -31,7 +31,7 @@ impl LineAssembler {
     /// is the last of its line and the line has to be split before it.
     pub(super) fn add(
         &mut self,
-        piece: LogRecord,
+        mut piece: LogRecord,
         is_last: bool,
     ) -> impl Iterator<Item = LogRecord> + use<> {
         let open = if piece.stderr {
@@ -42,6 +42,14 @@ impl LineAssembler {
         let (split, mut line) = match open.take() {
             None => (None, piece),
             Some(mut begun) if begun.text.len() + piece.text.len() > LINE_BYTES_MAX => {
+                // The rest of a character stays with its first byte.
+                let rest = piece
+                    .text
+                    .iter()
+                    .take(3)
+                    .take_while(|byte| **byte & 0xC0 == 0x80)
+                    .count();
+                begun.text.extend(piece.text.drain(..rest));
                 begun.text.extend_from_slice(SPLIT.as_bytes());
                 (Some(begun), piece)
             }
@@ -63,5 +71,31 @@ impl LineAssembler {
     /// Returns the incomplete lines after the last piece of the log.
     pub(super) fn rest(&mut self) -> impl Iterator<Item = LogRecord> + use<> {
         self.stdout.take().into_iter().chain(self.stderr.take())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_split_keeps_characters_whole() {
+        let (text, mut lines) = ("€".repeat(LINE_BYTES_MAX / 2), LineAssembler::default());
+        let mut parts = Vec::new();
+        for piece in text.as_bytes().chunks(16 << 10) {
+            parts.extend(lines.add(
+                LogRecord {
+                    stderr: false,
+                    text: piece.to_vec(),
+                    timestamp: String::new(),
+                },
+                false,
+            ));
+        }
+        let parts = parts.into_iter().chain(lines.rest());
+        let joined: String = parts
+            .map(|part| String::from_utf8(part.text).unwrap())
+            .collect();
+        assert_eq!(joined.replacen(SPLIT, "", 1), text);
     }
 }

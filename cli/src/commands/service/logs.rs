@@ -122,7 +122,7 @@ impl Tail {
 pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     args.flags.check()?;
     let daemon = context.connect().await?;
-    let scope = find(&daemon, &args.of).await?;
+    let scope = find(&daemon, &args.of, args.flags.follow).await?;
     print(scope, &args.flags, &daemon, context).await
 }
 
@@ -226,7 +226,7 @@ async fn reopen(
 }
 
 /// Finds a service first, because that is the usual meaning, then a task by its name or id.
-async fn find(daemon: &Daemon, of: &str) -> Result<v1::ServiceLogsRequest, Error> {
+async fn find(daemon: &Daemon, of: &str, follows: bool) -> Result<v1::ServiceLogsRequest, Error> {
     let no_service = match daemon.service(of).await {
         Ok(service) => {
             return Ok(v1::ServiceLogsRequest {
@@ -244,6 +244,14 @@ async fn find(daemon: &Daemon, of: &str) -> Result<v1::ServiceLogsRequest, Error
         })
         .await?;
     let task = task_name::named(&tasks, of)?.ok_or(no_service)?;
+    // A successor that waits has no log yet.
+    let has_begun = |task: &crate::object::Task| {
+        task.status.state >= muster_types::task_state::TaskState::Starting
+    };
+    let earlier = tasks
+        .iter()
+        .filter(|one| !follows && !has_begun(task) && one.name() == of && has_begun(one));
+    let task = earlier.max_by_key(|one| one.created_at).unwrap_or(task);
     Ok(v1::ServiceLogsRequest {
         service_id: task.service_id.clone(),
         task_id: task.id.clone(),
