@@ -42,6 +42,8 @@ pub(crate) struct RoutedPortProber {
     task: TaskId,
     address: IpAddr,
     open: BTreeSet<RoutedPort>,
+    /// As in the last report.
+    dead: BTreeSet<DeadPort>,
     /// The last time at which no port was closed.
     whole_at: Instant,
     recheck_at: Instant,
@@ -62,6 +64,7 @@ impl RoutedPortProber {
             task,
             address,
             open: BTreeSet::new(),
+            dead: BTreeSet::new(),
             whole_at: Instant::now(),
             recheck_at: Instant::now() + RECHECK_INTERVAL,
             sidecar_steps,
@@ -161,19 +164,28 @@ impl RoutedPortProber {
         )
     }
 
-    /// Afterwards, a port that refuses connections no longer counts as open.
     async fn pause(&mut self, interval: Duration) {
         tokio::select! {
             () = sleep(interval) => {}
             Ok(()) = self.sidecar_steps.changed() => self.recheck_at = Instant::now(),
         }
-        if Instant::now() < self.recheck_at {
-            return;
+        if self.recheck_at <= Instant::now() {
+            self.recheck().await;
         }
+    }
+
+    fn report(&self) {
+        self.ingress
+            .set_routed_ports(self.task, self.open.clone(), self.dead.clone());
+    }
+
+    /// Afterwards, a port that refuses connections no longer counts as open.
+    async fn recheck(&mut self) {
         self.recheck_at = Instant::now() + RECHECK_INTERVAL;
         for port in self.open.clone() {
             if is_refused(self.address, port).await {
                 self.open.remove(&port);
+                self.report();
             }
         }
     }
@@ -185,7 +197,16 @@ impl RoutedPortProber {
             (port, ingress::probe_port(address, port, &host).await)
         });
         let mut attempts = FuturesUnordered::from_iter(attempts);
-        while let Some((port, state)) = attempts.next().await {
+        loop {
+            // A silent port must not hide that another one has closed.
+            let next = tokio::select! {
+                next = attempts.next() => next,
+                Ok(()) = self.sidecar_steps.changed() => {
+                    self.recheck().await;
+                    continue;
+                }
+            };
+            let Some((port, state)) = next else { break };
             match state {
                 PortState::Open => self.open.insert(port),
                 PortState::Dead(dead) => closed.insert(dead),
@@ -198,11 +219,8 @@ impl RoutedPortProber {
             self.whole_at = Instant::now();
         }
         let is_dead = self.whole_at.elapsed() >= REPORT_AFTER;
-        self.ingress.set_routed_ports(
-            self.task,
-            self.open.clone(),
-            closed.iter().copied().filter(|_| is_dead).collect(),
-        );
+        self.dead = closed.iter().copied().filter(|_| is_dead).collect();
+        self.report();
         closed
     }
 }

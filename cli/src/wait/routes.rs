@@ -17,6 +17,8 @@ use crate::{
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// A port may have opened since its node's last report.
 const REFUSAL_MIN: Duration = Duration::from_secs(5);
+/// A sidecar without a health check counts as started at once, so it gets its minute to listen here.
+const REFUSAL_MIN_OF_OWNER: Duration = Duration::from_secs(50);
 /// Time until the leader knows that a port has closed with a sidecar. Nodes report each second.
 const REPORT_DELAY: Duration = Duration::from_secs(3);
 /// Nodes report a port after 10 s.
@@ -76,8 +78,13 @@ pub async fn confirm(host: &Host, specs: &[&ServiceSpec]) -> Result<(), Error> {
             return Ok(());
         }
         refused_since.take_if(|_| routes.iter().all(|route| route.refusal.is_none()));
+        let refusal_min = if routes.iter().all(|route| owners.contains(&*route.service)) {
+            REFUSAL_MIN_OF_OWNER
+        } else {
+            REFUSAL_MIN
+        };
         if let Some(refusal) = routes.into_iter().find_map(|route| sentence(route.refusal))
-            && refused_since.get_or_insert_with(Instant::now).elapsed() >= REFUSAL_MIN
+            && refused_since.get_or_insert_with(Instant::now).elapsed() >= refusal_min
         {
             return Err(Error::Failed(format!(
                 "the change is in effect, but a route does not work\n{refusal}"

@@ -51,7 +51,9 @@ pub fn summary<'a>(state: &'a State, service: &Service, down: &Down) -> ServiceS
             .or_else(|| {
                 open().find_map(|slot| {
                     let is_unready = |task: &Task| {
-                        task.template.spec.container.checks.ready.is_some()
+                        (task.template.spec.container.checks.ready.is_some()
+                            || task.status.state == muster_types::task_state::TaskState::Starting
+                                && slot.last_failure.is_none())
                             && task.status.error.is_some()
                     };
                     slot.task

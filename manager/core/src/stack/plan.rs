@@ -206,7 +206,7 @@ fn chosen<'a>(
         let present = row.last_deployed().and_then(|one| one.failure.as_ref());
         candidates.sort_by_key(|one| one.failure.is_some() && one.failure.as_ref() != present);
         let has_failed = row.latest().is_some_and(|latest| !is_deployed(&latest));
-        let found = candidates.into_iter().find(|one| {
+        let found = candidates.iter().copied().find(|one| {
             let mut target = restored(state, request, one).0;
             if matches!(one.cause, RevisionCause::Rollback { .. })
                 && row
@@ -222,9 +222,21 @@ fn chosen<'a>(
                     .is_some_and(|latest| release::has_other_scale(&one.release, &latest.release))
         });
         // Only the user knows whether that route matters more than the changes since.
-        if let Some((previous, working)) = found
-            .filter(|one| one.failure.is_some())
-            .map(|one| one.number)
+        let last = row.last_deployed().map(|one| one.number);
+        let failed = Vec::from_iter(
+            candidates
+                .iter()
+                .filter(|one| one.failure.is_some())
+                .map(|one| one.number)
+                .filter(|number| {
+                    Some(*number) != last && found.is_some_and(|found| found.number <= *number)
+                }),
+        );
+        if let Some((previous, working)) = failed
+            .iter()
+            .copied()
+            .max()
+            .filter(|_| failed.len() > 1 || found.is_some_and(|one| one.failure.is_some()))
             .zip(working)
             && working < previous
         {
