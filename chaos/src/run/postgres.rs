@@ -77,6 +77,11 @@ impl Postgres {
         run.lab.import(image, "patroni.tar")?;
         run.lab.machines[0]
             .sh("muster image push --archive ~/../bin/patroni.tar shop/patroni:1.0.0")?;
+        // All hosts share the machine's cores, so unpacking the image can take most of the time of one command.
+        run.lab.machines[0].sh(
+            "muster service create -q --name unpack --mode global-job --entrypoint true shop/patroni:1.0.0
+            muster service rm unpack",
+        )?;
         let dir = run.lab.hosts.dir().join("postgres");
         let notes = dir.join("notes");
         fs::create_dir_all(&notes)?;
