@@ -21,6 +21,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "problems",
         "routes",
         "access",
+        "keys",
         "overview",
         "jobs",
         "cluster_images",

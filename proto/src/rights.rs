@@ -59,6 +59,7 @@ rights! {
     Access/RemoveWebhook: Admin, Change, "notify rm";
     Access/MuteWebhook: Admin, Change, "notify mute";
     Access/TestWebhook: Admin, Change, "notify test";
+    Access/RotateKeys: Admin, Change, "cluster rotate-keys";
     Audit/ListAudit: Admin, Read, "audit";
     Overview/WatchOverview: Viewer, Read, "dashboard";
     Overview/CompareRevision: Viewer, Read, "stack history";

@@ -278,6 +278,7 @@ const CORE_LAYERS: &[&str] = &[
     "images",
     "access",
     "routing",
+    "keys",
     "assign",
     "plan",
     "progress",

@@ -305,7 +305,7 @@ impl<'a> Part<'a> {
         }
         // The cluster's state shrinks with every stack that is removed.
         if !job.accepts_size && !job.volumes.is_empty() {
-            size::note_expected(&mut snapshot, self.before());
+            size::note_expected(&mut snapshot, self.before(), job.expected_bytes);
         }
         repository::place_after(&mut snapshot, &self.earlier);
         repository.archive(

@@ -88,6 +88,7 @@ fn parts(job: &v1::VolumeJob) -> Vec<v1::VolumeJob> {
             maintenance: part.maintenance,
             keeps_scheduled: part.keeps_scheduled,
             verified_backup_id: part.verified_backup_id,
+            expected_bytes: part.expected_bytes,
             // The user has seen only this volume's size.
             accepts_size: job.accepts_size && at == 0,
             parts: Vec::new(),
@@ -102,15 +103,20 @@ fn run(job: &v1::VolumeJob, control: &Control) -> Result<()> {
         Action::Send => transfer::send(job, control, control::data_socket()?),
         Action::Receive => transfer::receive(job, control::data_socket()?),
         Action::BackUpFrozen | Action::BackUpStopped | Action::BackUpLive | Action::BackUpInput => {
-            backup::run(job, control)
+            backup::run(job, control)?;
+            store::keys::announce(job)
         }
         Action::Restore | Action::Verify => parts(job)
             .iter()
             .try_for_each(|part| restore::run(part, control)),
         Action::RestoreImages => images::restore(job, control),
-        Action::Dump => restore::dump(job, control, control::data_socket()?),
+        Action::Dump => store::keys::with_newest(job, control, |job, is_outdated| {
+            restore::dump(job, control, control::data_socket()?, is_outdated)
+        }),
         Action::Prepare => repository::prepare(job, control),
-        Action::List => repository::list(job, control),
+        Action::List => {
+            store::keys::with_newest(job, control, |job, _| repository::list(job, control))
+        }
         Action::Unspecified => Err(JobError::Other(
             "its muster is too old for this; upgrade it".to_owned(),
         )),

@@ -103,7 +103,7 @@ pub(crate) fn open(
     repository.open(&credentials)
 }
 
-fn exists(store: &Store) -> RusticResult<bool> {
+pub(crate) fn exists(store: &Store) -> RusticResult<bool> {
     if !store.list(FileType::Config)?.is_empty() {
         return Ok(true);
     }

@@ -133,13 +133,26 @@ fn check_room(job: &v1::VolumeJob, staging: &Path, bytes: u64) -> io::Result<()>
     )))
 }
 
-pub(crate) fn dump(job: &v1::VolumeJob, control: &Control, mut output: File) -> Result<()> {
+pub(crate) fn dump(
+    job: &v1::VolumeJob,
+    control: &Control,
+    mut output: File,
+    is_outdated: bool,
+) -> Result<()> {
     repository::with_store(job, control, |store| {
         let repository = repository::open(job, store)?;
         if job.backup_id.is_empty() {
             repository::check_latest(&repository)?;
         }
         let snapshot = repository::find(&repository, &job.backup_id)?;
+        if is_outdated && job.backup_id.is_empty() {
+            return Err(note_error(crate::JobError::Other(format!(
+                "the store has later backups with another password; give the one that `muster cluster rotate-keys` \
+                 has printed, or restore the state of {:.0} with `--from {}`",
+                snapshot.time.timestamp(),
+                snapshot.id
+            ))));
+        }
         control.report(|status| status.backups = vec![repository::describe(&snapshot)]);
         let repository = repository.to_indexed()?;
         repository.dump(

@@ -4,6 +4,7 @@
 //! first error or warning of the process is kept, and no snapshot is written after it.
 
 mod directory;
+pub(crate) mod keys;
 pub(crate) mod lock;
 mod s3;
 
@@ -194,7 +195,7 @@ impl Store {
         if error.is_incorrect_password() {
             return JobError::WrongPassword(format!(
                 "the password does not open {}; give the one that `muster backup-store add` has \
-                 printed",
+                 printed, or the last `muster cluster rotate-keys`",
                 self.location()
             ));
         }

@@ -231,6 +231,7 @@ fn retained(last: u32, made: &[(&str, u64)]) -> Vec<usize> {
                 ..v1::StoreSecrets::default()
             }),
             is_own: true,
+            ..v1::BackupRepository::default()
         }),
         ..v1::VolumeJob::default()
     };

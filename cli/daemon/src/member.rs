@@ -268,7 +268,11 @@ impl Member {
                 remove(&self.environment.data_dir.manager())?;
                 self.point_to_managers();
             }
-            (Some(_), Some(_)) => {}
+            (Some(_), Some(manager)) => manager
+                .handle
+                .config()
+                .cluster_key
+                .merge(&self.record.cluster_key()?),
         }
         Ok(())
     }

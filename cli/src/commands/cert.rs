@@ -74,8 +74,12 @@ pub enum Command {
         name: String,
     },
     /// Print the root certificate of the local authority, for clients to trust
-    #[command(after_help = "Examples:\n  muster cert root")]
-    Root,
+    #[command(after_help = "Examples:\n  muster cert root --constrained")]
+    Root {
+        /// Limit its use to private names and addresses, and to the hosts that use it at present
+        #[arg(long)]
+        constrained: bool,
+    },
 }
 
 const COLUMNS: &[Column] = &[
@@ -162,15 +166,22 @@ pub async fn run(command: Command, context: &mut Context<'_>) -> Result<(), Erro
                 .note(format_args!("ordering a certificate for {name}"));
             print_validity(&ordered(&daemon, &name).await?, context)
         }
-        Command::Root => context.out.bytes(
-            daemon
-                .routes()
-                .get_local_root(v1::GetLocalRootRequest {})
-                .await?
-                .get_ref()
-                .pem
-                .as_bytes(),
-        ),
+        Command::Root { constrained } => {
+            if constrained {
+                daemon.check_provenance("--constrained").await?;
+            }
+            let request = v1::GetLocalRootRequest {
+                is_constrained: constrained,
+            };
+            let root = daemon.routes().get_local_root(request).await?.into_inner();
+            context.out.note(if constrained {
+                format!("this root counts for {}", root.permitted.join(", "))
+            } else {
+                "this root counts for any name; for browsers and laptops, add --constrained"
+                    .to_owned()
+            });
+            context.out.bytes(root.pem.as_bytes())
+        }
     }
 }
 

@@ -2,6 +2,7 @@
 
 pub mod check;
 pub mod inspect;
+pub mod rotate_keys;
 pub mod routing;
 pub mod update;
 
@@ -20,6 +21,7 @@ use crate::{
 pub enum Command {
     Check(check::Args),
     Inspect(inspect::Args),
+    RotateKeys(rotate_keys::Args),
     Update(Box<update::Args>),
 }
 
@@ -27,6 +29,7 @@ pub async fn run(command: Command, context: &mut Context<'_>) -> Result<(), Erro
     match command {
         Command::Check(args) => check::run(args, context).await,
         Command::Inspect(args) => inspect::run(args, context).await,
+        Command::RotateKeys(args) => rotate_keys::run(args, context).await,
         Command::Update(args) => update::run(*args, context).await,
     }
 }

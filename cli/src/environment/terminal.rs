@@ -165,6 +165,26 @@ pub(crate) fn confirm(
     }
 }
 
+/// The same for a command with `--yes`.
+pub(crate) fn confirm_change(
+    question: &str,
+    condition: &str,
+    environment: &dyn CommandEnvironment,
+) -> Result<(), Error> {
+    match environment.prompt(question, Echo::Shown) {
+        Ok(Some(reply)) if ["y", "yes"].contains(&reply.trim().to_lowercase().as_str()) => Ok(()),
+        Ok(Some(_)) => Err(Error::Failed(
+            "not confirmed, nothing was changed".to_owned(),
+        )),
+        Ok(None) => Err(Error::Usage(format!(
+            "there is no terminal to confirm on; repeat with --yes if {condition}"
+        ))),
+        Err(error) => Err(Error::Failed(format!(
+            "cannot read the reply: {error}; use --yes instead"
+        ))),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

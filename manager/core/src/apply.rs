@@ -14,6 +14,7 @@ mod execute;
 mod file;
 mod image;
 mod job;
+mod keys;
 mod network;
 mod node;
 mod operation;
@@ -34,6 +35,7 @@ use muster_types::{event::Event, id::NodeId, time::Timestamp, version::Version};
 pub(crate) use self::operation::interrupt_operations;
 pub use self::touched::TouchedObjects;
 pub(crate) use self::{
+    keys::note_departure,
     node::void_until,
     stack::{interrupt_deployments, is_held_by_tasks},
 };
@@ -293,6 +295,7 @@ fn dispatch(
         }
         Command::Stack(command) => stack::apply(state, stamp, command, touched)?,
         Command::Access(command) => access::apply(state, stamp, command, touched)?,
+        Command::Keys(command) => keys::apply(state, stamp, command, touched)?,
         Command::Images(command) => image::apply(state, stamp, command)?,
         Command::Run { service, command } => run::apply(state, stamp, *service, command, touched)?,
         Command::Routing(command) => routing::apply(state, stamp, command, touched)?,

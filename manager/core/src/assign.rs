@@ -128,7 +128,10 @@ pub fn orders(state: &State, node: NodeId) -> Option<NodeOrders> {
     let rotation = state
         .authority()
         .filter(|authority| authority.previous.is_some());
-    let show_certificate = rotation.is_some_and(|authority| !row.has_shown(authority.root.digest));
+    let show_certificate = rotation.is_some_and(|authority| !row.has_shown(authority.root.digest))
+        || row
+            .raft_id
+            .is_some_and(|id| state.keys().offered_to(id).is_some());
     let removed = state.removed().collect();
     let managers = manager_addresses(state);
     Some(NodeOrders {

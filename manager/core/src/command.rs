@@ -3,6 +3,7 @@
 mod access;
 mod container_options;
 mod docker_api;
+mod keys;
 mod operations;
 mod platforms;
 mod routing;
@@ -31,6 +32,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::{
     access::{AccessChange, AccessCommand},
+    keys::KeyCommand,
     operations::OperationCommand,
     routing::{DnsCommand, RoutingCommand},
     runs::{ImageCommand, PruneScope, RunCommand},
@@ -258,6 +260,7 @@ pub enum Command {
     Stack(StackCommand),
     Routing(Box<RoutingCommand>),
     Access(Box<AccessCommand>),
+    Keys(Box<KeyCommand>),
     Images(Box<ImageCommand>),
     Run {
         service: ServiceId,
@@ -337,7 +340,7 @@ impl Command {
         match self {
             Command::AdoptFormat(format) => PLATFORMS.max(*format),
             Command::Volumes(command) => command.format(),
-            Command::NoteMemory(_) => PROVENANCE,
+            Command::NoteMemory(_) | Command::Keys(_) => PROVENANCE,
             Command::Access(command) if command.needs_provenance() => PROVENANCE,
             Command::UpdateCluster { spec, .. }
                 if spec.keep_for != ClusterSpec::KEEP_FOR || spec.must_survive_host_loss =>

@@ -26,6 +26,7 @@ pub mod events;
 pub mod formats;
 pub mod host_loss;
 pub mod images;
+pub mod keys;
 pub mod lease_timing;
 pub mod liveness;
 pub mod members;

@@ -98,6 +98,13 @@ pub fn list(state: &State, facts: &LeaderFacts<'_>) -> Vec<Problem> {
     problems.extend(crate::notifications::problems(state));
     problems.extend(routes::problems(state, facts));
     problems.extend(of_tokens(state, facts.now));
+    problems.extend(state.keys().stage().map(|_| {
+        Problem::new(
+            SubjectKind::Cluster,
+            "",
+            ProblemCause::KeyRotationUnfinished,
+        )
+    }));
     causes::relate(state, facts, &down, &mut problems);
     problems.sort_by(|one, other| one.subject.cmp(&other.subject));
     problems
@@ -209,7 +216,13 @@ fn last_backup(state: &State, volume: &str, cause: &ProblemCause) -> LastBackup 
         _ if may_have_others => LastBackup::Unknown,
         Some((at, store)) if operations.stores.contains_key(store) => LastBackup::At(*at),
         // A change of the store's URL clears the record's success.
-        None if record.is_none() && !operations.stores.values().any(|store| store.is_read_only) => {
+        None if record
+            .is_none_or(|record| record.attempt.is_none() && record.maintained_at.is_none())
+            && !operations
+                .stores
+                .values()
+                .any(|store| store.is_read_only && store.successor.is_none()) =>
+        {
             LastBackup::None
         }
         Some(_) | None => LastBackup::Unknown,

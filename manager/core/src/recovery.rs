@@ -86,6 +86,12 @@ pub fn recovered(
     cluster.incarnation = next_incarnation(cluster, at);
     cluster.version = version;
 
+    let lost = Vec::from_iter(
+        state
+            .managers()
+            .filter(|node| node.id != survivor.id)
+            .cloned(),
+    );
     let displaced = state
         .nodes()
         .filter(|node| node.id != survivor.id && node.address == survivor.address);
@@ -126,6 +132,9 @@ pub fn recovered(
     if survivor.certificate.is_some() {
         node.certificate.clone_from(&survivor.certificate);
     }
+    for node in &lost {
+        apply::note_departure(&mut state, node, version, at);
+    }
     if state.uses_provenance() {
         let nodes = state.nodes().map(|node| node.id).collect();
         state.volumes_mut().expect_reports(nodes);
@@ -137,6 +146,12 @@ pub fn recovered(
 /// [`recovered`] must follow.
 pub fn inherit(state: &mut State) {
     crate::routing::dns::set_inherited(state, true);
+    std::sync::Arc::make_mut(&mut state.keys).is_account_inherited =
+        state.uses_provenance() && state.routing().account.is_some();
+    // The last stage only makes this backup.
+    std::sync::Arc::make_mut(&mut state.keys)
+        .rotation
+        .take_if(|rotation| rotation.stage == crate::state::RotationStage::Backups);
     for store in state.operations_mut().stores.values_mut() {
         store.is_inherited |= !store.is_read_only;
     }

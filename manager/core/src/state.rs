@@ -9,6 +9,7 @@ pub(crate) mod addresses;
 pub(crate) mod counts;
 mod dns;
 pub(crate) mod files;
+mod keys;
 mod operation;
 mod operations;
 mod requests;
@@ -25,6 +26,7 @@ pub use self::{
         AddressFault, AddressSpec, AddressStatus, ChallengeRecord, ChallengeUse, DnsState,
         PublicAddress, StaleServer,
     },
+    keys::{KeyRotation, KeyState, RotationStage},
     operation::{
         BackupDemand, BackupPart, BackupReason, Maintenance, OperationFailure, OperationKind,
         OperationSpec, OperationStep, RepositoryAccess, StepOutput, StoredBackup, VolumeOperation,
@@ -101,6 +103,7 @@ pub struct State {
     pub(crate) operations: Arc<Operations>,
     pub(crate) routing: Arc<Routing>,
     pub(crate) access: Arc<AccessState>,
+    pub(crate) keys: Arc<KeyState>,
     /// In the order of their pushes.
     pub(crate) images: Arc<Vec<ClusterImage>>,
     /// Bytes for one task of each large service.
@@ -271,6 +274,24 @@ impl State {
     #[must_use]
     pub fn routing(&self) -> &Routing {
         &self.routing
+    }
+
+    /// Returns whether this cluster was restored, and has not replaced its original in all that they share.
+    #[must_use]
+    pub fn may_have_original(&self) -> bool {
+        self.keys.is_account_inherited
+            || self.operations.original.is_some()
+            || self
+                .operations
+                .stores
+                .values()
+                .any(|store| store.is_inherited)
+            || self
+                .routing
+                .dns
+                .zones
+                .values()
+                .any(|zone| zone.is_inherited)
     }
 
     pub(crate) fn operations_mut(&mut self) -> &mut Operations {

@@ -20,6 +20,12 @@ pub(crate) fn seal(cluster_key: &ClusterKey, secret: &[u8]) -> Result<SealedCont
         .map_err(|error| error.to_string())
 }
 
+pub(crate) fn has_password(cluster_key: &ClusterKey, store: &BackupStore, password: &str) -> bool {
+    cluster_key
+        .open(store.password.bytes(), ABOUT)
+        .is_ok_and(|own| own == password.as_bytes())
+}
+
 /// Returns the repository of a volume or of the cluster's state. It has the password only without `key`.
 pub(crate) fn repository(
     state: &State,
@@ -51,10 +57,12 @@ pub(crate) fn repository(
             files::open(cluster_key, pin, content).map_err(|error| error.to_string())?;
     }
     Ok(v1::BackupRepository {
-        url: store.url.clone(),
+        url: store.place(),
+        key_directory: store.key_directory.clone(),
+        tries_newest_keys: false,
         path: volume.map_or_else(|| STATE_REPOSITORY.to_owned(), directory),
         secrets: Some(secrets),
-        is_own: !store.is_read_only && !store.is_inherited,
+        is_own: store.is_own(),
     })
 }
 

@@ -143,7 +143,11 @@ impl DialError {
     /// Returns the underlying reason from an error of tonic, if a connection could not be made.
     #[must_use]
     pub fn behind<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a Self> {
-        std::iter::successors(Some(error), |&error| error.source())
-            .find_map(|error| error.downcast_ref())
+        std::iter::successors(Some(error), |&error| error.source()).find_map(|error| {
+            // The source of an `io::Error` skips the error that it wraps.
+            error
+                .downcast_ref()
+                .or_else(|| error.downcast_ref::<io::Error>()?.get_ref()?.downcast_ref())
+        })
     }
 }

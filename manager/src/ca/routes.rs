@@ -3,10 +3,12 @@
 use std::{net::IpAddr, time::Duration};
 
 use muster_core::state::{CertificateIssuer, StoredCertificate};
-use muster_types::{file::SealedContent, id::ClusterId, parse, time::Timestamp};
+use muster_types::{
+    file::SealedContent, id::ClusterId, parse, route::PRIVATE_SUFFIXES, time::Timestamp,
+};
 use rcgen::{
-    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
-    Issuer, KeyPair, KeyUsagePurpose,
+    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose,
+    GeneralSubtree, IsCa, Issuer, KeyPair, KeyUsagePurpose, NameConstraints,
 };
 use rustls::{
     pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
@@ -150,12 +152,8 @@ pub(crate) fn params_for(host: &str) -> Result<CertificateParams> {
     Ok(params)
 }
 
-pub(crate) fn create_root(
-    cluster_key: &ClusterKey,
-    cluster: ClusterId,
-    now: Timestamp,
-) -> Result<StoredCertificate> {
-    let (mut params, key) = (CertificateParams::default(), KeyPair::generate()?);
+fn root_params(cluster: ClusterId, now: Timestamp) -> CertificateParams {
+    let mut params = CertificateParams::default();
     params.distinguished_name.push(
         DnType::CommonName,
         format!("Muster local authority {cluster}"),
@@ -163,6 +161,68 @@ pub(crate) fn create_root(
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     valid_for(&mut params, now, CA_VALIDITY);
+    params
+}
+
+/// Returns another certificate for the root's key, and the names for which it counts: private ones, and `hosts`.
+pub(crate) fn constrain_root<'a>(
+    cluster_key: &ClusterKey,
+    root: &StoredCertificate,
+    cluster: ClusterId,
+    hosts: impl Iterator<Item = &'a str>,
+) -> Result<(String, Vec<String>)> {
+    const RANGES: [&str; 6] = [
+        "10.0.0.0/8",
+        "172.16.0.0/12",
+        "192.168.0.0/16",
+        "127.0.0.0/8",
+        "fc00::/7",
+        "::1/128",
+    ];
+    let others = hosts
+        .filter(|host| !PRIVATE_SUFFIXES.iter().any(|suffix| host.ends_with(suffix)))
+        .map(|host| match host.parse() {
+            Ok(IpAddr::V4(_)) => format!("{host}/32"),
+            Ok(IpAddr::V6(_)) => format!("{host}/128"),
+            Err(_) => host.trim_start_matches("*.").to_owned(),
+        });
+    let private = PRIVATE_SUFFIXES
+        .into_iter()
+        .chain(RANGES)
+        .map(|name| name.trim_start_matches('.').to_owned());
+    let permitted = Vec::from_iter(private.chain(others));
+    let subtree = |name: &String| {
+        name.parse().map_or_else(
+            |_| GeneralSubtree::DnsName(name.clone()),
+            GeneralSubtree::IpAddress,
+        )
+    };
+    // A host such as `app` must not permit the top-level domain of that name.
+    let below_labels = permitted
+        .iter()
+        .filter(|name| !name.contains(['.', '/']))
+        .map(|name| format!(".{name}"))
+        .filter(|suffix| {
+            !PRIVATE_SUFFIXES.contains(&suffix.as_str())
+                && !permitted.iter().any(|name| name.ends_with(suffix))
+        });
+    let mut params = root_params(cluster, root.not_before);
+    params.serial_number = Some(serial()?);
+    params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
+    params.name_constraints = Some(NameConstraints {
+        permitted_subtrees: permitted.iter().map(subtree).collect(),
+        excluded_subtrees: below_labels.map(GeneralSubtree::DnsName).collect(),
+    });
+    let key = KeyPair::from_pem(&open(cluster_key, &root.key)?)?;
+    Ok((params.self_signed(&key)?.pem(), permitted))
+}
+
+pub(crate) fn create_root(
+    cluster_key: &ClusterKey,
+    cluster: ClusterId,
+    now: Timestamp,
+) -> Result<StoredCertificate> {
+    let (params, key) = (root_params(cluster, now), KeyPair::generate()?);
     read(
         cluster_key,
         &(params.self_signed(&key)?.pem() + &key.serialize_pem()),

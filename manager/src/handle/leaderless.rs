@@ -43,7 +43,7 @@ impl Handle {
         {
             return report.clone();
         }
-        let (managers, peers) = self.members.silent().await;
+        let (managers, peers, foreign) = self.members.silent().await;
         let silent = self.replica.read(|state| {
             let names = NodeNames::new(state);
             let shown = peers.iter().map(|peer| match state.node(peer.node_id) {
@@ -52,7 +52,11 @@ impl Handle {
             });
             shown.collect()
         });
-        let report = LeaderlessReport { managers, silent };
+        let report = LeaderlessReport {
+            managers,
+            silent,
+            foreign: foreign.into_iter().min(),
+        };
         *last = Some((Instant::now(), report.clone()));
         report
     }

@@ -5,6 +5,7 @@
 
 pub(crate) mod choice;
 mod engine_images;
+mod former_sizes;
 pub(crate) mod jobs;
 
 use std::{
@@ -208,17 +209,23 @@ impl OperationRunner {
                 continue;
             };
             let (id, host) = (job.id.clone(), Arc::clone(&self.host));
-            let of_state = row
-                .spec
-                .volumes
-                .is_empty()
-                .then(|| self.back_up_state(job.clone()));
+            let of_state = row.spec.volumes.is_empty().then(|| {
+                self.back_up_state(job.clone(), row.spec.store().unwrap_or_default().to_owned())
+            });
+            let sizes = former_sizes::read(state, &self.cluster_key, row, Arc::clone(&host));
             let work = async move {
                 let status = match of_state {
                     Some(backup) => backup.await,
                     None => host.access_store(job, Vec::new()).await,
                 };
-                (None, vec![v1::VolumeJobStatus { id, ..status }])
+                (
+                    None,
+                    vec![v1::VolumeJobStatus {
+                        id,
+                        expected_bytes: sizes.await,
+                        ..status
+                    }],
+                )
             };
             round
                 .own_jobs
@@ -229,6 +236,7 @@ impl OperationRunner {
     fn back_up_state(
         &self,
         mut job: v1::VolumeJob,
+        store: String,
     ) -> impl Future<Output = v1::VolumeJobStatus> + use<> {
         let (replica, host) = (self.replica.clone(), Arc::clone(&self.host));
         let (key, down, now) = (
@@ -245,6 +253,18 @@ impl OperationRunner {
             };
             let lacking = copier.copy_all().await;
             let state = replica.read(State::clone);
+            // The backup has the cluster key.
+            if state
+                .operations()
+                .stores
+                .get(&store)
+                .is_none_or(|store| state.keys().is_exposed(store.password.bytes()))
+            {
+                return jobs::failed(
+                    &job.id,
+                    "the store still has a former password; run `muster cluster rotate-keys`",
+                );
+            }
             job.images = Vec::from_iter(
                 images::needed(&state)
                     .into_iter()

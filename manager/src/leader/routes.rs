@@ -2,6 +2,7 @@
 //!
 //! Each step of an order is in the replicated state, and each write names the version of the row that it has read.
 
+mod account;
 mod acme_http;
 mod addresses;
 mod dns_challenge;
@@ -137,9 +138,10 @@ impl RouteKeeper {
                 keeper.lead().await;
             }
         };
-        stop.run_until_cancelled(futures_util::future::join(
+        stop.run_until_cancelled(futures_util::future::join3(
             terms,
             keeper.keep_zones().boxed(),
+            keeper.follow_rotations().boxed(),
         ))
         .await;
     }
@@ -258,6 +260,16 @@ impl RouteKeeper {
                     } else {
                         row.succeed(signed, now);
                     }
+                    self.save(&host, &mut row).await?;
+                    // A rotation renews only the rows that it finds.
+                    if self
+                        .replica
+                        .read(|state| state.routing().local_root.as_ref() != Some(&root))
+                    {
+                        propose(&self.replica, RoutingCommand::Renew { host: host.clone() })
+                            .await?;
+                    }
+                    return Ok(());
                 }
                 CertificateWork::Order | CertificateWork::OrderByDns => {
                     order::AcmeJob::new(&self, &host, &mut row)

@@ -235,6 +235,7 @@ async fn replicate(
     let history = History::open(dir).map_err(|why| OpenError::Failed(why.to_string().into()))?;
     let mut machine = StateMachine::new(snapshots.clone(), history.clone(), failure.clone());
     machine.attribution.log = audit.clone();
+    machine.attach_key(config.cluster_key.clone());
     let shared = machine.shared();
     let peers = PeerAuthorization::new(config.cluster_id, config.raft_id, shared.clone());
     let contact = LastContact::new(platform.slowdown.clone());

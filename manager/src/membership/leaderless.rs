@@ -11,6 +11,8 @@ pub struct LeaderlessReport {
     pub(crate) managers: usize,
     /// Managers that do not respond, with their addresses.
     pub(crate) silent: Vec<String>,
+    /// The address of one of them that shows a certificate of an unknown CA.
+    pub(crate) foreign: Option<String>,
 }
 
 /// The last check, and its time.
@@ -30,7 +32,11 @@ impl LeaderlessReport {
 
 impl fmt::Display for LeaderlessReport {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { managers, silent } = self;
+        let Self {
+            managers,
+            silent,
+            foreign,
+        } = self;
         if *managers == 0 {
             return write!(
                 out,
@@ -46,6 +52,14 @@ impl fmt::Display for LeaderlessReport {
             return write!(
                 out,
                 "; most of them respond, so repeat the command in a moment"
+            );
+        }
+        if let Some(address) = foreign {
+            return write!(
+                out,
+                ": the node at {address} has another CA, so this manager was probably removed; if `muster info` \
+                 there shows the same cluster, run `muster leave --force` here, and otherwise see \"Lose quorum\" \
+                 in the runbook"
             );
         }
         let (verb, them) = if silent.len() == 1 {
@@ -71,6 +85,7 @@ mod tests {
     fn said(managers: usize, silent: &[&str]) -> String {
         LeaderlessReport {
             managers,
+            foreign: None,
             silent: silent.iter().map(|name| (*name).to_owned()).collect(),
         }
         .to_string()

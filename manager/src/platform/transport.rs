@@ -55,6 +55,9 @@ pub enum TransportError {
     /// There is no connection. The next attempt comes after a delay.
     #[error("{0}")]
     Unreachable(String),
+    /// The same, because no root that this manager trusts has signed the certificate of the other end.
+    #[error("{0}")]
+    OtherAuthority(String),
     /// The connection broke while the message was in transit. The message may have arrived.
     #[error("{0}")]
     Broken(String),

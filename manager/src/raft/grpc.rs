@@ -184,7 +184,11 @@ impl Grpc {
             .map_err(|status| rejected(&status));
         let came_back = match &response {
             Ok(_) | Err(TransportError::Rejected(_) | TransportError::DiskFull) => true,
-            Err(TransportError::Unreachable(_) | TransportError::Broken(_)) => false,
+            Err(
+                TransportError::Unreachable(_)
+                | TransportError::OtherAuthority(_)
+                | TransportError::Broken(_),
+            ) => false,
         };
         under_way.responded.store(came_back, Ordering::Relaxed);
         response
@@ -256,6 +260,14 @@ impl Transport for Grpc {
 fn rejected(status: &Status) -> TransportError {
     let cause = status.source().map(deepest);
     match (status.code(), cause) {
+        (_, Some(cause))
+            if matches!(
+                crate::ca::DialError::behind(status),
+                Some(crate::ca::DialError::OtherAuthority { .. })
+            ) =>
+        {
+            TransportError::OtherAuthority(cause)
+        }
         (Code::Unavailable, Some(cause)) => TransportError::Unreachable(cause),
         (_, Some(cause)) => TransportError::Broken(cause),
         // The host responds but does not run a manager, or no longer runs one.

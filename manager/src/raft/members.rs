@@ -326,7 +326,9 @@ impl Members {
     }
 
     /// Returns the number of voters, and the other voters that do not respond to this manager.
-    pub(crate) async fn silent(&self) -> (usize, Vec<Peer>) {
+    /// The third value has the addresses among them that show a certificate of an unknown CA.
+    pub(crate) async fn silent(&self) -> (usize, Vec<Peer>, Vec<String>) {
+        let mut foreign = Vec::new();
         let group = self.now();
         let others = group.voters.iter().filter(|id| **id != self.me());
         let mut silent: BTreeMap<u64, Peer> = others
@@ -340,6 +342,7 @@ impl Members {
                     | Err(TransportError::Rejected(_) | TransportError::DiskFull) => {
                         silent.remove(&target.raft_id);
                     }
+                    Err(TransportError::OtherAuthority(_)) => foreign.push(target.peer.address),
                     Err(TransportError::Unreachable(_) | TransportError::Broken(_)) => {}
                 }
             }
@@ -347,7 +350,7 @@ impl Members {
         // Managers that have not responded in time stay in the list.
         let limit = self.network.contact.slowdown().stretch(SILENT_AFTER);
         let _ = timeout(limit, collecting).await;
-        (group.voters.len(), silent.into_values().collect())
+        (group.voters.len(), silent.into_values().collect(), foreign)
     }
 
     /// Sends a pre-vote to each other voter: does it miss the leader, too?

@@ -241,6 +241,7 @@ impl Network {
             Ok(Appended::HigherVote(_))
             | Err(
                 TransportError::Unreachable(_)
+                | TransportError::OtherAuthority(_)
                 | TransportError::Broken(_)
                 | TransportError::Rejected(_),
             ) => {}
@@ -397,9 +398,10 @@ fn unreachable(why: &TransportError) -> Unreachable {
 
 fn rpc_error(why: &TransportError) -> RpcError {
     match why {
-        TransportError::Unreachable(_) | TransportError::Rejected(_) | TransportError::DiskFull => {
-            unreachable(why).into()
-        }
+        TransportError::Unreachable(_)
+        | TransportError::OtherAuthority(_)
+        | TransportError::Rejected(_)
+        | TransportError::DiskFull => unreachable(why).into(),
         TransportError::Broken(_) => NetworkError::new(why).into(),
     }
 }

@@ -23,6 +23,7 @@ use openraft::{
 use tokio::sync::watch;
 
 use crate::{
+    ca::ClusterKey,
     changes::{ChangeScope, Publisher, merge_touched},
     events::{self, History, PositionedEvent, attribution::Attribution},
     failure::Failure,
@@ -42,6 +43,7 @@ pub(crate) struct StateMachine {
     snapshots: Arc<Snapshots>,
     history: History,
     pub(crate) attribution: Attribution,
+    cluster_key: Option<ClusterKey>,
     failure: Failure,
     applied: Option<LogId>,
     membership: StoredMembership,
@@ -75,9 +77,22 @@ impl StateMachine {
             snapshots,
             history,
             attribution: Attribution::default(),
+            cluster_key: None,
             failure,
             applied: meta.last_log_id,
             membership: meta.last_membership,
+        }
+    }
+
+    /// From now on, `key` encrypts as the state says.
+    pub(crate) fn attach_key(&mut self, key: ClusterKey) {
+        self.cluster_key = Some(key);
+        self.shared.read(|state| self.select_key(state));
+    }
+
+    fn select_key(&self, state: &State) {
+        if let Some(key) = &self.cluster_key {
+            key.encrypt_with(state.keys().current());
         }
     }
 
@@ -113,6 +128,7 @@ impl StateMachine {
         );
         // The lock is still held so that a reader who sees a change also finds its events.
         self.history.add(positioned);
+        self.select_key(&state);
         Ok(applied)
     }
 
@@ -241,6 +257,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             .run(move |snapshots| snapshots.install(&file))
             .await;
         let (meta, state) = installed.map_err(|why| self.snapshot_failed(&why))?;
+        self.select_key(&state);
         let (history, shared) = (self.history.clone(), Arc::clone(&self.shared));
         // Comparing large states takes a while. The events come first so that a reader who sees
         // the new state also finds them.

@@ -86,7 +86,8 @@ pub fn write(
     let body = BodyRef {
         made_at,
         muster_version: env!("CARGO_PKG_VERSION"),
-        cluster_key: cluster_key.bytes(),
+        // A key that is only offered must not reach a store that still has its former password.
+        cluster_key: &cluster_key.bytes_with(&state.keys().later),
         state: Snapshot::of(state),
     };
     // Snapshots, backups and digests share one encoder.

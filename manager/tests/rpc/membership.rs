@@ -99,6 +99,7 @@ pub(crate) async fn renew_showing(
     root: Option<&str>,
 ) -> Result<v1::Grant, Status> {
     let request = v1::RenewRequest {
+        cluster_keys: Vec::new(),
         public_key: newcomer.key.public_der(),
         log_format: LOG_FORMAT.into(),
     };

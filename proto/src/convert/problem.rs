@@ -134,6 +134,7 @@ causes! {
     OrderFailed { route, detail, retry_at }
     OwnCertificateExpires { route, expires_at }
     TokenExpires { token, expires_at }
+    KeyRotationUnfinished {}
     LogSinkFailed { nodes, detail }
     LogsDropped { nodes, detail }
 }

@@ -36,6 +36,23 @@ pub const VERIFICATION_LABEL: &str = "muster.verification";
 /// Directory of a store that has the repository of the cluster's state.
 pub const STATE_REPOSITORY: &str = "cluster";
 
+/// Returns the name of a directory in a store for repositories with new keys. Each attempt has its own `tag`.
+#[must_use]
+pub fn key_directory(generation: u32, tag: u32) -> String {
+    format!("keys-{generation}-{tag:08x}")
+}
+
+/// Returns the generation of a [`key_directory`]. The empty name stands for the store itself, which has the first.
+#[must_use]
+pub fn key_generation(directory: &str) -> Option<u32> {
+    if directory.is_empty() {
+        return Some(1);
+    }
+    let (generation, tag) = directory.strip_prefix("keys-")?.split_once('-')?;
+    let (generation, tag) = (generation.parse().ok()?, u32::from_str_radix(tag, 16).ok()?);
+    (key_directory(generation, tag) == directory).then_some(generation)
+}
+
 /// In the owner of a backup, separates the id of its volume or cluster from the incarnation of a restored cluster.
 pub const RESTORED: char = '@';
 

@@ -329,6 +329,7 @@ pub enum ProblemCause {
         token: String,
         expires_at: Timestamp,
     },
+    KeyRotationUnfinished,
     /// A newer leader has reported a cause that this version does not know.
     Unknown,
 }
@@ -434,6 +435,7 @@ impl ProblemCause {
             Self::WebhookFailed { .. } => "webhook-failed",
             Self::LogSinkFailed { .. } => "log-sink-failed",
             Self::LogsDropped { .. } => "logs-dropped",
+            Self::KeyRotationUnfinished => "key-rotation-unfinished",
             Self::TokenExpires { .. } => "token-expires",
             Self::RunFailed { .. } => "run-failed",
             Self::ImageUnavailable { .. } => "image-unavailable",
@@ -511,6 +513,7 @@ impl ProblemCause {
             | Self::OrderFailed { .. }
             | Self::OwnCertificateExpires { .. }
             | Self::WebhookFailed { .. }
+            | Self::KeyRotationUnfinished
             | Self::TokenExpires { .. }
             | Self::RunFailed { .. }
             | Self::ImageUnavailable { .. }

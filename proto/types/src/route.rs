@@ -89,18 +89,19 @@ impl Route {
 /// Returns whether no public authority issues certificates for the host.
 #[must_use]
 pub fn is_private(host: &str) -> bool {
-    const SUFFIXES: [&str; 6] = [
-        ".localhost",
-        ".local",
-        ".internal",
-        ".test",
-        ".lan",
-        ".home.arpa",
-    ];
     !host.contains('.')
         || host.parse::<IpAddr>().is_ok()
-        || SUFFIXES.iter().any(|suffix| host.ends_with(suffix))
+        || PRIVATE_SUFFIXES.iter().any(|suffix| host.ends_with(suffix))
 }
+
+pub const PRIVATE_SUFFIXES: [&str; 6] = [
+    ".localhost",
+    ".local",
+    ".internal",
+    ".test",
+    ".lan",
+    ".home.arpa",
+];
 
 /// Returns the wildcard that covers the host. It stands for one label.
 #[must_use]

@@ -61,6 +61,22 @@ impl<'de> Deserialize<'de> for Digest {
     }
 }
 
+/// Identifies a cluster key, and reveals nothing about it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct KeyId(pub u64);
+
+impl KeyId {
+    /// First byte of a ciphertext that continues with the id of its key.
+    pub const SEALED_FORMAT: u8 = 2;
+
+    /// Returns the key of a ciphertext. `None` stands for the cluster's first key.
+    #[must_use]
+    pub fn of_sealed(sealed: &[u8]) -> Option<Self> {
+        let id = sealed.strip_prefix(&[Self::SEALED_FORMAT])?.first_chunk()?;
+        Some(Self(u64::from_be_bytes(*id)))
+    }
+}
+
 /// A root certificate of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Root {

@@ -478,3 +478,49 @@ fn a_challenge_hides_no_name_from_a_wildcard_record() {
         site.wait_served(host);
     }
 }
+
+#[muster_lab::test(full(embedded))]
+fn a_rotation_changes_the_key_of_the_account_and_revokes_certificates() {
+    require!(present());
+    let mut site = AcmeSite::start(1, 80, 86_400);
+    site.muster("cluster update --acme-email ops@example.com");
+    for host in ["gone.example.com", "shop.example.com"] {
+        site.add_route(host);
+        site.wait_served(host);
+    }
+    site.muster("service update -d --route-rm gone.example.com web");
+    site.add_route("blocked.example.net");
+    site.wait_listed("rejectedIdentifier");
+    site.muster("cluster rotate-keys --yes");
+    let paths = [
+        "/sign-me-up",
+        "/rollover-account-key",
+        "/finalize-order",
+        "/revoke-cert",
+    ];
+    assert_eq!(paths.map(|path| site.requests(path)), [1, 1, 3, 2]);
+    site.wait_served("shop.example.com");
+    let left = site.muster("cluster rotate-keys --status");
+    assert!(
+        left.contains("ACME binding: shop") && !left.contains("revoked"),
+        "{left}"
+    );
+
+    // The authority has the next key, and the leader dies before it is stored.
+    fs::write(site.file("hold"), "/rollover-account-key").unwrap();
+    wait::until("the change of the key", || {
+        site.cluster[0].rejected(&["cluster", "rotate-keys", "--yes", "--timeout", "2s"]);
+        fs::remove_file(site.file("held"))
+    });
+    site.cluster[0].kill();
+    fs::write(site.file("hold"), "").unwrap();
+    site.cluster[0].restart();
+    site.cluster.wait_ready(0);
+    site.muster("cluster rotate-keys");
+    assert_eq!(site.requests("/finalize-order"), 4);
+    assert!(
+        site.muster("cluster rotate-keys --status")
+            .contains("former ACME account")
+    );
+    site.wait_served("shop.example.com");
+}

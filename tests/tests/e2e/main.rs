@@ -50,6 +50,7 @@ mod import;
 mod interrupted_operations;
 mod ipv6;
 mod jobs;
+mod keys;
 mod locked;
 mod log_sink;
 mod logs;

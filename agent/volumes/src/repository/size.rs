@@ -21,9 +21,16 @@ pub(crate) fn bytes(snapshot: &SnapshotFile) -> u64 {
         .map_or(0, |summary| summary.total_bytes_processed)
 }
 
-pub(crate) fn note_expected(snapshot: &mut SnapshotFile, before: Option<&SnapshotFile>) {
-    if let Some(before) = before {
-        let expected = shrunk_from(before).unwrap_or(bytes(before));
+/// `elsewhere` is the size in a former repository, or zero.
+pub(crate) fn note_expected(
+    snapshot: &mut SnapshotFile,
+    before: Option<&SnapshotFile>,
+    elsewhere: u64,
+) {
+    let expected = before.map_or(elsewhere, |before| {
+        shrunk_from(before).unwrap_or(bytes(before))
+    });
+    if expected > 0 {
         snapshot.tags.add(format!("{EXPECTED}={expected}"));
     }
 }

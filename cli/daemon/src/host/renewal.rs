@@ -177,6 +177,13 @@ async fn renew(
     let request = v1::RenewRequest {
         public_key: NodeKey::from_pem(&membership.record.identity.key)?.public_der(),
         log_format: LOG_FORMAT.into(),
+        cluster_keys: membership
+            .record
+            .cluster_key()
+            .iter()
+            .flat_map(ca::ClusterKey::later_ids)
+            .map(|id| id.0)
+            .collect(),
     };
     let grant = tokio::select! {
         () = shutdown.cancelled() => return Ok(()),

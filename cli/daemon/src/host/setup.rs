@@ -88,7 +88,7 @@ impl Host {
                 roots: begun.root_pem,
                 certificate: begun.certificate_pem,
                 key: node_key.key_pem(),
-                cluster_key: Some(hex(cluster_key.bytes())),
+                cluster_key: Some(hex(&cluster_key.bytes())),
                 lock: Lock::from(unlock_key),
             },
         };

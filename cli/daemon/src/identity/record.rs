@@ -227,9 +227,11 @@ impl Record {
         let (raft_id, cluster_key, lock) = match (role, grant.raft_id, grant.cluster_key) {
             (Role::Worker, ..) => (None, None, Lock::Open),
             (Role::Manager, Some(raft_id), Some(key)) => {
-                ClusterKey::from_bytes(&key)?;
+                let key = ClusterKey::from_bytes(&key)?;
+                // The state may count on a key that this leader lacks.
+                self.cluster_key().iter().for_each(|own| key.merge(own));
                 let lock = Lock::granted(grant.unlock_key)?;
-                (Some(RaftId(raft_id)), Some(hex(&key)), lock)
+                (Some(RaftId(raft_id)), Some(hex(&key.bytes())), lock)
             }
             (Role::Manager, ..) => {
                 bail!("the manager's response lacks the Raft id or the cluster key; {VERSIONS}")
@@ -377,7 +379,7 @@ mod tests {
         let key = ClusterKey::generate().unwrap();
         let promoted = v1::Grant {
             raft_id: Some(4),
-            cluster_key: Some(key.bytes().to_vec()),
+            cluster_key: Some(key.bytes()),
             ..grant(&worker, Role::Manager)
         };
         let manager = worker.granted(promoted).unwrap();

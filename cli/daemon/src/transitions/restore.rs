@@ -93,7 +93,7 @@ pub(crate) async fn prepare(
             roots: successor.roots_pem,
             certificate: successor.certificate_pem,
             key: node_key.key_pem(),
-            cluster_key: Some(hex(cluster_key.bytes())),
+            cluster_key: Some(hex(&cluster_key.bytes())),
             lock: successor.unlock_key.into(),
         },
     };

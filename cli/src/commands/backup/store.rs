@@ -150,6 +150,7 @@ const COLUMNS: &[Column] = &[
     Column::on_request("NextAt", "NEXT AT"),
     Column::on_request("Keep", "KEEP"),
     Column::on_request("Credentials", "CREDENTIALS"),
+    Column::on_request("KeyDirectory", "KEY DIRECTORY"),
 ];
 
 pub async fn run(command: Command, context: &mut Context<'_>) -> Result<(), Error> {
@@ -214,6 +215,7 @@ pub async fn run(command: Command, context: &mut Context<'_>) -> Result<(), Erro
                     next.unwrap_or_default(),
                     state.keep,
                     store.credentials,
+                    store.key_directory,
                 ]
             });
             args.shape
@@ -254,8 +256,7 @@ async fn put(
     let given = password_file
         .map(|path| read_password(&path, context.environment))
         .transpose()?;
-    let generated = (given.is_none() && !is_update)
-        .then(|| Alphanumeric.sample_string(&mut rand::rng(), PASSWORD_CHARS));
+    let generated = (given.is_none() && !is_update).then(new_password);
     let secrets = given
         .or(generated.clone())
         .map(|password| v1::StoreSecrets {
@@ -302,6 +303,10 @@ async fn put(
         ));
     }
     context.out.line(generated.unwrap_or(name))
+}
+
+pub(crate) fn new_password() -> String {
+    Alphanumeric.sample_string(&mut rand::rng(), PASSWORD_CHARS)
 }
 
 pub(super) fn read_small_file(

@@ -6,7 +6,7 @@ use muster_types::{node::Role, show::counted};
 use crate::{
     commands::{backup::restore::describe_volumes, join_token},
     context::Context,
-    environment::{CommandEnvironment, terminal::Echo},
+    environment::{CommandEnvironment, terminal},
     error::Error,
 };
 
@@ -70,18 +70,9 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
 fn confirm(environment: &dyn CommandEnvironment) -> Result<(), Error> {
     let question = "This node becomes the only manager. Changes that only the lost managers had \
                     are gone. Continue? [y/N] ";
-    match environment.prompt(question, Echo::Shown) {
-        Ok(Some(reply)) if ["y", "yes"].contains(&reply.trim().to_lowercase().as_str()) => Ok(()),
-        Ok(Some(_)) => Err(Error::Failed(
-            "not confirmed, nothing was changed".to_owned(),
-        )),
-        Ok(None) => Err(Error::Usage(
-            "there is no terminal to confirm on; repeat with --yes if this node may become the \
-             only manager"
-                .to_owned(),
-        )),
-        Err(error) => Err(Error::Failed(format!(
-            "cannot read the reply: {error}; use --yes instead"
-        ))),
-    }
+    terminal::confirm_change(
+        question,
+        "this node may become the only manager",
+        environment,
+    )
 }

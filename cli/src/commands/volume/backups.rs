@@ -75,7 +75,11 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
             } else {
                 backup.describe_origin()
             },
-            listed.repository.clone(),
+            listed
+                .former_repositories
+                .get(&backup.id)
+                .unwrap_or(&listed.repository)
+                .clone(),
         ]
     });
     args.shape

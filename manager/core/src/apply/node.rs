@@ -11,7 +11,7 @@ use muster_types::{
     version::{RaftId, Version},
 };
 
-use super::{EntryStamp, TouchedObjects, job, network, trust};
+use super::{EntryStamp, TouchedObjects, job, keys, network, trust};
 use crate::{
     command::{Departure, InitialTrust},
     effect,
@@ -281,6 +281,9 @@ pub(super) fn change_role(
     node.updated_at = stamp.at;
     touched.node(Some(&before), Some(node));
     touched.nodes.insert(id);
+    if role == Role::Worker {
+        keys::note_departure(state, &before, stamp.version(), stamp.at);
+    }
     Ok(stamp.version())
 }
 
@@ -309,6 +312,9 @@ pub(super) fn remove(
     note_lease_timing(state, stamp, before, touched);
     touched.node(removed.as_ref(), None);
     remember_removed(state, stamp, id, until);
+    if let Some(node) = &removed {
+        keys::note_departure(state, node, stamp.version(), stamp.at);
+    }
     // Every node is instructed to cut off the removed one.
     touched.orders = true;
     for task in tasks {

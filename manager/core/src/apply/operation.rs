@@ -222,6 +222,7 @@ fn advance(
         } else {
             row.output.others
         },
+        expected_bytes: [row.output.expected_bytes, output.expected_bytes.clone()].concat(),
         killed_tasks: [row.output.killed_tasks, output.killed_tasks.clone()].concat(),
         ..output.clone()
     };

@@ -82,7 +82,9 @@ impl OperationCommand {
                 !spec.system_memory.is_auto() || !spec.public_ips.is_empty()
             }
             Self::ForgetCopy(copy) => copy.is_latest,
-            Self::PutStore { store, .. } => store.is_read_only || store.is_inherited,
+            Self::PutStore { store, .. } => {
+                store.is_read_only || store.is_inherited || !store.key_directory.is_empty()
+            }
             Self::Return(_) | Self::SetBackups(_) | Self::ReplaceOriginal => true,
             Self::Progress { .. }
             | Self::Fail { .. }

@@ -311,6 +311,13 @@ fn lacks_supersession(view: ClusterView<'_>, store: &str) -> bool {
             .any(|(node, _)| state.volumes().to_supersede_on(node).next().is_some())
 }
 
+fn lacks_keys(state: &State, subject: &BackupSubject) -> bool {
+    let record = state.operations().record(subject);
+    state
+        .keys()
+        .needs_backup_after(record.and_then(|record| record.attempt.as_ref()))
+}
+
 /// Returns whether a scheduled run has failed, and the time for its next attempt has come.
 fn is_retry_due(view: ClusterView<'_>, of: &BackupSubject, policy: &BackupPolicy) -> bool {
     let operations = view.state.operations();
@@ -406,7 +413,7 @@ pub fn due(view: ClusterView<'_>, ids: &mut dyn IdSource) -> Vec<OperationComman
         let is_needed = matches!(
             &subject,
             BackupSubject::State(store)
-                if lacks_state(state, store) || lacks_supersession(view, store)
+                if lacks_state(state, store) || lacks_supersession(view, store) || lacks_keys(state, &subject)
         );
         if (cursor.due(now).is_some() || is_needed || is_retry_due(view, &subject, policy))
             && let Some(spec) = scheduled(

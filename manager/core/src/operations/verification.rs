@@ -84,9 +84,16 @@ pub fn spec(
         .command
         .or_else(|| Some(own?.0.verification.command.clone()))
         .unwrap_or_default();
+    // After a rotation of the keys, the latest backup may be in the former repository.
+    let record = state
+        .operations()
+        .record(&BackupSubject::Volume(name.to_owned()));
+    let latest =
+        record.and_then(|record| state.operations().stores.get(&record.success.as_ref()?.1));
+    let former = latest.filter(|store| store.successor.as_ref() == Some(&request.store));
     let kind = OperationKind::Verification {
         node: node(view, name, service, request.node)?,
-        store: request.store,
+        store: former.map_or(request.store, |store| store.name.clone()),
         service: service.id,
         run: request.run,
         command,

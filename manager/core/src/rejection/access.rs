@@ -39,4 +39,11 @@ pub enum AccessError {
         "port {0} is for routes or published by a service; choose another port, or move that one first"
     )]
     PortTaken(u16),
+    #[error("the rotation of keys has changed meanwhile; run `muster cluster rotate-keys` again")]
+    RotationChanged,
+    #[error(
+        "this cluster was restored, and a rotation would revoke the certificates of its original; run \
+         `muster cluster update --replace-original` first"
+    )]
+    OriginalNotReplaced,
 }

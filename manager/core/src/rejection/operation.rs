@@ -44,6 +44,10 @@ pub enum OperationError {
     StoreExists(String),
     #[error("backup store {store} is used by {user}; remove that first")]
     StoreInUse { store: String, user: String },
+    #[error(
+        "store {store} has the latest backup of volume {volume}; run `muster volume backup {volume}` first"
+    )]
+    StoreHasLatest { store: String, volume: String },
     #[error("secret {secret} has the credentials of backup store {store}; remove the store first")]
     CredentialsInUse { secret: String, store: String },
     #[error("the cluster has {0} backup stores, which is the limit; remove one first")]

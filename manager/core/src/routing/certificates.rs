@@ -46,7 +46,7 @@ pub struct CertificateNeed<'a> {
     service: &'a str,
     mode: TlsMode,
     /// The source of the host's automatic certificate.
-    issuer: CertificateIssuer,
+    pub issuer: CertificateIssuer,
     pub own: Option<&'a StoredCertificate>,
     /// An order has to use DNS-01.
     needs_dns: bool,

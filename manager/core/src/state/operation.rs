@@ -150,6 +150,9 @@ pub struct StepOutput {
     /// For each volume of a verification that is a single file, where its node has restored it. Empty for the others.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub file_paths: Vec<String>,
+    /// For each volume of a backup, its size before a rotation of the keys, or zero.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub expected_bytes: Vec<u64>,
     /// Like `key` and `backup`, for each further volume.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub others: Vec<RepositoryAccess>,

@@ -82,6 +82,33 @@ pub struct BackupStore {
     /// another owner, and nothing is removed from it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_inherited: bool,
+    /// The directory below the URL that has the repositories, after a rotation of the keys.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub key_directory: String,
+    /// It has the backups of the store with this name from before a rotation, and stays read-only.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub successor: Option<String>,
+}
+
+impl BackupStore {
+    /// Returns the URL that has the repositories.
+    #[must_use]
+    pub fn place(&self) -> String {
+        match self.key_directory.as_str() {
+            "" => self.url.clone(),
+            directory => format!("{}/{directory}", self.url.trim_end_matches('/')),
+        }
+    }
+
+    #[must_use]
+    pub fn key_generation(&self) -> u32 {
+        muster_types::backup::key_generation(&self.key_directory).unwrap_or_default()
+    }
+
+    #[must_use]
+    pub fn is_own(&self) -> bool {
+        !self.is_read_only && !self.is_inherited
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -212,6 +239,64 @@ impl Operations {
         self.volume_backups.remove(name);
         self.verifications.remove(name);
         self.left_behind.retain(|copy| copy.name != name);
+    }
+
+    /// Returns the stores that have this one's backups from before its rotations, the latest first.
+    #[must_use]
+    pub fn predecessors(&self, store: &str) -> Vec<&BackupStore> {
+        let mut all = Vec::from_iter(
+            self.stores
+                .values()
+                .filter(|one| one.successor.as_deref() == Some(store)),
+        );
+        all.sort_by_key(|one| std::cmp::Reverse(one.key_generation()));
+        all
+    }
+
+    /// Returns the cluster's store if it has only one, apart from its predecessors.
+    #[must_use]
+    pub fn only_store(&self) -> Option<&BackupStore> {
+        let mut present = self
+            .stores
+            .values()
+            .filter(|store| store.successor.is_none());
+        present.next().filter(|_| present.next().is_none())
+    }
+
+    /// Adds a store's present repositories as its predecessor.
+    pub(crate) fn retire(&mut self, store: BackupStore) {
+        /// Leaves room for the suffix.
+        const NAME_CHARS: usize = 47;
+        let stem = String::from_iter(store.name.chars().take(NAME_CHARS));
+        let name = (u64::from(store.key_generation())..)
+            .map(|number| format!("{stem}-keys{number}"))
+            .find(|name| !self.stores.contains_key(name))
+            .unwrap_or_default();
+        self.move_records(&store.name, &name);
+        let former = BackupStore {
+            name: name.clone(),
+            is_read_only: true,
+            is_inherited: false,
+            successor: Some(store.name),
+            ..store
+        };
+        self.stores.insert(name, former);
+    }
+
+    fn move_records(&mut self, from: &str, to: &str) {
+        self.state_backups.remove(from);
+        for record in self
+            .volume_backups
+            .values_mut()
+            .chain(self.verifications.values_mut())
+        {
+            if let Some(verified) = record.verified.remove(from) {
+                record.verified.insert(to.to_owned(), verified);
+            }
+            if let Some((_, store)) = record.success.as_mut().filter(|(_, store)| store == from) {
+                to.clone_into(store);
+            }
+        }
     }
 
     pub(crate) fn forget_store(&mut self, name: &str) {

@@ -130,6 +130,8 @@ pub struct Snapshot {
     routing: Arc<Routing>,
     #[serde(default, skip_serializing_if = "super::AccessState::is_empty")]
     access: Arc<super::AccessState>,
+    #[serde(default, skip_serializing_if = "super::KeyState::is_empty")]
+    keys: Arc<super::KeyState>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     images: Arc<Vec<muster_types::cluster_image::ClusterImage>>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -223,6 +225,7 @@ impl Snapshot {
             operations: Arc::clone(&state.operations),
             routing: Arc::clone(&state.routing),
             access: Arc::clone(&state.access),
+            keys: Arc::clone(&state.keys),
             images: Arc::clone(&state.images),
             memory_estimates: Arc::clone(&state.memory_estimates),
             finished_hooks: state.finished_hooks.clone(),
@@ -253,6 +256,7 @@ impl Snapshot {
             operations: self.operations,
             routing: self.routing,
             access: self.access,
+            keys: self.keys,
             images: self.images,
             memory_estimates: self.memory_estimates,
             finished_hooks: self.finished_hooks,

@@ -167,6 +167,8 @@ impl Operator {
             keep: Retention::default(),
             is_read_only: false,
             is_inherited: false,
+            key_directory: String::new(),
+            successor: None,
         };
         site.commit(OperationCommand::PutStore {
             store,

@@ -446,6 +446,7 @@ fn membership() -> impl Strategy<Value = Command> {
             .prop_map(|noted| Command::NoteLastSeen { nodes: vec![noted] }),
         (1..4_u128, any::<u64>())
             .prop_map(|(id, bytes)| Command::NoteMemory(vec![(ServiceId::from_bits(id), bytes)])),
+        access::of_keys(index().prop_map(Version)).prop_map(Command::from),
         (node(), index().prop_map(Version), role())
             .prop_map(|(id, version, role)| Command::ChangeRole { id, version, role }),
         (token(), others).prop_map(|(token, others)| Command::CreateToken { token, others }),
@@ -678,6 +679,7 @@ pub(crate) fn informed(state: &State, mut command: Command) -> Command {
         | Command::SetUnlockKey(_)
         | Command::NoteLastSeen { .. }
         | Command::NoteMemory(_)
+        | Command::Keys(_)
         | Command::NoteExec { .. }
         | Command::AdoptFormat(_)
         | Command::Volumes(_)

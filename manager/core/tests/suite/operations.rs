@@ -75,6 +75,8 @@ pub(crate) fn add_store(world: &mut World) {
         keep: Retention::default(),
         is_read_only: false,
         is_inherited: false,
+        key_directory: String::new(),
+        successor: None,
     };
     world.commit(
         OperationCommand::PutStore {

@@ -211,6 +211,10 @@ fn dispatch(check: &mut RequestCheck<'_>, message: &mut Bytes) -> Verdict {
         }
         Rpc::RemoveLogin => with!(|it: RemoveLoginRequest| check.name(&it.registry)),
         Rpc::Rebalance => with!(|it: RebalanceRequest| check.read_only_if(it.dry_run)),
+        Rpc::RotateKeys => with!(|it: RotateKeysRequest| {
+            check.name(&it.store)?;
+            check.read_only_if(it.action() == v1::rotate_keys_request::Action::Inspect)
+        }),
         Rpc::RotateCa => with!(|it: RotateCaRequest| check.read_only_if(!it.begin)),
         Rpc::GetJoinToken => with!(|it: GetJoinTokenRequest| {
             check.call.detail.extend(it.rotate.then_some("rotated"));
@@ -396,9 +400,14 @@ fn backup(check: &mut RequestCheck<'_>, request: &mut v1::BackUpVolumeRequest) -
     let own = backups::policies(check.state)
         .remove(&subject)
         .map(|(policy, _)| policy.store);
-    let stores = &check.state.operations().stores;
-    if store.is_empty() && own.is_none() && stores.len() == 1 {
-        store.extend(stores.keys().cloned());
+    if store.is_empty() && own.is_none() {
+        store.extend(
+            check
+                .state
+                .operations()
+                .only_store()
+                .map(|only| only.name.as_str()),
+        );
     }
     let stack = Some(check.call.stack.clone()).filter(|stack| !stack.is_empty());
     if let Some(policy) = check

@@ -111,6 +111,7 @@ fn each_method_lists_its_allowed_callers() {
         Access/OpenSession: manager, local
         Access/RemoveToken: manager, local
         Access/RemoveWebhook: manager, local
+        Access/RotateKeys: manager, local
         Access/TestWebhook: manager, local
         Access/UpdateAccessSettings: manager, local
         Access/UpdateGrants: manager, local

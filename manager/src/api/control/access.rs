@@ -1,5 +1,6 @@
 //! The Access service: tokens, sessions of browsers, grants and webhooks.
 
+mod keys;
 mod settings;
 mod webhooks;
 
@@ -388,6 +389,13 @@ impl Access for Control {
         let id = calling(&request, TokenKind::Session)?.id;
         self.change_access(self.context(&request)?, AccessCommand::RemoveToken { id })
             .await
+    }
+
+    async fn rotate_keys(
+        &self,
+        request: Request<v1::RotateKeysRequest>,
+    ) -> RpcResult<v1::RotateKeysResponse> {
+        self.drive_rotation(request).await.map(Response::new)
     }
 
     async fn list_grants(

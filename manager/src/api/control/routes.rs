@@ -522,7 +522,7 @@ impl routes_server::Routes for Control {
 
     async fn get_local_root(
         &self,
-        _: Request<v1::GetLocalRootRequest>,
+        request: Request<v1::GetLocalRootRequest>,
     ) -> RpcResult<v1::GetLocalRootResponse> {
         self.up_to_date().await?;
         let root = leader::routes::local_root(
@@ -531,11 +531,24 @@ impl routes_server::Routes for Control {
             &self.handle.platform,
         )
         .await;
-        Ok(Response::new(v1::GetLocalRootResponse {
-            pem: root
-                .map_err(|error| Status::failed_precondition(error.to_string()))?
-                .chain
-                .clone(),
-        }))
+        let shown = root.and_then(|root| {
+            self.handle.replica.read(|state| {
+                if !request.get_ref().is_constrained {
+                    return Ok((root.chain.clone(), Vec::new()));
+                }
+                let (config, table) = (&self.handle.config, self.handle.route_table(state));
+                let mut local = certificates::needs(state.routing(), &table);
+                local.retain(|_, need| need.issuer == CertificateIssuer::Local);
+                crate::ca::routes::constrain_root(
+                    &config.cluster_key,
+                    &root,
+                    config.cluster_id,
+                    local.into_keys(),
+                )
+            })
+        });
+        let (pem, permitted) =
+            shown.map_err(|error| Status::failed_precondition(error.to_string()))?;
+        Ok(Response::new(v1::GetLocalRootResponse { pem, permitted }))
     }
 }

@@ -9,6 +9,7 @@ mod removal;
 mod replacement;
 mod restore;
 mod settings;
+mod store_keys;
 mod stores;
 mod verification;
 
@@ -245,19 +246,7 @@ impl Volumes for Control {
     ) -> RpcResult<v1::ReplaceOriginalResponse> {
         self.up_to_date().await?;
         let command = muster_core::command::OperationCommand::ReplaceOriginal;
-        let is_undecided = self.handle.replica.read(|state| {
-            let operations = state.operations();
-            let mut stores = operations.stores.values();
-            operations.original.is_some()
-                || stores.any(|store| store.is_inherited)
-                || state
-                    .routing()
-                    .dns
-                    .zones
-                    .values()
-                    .any(|zone| zone.is_inherited)
-        });
-        if is_undecided {
+        if self.handle.replica.read(State::may_have_original) {
             self.propose_operation(self.context(&request)?, command)
                 .await?;
         }

@@ -120,7 +120,7 @@ fn grant(
         Role::Manager => {
             let unlock_key = unlock::of(state, cluster_key);
             let unlock_key = unlock_key.map_err(|error| status::unsigned(&error.into()))?;
-            (Some(cluster_key.bytes().to_vec()), unlock_key)
+            (Some(cluster_key.bytes()), unlock_key)
         }
         Role::Worker => (None, None),
     };

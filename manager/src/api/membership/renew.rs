@@ -1,6 +1,10 @@
 //! Renewal of a node's certificate, in the role that the node has at present.
 
-use muster_core::{command::Command, rejection::Rejection, state::CommandOutcome};
+use muster_core::{
+    command::{Command, KeyCommand},
+    rejection::Rejection,
+    state::CommandOutcome,
+};
 use muster_proto::v1;
 use muster_types::{id::NodeId, node::Role, trust::NodeCertificate, version::RaftId};
 use tonic::Status;
@@ -30,6 +34,17 @@ impl Membership {
         for _ in 0..ATTEMPTS_MAX {
             let (role, raft_id) = self.role_of(caller)?;
             self.former_is_out(caller.node_id, raft_id).await?;
+            if let Some(manager) = raft_id
+                && let Some(key) = self
+                    .handle
+                    .replica
+                    .read(|state| state.keys().offered_to(manager))
+                && request.cluster_keys.contains(&key.0)
+            {
+                // After a rejection, the orders name the next offer.
+                self.outcome(KeyCommand::NoteHolder { manager, key }.into())
+                    .await?;
+            }
             let prepared = self.prepare(role, public_key.clone())?;
             let certificate = NodeCertificate {
                 shown: caller.root,

@@ -227,6 +227,12 @@ fn add_parts(
             .flatten()
             .map(|marker| marker.id.to_string());
         part.owner = origins::owner(state, &store.name, id.as_ref().unwrap_or(&cluster));
+        part.expected_bytes = row
+            .output
+            .expected_bytes
+            .get(at)
+            .copied()
+            .unwrap_or_default();
         part.keep.clone_from(&policy.keep.0);
         let schedule = policy.schedule.as_ref();
         schedule
@@ -404,6 +410,12 @@ pub(super) fn report(
             .cloned()
             .collect(),
         others: status.parts.iter().map(access).collect(),
+        expected_bytes: status
+            .expected_bytes
+            .iter()
+            .copied()
+            .filter(|_| host.is_none())
+            .collect(),
         is_store_local: status.is_local,
         frozen_ms: status.frozen_ms,
         retention_error: (!status.error.is_empty()).then_some(error),

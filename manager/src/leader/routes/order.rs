@@ -1,33 +1,21 @@
 //! One attempt to get a host's certificate from the ACME authority (RFC 8555). It continues an order in any state.
 
-use std::{
-    collections::BTreeSet,
-    sync::{Arc, Mutex},
-    time::Duration,
-};
+use std::{collections::BTreeSet, time::Duration};
 
-use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
 use instant_acme::{
-    Account, AuthorizationStatus, CertificateIdentifier, ChallengeStatus, ChallengeType, Error,
-    ExternalAccountKey, Identifier, NewAccount, NewOrder, Order, OrderStatus, Problem,
+    AuthorizationStatus, CertificateIdentifier, ChallengeStatus, ChallengeType, Error, Identifier,
+    NewOrder, Order, OrderStatus,
 };
-use muster_core::{
-    command::RoutingCommand,
-    state::{
-        AcmeAccount, AcmeOrder, CertificateIssuer, ChallengeUse, ManagedCertificate,
-        StoredCertificate,
-    },
+use muster_core::state::{
+    AcmeOrder, CertificateIssuer, ChallengeUse, ManagedCertificate, StoredCertificate,
 };
-use muster_types::{
-    lock::MutexExt, route::settings::AcmeSettings, time::Timestamp, version::Version,
-};
+use muster_types::{lock::MutexExt, time::Timestamp};
 use rcgen::{CustomExtension, KeyPair};
 use tokio::time::{sleep, timeout};
 
 use super::{
     RouteKeeper,
-    acme_http::{AcmeClient, RetryAfter},
-    propose,
+    account::{AuthorityAccess, describe, kind_of, printable},
 };
 use crate::ca::{
     ClusterKey,
@@ -48,8 +36,7 @@ const RENEWAL_CHECK_MIN: Duration = Duration::from_hours(1);
 const RENEWAL_CHECK_MAX: Duration = Duration::from_hours(6);
 /// Let's Encrypt certifies IP addresses only with this profile.
 const ADDRESS_PROFILE: &str = "shortlived";
-/// Limits for what the state keeps of an attempt.
-const ERROR_CHARS_MAX: usize = 1_000;
+/// Limit for what the state keeps of an attempt.
 const ADDRESSES_MAX: usize = 8;
 
 #[derive(Debug, thiserror::Error)]
@@ -61,27 +48,9 @@ pub(super) struct AcmeJob<'a> {
     cluster_key: &'a ClusterKey,
     host: &'a str,
     row: &'a mut ManagedCertificate,
-    settings: AcmeSettings,
-    settings_version: Version,
-    retry_after: Arc<Mutex<RetryAfter>>,
+    authority: AuthorityAccess<'a>,
     /// The name of the TXT record, if the order uses DNS-01.
     challenge_name: Option<String>,
-}
-
-fn kind_of(problem: &Problem) -> &str {
-    problem
-        .r#type
-        .as_deref()
-        .and_then(|kind| kind.rsplit(':').next())
-        .unwrap_or("an error")
-}
-
-fn describe(problem: &Problem) -> String {
-    format!(
-        "the authority reports {} ({})",
-        kind_of(problem),
-        problem.detail.as_deref().unwrap_or("no details")
-    )
 }
 
 /// The authority may see other addresses, so an order does not depend on them.
@@ -107,20 +76,12 @@ impl<'a> AcmeJob<'a> {
         host: &'a str,
         row: &'a mut ManagedCertificate,
     ) -> Self {
-        let (settings, settings_version) = keeper.replica.read(|state| {
-            (
-                state.routing().settings.acme.clone(),
-                state.routing().settings_version,
-            )
-        });
         Self {
             keeper,
             cluster_key: &keeper.tables.cluster_key,
             host,
             row,
-            settings,
-            settings_version,
-            retry_after: Arc::default(),
+            authority: AuthorityAccess::new(keeper),
             challenge_name: None,
         }
     }
@@ -131,7 +92,7 @@ impl<'a> AcmeJob<'a> {
 
     fn issuer(&self) -> CertificateIssuer {
         CertificateIssuer::Acme {
-            directory: self.settings.directory.clone(),
+            directory: self.authority.settings.directory.clone(),
         }
     }
 
@@ -157,26 +118,19 @@ impl<'a> AcmeJob<'a> {
                 self.row
                     .order
                     .take_if(|_| kind_of(problem) != "rateLimited");
-                if kind_of(problem) == "accountDoesNotExist" {
-                    // If this fails, the next attempt comes here again.
-                    drop(self.set_account(None).await);
-                }
+                // If this fails, the next attempt comes here again.
+                drop(self.authority.forget_if_unknown(problem).await);
             }
             Some(Error::Json(_)) => {
                 message = format!(
                     "{} does not respond like an ACME directory",
-                    self.settings.directory
+                    self.authority.settings.directory
                 )
             }
             _ => {}
         }
         failures.push(message);
-        message = failures
-            .join("; ")
-            .chars()
-            .filter(|c| !c.is_control())
-            .take(ERROR_CHARS_MAX)
-            .collect();
+        message = printable(&failures.join("; "));
         if is_validation {
             let addresses = if self.row.addresses.is_empty() {
                 "no address".to_owned()
@@ -188,7 +142,7 @@ impl<'a> AcmeJob<'a> {
                  ports 80 and 443 of a node"
             );
         }
-        let (retry_after, now) = (self.retry_after.locked().attempt, self.now());
+        let (retry_after, now) = (self.authority.retry_after.locked().attempt, self.now());
         self.row.fail(message, is_validation, retry_after, now);
     }
 
@@ -232,7 +186,8 @@ impl<'a> AcmeJob<'a> {
     pub(super) async fn check_renewal(self) {
         let response = async {
             Some(
-                self.account()
+                self.authority
+                    .account()
                     .await
                     .ok()?
                     .renewal_info(&self.replaced()?)
@@ -276,68 +231,8 @@ impl<'a> AcmeJob<'a> {
         )
     }
 
-    async fn set_account(&self, account: Option<AcmeAccount>) -> Result<Version> {
-        propose(
-            &self.keeper.replica,
-            RoutingCommand::SetAccount {
-                version: self.settings_version,
-                account,
-            },
-        )
-        .await
-    }
-
-    async fn account(&self) -> Result<Account> {
-        let _turn = self.keeper.account_turn.lock().await;
-        let builder = Account::builder_with_http(Box::new(AcmeClient::new(
-            &self.settings.roots,
-            self.retry_after.clone(),
-        )?));
-        let (email, contact) = (
-            self.settings.email.clone(),
-            format!("mailto:{}", self.settings.email),
-        );
-        if let Some(stored) = self
-            .keeper
-            .replica
-            .read(|state| state.routing().account.clone())
-        {
-            let account = builder
-                .from_credentials(serde_json::from_str(&ca::open(
-                    self.cluster_key,
-                    &stored.credentials,
-                )?)?)
-                .await?;
-            if stored.email != email {
-                account.update_contacts(&[&contact]).await?;
-                self.set_account(Some(AcmeAccount { email, ..stored }))
-                    .await?;
-            }
-            return Ok(account);
-        }
-        let binding = match &self.settings.binding {
-            Some((id, key)) => Some(ExternalAccountKey::new(
-                id.clone(),
-                &BASE64_URL_SAFE_NO_PAD.decode(ca::open(self.cluster_key, key)?)?,
-            )),
-            None => None,
-        };
-        let request = NewAccount {
-            contact: &[&contact],
-            terms_of_service_agreed: true,
-            only_return_existing: false,
-        };
-        let (account, credentials) = builder
-            .create(&request, self.settings.directory.clone(), binding.as_ref())
-            .await?;
-        let credentials = ca::seal(self.cluster_key, &serde_json::to_string(&credentials)?)?;
-        self.set_account(Some(AcmeAccount { email, credentials }))
-            .await?;
-        Ok(account)
-    }
-
     async fn open_order(&mut self) -> Result<(Order, KeyPair)> {
-        let account = self.account().await?;
+        let account = self.authority.account().await?;
         if let Some(stored) = &self.row.order {
             let key = KeyPair::from_pem(&ca::open(self.cluster_key, &stored.key)?)?;
             return Ok((account.order(stored.url.clone()).await?, key));
@@ -422,7 +317,7 @@ impl<'a> AcmeJob<'a> {
                     .into());
                 }
             }
-            let requested = self.retry_after.locked().poll;
+            let requested = self.authority.retry_after.locked().poll;
             sleep(delay.max(requested).min(POLL_INTERVAL_MAX)).await;
             delay += POLL_INTERVAL;
         }

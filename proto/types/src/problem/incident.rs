@@ -197,6 +197,7 @@ impl Problem {
             }
             Cause::LogSinkFailed { .. } => "logs do not reach their sink".to_owned(),
             Cause::LogsDropped { .. } => "the log sink lacks lines".to_owned(),
+            Cause::KeyRotationUnfinished => "the rotation of keys is not finished".to_owned(),
             Cause::NoPrimary => format!("{subject} has no primary"),
             Cause::RouteClosed { .. } => format!("a route of {subject} is closed"),
             Cause::VolumeNodeDown { node } => format!("{subject} is on {node}, which is down"),

@@ -505,6 +505,10 @@ impl Problem {
                 format!("the log sink lacks lines of {affected}: {detail}"),
                 "look for them with `muster service logs`; this problem ends an hour after the last loss".to_owned(),
             ),
+            Cause::KeyRotationUnfinished => (
+                "the rotation of its keys is not finished, so former keys still work".to_owned(),
+                "continue it with `muster cluster rotate-keys`".to_owned(),
+            ),
             Cause::TokenExpires { token, expires_at } => (
                 format!("token {token} is valid only until {expires_at}"),
                 format!(

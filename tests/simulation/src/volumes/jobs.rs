@@ -50,6 +50,8 @@ pub(super) fn request(state: &State, name: &str, chance: &SeededRng) -> Option<O
             keep: Retention::default(),
             is_read_only: false,
             is_inherited: false,
+            key_directory: String::new(),
+            successor: None,
         };
         return Some(OperationCommand::PutStore {
             store,

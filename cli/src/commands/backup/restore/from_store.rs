@@ -79,7 +79,7 @@ pub(super) async fn restore(
             url,
             path: STATE_REPOSITORY.to_owned(),
             secrets,
-            is_own: false,
+            ..Default::default()
         }),
         backup_id: flags
             .from

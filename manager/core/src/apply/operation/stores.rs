@@ -31,12 +31,44 @@ pub(super) fn put(
     match (operations.stores.get(&name), is_update) {
         (Some(_), false) => return Err(OperationError::StoreExists(name)),
         (None, true) => return Err(OperationError::NoStore(name)),
-        (None, false) if operations.stores.len() >= STORES_MAX => {
+        (None, false)
+            if operations
+                .stores
+                .values()
+                .filter(|store| store.successor.is_none())
+                .count()
+                >= STORES_MAX =>
+        {
             return Err(OperationError::TooManyStores(STORES_MAX));
+        }
+        (Some(before), true)
+            if before.url == store.url && before.key_directory != store.key_directory =>
+        {
+            // The request has read the store before a rotation, or an operation has the former keys.
+            if store.key_generation() <= before.key_generation()
+                || operations
+                    .active
+                    .iter()
+                    .any(|one| one.spec.store() == Some(&name))
+            {
+                return Err(OperationError::Stale);
+            }
+            operations.retire(before.clone());
         }
         // The earlier backups are in another place.
         (Some(before), true) if before.url != store.url => operations.forget_store(&name),
         (None, false) | (Some(_), true) => {}
+    }
+    for former in operations.stores.values_mut() {
+        if former.successor.as_ref() != Some(&name) {
+            continue;
+        }
+        // A place without a key directory is no copy of this store.
+        if store.key_directory.is_empty() {
+            former.successor = None;
+        } else {
+            (former.url, former.credentials) = (store.url.clone(), store.credentials.clone());
+        }
     }
     operations.stores.insert(name, store.clone());
     operations.original.take_if(|_| replaces_original);
@@ -44,6 +76,7 @@ pub(super) fn put(
 }
 
 pub(super) fn replace_original(state: &mut State) {
+    std::sync::Arc::make_mut(&mut state.keys).is_account_inherited = false;
     let operations = state.operations_mut();
     operations.original = None;
     for store in operations.stores.values_mut() {
@@ -60,6 +93,23 @@ pub(super) fn remove(state: &mut State, name: &str) -> Result<(), OperationError
         let user = format!("the backup settings of service {}", service.spec.name);
         return Err(OperationError::StoreInUse { store, user });
     }
+    let operations = state.operations();
+    if operations
+        .stores
+        .get(name)
+        .is_some_and(|store| store.successor.is_some())
+        && let Some(volume) = state.volumes().pinned().find(|volume| {
+            let record = operations.record(&BackupSubject::Volume(volume.name.clone()));
+            record
+                .and_then(|record| record.success.as_ref())
+                .is_some_and(|(_, store)| store == name)
+        })
+    {
+        return Err(OperationError::StoreHasLatest {
+            store,
+            volume: volume.name.clone(),
+        });
+    }
     let mut users = backup_settings::all(state);
     users.retain(|_, settings| settings.policy.store == name);
     if let Some((volume, _)) = users.iter().find(|(_, settings)| !settings.is_paused) {
@@ -72,6 +122,9 @@ pub(super) fn remove(state: &mut State, name: &str) -> Result<(), OperationError
         state.volumes_mut().set_backup(volume, None);
     }
     state.operations_mut().forget_store(name);
+    for former in state.operations_mut().stores.values_mut() {
+        former.successor.take_if(|successor| successor == name);
+    }
     Ok(())
 }
 

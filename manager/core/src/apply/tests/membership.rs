@@ -632,3 +632,68 @@ fn a_repeated_request_gets_the_first_outcome_and_is_not_applied_again() {
         CommandOutcome::Done { .. }
     ));
 }
+
+#[test]
+fn a_cluster_key_is_used_once_all_managers_have_it_and_none_has_left() {
+    use muster_types::trust::KeyId;
+
+    use crate::{command::KeyCommand, state::RotationStage};
+    let mut log = bootstrapped();
+    log.done(admission(B, 2, MANAGERS));
+    log.done(admission(C, 3, WORKERS));
+    log.done(KeyCommand::Begin.into());
+    assert!(log.state.tokens().is_empty());
+    let version = |log: &Log| log.state.keys().rotation.as_ref().expect("begun").version;
+    let offer = |log: &Log, key| {
+        KeyCommand::Offer {
+            version: version(log),
+            key: KeyId(key),
+        }
+        .into()
+    };
+    let advance = |log: &Log| {
+        KeyCommand::Advance {
+            version: version(log),
+        }
+        .into()
+    };
+    let hold = |manager, key| {
+        KeyCommand::NoteHolder {
+            manager: RaftId(manager),
+            key: KeyId(key),
+        }
+        .into()
+    };
+    log.done(offer(&log, 1));
+    log.done(hold(1, 1));
+    log.rejected(advance(&log));
+    log.done(hold(2, 1));
+    log.done(remove(B));
+    log.rejected(advance(&log));
+    log.done(offer(&log, 2));
+    log.rejected(hold(1, 1));
+    log.done(hold(1, 2));
+    log.done(advance(&log));
+    assert_eq!(log.state.keys().later, [KeyId(2)]);
+
+    log.rejected(advance(&log));
+    log.done(Command::RotateRoot {
+        authority: authority(2),
+    });
+    for (root, starts_over) in [(1, false), (2, true)] {
+        let mut log = Log {
+            state: log.state.clone(),
+            index: log.index,
+        };
+        log.done(Command::CertifyNode {
+            id: C,
+            certificate: certificate(3, root, Role::Worker),
+            log_format: LOG_FORMAT,
+        });
+        log.done(remove(C));
+        assert_eq!(
+            log.state.keys().stage() != Some(&RotationStage::Root),
+            starts_over
+        );
+    }
+}

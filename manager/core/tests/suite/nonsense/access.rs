@@ -2,12 +2,14 @@
 
 use std::time::Duration;
 
-use muster_core::command::{AccessChange, AccessCommand};
+use muster_core::command::{AccessChange, AccessCommand, KeyCommand};
 use muster_types::{
     access::{AccessRole, AccessToken, Grant, GrantKind, TokenKind, Webhook, WebhookFormat},
+    file::SealedContent,
     id::TokenId,
     time::Timestamp,
-    trust::Digest,
+    trust::{Digest, KeyId},
+    version::{RaftId, Version},
 };
 use proptest::{option, prelude::*, sample::select};
 
@@ -88,4 +90,33 @@ pub(super) fn command() -> impl Strategy<Value = AccessCommand> {
             }
         },
     )
+}
+
+pub(super) fn of_keys(
+    version: impl Strategy<Value = Version>,
+) -> impl Strategy<Value = KeyCommand> {
+    (0..10, "[ab]?", 0..3_u64, version).prop_map(|(choice, name, id, version)| match choice {
+        0 => KeyCommand::Offer {
+            version,
+            key: KeyId(id),
+        },
+        1 => KeyCommand::NoteHolder {
+            manager: RaftId(id),
+            key: KeyId(id),
+        },
+        2 => KeyCommand::Advance { version },
+        3 => KeyCommand::ReplaceStore {
+            place: name.clone(),
+            key_directory: name.clone(),
+            name,
+            password: SealedContent::new(Vec::new()),
+        },
+        4 => KeyCommand::KeepAccount,
+        5 => KeyCommand::NoteRevocation {
+            chain: name,
+            is_refused: id == 0,
+        },
+        6 => KeyCommand::NoteFailure(name),
+        _ => KeyCommand::Begin,
+    })
 }

@@ -84,9 +84,13 @@ fn changed(
     .map(Option::as_deref);
     values.into_iter().try_for_each(check_command)?;
     let mut policy = present.map(|own| own.policy.clone()).unwrap_or_default();
-    let stores = &state.operations().stores;
-    if policy.store.is_empty() && stores.len() == 1 {
-        policy.store.extend(stores.keys().cloned());
+    if policy.store.is_empty() {
+        policy.store.extend(
+            state
+                .operations()
+                .only_store()
+                .map(|only| only.name.as_str()),
+        );
     }
     let policy = policy.changed(values).map_err(|error| {
         Status::invalid_argument(format!("volume {name} cannot be backed up: {error}"))

@@ -19,7 +19,7 @@ use muster_types::{
 use tokio::time::timeout;
 use tonic::Status;
 
-use super::{Control, rejected, volume_name};
+use super::{Control, rejected, store_keys, volume_name};
 use crate::{
     api::control::request::{Repetition, RequestContext},
     ca::backup_stores,
@@ -35,7 +35,7 @@ const KEEP_DEFAULT: &str = "hourly=24,daily=7,weekly=4";
 const ACCESS_MAX: Duration = Duration::from_secs(90);
 
 /// Bounds of a password's length in characters.
-const PASSWORD_CHARS: std::ops::RangeInclusive<usize> = 12..=1_024;
+pub(super) const PASSWORD_CHARS: std::ops::RangeInclusive<usize> = 12..=1_024;
 
 impl Control {
     pub(super) async fn put_store(
@@ -48,7 +48,7 @@ impl Control {
         if let Repetition::New(mut store) = self.inspect(context.first(), |state| {
             self.requested_store(state, request)
         })? {
-            let states = self.access(&store, &[], Action::List, "").await?.backups;
+            let states = self.find_keys(&mut store).await?;
             if store.is_read_only && states.is_empty() && !is_update {
                 return Err(Status::failed_precondition(format!(
                     "{} has no backups to read; check the URL, or leave out --read-only",
@@ -77,7 +77,7 @@ impl Control {
             if !store.is_read_only
                 && !store.is_inherited
                 && self
-                    .access(&store, &[], Action::Prepare, "")
+                    .access_store(&store, &[], Action::Prepare, "")
                     .await?
                     .is_local
             {
@@ -121,11 +121,11 @@ impl Control {
             .or_else(|| Some(before?.url.clone()))
             .unwrap_or_default();
         let location = StoreLocation::parse(&url).map_err(Status::invalid_argument)?;
-        let mut others = state
-            .operations()
-            .stores
-            .values()
-            .filter(|other| other.name != name);
+        let mut others = state.operations().stores.values().filter(|other| {
+            other.name != name
+                && other.successor.is_none()
+                && before.is_none_or(|own| own.successor.is_none())
+        });
         if let Some(other) =
             others.find(|other| StoreLocation::parse(&other.url).as_ref() == Ok(&location))
         {
@@ -134,26 +134,19 @@ impl Control {
                 other.name
             )));
         }
-        let credentials = match (location, request.credentials) {
-            (StoreLocation::Directory(_), None) => None,
-            (StoreLocation::Directory(_), Some(_)) => {
-                return Err(Status::invalid_argument(
-                    "a directory needs no credentials; leave out --credentials",
-                ));
-            }
-            (StoreLocation::S3 { .. }, given) => Some(
-                given
-                    .or_else(|| before?.credentials.clone())
-                    .ok_or_else(|| {
-                        Status::invalid_argument(
-                            "S3 needs credentials; give --credentials with a secret that has \
-                             AWS_ACCESS_KEY_ID=… and AWS_SECRET_ACCESS_KEY=…",
-                        )
-                    })?,
-            ),
-        };
+        let credentials = credentials(&location, request.credentials, before)?;
         let password = match (request.secrets, before) {
             (None, Some(before)) => before.password.clone(),
+            // Its ciphertext records whether a former cluster key opens it.
+            (Some(secrets), Some(before))
+                if backup_stores::has_password(
+                    &self.handle.config.cluster_key,
+                    before,
+                    &secrets.password,
+                ) =>
+            {
+                before.password.clone()
+            }
             (Some(secrets), _) if PASSWORD_CHARS.contains(&secrets.password.chars().count()) => {
                 backup_stores::seal(&self.handle.config.cluster_key, secrets.password.as_bytes())
                     .map_err(Status::internal)?
@@ -180,6 +173,12 @@ impl Control {
                 .is_read_only
                 .unwrap_or(was_read_only && !(was_inherited && request.replaces_original)),
             is_inherited: was_inherited && !request.replaces_original,
+            // At another URL, the store itself names its directory.
+            key_directory: before
+                .filter(|store| store.url == url || store.successor.is_some())
+                .map(|store| store.key_directory.clone())
+                .unwrap_or_default(),
+            successor: before.and_then(|store| store.successor.clone()),
             name,
             url,
             credentials,
@@ -213,6 +212,7 @@ impl Control {
                     credentials: store.credentials.clone().unwrap_or_default(),
                     is_read_only: store.is_read_only,
                     is_inherited: store.is_inherited,
+                    key_directory: store.key_directory.clone(),
                     state: status(state, &policies, &BackupSubject::State(store.name.clone())),
                 }
             });
@@ -231,10 +231,14 @@ impl Control {
             .handle
             .replica
             .read(|state| volume_name(state, request.name));
-        let (store, listed) = self
-            .read_repositories(std::slice::from_ref(&name), &request.store, "")
-            .await?;
+        let (store, volumes) = (
+            self.store_of(&name, &request.store)?,
+            std::slice::from_ref(&name),
+        );
+        let listed = self.list_backups_in(&store, volumes, "").await?;
+        let mut response = self.former_backups(&store, &name).await;
         if listed.backups.is_empty()
+            && response == v1::ListBackupsResponse::default()
             && listed.error.is_empty()
             && self
                 .handle
@@ -248,44 +252,47 @@ impl Control {
             )));
         }
 
-        let repository = StoreLocation::parse(&store.url)
-            .map_err(Status::internal)?
-            .for_restic(&backup_stores::directory(&name));
-        Ok(v1::ListBackupsResponse {
-            warnings: Vec::from_iter((!listed.error.is_empty()).then(|| {
+        response.repository = for_restic(&store, &name);
+        response
+            .warnings
+            .extend(store_keys::outdated(&store, &listed));
+        response
+            .warnings
+            .extend((!listed.error.is_empty()).then(|| {
                 format!(
                     "{}; put an intact copy in its place, or delete it",
                     listed.error
                 )
-            })),
-            backups: listed.backups,
-            repository,
-        })
+            }));
+        response.backups.extend(listed.backups);
+        Ok(response)
+    }
+
+    pub(super) fn store_of(&self, volume: &str, named: &str) -> Result<BackupStore, Status> {
+        validate::volume_or_path(volume).map_err(|error| status::malformed(&error))?;
+        let subject = BackupSubject::Volume(volume.to_owned());
+        self.handle
+            .replica
+            .read(|state| chosen(state, &subject, named).cloned())
     }
 
     /// Lists the backups of volumes, which need not exist. With an id, it lists only that one of the first.
-    pub(super) async fn read_repositories(
+    pub(super) async fn list_backups_in(
         &self,
+        store: &BackupStore,
         volumes: &[String],
-        store: &str,
         backup_id: &str,
-    ) -> Result<(BackupStore, v1::VolumeJobStatus), Status> {
-        validate::volume_or_path(&volumes[0]).map_err(|error| status::malformed(&error))?;
-        let subject = BackupSubject::Volume(volumes[0].clone());
-        let store = self
-            .handle
-            .replica
-            .read(|state| chosen(state, &subject, store).cloned())?;
+    ) -> Result<v1::VolumeJobStatus, Status> {
         let mut listed = self
-            .access(&store, volumes, Action::List, backup_id)
+            .access_store(store, volumes, Action::List, backup_id)
             .await?;
         self.handle
             .replica
             .read(|state| choice::add_origins(state, volumes, &mut listed));
-        Ok((store, listed))
+        Ok(listed)
     }
 
-    async fn access(
+    pub(super) async fn access_store(
         &self,
         store: &BackupStore,
         volumes: &[String],
@@ -303,7 +310,10 @@ impl Control {
                     None,
                 )
             });
-            let repository = Some(repository.map_err(Status::failed_precondition)?);
+            let repository = Some(v1::BackupRepository {
+                tries_newest_keys: volume.is_none() && store.successor.is_none(),
+                ..repository.map_err(Status::failed_precondition)?
+            });
             Ok::<_, Status>(v1::VolumeJob {
                 repository,
                 ..v1::VolumeJob::default()
@@ -335,6 +345,35 @@ impl Control {
                 store.url
             ))),
         }
+    }
+}
+
+pub(super) fn for_restic(store: &BackupStore, volume: &str) -> String {
+    let location = StoreLocation::parse(&store.place());
+    location
+        .map(|location| location.for_restic(&backup_stores::directory(volume)))
+        .unwrap_or_default()
+}
+
+fn credentials(
+    location: &StoreLocation,
+    given: Option<String>,
+    before: Option<&BackupStore>,
+) -> Result<Option<String>, Status> {
+    match (location, given) {
+        (StoreLocation::Directory(_), None) => Ok(None),
+        (StoreLocation::Directory(_), Some(_)) => Err(Status::invalid_argument(
+            "a directory needs no credentials; leave out --credentials",
+        )),
+        (StoreLocation::S3 { .. }, given) => given
+            .or_else(|| before?.credentials.clone())
+            .map(Some)
+            .ok_or_else(|| {
+                Status::invalid_argument(
+                    "S3 needs credentials; give --credentials with a secret that has \
+                 AWS_ACCESS_KEY_ID=… and AWS_SECRET_ACCESS_KEY=…",
+                )
+            }),
     }
 }
 
@@ -383,13 +422,19 @@ pub(super) fn chosen<'a>(
     let name = Some(named.to_owned())
         .filter(|name| !name.is_empty())
         .or_else(|| Some(backups::policies(state).remove(subject)?.0.store))
-        .or_else(|| Some(operations.record(subject)?.success.clone()?.1));
-    match (name, stores.values().next()) {
+        .or_else(|| {
+            let last = operations.record(subject)?.success.clone()?.1;
+            stores
+                .get(&last)
+                .and_then(|store| store.successor.clone())
+                .or(Some(last))
+        });
+    match (name, operations.only_store()) {
         (Some(name), _) => stores
             .get(&name)
             .ok_or_else(|| rejected(OperationError::NoStore(name))),
-        (None, Some(only)) if stores.len() == 1 => Ok(only),
-        (None, Some(_)) => Err(Status::failed_precondition(
+        (None, Some(only)) => Ok(only),
+        (None, None) if !stores.is_empty() => Err(Status::failed_precondition(
             "the cluster has several backup stores; choose one with --store",
         )),
         (None, None) => Err(Status::failed_precondition(

@@ -433,6 +433,7 @@ async fn a_worker_cannot_renew_or_leave_for_another() {
     let mut another = running.membership(ANOTHER_WORKER);
     let public_key = NodeKey::generate().expect("random").public_der();
     let request = v1::RenewRequest {
+        cluster_keys: Vec::new(),
         public_key,
         log_format: LOG_FORMAT.into(),
     };

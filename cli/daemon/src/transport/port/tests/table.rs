@@ -229,6 +229,7 @@ async fn every_rpc_by_every_caller() {
         Access/RemoveWebhook: manager, local
         Access/MuteWebhook: manager, local
         Access/TestWebhook: manager, local
+        Access/RotateKeys: manager, local
         Audit/ListAudit: manager, local
         Overview/WatchOverview: manager, local
         Overview/CompareRevision: manager, local

@@ -1,0 +1,67 @@
+//! Reads the size of a volume's last backup before a rotation of the keys. The first backup in a new repository has no
+//! other to show that the volume has shrunk.
+
+use std::sync::Arc;
+
+use muster_core::state::{BackupSubject, State, VolumeOperation};
+use muster_proto::v1::{self, volume_job::Action};
+use muster_types::backup::BackupMethod;
+
+use crate::{
+    ca::{ClusterKey, backup_stores},
+    platform::preflight::Preflight,
+};
+
+/// Returns one size for each volume, or none. A former repository that cannot be read must not fail the backup.
+pub(super) fn read(
+    state: &State,
+    cluster_key: &ClusterKey,
+    row: &VolumeOperation,
+    host: Arc<dyn Preflight>,
+) -> impl Future<Output = Vec<u64>> + use<> {
+    let (operations, parts) = (
+        state.operations(),
+        row.spec
+            .volumes
+            .iter()
+            .zip(&row.markers)
+            .zip(row.spec.backup_parts()),
+    );
+    let queries = Vec::from_iter(parts.map(|((name, marker), part)| {
+        let (_, last) = operations
+            .record(&BackupSubject::Volume(name.clone()))?
+            .success
+            .as_ref()?;
+        let former = operations
+            .stores
+            .get(last)
+            .filter(|store| store.successor.as_ref() == Some(&part.policy.store))?;
+        let job = v1::VolumeJob {
+            action: Action::List.into(),
+            repository: Some(
+                backup_stores::repository(state, cluster_key, former, Some(name), None).ok()?,
+            ),
+            ..v1::VolumeJob::default()
+        };
+        Some((
+            job,
+            marker.as_ref()?.id.to_string(),
+            matches!(part.policy.method, BackupMethod::Command(_)),
+        ))
+    }));
+    async move {
+        let mut sizes = Vec::new();
+        for (at, query) in queries.into_iter().enumerate() {
+            let Some((job, owner, is_dump)) = query else {
+                continue;
+            };
+            let listed = host.access_store(job, Vec::new()).await.backups;
+            let last = listed
+                .iter()
+                .rfind(|one| one.owner == owner && one.is_dump == is_dump);
+            sizes.resize(at, 0);
+            sizes.extend(last.map(|last| last.shrunk_from_bytes.unwrap_or(last.size_bytes)));
+        }
+        sizes
+    }
+}

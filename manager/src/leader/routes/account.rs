@@ -1,0 +1,309 @@
+//! The cluster's account at the ACME authority, and its part in a rotation of all keys.
+
+use std::{
+    sync::{Arc, Mutex},
+    time::Duration,
+};
+
+use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
+use instant_acme::{
+    Account, AccountBuilder, AccountCredentials, Error, ExternalAccountKey, Key, NewAccount,
+    Problem, RevocationReason, RevocationRequest,
+};
+use muster_core::{
+    command::{KeyCommand, RoutingCommand},
+    keys::{self, PendingKey},
+    state::{AcmeAccount, CertificateIssuer, StoredCertificate},
+};
+use muster_types::{lock::MutexExt, route::settings::AcmeSettings, version::Version};
+use tokio::time::{sleep, timeout};
+
+use super::{
+    RouteKeeper,
+    acme_http::{AcmeClient, RetryAfter},
+    propose,
+};
+use crate::ca::{
+    ClusterKey,
+    routes::{self as ca, CertificateError},
+};
+
+type Result<T> = std::result::Result<T, CertificateError>;
+
+/// Limit for what the state keeps of an error.
+const ERROR_CHARS_MAX: usize = 1_000;
+/// Time between two checks for the work of a rotation, and after a failure.
+const ROTATION_INTERVAL: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(30);
+const STEP_TIMEOUT: Duration = Duration::from_mins(1);
+
+pub(super) struct AuthorityAccess<'a> {
+    keeper: &'a RouteKeeper,
+    cluster_key: &'a ClusterKey,
+    pub(super) settings: AcmeSettings,
+    settings_version: Version,
+    pub(super) retry_after: Arc<Mutex<RetryAfter>>,
+}
+
+pub(super) fn kind_of(problem: &Problem) -> &str {
+    problem
+        .r#type
+        .as_deref()
+        .and_then(|kind| kind.rsplit(':').next())
+        .unwrap_or("an error")
+}
+
+pub(super) fn describe(problem: &Problem) -> String {
+    format!(
+        "the authority reports {} ({})",
+        kind_of(problem),
+        problem.detail.as_deref().unwrap_or("no details")
+    )
+}
+
+pub(super) fn printable(error: &str) -> String {
+    error
+        .chars()
+        .filter(|c| !c.is_control())
+        .take(ERROR_CHARS_MAX)
+        .collect()
+}
+
+/// Returns whether a repetition would get the same response.
+fn is_refusal(error: &Error) -> bool {
+    match error {
+        Error::Api(problem) => {
+            problem.status == Some(501)
+                || !["rateLimited", "serverInternal", "badNonce"].contains(&kind_of(problem))
+                    && problem.status.is_none_or(|status| status < 500)
+                    && problem.r#type.is_some()
+        }
+        // The directory lacks the URL.
+        Error::Str(_) => true,
+        _ => false,
+    }
+}
+
+impl<'a> AuthorityAccess<'a> {
+    pub(super) fn new(keeper: &'a RouteKeeper) -> Self {
+        keeper.replica.read(|state| Self {
+            keeper,
+            cluster_key: &keeper.tables.cluster_key,
+            settings: state.routing().settings.acme.clone(),
+            settings_version: state.routing().settings_version,
+            retry_after: Arc::default(),
+        })
+    }
+
+    fn builder(&self) -> Result<AccountBuilder> {
+        Ok(Account::builder_with_http(Box::new(AcmeClient::new(
+            &self.settings.roots,
+            self.retry_after.clone(),
+        )?)))
+    }
+
+    fn stored(&self) -> Result<Option<(AcmeAccount, AccountCredentials)>> {
+        let Some(stored) = self
+            .keeper
+            .replica
+            .read(|state| state.routing().account.clone())
+        else {
+            return Ok(None);
+        };
+        let credentials = serde_json::from_str(&ca::open(self.cluster_key, &stored.credentials)?)?;
+        Ok(Some((stored, credentials)))
+    }
+
+    async fn set_account(&self, account: Option<AcmeAccount>) -> Result<Version> {
+        propose(
+            &self.keeper.replica,
+            RoutingCommand::SetAccount {
+                version: self.settings_version,
+                account,
+            },
+        )
+        .await
+    }
+
+    pub(super) async fn account(&self) -> Result<Account> {
+        let _turn = self.keeper.account_turn.lock().await;
+        let builder = self.builder()?;
+        let (email, contact) = (
+            self.settings.email.clone(),
+            format!("mailto:{}", self.settings.email),
+        );
+        if let Some((stored, credentials)) = self.stored()? {
+            let account = builder.from_credentials(credentials).await?;
+            if stored.email != email {
+                account.update_contacts(&[&contact]).await?;
+                self.set_account(Some(AcmeAccount { email, ..stored }))
+                    .await?;
+            }
+            return Ok(account);
+        }
+        let binding = match &self.settings.binding {
+            Some((id, key)) => Some(ExternalAccountKey::new(
+                id.clone(),
+                &BASE64_URL_SAFE_NO_PAD.decode(ca::open(self.cluster_key, key)?)?,
+            )),
+            None => None,
+        };
+        let request = NewAccount {
+            contact: &[&contact],
+            terms_of_service_agreed: true,
+            only_return_existing: false,
+        };
+        let (account, credentials) = builder
+            .create(&request, self.settings.directory.clone(), binding.as_ref())
+            .await?;
+        let credentials = ca::seal(self.cluster_key, &serde_json::to_string(&credentials)?)?;
+        self.set_account(Some(AcmeAccount { email, credentials }))
+            .await?;
+        Ok(account)
+    }
+
+    /// Forgets an account that is gone or has another key, as after the restore of an older state.
+    /// Returns whether it did.
+    pub(super) async fn forget_if_unknown(&self, problem: &Problem) -> Result<bool> {
+        const UNKNOWN: &str = "accountDoesNotExist";
+        let _turn = self.keeper.account_turn.lock().await;
+        let is_unknown = match (kind_of(problem), self.stored()?) {
+            (UNKNOWN, _) => true,
+            // A wrong signature has no type of its own.
+            ("malformed" | "unauthorized", Some((_, credentials))) => {
+                let der = credentials.private_key();
+                let key = (
+                    Key::from_pkcs8_der(der.clone_key())?,
+                    der.clone_key().into(),
+                );
+                match self
+                    .builder()?
+                    .from_key(key, self.settings.directory.clone())
+                    .await
+                {
+                    Ok(_) => false,
+                    Err(Error::Api(problem)) => kind_of(&problem) == UNKNOWN,
+                    Err(error) => return Err(error.into()),
+                }
+            }
+            _ => false,
+        };
+        if is_unknown {
+            self.set_account(None).await?;
+        }
+        Ok(is_unknown)
+    }
+
+    /// The account stays, because CAA records and external bindings name it.
+    async fn change_key(&self) -> Result<Option<KeyCommand>> {
+        let turn = self.keeper.account_turn.lock().await;
+        let Some((stored, credentials)) = self.stored()? else {
+            return Ok(None);
+        };
+        let error = match self
+            .builder()?
+            .from_credentials(credentials)
+            .await?
+            .update_key()
+            .await
+        {
+            Ok(credentials) => {
+                let credentials =
+                    ca::seal(self.cluster_key, &serde_json::to_string(&credentials)?)?;
+                self.set_account(Some(AcmeAccount {
+                    credentials,
+                    ..stored
+                }))
+                .await?;
+                return Ok(None);
+            }
+            Err(error) => error,
+        };
+        drop(turn);
+        match &error {
+            Error::Api(problem) if self.forget_if_unknown(problem).await? => {
+                Ok(Some(KeyCommand::NoteLostAccount))
+            }
+            _ if is_refusal(&error) => Ok(Some(KeyCommand::KeepAccount)),
+            _ => Err(error.into()),
+        }
+    }
+
+    async fn revoke(&self, former: StoredCertificate) -> Result<Option<KeyCommand>> {
+        let issuer = CertificateIssuer::Acme {
+            directory: self.settings.directory.clone(),
+        };
+        let is_refused = former.issuer != issuer || self.settings.email.is_empty() || {
+            let chain = ca::certificates_in(&former.chain)?;
+            let request = RevocationRequest {
+                certificate: &chain[0],
+                reason: Some(RevocationReason::KeyCompromise),
+            };
+            match self.account().await?.revoke(&request).await {
+                Ok(()) => false,
+                Err(Error::Api(problem)) if kind_of(&problem) == "alreadyRevoked" => false,
+                Err(error) if is_refusal(&error) => true,
+                Err(error) => return Err(error.into()),
+            }
+        };
+        Ok(Some(KeyCommand::NoteRevocation {
+            chain: former.chain,
+            is_refused,
+        }))
+    }
+}
+
+enum AuthorityWork {
+    ChangeKey,
+    Revoke(StoredCertificate),
+}
+
+impl RouteKeeper {
+    /// Does what a rotation of all keys needs of the authority.
+    pub(super) async fn follow_rotations(&self) {
+        loop {
+            sleep(ROTATION_INTERVAL).await;
+            if self.authority_work().is_none() || self.replica.barrier().await.is_err() {
+                continue;
+            }
+            let authority = AuthorityAccess::new(self);
+            let step = timeout(STEP_TIMEOUT, async {
+                match self.authority_work() {
+                    Some(AuthorityWork::ChangeKey) => authority.change_key().await,
+                    Some(AuthorityWork::Revoke(former)) => authority.revoke(former).await,
+                    None => Ok(None),
+                }
+            });
+            let (command, delay) = match step
+                .await
+                .unwrap_or_else(|_| Err("the authority does not respond".into()))
+            {
+                Ok(command) => (command, Duration::ZERO),
+                Err(error) => (
+                    Some(KeyCommand::NoteFailure(printable(&error.to_string()))),
+                    RETRY_DELAY.max(authority.retry_after.locked().attempt),
+                ),
+            };
+            if let Some(command) = command
+                && let Err(error) = self.replica.propose(command.into()).await
+            {
+                tracing::debug!(%error, "a response of the ACME authority was not saved; trying again");
+            }
+            sleep(delay).await;
+        }
+    }
+
+    fn authority_work(&self) -> Option<AuthorityWork> {
+        self.replica.leading()?;
+        self.replica.read(|state| {
+            keys::pending(state)
+                .into_iter()
+                .find_map(|pending| match pending {
+                    PendingKey::Revocation(_, former) => {
+                        Some(AuthorityWork::Revoke(former.clone()))
+                    }
+                    other => (other == PendingKey::AcmeAccount).then_some(AuthorityWork::ChangeKey),
+                })
+        })
+    }
+}

@@ -1,0 +1,302 @@
+//! The runbook's pages "A person leaves" and "A host was stolen", and rotations of keys under faults.
+
+use muster_lab::{hosts, require, require::command};
+use muster_tests::{binary, busybox, daemon::Engine, engine, laptop::Laptop};
+
+const CURL: &str =
+    "curl -fksS --connect-to ::$HOST0: -HOrigin:https://m.test -HSec-Fetch-Site:same-origin";
+
+/// Signs in with a link from this command line, and keeps the cookie in a file.
+fn sign_in(laptop: &Laptop, muster: &str, file: &str) {
+    laptop.until(&format!(r#"{CURL} -c {file} https://m.test/login -d "$({muster} dashboard | grep -o '#.*' | cut -c2-)""#));
+    assert!(is_signed_in(laptop, file));
+}
+
+fn is_signed_in(laptop: &Laptop, file: &str) -> bool {
+    let response = laptop.until(&format!(
+        r#"{CURL} --no-fail -b {file} -d '' https://m.test/session | grep '"ok"'"#
+    ));
+    response.contains(r#""ok":true"#)
+}
+
+/// Rotates the keys, and writes the store's password to a file. Returns all that the command has printed.
+fn rotate(laptop: &Laptop, file: &str) -> String {
+    laptop.ok(&format!(
+        "admin cluster rotate-keys --yes 2>&1 | tee printed
+        sed -n 's/^password of store nas: //p' printed >{file}"
+    ))
+}
+
+#[muster_lab::test(gate)]
+fn a_person_leaves() {
+    require!(hosts::present().and(command(&["curl", "--version"])));
+    let laptop = Laptop::with_nodes(binary(), &Engine::Sim, 2, 1);
+    laptop.ok(
+        "admin cluster update --access-host m.test --access-port 7443; muster -H $SOCKET1 leave
+        admin token create ann --role admin >ann; admin token create bob --role admin >bob
+        echo first | admin secret create password -",
+    );
+    let [ann, bob, spare] = ["ann", "bob", "spare"]
+        .map(|name| format!("MUSTER_TOKEN=$(<{name}) muster -H https://$HOST0:7443"));
+    laptop.until(&format!("{ann} token create spare --role admin >spare"));
+    laptop.ok(&format!("{ann} join-token -q manager >join"));
+    sign_in(&laptop, &ann, "anns");
+    sign_in(&laptop, "admin", "roots");
+
+    laptop.ok("admin token rm ann 2>&1 | grep spare; admin token rm spare; admin audit | grep ann");
+    for gone in [&ann, &spare] {
+        laptop.fails(&format!("{gone} node ls"), "was removed");
+    }
+    assert!(!is_signed_in(&laptop, "anns") && is_signed_in(&laptop, "roots"));
+    laptop.fails("admin cluster rotate-keys", "repeat with --yes");
+    laptop.ok("admin cluster rotate-keys --status | grep never");
+    let said = laptop.ok(&format!("{bob} cluster rotate-keys --yes 2>&1"));
+    assert!(
+        said.contains("secrets: password") && said.contains("port: bob"),
+        "{said}"
+    );
+    assert!(!is_signed_in(&laptop, "roots"));
+    laptop.fails(
+        "muster -H $SOCKET1 join --advertise-addr $HOST1 --token $(<join) $HOST0:7377",
+        "new CA",
+    );
+    laptop.ok("muster -H $SOCKET1 join --advertise-addr $HOST1 --token $(admin join-token -q manager) $HOST0:7377");
+
+    laptop.ok(&format!(
+        "{bob} token create bob2 --role admin; echo second | {bob} secret update password -"
+    ));
+    let left = laptop.ok("admin token rm bob >&2; admin cluster rotate-keys --status");
+    assert!(
+        !left.contains("secrets:") && !left.contains("bob"),
+        "{left}"
+    );
+    laptop.ok("echo first | admin secret update password -; admin cluster rotate-keys --status | grep ': password'");
+}
+
+#[muster_lab::test(full(embedded, docker), lease = 10, minutes = 10)]
+fn a_host_was_stolen() {
+    require!(busybox::present().and(command(&["restic", "version"])));
+    let mut laptop = Laptop::new(binary(), &engine::real(), 3);
+    let (own, stolen) = (laptop.cluster[1].node_id(), laptop.cluster[2].node_id());
+    laptop.load_busybox(&["app:1"]);
+    laptop.ok(&format!(
+        "admin cluster update --access-host m.test; mkdir store; admin backup-store add nas $PWD/store >old
+        echo first | admin secret create password -; admin cert root >old.pem
+        admin service create -q --name db --constraint node.id=={own} --secret password \
+        --mount source=data,target=/data app:1
+        admin exec db sh -c 'echo before >/data/row; cp /bin/busybox /data/large'
+        admin volume backup data; admin service ps -q db >tasks"
+    ));
+    sign_in(&laptop, "muster -H $SOCKET2", "thief");
+    laptop.while_powered_off(2, |laptop| {
+        laptop.until(&format!("admin node demote {stolen}"));
+        laptop.ok(&format!("admin node rm --force {stolen}"));
+        assert!(!is_signed_in(laptop, "thief"));
+        let said = rotate(laptop, "new");
+        assert!(
+            said.contains("secrets: password") && said.contains("opens: nas-keys1"),
+            "{said}"
+        );
+    });
+    laptop.until("(muster -H $SOCKET2 info || true) 2>&1 | tee info | grep 'probably removed'");
+    laptop.ok("admin service ps -q db | cmp - tasks; ! grep 'muster recover' info");
+
+    let health = "curl -fsS --connect-to ::$HOST0: https://m.test/.well-known/muster/health";
+    laptop.until(&format!(
+        "admin cert root --constrained >new.pem; {health} --cacert new.pem"
+    ));
+    laptop.fails(&format!("{health} --cacert old.pem"), "curl: (");
+    laptop.ok("admin cluster update --access-host bank; admin cert root --constrained >wider.pem");
+    let health = health.replace("m.test", "bank");
+    laptop.until(&format!("{health} --cacert wider.pem"));
+    laptop.fails(
+        &format!("{health} --cacert new.pem"),
+        "permitted subtree violation",
+    );
+
+    laptop.fails(
+        "admin backup-store rm nas-keys1",
+        "latest backup of volume data",
+    );
+    // The only backup has the former keys.
+    laptop.ok("admin exec db sh -c 'echo lost >/data/row'; admin volume verify data; admin volume restore data");
+    laptop.until(
+        "admin exec db cat /data/row /run/secrets/password | xargs | grep -x 'before first'",
+    );
+    laptop.ok("echo second | admin secret update password -
+        admin exec db sh -c 'echo after >/data/row; rm /data/large'
+        (admin volume backup data || true) 2>&1 | grep 'has shrunk'; admin volume backup --accept-size data");
+    for repository in ["cluster", "volumes/data"] {
+        laptop.fails(
+            &format!("restic -r store/keys-2-*/{repository} -p old snapshots"),
+            "wrong password",
+        );
+        let [old, new] = [("", "old"), ("keys-2-*", "new")].map(|(directory, password)| {
+            laptop.ok(&format!(
+                "restic -r store/{directory}/{repository} -p {password} cat masterkey"
+            ))
+        });
+        assert_ne!(old, new);
+    }
+    laptop.fails(
+        "admin backup-store update --read-only=false nas-keys1",
+        "before a rotation",
+    );
+    // No backup that the former password opens has the new cluster key.
+    let keys = |arguments: &str| {
+        laptop.ok(&format!(
+            "restic -r store/{arguments} dump latest /dump >dump"
+        ));
+        let dump = std::fs::read(laptop.home().join("dump")).expect("a file");
+        muster_manager::storage::backup::read(&dump).expect("a backup")
+    };
+    let (before, after) = (keys("cluster -p old"), keys("keys-2-*/cluster -p new"));
+    assert_eq!(
+        [&before, &after].map(|backup| backup.cluster_key.later_ids().len()),
+        [0, 1]
+    );
+
+    lose_all_hosts_after_another_rotation(laptop, &own);
+}
+
+fn lose_all_hosts_after_another_rotation(mut laptop: Laptop, own: &str) {
+    rotate(&laptop, "newest");
+    laptop.ok("muster -H $SOCKET2 leave --force; muster -H $SOCKET2 image load image.tar");
+    laptop.power_off(1);
+    laptop.power_off(0);
+    let restore =
+        "muster -H $SOCKET2 restore --advertise-addr $HOST2 --store $PWD/store --password-file";
+    laptop.fails(
+        &format!("{restore} old"),
+        "later backups with another password",
+    );
+    laptop.ok(&format!("{restore} newest"));
+    laptop.fails(
+        "muster -H $SOCKET2 cluster rotate-keys --yes",
+        "--replace-original",
+    );
+    laptop.ok(&format!(
+        "SOCKET0=$SOCKET2; admin node rm --force {own}; admin service update -d --constraint-rm node.id=={own} db
+        admin volume restore data"
+    ));
+    laptop.until("muster -H $SOCKET2 exec db cat /data/row /run/secrets/password | xargs | grep -x 'after second'");
+    laptop.ok(
+        "SOCKET0=$SOCKET2; admin volume backups -q data >ids; [ $(wc -l <ids) = 3 ]
+        admin volume restore --from $(admin volume backups -q --store nas-keys1 data) data",
+    );
+    laptop.until("muster -H $SOCKET2 exec db cat /data/row | grep -x before");
+}
+
+#[muster_lab::test(full, lease = 5, minutes = 10)]
+fn a_rotation_outlasts_lost_nodes_and_leaders() {
+    require!(hosts::present());
+    let mut laptop = Laptop::with_nodes(binary(), &Engine::Sim, 4, 3);
+    laptop.add_token("ops", "--role admin");
+    laptop.ok("mkdir store; admin backup-store add nas $PWD/store; echo first | admin config create old -");
+    let command = "muster --context ops cluster rotate-keys";
+    let stalls = |laptop: &Laptop, reason: &str| {
+        laptop.until(&format!(
+            "! {command} --yes --timeout 2s >>printed 2>said && grep '{reason}' said"
+        ));
+        laptop.until("(muster --context ops status || true) | grep 'keys is not finished'");
+    };
+    let restart_leader = |laptop: &mut Laptop| {
+        let leader = laptop.cluster.leader();
+        laptop.cluster[leader].kill();
+        laptop.cluster[leader].restart();
+    };
+
+    laptop.cluster[2].kill();
+    laptop.cluster[3].kill();
+    stalls(&laptop, "is down");
+    restart_leader(&mut laptop);
+    laptop.until("admin backup-store backup nas");
+    laptop.ok("[ ! -s printed ]; mv store away; mkdir store");
+    laptop.cluster[2].restart();
+    stalls(&laptop, "there is no backup store");
+    laptop.ok("rmdir store; mv away store");
+    laptop.fails(
+        "admin backup-store backup nas",
+        "still has a former password",
+    );
+
+    let _rotation = laptop.spawn(4, &format!("{command} >printed 2>said; touch finished"));
+    laptop.until("grep 'password of store' printed");
+    restart_leader(&mut laptop);
+    laptop.until("ls store/muster-keys");
+    // It knows the new keys, so the rotation starts over.
+    laptop.until(&format!(
+        "admin node demote {}",
+        laptop.cluster[2].node_id()
+    ));
+    laptop.cluster[3].restart();
+    laptop.until("cat said; ls finished");
+    laptop.ok(
+        "grep keys-3- store/muster-keys; tail -1 printed | cut -d' ' -f5 >password
+        admin backup-store update --password-file password nas",
+    );
+
+    laptop.ok("admin cluster update --autolock true; admin unlock-key -q >former");
+    rotate(&laptop, "password");
+    laptop.ok("echo second | admin config create new -");
+    for manager in 0..2 {
+        laptop.cluster[manager].kill();
+        laptop.cluster[manager].restart();
+        laptop.fails(
+            &format!("muster -H $SOCKET{manager} unlock <former"),
+            "does not unlock",
+        );
+        laptop.ok(&format!(
+            "sed -n 's/^unlock key: //p' printed | muster -H $SOCKET{manager} unlock"
+        ));
+    }
+    laptop.cluster[0].kill();
+    laptop.until("muster -H $SOCKET1 recover --yes");
+    laptop
+        .until("muster -H $SOCKET1 config inspect --pretty old new | xargs | grep 'first.*second'");
+}
+
+#[muster_lab::test(full)]
+fn no_former_password_gets_later_backups_and_a_store_moves_with_its_predecessor() {
+    require!(hosts::present());
+    let laptop = Laptop::with_nodes(binary(), &Engine::Sim, 2, 1);
+    laptop.ok("mkdir store usb; admin backup-store add nas $PWD/store >old; admin backup-store add usb $PWD/usb >spare
+        muster -H $SOCKET1 leave; muster -H $SOCKET1 init --advertise-addr $HOST1");
+    for store in ["nas", "usb"] {
+        laptop.until(&format!("admin backup-store backup {store}"));
+    }
+    laptop.ok("admin backup-store rm usb");
+    laptop
+        .ok("muster -H $SOCKET1 backup-store add prod $PWD/store --read-only --password-file old");
+    laptop.ok("admin backup --passphrase-file old state");
+    rotate(&laptop, "new");
+    laptop.fails(
+        "admin backup-store add usb $PWD/usb --password-file spare",
+        "before a rotation",
+    );
+    laptop.fails(
+        "muster -H $SOCKET1 volume restore data",
+        "later backups with another password",
+    );
+    laptop.ok(
+        "SOCKET0=$SOCKET1; admin backup-store update --password-file new prod
+        admin backup-store ls | grep prod-keys1",
+    );
+    laptop.ok(
+        "mv store moved; admin backup-store update --url $PWD/moved nas
+        admin backup-store ls | grep -c /moved | grep -x 2",
+    );
+
+    laptop.ok("admin leave --force; mv moved store; admin restore --advertise-addr $HOST0 --passphrase-file old state
+        admin cluster update --replace-original");
+    laptop.fails(
+        "admin cluster rotate-keys --yes",
+        "later backups with another password",
+    );
+    laptop.until("admin backup-store update --password-file new nas");
+    rotate(&laptop, "newest");
+    assert_eq!(
+        laptop.ok("admin backup-store ls --format {{.Name}} | xargs"),
+        "nas nas-keys1 nas-keys2"
+    );
+}
