@@ -67,6 +67,9 @@ fn deployed() -> Laptop {
         "sql 'set role shop; create table if not exists rows (id text primary key)'",
     ));
     // The first backup copies the images. After a power cut in it, `status` shows its failure until the retry.
+    let uploads =
+        "admin backup-store backup offsite || [ $(du -sm store/cluster | cut -f1) -ge 16 ]";
+    wait::retry(1_000, || laptop.run(uploads)).expect("the export of the images from the engines");
     wait::retry(1_000, || laptop.run("admin backup-store backup offsite")).expect("a backup");
     laptop
 }
