@@ -831,6 +831,7 @@ impl Control for FakeDaemon {
             version: 20,
             revision: file.revision + 1,
             services: services.collect(),
+            warnings: Vec::new(),
         };
         world.files_updated.push(request);
         Ok(Response::new(response))

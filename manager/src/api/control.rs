@@ -14,6 +14,7 @@ mod changes;
 mod closed_ports;
 mod cluster;
 mod draining;
+mod exposed_secrets;
 mod files;
 mod host_loss;
 mod images;

@@ -6,6 +6,15 @@ use muster_tests::{binary, busybox, daemon::Engine, engine, laptop::Laptop};
 const CURL: &str =
     "curl -fksS --connect-to ::$HOST0: -HOrigin:https://m.test -HSec-Fetch-Site:same-origin";
 
+const COMPOSE: &str = "
+services:
+  web:
+    image: app:1
+    secrets: [key]
+    deploy: {update_config: {monitor: 1ms}, rollback_config: {monitor: 1ms}}
+secrets: {key: {file: key}}
+";
+
 /// Signs in with a link from this command line, and keeps the cookie in a file.
 fn sign_in(laptop: &Laptop, muster: &str, file: &str) {
     laptop.until(&format!(r#"{CURL} -c {file} https://m.test/login -d "$({muster} dashboard | grep -o '#.*' | cut -c2-)""#));
@@ -36,6 +45,8 @@ fn a_person_leaves() {
         admin token create ann --role admin >ann; admin token create bob --role admin >bob
         echo first | admin secret create password -",
     );
+    laptop.write("compose.yml", COMPOSE);
+    laptop.ok("echo leaked >key; admin stack deploy -c compose.yml shop");
     let [ann, bob, spare] = ["ann", "bob", "spare"]
         .map(|name| format!("MUSTER_TOKEN=$(<{name}) muster -H https://$HOST0:7443"));
     laptop.until(&format!("{ann} token create spare --role admin >spare"));
@@ -65,12 +76,34 @@ fn a_person_leaves() {
     laptop.ok(&format!(
         "{bob} token create bob2 --role admin; echo second | {bob} secret update password -"
     ));
+    let replace = || {
+        let said = laptop.ok("echo new >key; admin stack deploy -c compose.yml shop 2>&1");
+        assert!(!said.contains("rotate-keys"), "{said}");
+    };
+    replace();
     let left = laptop.ok("admin token rm bob >&2; admin cluster rotate-keys --status");
     assert!(
         !left.contains("secrets:") && !left.contains("bob"),
         "{left}"
     );
-    laptop.ok("echo first | admin secret update password -; admin cluster rotate-keys --status | grep ': password'");
+    laptop.ok("admin token create ci --role deployer --stack shop >ci; echo first >first");
+    let ci = "MUSTER_TOKEN=$(<ci) muster -H https://$HOST0:7443";
+    let guess = laptop.until(&format!("{ci} secret update --dry-run shop_key first 2>&1"));
+    assert!(!guess.contains("rotate-keys"), "{guess}");
+    for (muster, change, secret) in [
+        ("admin", "stack rollback shop", "shop_key"),
+        ("admin", "service rollback shop_web", "shop_key"),
+        (ci, "stack deploy -c compose.yml shop", "shop_key"),
+        ("admin", "secret update password first", "password"),
+    ] {
+        for flag in ["--dry-run", ""] {
+            let said = laptop.ok(&format!("echo leaked >key; {muster} {change} {flag} 2>&1"));
+            let warning = format!("secret {secret} gets content from before");
+            assert!(said.contains(&warning), "{change} {flag}: {said}");
+        }
+        replace();
+    }
+    laptop.ok("admin cluster rotate-keys --status | grep ': password'");
 }
 
 #[muster_lab::test(full(embedded, docker), lease = 10, minutes = 10)]

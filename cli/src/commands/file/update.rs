@@ -80,6 +80,7 @@ pub async fn run(kind: FileKind, args: Args, context: &mut Context<'_>) -> Resul
     })
     .await?;
     context.out.warn(&warnings);
+    context.out.warn(&response.warnings);
     context.out.line(&args.name)?;
     if bytes.is_none() {
         return Ok(());

@@ -92,10 +92,12 @@ impl Control {
         let (kind, wanted) = (kind(request.kind)?, request.file.clone());
         self.up_to_date().await?;
         let inspect = |state: &State| lookup::file(state, kind, &wanted).cloned();
+        let mut warnings = Vec::new();
         let version = match self.inspect(context.first(), inspect)? {
             Repetition::Done(version) => version,
             Repetition::New(file) => {
                 let command = self.admit_file_update(&file, &request)?;
+                warnings.extend(self.content_warning(&file, &request));
                 self.prepare_for_logic(&file.spec, request.content.as_ref())
                     .await?;
                 let has_history = owner(&file.spec.labels).is_some_and(|stack| {
@@ -118,6 +120,7 @@ impl Control {
                 version: version.0,
                 revision: file.newest().0,
                 services: users.map(|service| service.id.to_string()).collect(),
+                warnings,
             }))
         })
     }

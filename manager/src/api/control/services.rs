@@ -331,10 +331,13 @@ impl Control {
             let Service { id, version, .. } =
                 current(state, &request.id, Version(request.version))?;
             let command = Command::RollbackService { id, version };
+            let mut warnings = changes::admit_command(state, &command)?;
+            let change = Change::of_command(state, &command);
+            warnings.extend(self.exposure_warnings(state, state, &change));
             Ok(AdmittedChange {
                 id: Some(id),
-                warnings: changes::admit_command(state, &command)?,
                 command,
+                warnings,
             })
         };
         self.rest_on(context.first(), inspect).await

@@ -259,6 +259,9 @@ impl Control {
             .map_err(|error| Status::internal(error.to_string()))?;
         let mut plan = planned?;
         warnings.extend(changes::admit(&state, &plan.change)?);
+        if let Some(after) = &plan.result {
+            warnings.extend(self.exposure_warnings(&state, after, &plan.change));
+        }
         if let Some(admitted) = of_losses {
             warnings.extend(admitted.map_err(|errors| changes::unsurvivable(&errors))?);
         }

@@ -222,12 +222,8 @@ impl Control {
             state.keys(),
             keys::exposed(state, self.handle.platform.clock.now()),
         );
-        let ids = known.later.iter().copied().map(Some).chain([None]);
         let returned = self.secrets(state).filter(|(_, id, content)| {
-            let mut fingerprints = ids
-                .clone()
-                .filter_map(|id| self.handle.config.cluster_key.fingerprint(id, content));
-            *id == known.current() && fingerprints.any(|one| known.exposed_secrets.contains(&one))
+            *id == known.current() && self.is_exposed_content(state, content)
         });
         all.extend(returned.map(|(name, ..)| (ExposedKind::Secret, name.to_owned())));
         all

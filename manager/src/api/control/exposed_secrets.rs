@@ -1,0 +1,98 @@
+//! Warns when a change brings back the content that a secret had before a rotation of the keys (ADR 41).
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use muster_core::{change::Change, state::State};
+use muster_proto::v1;
+use muster_types::{
+    file::{FileKind, FilePin, StoredFile},
+    service::ServiceSpec,
+    stack::owner,
+};
+
+use super::Control;
+use crate::{ca::files, replica::current_call};
+
+impl Control {
+    /// Returns whether any secret had this content under a former key.
+    pub(super) fn is_exposed_content(&self, state: &State, content: &[u8]) -> bool {
+        let known = state.keys();
+        let ids = known.later.iter().copied().map(Some).chain([None]);
+        ids.filter_map(|id| self.handle.config.cluster_key.fingerprint(id, content))
+            .any(|one| known.exposed_secrets.contains(&one))
+    }
+
+    /// Returns the warnings of a deployment or a rollback. `after` has the files that the change leads to.
+    pub(super) fn exposure_warnings(
+        &self,
+        before: &State,
+        after: &State,
+        change: &Change,
+    ) -> Vec<String> {
+        let mounted = change.services().flat_map(|(old, new)| {
+            pins(new).filter(move |pin| old.is_none_or(|old| pins(old).all(|had| had != *pin)))
+        });
+        let newest = after.files_of(FileKind::Secret).map(StoredFile::newest_pin);
+        let names: BTreeSet<&str> = newest
+            .chain(mounted)
+            .filter(|pin| before.file(pin.file_id).map(StoredFile::newest_pin) != Some(*pin))
+            .filter_map(|pin| {
+                let file = after
+                    .file(pin.file_id)
+                    .filter(|file| file.spec.kind == FileKind::Secret)?;
+                let sealed = file.revisions.get(&pin.revision)?;
+                let is_exposed = before.keys().is_exposed(sealed.bytes())
+                    || files::open(&self.handle.config.cluster_key, pin, sealed)
+                        .is_ok_and(|content| self.is_visibly_exposed(before, file, &content));
+                is_exposed.then_some(file.spec.name.as_str())
+            })
+            .collect();
+        names.into_iter().map(warning).collect()
+    }
+
+    /// Returns the warning of `secret update`.
+    pub(super) fn content_warning(
+        &self,
+        file: &StoredFile,
+        request: &v1::UpdateFileRequest,
+    ) -> Option<String> {
+        let content = request.content.as_ref()?;
+        let is_exposed = |state: &State| self.is_visibly_exposed(state, file, &content.bytes);
+        (file.spec.kind == FileKind::Secret && self.handle.replica.read(is_exposed))
+            .then(|| warning(&file.spec.name))
+    }
+
+    /// A token for some stacks learns only about this secret's history. It could otherwise test guesses at the secrets
+    /// of other stacks.
+    fn is_visibly_exposed(&self, state: &State, file: &StoredFile, content: &[u8]) -> bool {
+        if current_call::token().is_none_or(|token| token.stacks.is_empty()) {
+            return self.is_exposed_content(state, content);
+        }
+        let stack = owner(&file.spec.labels).and_then(|stack| state.stack(stack));
+        let history = stack.and_then(|stack| stack.contents.get(&file.id));
+        history
+            .into_iter()
+            .flat_map(BTreeMap::iter)
+            .chain(&file.revisions)
+            .filter(|(_, sealed)| state.keys().is_exposed(sealed.bytes()))
+            .any(|(revision, sealed)| {
+                let pin = FilePin {
+                    file_id: file.id,
+                    revision: *revision,
+                };
+                files::open(&self.handle.config.cluster_key, pin, sealed)
+                    .is_ok_and(|former| former.trim_ascii() == content.trim_ascii())
+            })
+    }
+}
+
+fn pins(spec: &ServiceSpec) -> impl Iterator<Item = FilePin> {
+    spec.task.container.files.iter().filter_map(|file| file.pin)
+}
+
+fn warning(secret: &str) -> String {
+    format!(
+        "secret {secret} gets content from before `muster cluster rotate-keys`, which may have leaked; \
+         deploy its stack with new content, or run `muster secret update {secret} FILE`"
+    )
+}
