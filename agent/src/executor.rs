@@ -225,6 +225,8 @@ pub struct LogRecord {
     /// The engine's timestamp, RFC 3339 in UTC. All timestamps of one engine have the same length
     /// so that sorting them as text sorts them by time.
     pub timestamp: String,
+    /// Timestamp of the previous line, if a rotation has removed it unread. Only the embedded engine knows this.
+    pub missed_until: Option<String>,
 }
 
 /// An item of a log stream.

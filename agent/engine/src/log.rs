@@ -2,6 +2,7 @@
 //!
 //! Each record is a line: the time since the Unix epoch, the stream, `F` for the end of a line or `P` if
 //! it goes on in the next record, and the text. The newest file is `log`, the one before it `log.1`.
+//! A file that follows a rotation begins with a header, so a reader can detect that it has missed a file.
 
 mod read;
 
@@ -19,6 +20,8 @@ use crate::LogLimits;
 /// Maximum length of a record's text. Docker Engine has the same.
 const TEXT_BYTES_MAX: usize = 16 * 1024;
 const NAME: &str = "log";
+/// The rest of this line is the time of the previous file's last record, in nanoseconds.
+const HEADER: &str = "# continues after ";
 /// Names of the streams in records.
 const STREAMS: [&str; 2] = ["out", "err"];
 
@@ -42,6 +45,12 @@ pub(crate) struct Writer {
     written: u64,
     /// Begun line of each stream.
     held: [Vec<u8>; 2],
+    /// Rest of the record at which a write failed. A follower may have read its beginning, so that must stay.
+    unwritten: Vec<u8>,
+    /// Dropped records that no notice has reported yet.
+    lost: usize,
+    /// Time of the last record that was not dropped.
+    last_time: u64,
 }
 
 impl Writer {
@@ -60,6 +69,9 @@ impl Writer {
             file,
             written,
             held: Default::default(),
+            unwritten: Vec::new(),
+            lost: 0,
+            last_time: 0,
         })
     }
 
@@ -68,6 +80,7 @@ impl Writer {
         if self.file.is_none() {
             return;
         }
+        self.retry();
         let mut records = Vec::with_capacity(bytes.len() + 64);
         let held = &mut self.held[stream];
         for piece in bytes.split_inclusive(|byte| *byte == b'\n') {
@@ -88,6 +101,7 @@ impl Writer {
 
     /// Writes unterminated lines.
     pub(crate) fn finish(&mut self) {
+        self.retry();
         for stream in 0..STREAMS.len() {
             let held = std::mem::take(&mut self.held[stream]);
             if !held.is_empty() {
@@ -98,18 +112,65 @@ impl Writer {
         }
     }
 
+    pub(crate) fn is_stalled(&self) -> bool {
+        !self.unwritten.is_empty()
+    }
+
+    /// Completes a failed write, and reports the lines that were dropped since.
+    pub(crate) fn retry(&mut self) {
+        let unwritten = std::mem::take(&mut self.unwritten);
+        self.store(&unwritten);
+        if self.is_stalled() || self.lost == 0 {
+            return;
+        }
+        let lost = std::mem::take(&mut self.lost);
+        let lines = if lost == 1 { "line was" } else { "lines were" };
+        let text = format!("muster: {lost} {lines} lost, because the disk was full or failed\n");
+        let mut notice = Vec::new();
+        record(&mut notice, 1, text.as_bytes());
+        // A rotation could stall at its header and drop the notice.
+        self.store_records(&notice);
+    }
+
     /// Never fails the container: a full disk costs lines.
     fn write(&mut self, records: &[u8]) {
         let length = u64::try_from(records.len()).unwrap_or(u64::MAX);
-        if self.written > 0 && self.written.saturating_add(length) > self.limits.file_bytes {
+        let is_full =
+            self.written > 0 && self.written.saturating_add(length) > self.limits.file_bytes;
+        if is_full && length > 0 && !self.is_stalled() {
             self.turn();
         }
-        let Some(file) = &mut self.file else { return };
-        match file.write_all(records) {
-            Ok(()) => self.written += length,
-            // Part of a record may be there, and would swallow the next one.
-            Err(_) => drop(file.set_len(self.written)),
+        self.store_records(records);
+    }
+
+    fn store_records(&mut self, records: &[u8]) {
+        let (kept, dropped) = records.split_at(self.store(records));
+        self.lost += split_records(dropped).count();
+        if let Some(last) = split_records(kept).next_back().and_then(read::parse) {
+            self.last_time = last.time;
         }
+    }
+
+    /// Returns how many of the bytes are now in the file or in `unwritten`.
+    fn store(&mut self, bytes: &[u8]) -> usize {
+        if self.is_stalled() {
+            return 0;
+        }
+        let Some(file) = &mut self.file else { return 0 };
+        let mut done = 0;
+        while done < bytes.len() {
+            match file.write(&bytes[done..]) {
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                Ok(0) | Err(_) => break,
+                Ok(length) => done += length,
+            }
+        }
+        self.written += u64::try_from(done).unwrap_or(0);
+        self.unwritten = split_records(&bytes[done..])
+            .next()
+            .unwrap_or_default()
+            .to_vec();
+        done + self.unwritten.len()
     }
 
     fn turn(&mut self) {
@@ -122,8 +183,14 @@ impl Writer {
         if let Ok(file) = append(&path(&self.dir, 0)) {
             self.file = Some(file);
             self.written = 0;
+            let header = format!("{HEADER}{}\n", self.last_time);
+            self.store(header.as_bytes());
         }
     }
+}
+
+fn split_records(bytes: &[u8]) -> impl DoubleEndedIterator<Item = &[u8]> {
+    bytes.split_inclusive(|byte| *byte == b'\n')
 }
 
 fn append(path: &Path) -> io::Result<File> {
@@ -207,6 +274,51 @@ mod tests {
         assert_eq!(lines(dir.path(), Some(0)), []);
         assert_eq!(lines(dir.path(), Some(5000)), all);
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 3);
+    }
+
+    #[test]
+    fn lines_that_the_disk_refused_are_reported_once() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut log = Writer::open(dir.path(), LogLimits::default()).unwrap();
+        let read_only = File::open(newest_log(dir.path())).unwrap();
+        let writable = log.file.replace(read_only);
+        log.take(0, b"one\ntwo\n");
+        log.take(1, b"three\n");
+        assert!(log.is_stalled());
+        log.file = writable;
+        log.take(0, b"four\n");
+        log.finish();
+        let notice = "muster: 2 lines were lost, because the disk was full or failed";
+        let expected = [(false, "one"), (true, notice), (false, "four")];
+        let expected = expected.map(|(is_stderr, text)| (is_stderr, text.to_owned(), true));
+        assert_eq!(lines(dir.path(), None), expected);
+    }
+
+    #[test]
+    fn a_reader_reports_the_files_that_it_missed() {
+        let read_all = |reader: &mut Reader| -> Vec<Line> {
+            std::iter::from_fn(|| reader.next().unwrap()).collect()
+        };
+        let gaps = |all: &[Line]| -> Vec<Option<u64>> {
+            all.iter().map(|line| line.missed_until).collect()
+        };
+        let dir = tempfile::tempdir().unwrap();
+        let limits = LogLimits {
+            file_bytes: 1,
+            files: 2,
+        };
+        let mut log = Writer::open(dir.path(), limits).unwrap();
+        let open = || Reader::open(dir.path(), None).unwrap();
+        let (mut fast, mut slow, mut all) = (open(), open(), Vec::new());
+        for _ in 0..4 {
+            log.take(0, b"text\n");
+            all.extend(read_all(&mut fast));
+        }
+        let missed = Some(all[1].time);
+        assert_eq!(gaps(&all), [None; 4]);
+        assert_eq!(gaps(&read_all(&mut slow)), [None, missed, None]);
+        assert_eq!(gaps(&read_all(&mut open())), [missed, None]);
+        assert_eq!(lines(dir.path(), Some(2)).len(), 2);
     }
 
     #[test]

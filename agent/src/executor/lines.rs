@@ -88,6 +88,7 @@ mod tests {
                     stderr: false,
                     text: piece.to_vec(),
                     timestamp: String::new(),
+                    missed_until: None,
                 },
                 false,
             ));

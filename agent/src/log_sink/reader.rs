@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use futures_util::StreamExt;
-use muster_proto::log_cursor::LogPosition;
+use muster_proto::log_cursor::{LogPosition, written_at};
 use muster_types::{assignment::Assignment, stack, time::Timestamp};
 use serde::{Deserialize, Serialize};
 use tokio::{sync::mpsc, time::sleep};
@@ -122,20 +122,26 @@ impl TaskLogReader {
 
     async fn read(&mut self, since: Timestamp, follow: bool) -> Result<()> {
         self.check_position().await;
-        let since = Some(self.progress.position.resume().unwrap_or(since).millis());
+        let start = self.progress.position.clone();
+        let from = self.progress.position.resume().unwrap_or(since);
         let items = self.executor.logs(
             &self.container,
             LogOptions {
                 follow,
                 tail: None,
-                since,
+                since: Some(from.millis()),
             },
         );
         let (mut chunks, mut unchecked) = (items.ready_chunks(CHUNK_LINES_MAX), 0);
         while let Some(chunk) = chunks.next().await {
             for item in chunk {
                 if let LogItem::Line(line) = item? {
+                    let missed = line.missed_until.as_deref();
+                    let has_gap = missed.is_some_and(|time| is_unsent(time, start.clone(), since));
                     self.add(line);
+                    if has_gap {
+                        unchecked += self.send(true).await;
+                    }
                 }
                 if self.records.len() >= CHUNK_BYTES {
                     unchecked += self.send(false).await;
@@ -167,7 +173,7 @@ impl TaskLogReader {
         self.failures = 0;
     }
 
-    /// No engine says that it has skipped lines. It may have if the log begins behind the position.
+    /// Docker Engine does not say that it has skipped lines. It may have if the log begins behind the position.
     async fn check_position(&mut self) {
         let oldest = self
             .executor
@@ -175,8 +181,12 @@ impl TaskLogReader {
             .next()
             .await;
         let position = &self.progress.position;
-        let is_overtaken =
-            matches!(oldest, Some(Ok(LogItem::Line(line))) if position.is_before(&line.timestamp));
+        let is_overtaken = match oldest {
+            Some(Ok(LogItem::Line(line))) => {
+                line.missed_until.is_none() && position.is_before(&line.timestamp)
+            }
+            Some(Ok(LogItem::CaughtUp) | Err(_)) | None => false,
+        };
         if !std::mem::replace(&mut self.is_overtaken, is_overtaken) && is_overtaken {
             self.send(true).await;
         }
@@ -194,5 +204,29 @@ impl TaskLogReader {
         // The collector aborts its readers when it stops.
         drop(self.out.send(read).await);
         bytes
+    }
+}
+
+/// Returns whether a reader that starts at this position has to send the line with this timestamp.
+fn is_unsent(timestamp: &str, mut start: LogPosition, since: Timestamp) -> bool {
+    match start.resume() {
+        Some(_) => start.is_before(timestamp),
+        None => written_at(timestamp).is_some_and(|time| time >= since),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_missed_line_counts_unless_it_was_sent_or_is_older_than_the_sink() {
+        let time = |second: u8| format!("2026-11-22T00:00:0{second}.000000000Z");
+        let (mut start, since) = (LogPosition::default(), written_at(&time(2)).unwrap());
+        assert!(!is_unsent(&time(1), start.clone(), since));
+        assert!(is_unsent(&time(3), start.clone(), since));
+        start.advance(&time(3));
+        assert!(!is_unsent(&time(3), start.clone(), since));
+        assert!(is_unsent(&time(4), start, since));
     }
 }

@@ -8,7 +8,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use super::{STREAMS, path};
+use super::{HEADER, STREAMS, path};
 
 /// More files than a log can have.
 const FILES_MAX: u32 = 1000;
@@ -23,6 +23,8 @@ pub struct Line {
     pub text: Vec<u8>,
     /// False if the line goes on in the next record.
     pub is_whole: bool,
+    /// Time of the previous record, if that is in a file which the reader has missed.
+    pub missed_until: Option<u64>,
 }
 
 #[derive(Debug)]
@@ -34,6 +36,10 @@ pub struct Reader {
     newer: Option<File>,
     /// Begun record.
     held: Vec<u8>,
+    /// Time of the last line that was returned.
+    last_time: u64,
+    /// For the next line.
+    missed_until: Option<u64>,
 }
 
 impl Reader {
@@ -49,6 +55,8 @@ impl Reader {
             file: file.map(BufReader::new),
             newer: None,
             held: Vec::new(),
+            last_time: 0,
+            missed_until: None,
         })
     }
 
@@ -77,10 +85,15 @@ impl Reader {
                     None => return Ok(None),
                 }
             }
+            if let Some(time) = parse_header(&self.held) {
+                self.missed_until = (time != self.last_time).then_some(time);
+            }
             let line = parse(&self.held);
             self.held.clear();
-            if line.is_some() {
-                return Ok(line);
+            if let Some(mut line) = line {
+                self.last_time = line.time;
+                line.missed_until = self.missed_until.take();
+                return Ok(Some(line));
             }
         }
     }
@@ -142,6 +155,10 @@ fn begin_of_tail(files: Vec<File>, tail: usize) -> io::Result<Option<File>> {
                 }
                 missing -= 1;
             }
+            // The header was counted as a line.
+            if begin == 0 && block.starts_with(HEADER.as_bytes()) && block.contains(&b'\n') {
+                missing += 1;
+            }
             end = begin;
         }
         if missing == 0 && size > 0 {
@@ -154,8 +171,13 @@ fn begin_of_tail(files: Vec<File>, tail: usize) -> io::Result<Option<File>> {
     Ok(oldest)
 }
 
-/// Returns `None` for a damaged record.
-fn parse(record: &[u8]) -> Option<Line> {
+fn parse_header(record: &[u8]) -> Option<u64> {
+    let time = record.strip_prefix(HEADER.as_bytes())?;
+    str::from_utf8(time).ok()?.trim_end().parse().ok()
+}
+
+/// Returns `None` for a header or a damaged record.
+pub(super) fn parse(record: &[u8]) -> Option<Line> {
     let mut parts = record.strip_suffix(b"\n")?.splitn(4, |byte| *byte == b' ');
     let time = str::from_utf8(parts.next()?).ok()?;
     let (seconds, nanos) = time.split_once('.')?;
@@ -172,5 +194,6 @@ fn parse(record: &[u8]) -> Option<Line> {
         time: seconds.checked_mul(1_000_000_000)?.checked_add(nanos)?,
         text: parts.next()?.to_vec(),
         is_whole,
+        missed_until: None,
     })
 }

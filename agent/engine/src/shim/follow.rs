@@ -28,6 +28,8 @@ const BLOCK_BYTES: usize = 16 * 1024;
 /// Maximum wait for more output after the container has exited, in milliseconds. A process outside may
 /// hold its pipes open.
 const REST_MAX: u8 = 100;
+/// Interval between two attempts to write to a full disk while the container is silent.
+const LOG_RETRY_MILLIS: u16 = 1000;
 
 /// Space for the record of the container's exit. The container itself may fill the disk.
 struct ExitRecord {
@@ -153,11 +155,16 @@ impl Follower {
         }
         let timeout = if self.has_exited {
             PollTimeout::from(REST_MAX)
+        } else if self.log.is_stalled() {
+            PollTimeout::from(LOG_RETRY_MILLIS)
         } else {
             PollTimeout::NONE
         };
         match poll(&mut events, timeout) {
-            Ok(0) => return Ok(false),
+            Ok(0) => {
+                self.log.retry();
+                return Ok(!self.has_exited);
+            }
             Ok(_) => {}
             Err(nix::Error::EINTR) => return Ok(true),
             Err(error) => return Err(error.into()),

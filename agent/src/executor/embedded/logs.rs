@@ -55,8 +55,12 @@ struct OpenLogFile {
     past: VecDeque<LogRecord>,
 }
 
+fn timestamp(nanos: u64) -> String {
+    let time = DateTime::from_timestamp_nanos(i64::try_from(nanos).unwrap_or(i64::MAX));
+    time.to_rfc3339_opts(SecondsFormat::Nanos, true)
+}
+
 fn record(line: Line) -> (LogRecord, bool) {
-    let time = DateTime::from_timestamp_nanos(i64::try_from(line.time).unwrap_or(i64::MAX));
     let mut text = line.text;
     // Terminals end lines with both.
     if line.is_whole && text.ends_with(b"\r") {
@@ -65,7 +69,8 @@ fn record(line: Line) -> (LogRecord, bool) {
     let record = LogRecord {
         stderr: line.is_stderr,
         text,
-        timestamp: time.to_rfc3339_opts(SecondsFormat::Nanos, true),
+        timestamp: timestamp(line.time),
+        missed_until: line.missed_until.map(timestamp),
     };
     (record, line.is_whole)
 }
@@ -121,6 +126,9 @@ impl OpenLogFile {
                 break;
             };
             let (record, is_whole) = record(line);
+            if record.missed_until.is_some() {
+                batch.extend(self.lines.rest());
+            }
             batch.extend(self.lines.add(record, is_whole));
         }
         Ok(batch)

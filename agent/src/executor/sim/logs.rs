@@ -23,6 +23,7 @@ pub(super) fn read(
             stderr: false,
             text,
             timestamp: String::new(),
+            missed_until: None,
         }))
     };
     let lines = match inner.read(&id, |container| container.log(Instant::now())) {

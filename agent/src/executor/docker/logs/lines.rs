@@ -54,6 +54,7 @@ pub(super) fn piece(output: &LogOutput) -> LogPiece {
             stderr,
             text,
             timestamp,
+            missed_until: None,
         },
         is_last,
     }
@@ -133,6 +134,7 @@ mod tests {
             stderr: true,
             text: b"two words".to_vec(),
             timestamp: STAMP.to_owned(),
+            missed_until: None,
         };
         assert_eq!(
             piece(&err("two words\n")),
@@ -151,6 +153,7 @@ mod tests {
             stderr: false,
             text: b"ready".to_vec(),
             timestamp: STAMP.to_owned(),
+            missed_until: None,
         };
         assert_eq!(
             piece(&LogOutput::Console { message }),
