@@ -43,9 +43,10 @@ pub(super) const REBOOT: Operation = Operation {
     has_host: true,
     ..operation("reboot", reboot)
 };
+pub(super) const DEPLOY: Operation = operation("deploy", deploy);
 pub(super) const UPDATE: Operation = operation("update", update);
 pub(super) static ALL: [Operation; 10] = [
-    operation("deploy", deploy),
+    DEPLOY,
     UPDATE,
     operation("scale", scale),
     operation("rollback", rollback),

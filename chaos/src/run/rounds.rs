@@ -179,6 +179,27 @@ impl<'a> Dealer<'a> {
         result
     }
 
+    /// Follows the warning of an update that could not reach the registry. Until then, no pull can be predicted.
+    fn pin_images(&mut self) -> Result<()> {
+        let platforms = "{{json .Spec.TaskTemplate.Placement.Platforms}}";
+        for (operation, names) in [
+            (&operations::UPDATE, "web api db"),
+            (&operations::DEPLOY, "site_pages"),
+        ] {
+            let script = format!("muster service inspect --format '{platforms}' {names}");
+            let is_deployed = names.split(' ').all(|name| {
+                crate::lab::lock(&self.run.desired)
+                    .services
+                    .contains_key(name)
+            });
+            if is_deployed && until(250, || self.run.lab.machines[0].sh(&script))?.contains("null")
+            {
+                self.planned_round(operation)?;
+            }
+        }
+        Ok(())
+    }
+
     /// Draws one or two faults, for different hosts.
     fn strikes(&mut self, primary: Option<usize>) -> Vec<(&'static Fault, Strike<'a>)> {
         let run = self.run;
@@ -283,6 +304,9 @@ impl<'a> Dealer<'a> {
         let operator = operation
             .map(|operation| self.operator(operation, true))
             .transpose()?;
+        if is_failover {
+            self.pin_images()?;
+        }
         let prediction = is_failover
             .then(|| Prediction::without(run, strikes[0].1.host))
             .transpose()?;
