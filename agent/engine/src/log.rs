@@ -45,7 +45,7 @@ pub(crate) struct Writer {
     written: u64,
     /// Begun line of each stream.
     held: [Vec<u8>; 2],
-    /// Rest of the record at which a write failed. A follower may have read its beginning, so that must stay.
+    /// Rest of the record at which a write failed. A follower may have read its beginning, which must stay.
     unwritten: Vec<u8>,
     /// Dropped records that no notice has reported yet.
     lost: usize,

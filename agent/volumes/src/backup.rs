@@ -70,6 +70,7 @@ pub(crate) fn run(job: &v1::VolumeJob, control: &Control) -> Result<()> {
             .zip(stores)
             .map(open)
             .collect::<Result<Vec<_>>>()?;
+        crate::store::keys::check_newest(job)?;
         let snapshots = match made_before(&parts) {
             Some(snapshots) => snapshots,
             None => archive_all(job, &parts, control)?,

@@ -109,7 +109,7 @@ impl Member {
             agent::open(&environment, &record, &keeper, executor, &listener).await?;
         let handle = agent.handle();
         preflight.attach(handle.ingress());
-        environment.proxy.heed(handle.removed());
+        environment.proxy.heed(handle.removed(), handle.orders());
 
         // Everything that can fail comes before the first part runs, because a running part would
         // survive the failure.

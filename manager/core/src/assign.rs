@@ -141,6 +141,7 @@ pub fn orders(state: &State, node: NodeId) -> Option<NodeOrders> {
         show_certificate,
         removed,
         manager_ids: managers_of(state).map(|node| node.id).collect(),
+        manager_keys: crate::keys::manager_keys(state),
     })
 }
 

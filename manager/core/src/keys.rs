@@ -3,6 +3,8 @@
 //! Each ciphertext names its cluster key. A value under a former key is exposed: a removed manager may know it. No
 //! value is encrypted again, so only its replacement ends that.
 
+use std::collections::BTreeSet;
+
 use muster_types::{
     access::TokenKind,
     file::{FileKind, SealedContent},
@@ -10,7 +12,7 @@ use muster_types::{
     log_sink::SinkAddress,
     route::table::RouteTable,
     time::Timestamp,
-    trust::KeyId,
+    trust::{Digest, KeyId},
     version::Version,
 };
 
@@ -77,6 +79,47 @@ fn has_exposed_root(state: &State) -> bool {
     state
         .authority()
         .is_some_and(|authority| state.keys().is_exposed(&authority.sealed_key))
+}
+
+/// Returns whether a rotation has yet to drop a root whose key a removed manager knows.
+#[must_use]
+pub fn trusts_exposed_root(state: &State) -> bool {
+    matches!(
+        state.keys().stage(),
+        Some(RotationStage::ClusterKey { .. } | RotationStage::Root)
+    )
+}
+
+/// Returns whether a valid certificate may be the work of a removed manager, which can sign any name but has no
+/// member's private key. `root` is `None` for a cross-signed one.
+#[must_use]
+pub fn may_be_forged(state: &State, node: NodeId, key: Digest, root: Option<Digest>) -> bool {
+    let keys = state.keys();
+    if keys.rotation.is_none() && keys.current().is_none() {
+        return false;
+    }
+    if let Some(recorded) = state.node(node).and_then(|node| node.certificate.as_ref()) {
+        return recorded.key != key;
+    }
+    // This copy of the state may lag behind a join, so a later root must suffice.
+    let has_new_root = keys.stage() == Some(&RotationStage::Root) && !has_exposed_root(state);
+    let roots = state
+        .authority()
+        .into_iter()
+        .flat_map(|authority| authority.roots());
+    let mut exposed = roots.skip(usize::from(has_new_root));
+    trusts_exposed_root(state) && root.is_none_or(|root| exposed.any(|one| one.digest == root))
+}
+
+/// Returns the keys that workers must insist on, because they have no state.
+pub(crate) fn manager_keys(state: &State) -> Vec<Digest> {
+    if !trusts_exposed_root(state) {
+        return Vec::new();
+    }
+    state
+        .managers()
+        .filter_map(|node| Some(node.certificate.as_ref()?.key))
+        .collect()
 }
 
 fn has_exposed_account(state: &State) -> bool {
@@ -236,12 +279,28 @@ pub fn exposed(state: &State, now: Timestamp) -> Vec<(ExposedKind, String)> {
                 .map(|_| (kind, name.to_owned())),
         );
     };
+    // A rollback of a service returns to an earlier revision.
+    let mounts = state
+        .services()
+        .flat_map(|service| &service.spec.task.container.files);
+    let mounted = BTreeSet::from_iter(
+        mounts
+            .filter_map(|file| file.pin)
+            .map(|pin| (pin.file_id, pin.revision)),
+    );
     for (files, kind) in [
         (FileKind::Secret, ExposedKind::Secret),
         (FileKind::Config, ExposedKind::Config),
     ] {
         for file in state.files_of(files) {
-            check(kind, &file.spec.name, file.revisions.get(&file.newest()));
+            let oldest_in_use = file.revisions.iter().find(|(revision, _)| {
+                **revision == file.newest() || mounted.contains(&(file.id, **revision))
+            });
+            check(
+                kind,
+                &file.spec.name,
+                oldest_in_use.map(|(_, sealed)| sealed),
+            );
         }
     }
     for stored in state.all_credentials() {

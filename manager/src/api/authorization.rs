@@ -153,6 +153,11 @@ pub enum AccessDenied {
     )]
     NotYetValid,
     #[error(
+        "the certificate that was shown does not have a member's key; if its node has just joined, \
+         try again in a moment"
+    )]
+    UnknownKey,
+    #[error(
         "the certificate of node {0} has expired; its daemon renews it by itself, so try again in \
          a moment"
     )]
@@ -195,7 +200,7 @@ impl AccessDenied {
             | Self::LongExpired
             | Self::NotYetValid
             | Self::Expired(_) => Code::Unauthenticated,
-            Self::Unlisted(_) => Code::Unavailable,
+            Self::Unlisted(_) | Self::UnknownKey => Code::Unavailable,
             Self::Removed(_)
             | Self::Worker(_)
             | Self::Member(_)
@@ -293,5 +298,6 @@ fn admit(audience: Audience, caller: Caller) -> Result<(), AccessDenied> {
         Caller::Invalid(InvalidCertificate::OtherAuthority) => Err(AccessDenied::OtherAuthority),
         Caller::Invalid(InvalidCertificate::LongExpired) => Err(AccessDenied::LongExpired),
         Caller::Invalid(InvalidCertificate::NotYetValid) => Err(AccessDenied::NotYetValid),
+        Caller::Invalid(InvalidCertificate::UnknownKey) => Err(AccessDenied::UnknownKey),
     }
 }

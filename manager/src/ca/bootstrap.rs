@@ -190,7 +190,7 @@ pub(crate) fn succeed(
 }
 
 /// Decrypts the result of [`seal`], for signing.
-pub(crate) fn unseal(
+pub fn unseal(
     sealed: &CertificateAuthority,
     key: &ClusterKey,
 ) -> Result<Authority, BootstrapError> {

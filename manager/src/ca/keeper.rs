@@ -68,6 +68,8 @@ pub enum InvalidCertificate {
     OtherAuthority,
     NotYetValid,
     LongExpired,
+    /// Its key is not that of a member, and the key of its CA may be stolen.
+    UnknownKey,
 }
 
 /// Cheap to clone. All clones share one identity.

@@ -61,6 +61,8 @@ pub struct PeerIdentity {
     /// The root that signed the certificate, if it is trusted here. None if a trusted root vouches
     /// for that root.
     pub root: Option<Digest>,
+    /// Digest of the public key. None in a forwarded call, whose first manager has checked it.
+    pub key: Option<Digest>,
     pub expires_at: Timestamp,
 }
 
@@ -93,6 +95,7 @@ pub(super) fn identity(certificate_der: &[u8]) -> Option<PeerIdentity> {
         },
         raft_id: raft_id(subject)?,
         root: None,
+        key: Some(super::digest_of(certificate.public_key().raw)),
         expires_at: span(&certificate)?.1,
     })
 }

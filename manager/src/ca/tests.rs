@@ -160,6 +160,7 @@ async fn a_member_is_identified_by_its_certificate() {
                 raft_id,
                 root,
                 expires_at,
+                ..
             } = certificate(presented);
             assert_eq!(
                 (cluster_id, node_id, certified_role, raft_id),

@@ -165,6 +165,7 @@ impl Bench {
             role: Role::Manager,
             raft_id: None,
             root: None,
+            key: None,
             expires_at: Timestamp::MAX,
         };
         Self::start_as(myself).await
@@ -178,6 +179,7 @@ impl Bench {
             role: Role::Manager,
             raft_id: None,
             root: None,
+            key: None,
             expires_at: Timestamp::MAX,
         };
         Self::start_with(myself, log_format).await
@@ -431,6 +433,7 @@ fn identify(mut request: Request<()>) -> Result<Request<()>, Status> {
             role,
             raft_id: None,
             root,
+            key: None,
             expires_at: Timestamp::MAX,
         });
     }

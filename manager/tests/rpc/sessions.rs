@@ -72,6 +72,7 @@ async fn a_rejected_session_names_the_reason() {
         role: Role::Worker,
         raft_id: None,
         root: None,
+        key: None,
         expires_at: Timestamp::MAX,
     };
     let bench = Bench::start_as(stranger).await;

@@ -317,6 +317,7 @@ fn identify(mut request: Request<()>) -> Result<Request<()>, Status> {
             role,
             raft_id: None,
             root: None,
+            key: None,
             expires_at: Timestamp::MAX,
         };
         request.extensions_mut().insert(identity);

@@ -14,6 +14,11 @@ impl From<&NodeOrders> for v1::NodeOrders {
             show_certificate: domain.show_certificate,
             removed: domain.removed.iter().map(ToString::to_string).collect(),
             manager_ids: domain.manager_ids.iter().map(ToString::to_string).collect(),
+            manager_keys: domain
+                .manager_keys
+                .iter()
+                .map(ToString::to_string)
+                .collect(),
         }
     }
 }
@@ -35,6 +40,11 @@ impl TryFrom<v1::NodeOrders> for NodeOrders {
                 .manager_ids
                 .iter()
                 .map(|id| field::id("manager_ids", id))
+                .collect::<Result<_>>()?,
+            manager_keys: wire
+                .manager_keys
+                .iter()
+                .map(|key| field::text("manager_keys", key, "a digest"))
                 .collect::<Result<_>>()?,
         })
     }

@@ -240,6 +240,9 @@ pub struct NodeOrders {
     /// All managers, in order of id. Only they may run commands in this node's containers.
     #[serde(default)]
     pub manager_ids: Vec<NodeId>,
+    /// Digests of the managers' public keys, while the CA's signature does not prove a manager. Otherwise empty.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub manager_keys: Vec<Digest>,
 }
 
 /// Liveness of a node, from the leader's memory.

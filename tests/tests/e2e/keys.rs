@@ -1,7 +1,15 @@
 //! The runbook's pages "A person leaves" and "A host was stolen", and rotations of keys under faults.
 
+mod forgery;
+
 use muster_lab::{hosts, require, require::command};
-use muster_tests::{binary, busybox, daemon::Engine, engine, laptop::Laptop};
+use muster_tests::{
+    binary, busybox,
+    daemon::Engine,
+    engine,
+    laptop::Laptop,
+    released::{self, ReleasedBinary},
+};
 
 const CURL: &str =
     "curl -fksS --connect-to ::$HOST0: -HOrigin:https://m.test -HSec-Fetch-Site:same-origin";
@@ -322,14 +330,49 @@ fn no_former_password_gets_later_backups_and_a_store_moves_with_its_predecessor(
 
     laptop.ok("admin leave --force; mv moved store; admin restore --advertise-addr $HOST0 --passphrase-file old state
         admin cluster update --replace-original");
-    laptop.fails(
-        "admin cluster rotate-keys --yes",
-        "later backups with another password",
-    );
+    for command in ["backup-store backup nas", "cluster rotate-keys --yes"] {
+        laptop.until(&format!(
+            "! admin {command} 2>said && grep 'later backups with another password' said"
+        ));
+    }
     laptop.until("admin backup-store update --password-file new nas");
     rotate(&laptop, "newest");
     assert_eq!(
         laptop.ok("admin backup-store ls --format {{.Name}} | xargs"),
         "nas nas-keys1 nas-keys2"
     );
+    laptop.ok("SOCKET0=$SOCKET1; admin backup-store rm prod; admin backup-store rm prod-keys1");
+    laptop.ok(
+        "SOCKET0=$SOCKET1; admin backup-store add prod $PWD/store --read-only --password-file old
+        admin backup-store update --password-file newest prod",
+    );
+    laptop.fails(
+        "muster -H $SOCKET1 volume restore data",
+        "this cluster has missed",
+    );
+    laptop.until("admin backup-store rm nas");
+    laptop.ok("admin backup-store add nas $PWD/store --password-file newest");
+    laptop.ok("mv store away; touch store; admin backup-store update --read-only nas");
+}
+
+#[muster_lab::test(full, lease = 10)]
+fn the_keys_of_an_upgraded_cluster_are_replaced() {
+    require!(hosts::present());
+    let release = require!(ReleasedBinary::of(released::BEFORE_PROVENANCE));
+    let mut laptop =
+        Laptop::with_nodes(release.path().to_str().expect("UTF-8"), &Engine::Sim, 3, 2);
+    laptop.ok("mkdir store; admin backup-store add nas $PWD/store; echo first | admin config create old -");
+    laptop.until("admin backup-store backup nas");
+    laptop.ok(&format!("ln -sf {} muster", binary()));
+    // The worker keeps its version.
+    for manager in 0..2 {
+        laptop.cluster[manager].stop();
+        laptop.cluster[manager].install(binary().as_ref());
+        laptop.cluster[manager].restart();
+    }
+    laptop.until("admin cluster rotate-keys --status");
+    rotate(&laptop, "new");
+    laptop.ok("admin backup-store update --password-file new nas; admin config inspect --pretty old | grep first
+        admin service create -q --name web --mode global --config old app:1");
+    laptop.cluster.wait_ready(0);
 }

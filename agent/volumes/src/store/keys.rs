@@ -35,6 +35,19 @@ fn read(base: &Store) -> Result<String> {
     Ok(String::from_utf8_lossy(&bytes).trim().to_owned())
 }
 
+/// A restore does not look behind the newest directory, and a former password may be stolen.
+pub(crate) fn check_newest(job: &v1::VolumeJob) -> Result<()> {
+    let own = job.repository.clone().unwrap_or_default();
+    if key_generation(&read(&Store::open(&moved(job, ""))?)?) > key_generation(&own.key_directory) {
+        return Err(JobError::Other(
+            "the store has later backups with another password; give that with \
+             `muster backup-store update --password-file FILE STORE`"
+                .to_owned(),
+        ));
+    }
+    Ok(())
+}
+
 /// Makes the job's directory the newest one. It must have a backup of the cluster's state.
 pub(crate) fn announce(job: &v1::VolumeJob) -> Result<()> {
     let own = job.repository.clone().unwrap_or_default();

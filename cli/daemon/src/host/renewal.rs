@@ -255,6 +255,7 @@ mod tests {
             show_certificate: false,
             removed: Vec::new(),
             manager_ids: Vec::new(),
+            manager_keys: Vec::new(),
         };
         let (sender, receiver) = watch::channel(None);
         sender.send_replace(Some(orders.clone()));

@@ -13,12 +13,15 @@ use std::{
 
 use futures_util::future::BoxFuture;
 use muster_manager::api::authorization::{MemberList, NodeMembership};
-use muster_manager::replica::Replica;
+use muster_manager::{ca::PeerIdentity, replica::Replica};
 use muster_proto::{
     metadata::{NEXT_MANAGER_METADATA, NO_MANAGER_METADATA, UNTOUCHED_METADATA},
     rejection::RejectionReason,
 };
-use muster_types::id::NodeId;
+use muster_types::{
+    id::NodeId,
+    node::{NodeOrders, Role},
+};
 use tokio::sync::watch;
 use tonic::{Status, body::Body, metadata::MetadataValue, server::NamedService};
 use tower::Service;
@@ -51,6 +54,7 @@ pub(crate) struct ManagerProxy {
     behind: watch::Sender<ProxyTarget>,
     /// Ids of the removed nodes, as the managers have reported them to this host's agent.
     removed: watch::Sender<Removed>,
+    orders: watch::Sender<watch::Receiver<Option<NodeOrders>>>,
     /// The gateway of the manager behind the proxy.
     gateway: watch::Sender<Option<Arc<AccessGateway>>>,
 }
@@ -63,6 +67,7 @@ impl Default for ManagerProxy {
         Self {
             behind: watch::Sender::new(ProxyTarget::Closed(NO_CLUSTER.into(), None)),
             removed: watch::Sender::new(nobody),
+            orders: watch::Sender::new(watch::channel(None).1),
             gateway: watch::Sender::new(None),
         }
     }
@@ -101,9 +106,9 @@ impl ManagerProxy {
         self.put(ProxyTarget::Closed(why.into(), reason));
     }
 
-    /// Sets the list of removed nodes. It counts while this host has no manager, which would know
-    /// more.
-    pub(crate) fn heed(&self, removed: Removed) {
+    /// Sets what the agent knows of the members. It counts while this host has no manager, which would know more.
+    pub(crate) fn heed(&self, removed: Removed, orders: watch::Receiver<Option<NodeOrders>>) {
+        self.orders.send_replace(orders);
         self.removed.send_replace(removed);
     }
 
@@ -142,6 +147,24 @@ impl MemberList for ManagerProxy {
                 NodeMembership::Unlisted
             }
         }
+    }
+
+    fn may_be_forged(&self, identity: &PeerIdentity) -> bool {
+        if let ProxyTarget::Open { roll, .. } = &*self.behind.borrow() {
+            return roll.may_be_forged(identity);
+        }
+        identity.role == Role::Manager
+            && self
+                .orders
+                .borrow()
+                .borrow()
+                .as_ref()
+                .is_some_and(|orders| {
+                    !orders.manager_keys.is_empty()
+                        && identity
+                            .key
+                            .is_none_or(|key| !orders.manager_keys.contains(&key))
+                })
     }
 
     fn changed(&self) -> BoxFuture<'static, ()> {
@@ -317,7 +340,7 @@ mod tests {
         assert_eq!(proxy.membership(node), NodeMembership::Unlisted);
         let changed = proxy.changed();
         let (sender, removed) = watch::channel(BTreeSet::new());
-        proxy.heed(removed);
+        proxy.heed(removed, watch::channel(None).1);
         changed.await;
         let changed = proxy.changed();
         sender.send_replace(BTreeSet::from([node]));

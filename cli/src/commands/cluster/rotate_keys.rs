@@ -83,22 +83,25 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
             status.admins.join(", ")
         ));
     }
-    // A backup that has the new keys may still lack an image.
-    let stores = context
-        .connect()
-        .await?
-        .volumes()
-        .list_backup_stores(v1::ListBackupStoresRequest {})
-        .await?
-        .into_inner()
-        .stores;
-    context
-        .out
-        .warn(&Vec::from_iter(stores.into_iter().filter_map(|store| {
-            let error = Some(store.state?.error).filter(|error| !error.is_empty())?;
-            Some(format!("in store {}, {error}", store.name))
-        })));
+    // An error would lead to a second rotation.
+    let warnings = store_errors(context).await.unwrap_or_else(|_| {
+        vec!["the stores were not checked; run `muster backup-store ls`".to_owned()]
+    });
+    context.out.warn(&warnings);
     Ok(())
+}
+
+/// A backup that has the new keys may still lack an image.
+async fn store_errors(context: &mut Context<'_>) -> Result<Vec<String>, Error> {
+    let mut volumes = context.connect().await?.volumes();
+    let listed = volumes
+        .list_backup_stores(v1::ListBackupStoresRequest {})
+        .await?;
+    let errors = listed.into_inner().stores.into_iter().filter_map(|store| {
+        let error = Some(store.state?.error).filter(|error| !error.is_empty())?;
+        Some(format!("in store {}, {error}", store.name))
+    });
+    Ok(errors.collect())
 }
 
 fn unfinished(why: &str) -> Error {

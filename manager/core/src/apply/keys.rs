@@ -27,6 +27,7 @@ pub(super) fn apply(
 ) -> Result<Version, AccessError> {
     let Some(mut rotation) = state.keys.rotation.clone() else {
         return if *command == KeyCommand::Begin {
+            touched.orders = true;
             begin(state, stamp)
         } else {
             Err(AccessError::RotationChanged)
@@ -52,6 +53,7 @@ pub(super) fn apply(
             if *version == rotation.version && keys::is_stage_complete(state, stage) =>
         {
             let next = complete(state, stamp, stage, touched);
+            touched.orders = true;
             enter(state, next, stamp.version(), stamp.at);
             return Ok(stamp.version());
         }

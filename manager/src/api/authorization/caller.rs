@@ -4,7 +4,7 @@ use futures_util::future::BoxFuture;
 use muster_types::{id::NodeId, node::Role, time::Timestamp};
 
 use crate::{
-    ca::{InvalidCertificate, PresentedCertificate},
+    ca::{InvalidCertificate, PeerIdentity, PresentedCertificate},
     replica::Replica,
 };
 
@@ -50,6 +50,11 @@ pub enum NodeMembership {
 pub trait MemberList: std::fmt::Debug + Send + Sync + 'static {
     fn membership(&self, node: NodeId) -> NodeMembership;
 
+    /// Returns whether a removed manager may have signed this valid certificate.
+    fn may_be_forged(&self, _identity: &PeerIdentity) -> bool {
+        false
+    }
+
     /// Resolves once a membership may have changed since the call.
     fn changed(&self) -> BoxFuture<'static, ()>;
 }
@@ -60,6 +65,14 @@ impl MemberList for Replica {
             _ if state.was_removed(node) => NodeMembership::Removed,
             Some(row) => NodeMembership::Member(row.spec.role),
             None => NodeMembership::Unlisted,
+        })
+    }
+
+    fn may_be_forged(&self, identity: &PeerIdentity) -> bool {
+        identity.key.is_some_and(|key| {
+            self.read(|state| {
+                muster_core::keys::may_be_forged(state, identity.node_id, key, identity.root)
+            })
         })
     }
 
@@ -86,6 +99,7 @@ impl Caller {
         let node = identity.node_id;
         match (roll.membership(node), identity.role) {
             (NodeMembership::Removed, _) => Self::Removed(node),
+            _ if roll.may_be_forged(&identity) => Self::Invalid(InvalidCertificate::UnknownKey),
             _ if identity.expires_at < now => Self::Expired(node),
             (NodeMembership::Unlisted, role) => Self::Unlisted { node, role },
             (NodeMembership::Member(Role::Manager), Role::Manager) => Self::Manager(node),

@@ -381,6 +381,7 @@ fn a_role_has_to_hold_in_the_certificate_and_in_the_state() {
             role,
             raft_id: None,
             root: None,
+            key: None,
             expires_at: at(1_000),
         })
     };

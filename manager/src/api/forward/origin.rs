@@ -198,6 +198,7 @@ impl Origin {
             role,
             raft_id: None,
             root,
+            key: None,
             expires_at,
         }))
     }
@@ -218,6 +219,7 @@ mod tests {
             role: Role::Worker,
             raft_id: None,
             root: None,
+            key: None,
             expires_at: Timestamp::from_millis(99),
         };
         let of_a_root = Origin::Node(PeerIdentity {

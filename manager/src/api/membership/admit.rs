@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use muster_core::{command::Command, rejection::Rejection, state::State};
 use muster_proto::v1;
 use muster_types::{
-    node::NodeSpec,
+    node::{NodeSpec, Role},
     time::Timestamp,
     trust::{Digest, Token},
 };
@@ -118,6 +118,12 @@ fn check(
             return Ok(());
         }
         return reject(Rejection::NodeExists(validated.id));
+    }
+    // A manager that is down would take it for a forgery, and could not follow it as the leader.
+    if token.role == Role::Manager && muster_core::keys::trusts_exposed_root(state) {
+        return Err(Status::failed_precondition(
+            "no manager can join before the CA is replaced; finish `muster cluster rotate-keys` first",
+        ));
     }
     if token.is_spent(now) {
         let Token { role, .. } = *token;

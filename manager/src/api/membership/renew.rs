@@ -46,7 +46,13 @@ impl Membership {
                     .await?;
             }
             let prepared = self.prepare(role, public_key.clone())?;
+            // A node never changes its key, and a forged renewal must not do so.
+            let joined_with = self
+                .handle
+                .replica
+                .read(|state| Some(state.node(caller.node_id)?.certificate.as_ref()?.key));
             let certificate = NodeCertificate {
+                key: joined_with.unwrap_or(prepared.record.key),
                 shown: caller.root,
                 ..prepared.record.clone()
             };

@@ -116,6 +116,7 @@ fn certified(number: u64, raft_id: u64) -> Option<PeerIdentity> {
         role: Role::Manager,
         raft_id: Some(RaftId(raft_id)),
         root: None,
+        key: None,
         expires_at: Timestamp::MAX,
     })
 }

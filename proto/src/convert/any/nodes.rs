@@ -4,6 +4,7 @@ use muster_types::{
     network::Networking,
     node::{EngineHealth, NodeDescription, NodeOrders, Role},
     task::SettingsLevel,
+    trust::Digest,
 };
 use proptest::{collection::vec, option, prelude::*, sample::select};
 
@@ -12,14 +13,18 @@ use super::{labels, networks::subnet, node_id, resources, strings, text};
 pub(crate) fn node_orders() -> impl Strategy<Value = NodeOrders> {
     let role = select(vec![Role::Worker, Role::Manager]);
     let ids = || prop::collection::vec(node_id(), 0..3);
-    (role, text(), strings(), any::<bool>(), ids(), ids()).prop_map(
-        |(role, roots_digest, managers, show_certificate, removed, manager_ids)| NodeOrders {
-            role,
-            roots_digest,
-            managers,
-            show_certificate,
-            removed,
-            manager_ids,
+    let keys = vec(any::<[u8; 32]>().prop_map(Digest), 0..3);
+    (role, text(), strings(), any::<bool>(), ids(), ids(), keys).prop_map(
+        |(role, roots_digest, managers, show_certificate, removed, manager_ids, manager_keys)| {
+            NodeOrders {
+                role,
+                roots_digest,
+                managers,
+                show_certificate,
+                removed,
+                manager_ids,
+                manager_keys,
+            }
         },
     )
 }

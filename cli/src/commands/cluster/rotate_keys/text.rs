@@ -20,7 +20,7 @@ pub(super) fn consequences(status: &v1::RotateKeysResponse) -> String {
             status.admins.join(", ")
         ));
     }
-    lines.push("until the end, so can a stolen manager that reaches port 7377".to_owned());
+    lines.push("the former CA is trusted until all nodes have renewed".to_owned());
     lines.push("all sessions end".to_owned());
     if status.has_local_root {
         lines.push("clients that trust the local root need the new one".to_owned());

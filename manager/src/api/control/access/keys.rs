@@ -225,7 +225,11 @@ impl Control {
         let returned = self.secrets(state).filter(|(_, id, content)| {
             *id == known.current() && self.is_exposed_content(state, content)
         });
-        all.extend(returned.map(|(name, ..)| (ExposedKind::Secret, name.to_owned())));
+        for secret in returned.map(|(name, ..)| (ExposedKind::Secret, name.to_owned())) {
+            if !all.contains(&secret) {
+                all.push(secret);
+            }
+        }
         all
     }
 

@@ -37,6 +37,28 @@ const ACCESS_MAX: Duration = Duration::from_secs(90);
 /// Bounds of a password's length in characters.
 pub(super) const PASSWORD_CHARS: std::ops::RangeInclusive<usize> = 12..=1_024;
 
+/// The repositories from before a rotation of keys have the same URL as the later ones.
+fn check_unique(
+    state: &State,
+    store: &BackupStore,
+    conflicts: impl Fn(&BackupStore) -> bool,
+) -> Result<(), Status> {
+    let location = StoreLocation::parse(&store.url);
+    let mut others = state.operations().stores.values();
+    others
+        .find(|other| {
+            other.name != store.name
+                && conflicts(other)
+                && StoreLocation::parse(&other.url) == location
+        })
+        .map_or(Ok(()), |other| {
+            Err(Status::already_exists(format!(
+                "store {} has this URL already; use that store, or choose another directory",
+                other.name
+            )))
+        })
+}
+
 impl Control {
     pub(super) async fn put_store(
         &self,
@@ -48,7 +70,38 @@ impl Control {
         if let Repetition::New(mut store) = self.inspect(context.first(), |state| {
             self.requested_store(state, request)
         })? {
-            let states = self.find_keys(&mut store).await?;
+            if store.successor.is_none() {
+                self.handle.replica.read(|state| {
+                    check_unique(state, &store, |other| {
+                        !other.is_read_only && !store.is_read_only
+                    })
+                })?;
+            }
+            // This is the way past a store that cannot be reached.
+            let only_stops_writes = self.handle.replica.read(|state| {
+                state
+                    .operations()
+                    .stores
+                    .get(&store.name)
+                    .is_some_and(|before| {
+                        !before.is_read_only
+                            && store
+                                == BackupStore {
+                                    is_read_only: true,
+                                    ..before.clone()
+                                }
+                    })
+            });
+            let states = if only_stops_writes {
+                Vec::new()
+            } else {
+                self.find_keys(&mut store).await?
+            };
+            self.handle.replica.read(|state| {
+                check_unique(state, &store, |other| {
+                    other.key_directory == store.key_directory
+                })
+            })?;
             if store.is_read_only && states.is_empty() && !is_update {
                 return Err(Status::failed_precondition(format!(
                     "{} has no backups to read; check the URL, or leave out --read-only",
@@ -121,19 +174,6 @@ impl Control {
             .or_else(|| Some(before?.url.clone()))
             .unwrap_or_default();
         let location = StoreLocation::parse(&url).map_err(Status::invalid_argument)?;
-        let mut others = state.operations().stores.values().filter(|other| {
-            other.name != name
-                && other.successor.is_none()
-                && before.is_none_or(|own| own.successor.is_none())
-        });
-        if let Some(other) =
-            others.find(|other| StoreLocation::parse(&other.url).as_ref() == Ok(&location))
-        {
-            return Err(Status::already_exists(format!(
-                "store {} has this URL already; use that store, or choose another directory",
-                other.name
-            )));
-        }
         let credentials = credentials(&location, request.credentials, before)?;
         let password = match (request.secrets, before) {
             (None, Some(before)) => before.password.clone(),
