@@ -61,3 +61,29 @@ pub(crate) fn runs(task: &Task) -> bool {
     let has_begun = matches!(task.status.state, TaskState::Starting | TaskState::Running);
     has_begun && !task.node_is_down
 }
+
+/// Chooses the first slot with a task that stays, and there the older task.
+pub(crate) fn preferred(tasks: &[Task]) -> Option<&Task> {
+    tasks
+        .iter()
+        .min_by_key(|task| (!task.is_active(), task.slot, task.created_at))
+}
+
+#[cfg(test)]
+mod tests {
+    use muster_types::task_state::DesiredState;
+
+    use super::*;
+    use crate::testing::objects;
+
+    #[test]
+    fn a_task_that_is_stopping_is_chosen_last() {
+        let service = objects::service("--name web app:1");
+        let mut tasks = ["a", "b"].map(|id| {
+            Task::try_from(objects::task(&service, 1, id, v1::TaskState::Running)).unwrap()
+        });
+        tasks[0].desired = DesiredState::Shutdown;
+        assert_eq!(preferred(&tasks).unwrap().id, tasks[1].id);
+        assert_eq!(preferred(&tasks[..1]).unwrap().id, tasks[0].id);
+    }
+}

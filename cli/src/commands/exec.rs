@@ -96,7 +96,7 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     context.out.warn(&warnings);
     let daemon = context.connect().await?;
     let tasks = task_name::running(&daemon, &args.of).await?;
-    let Some(task) = tasks.iter().min_by_key(|task| (task.slot, &task.id)) else {
+    let Some(task) = task_name::preferred(&tasks) else {
         return Ok(());
     };
     if tasks.len() > 1 && args.tty {

@@ -18,10 +18,10 @@ use crate::{connect::Daemon, error::Error, object::Task, task_name};
 
 const BUFFER_BYTES: usize = 64 << 10;
 
-/// Returns the task that a name stands for. Of a service, it takes the first slot, and there a task that stays.
+/// Returns the task that a name stands for.
 pub(crate) async fn task(daemon: &Daemon, name: &str) -> Result<Task, Error> {
-    let tasks = task_name::running(daemon, name).await?.into_iter();
-    let first = tasks.min_by_key(|task| (!task.is_active(), task.slot, task.created_at));
+    let tasks = task_name::running(daemon, name).await?;
+    let first = task_name::preferred(&tasks).cloned();
     first.ok_or_else(|| Error::Failed(format!("no task of {name} runs")))
 }
 
