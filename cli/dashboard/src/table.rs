@@ -101,6 +101,44 @@ impl<'a> Cell<'a> {
     }
 }
 
+fn id_of(title: &str) -> String {
+    title.rsplit(' ').next().unwrap_or_default().to_lowercase()
+}
+
+/// Returns the page that is shown, and the number of pages.
+fn page_of(view: &View<'_>, id: &str, rows: usize) -> (usize, usize) {
+    let pages = rows.div_ceil(PAGE_ROWS).max(1);
+    (
+        view.location
+            .get(&format!("{id}.page"))
+            .parse()
+            .unwrap_or(1)
+            .clamp(1, pages),
+        pages,
+    )
+}
+
+/// Returns the rows for the table with this title. Those that it will not filter, sort or show stay empty.
+pub(crate) fn needed_rows<'a, T: Copy>(
+    view: &View<'_>,
+    title: &str,
+    items: &[T],
+    row: impl Fn(T) -> Vec<Cell<'a>>,
+) -> Vec<Vec<Cell<'a>>> {
+    let id = id_of(title);
+    let needs_all =
+        !view.location.get(&id).is_empty() || !view.location.get(&format!("{id}.sort")).is_empty();
+    let (page, _) = page_of(view, &id, items.len());
+    let rows = items.iter().enumerate().map(|(at, item)| {
+        if needs_all || at / PAGE_ROWS + 1 == page {
+            row(*item)
+        } else {
+            Vec::new()
+        }
+    });
+    rows.collect()
+}
+
 /// Renders a section with a table. Its parameters in the URL begin with its title.
 pub(crate) fn table<'a>(
     view: &View<'_>,
@@ -112,10 +150,7 @@ pub(crate) fn table<'a>(
     if rows.is_empty() {
         return parts::section(title, "", parts::empty(if_empty));
     }
-    let (location, id) = (
-        view.location,
-        title.rsplit(' ').next().unwrap_or_default().to_lowercase(),
-    );
+    let (location, id) = (view.location, id_of(title));
     let [sort_key, page_key] = ["sort", "page"].map(|key| format!("{id}.{key}"));
     for word in location.get(&id).to_lowercase().split_whitespace() {
         rows.retain(|row| {
@@ -139,8 +174,7 @@ pub(crate) fn table<'a>(
             }
         });
     }
-    let pages = rows.len().div_ceil(PAGE_ROWS).max(1);
-    let page = location.get(&page_key).parse().unwrap_or(1).clamp(1, pages);
+    let (page, pages) = page_of(view, &id, rows.len());
     let (first, shown) = (
         (page - 1) * PAGE_ROWS + 1,
         rows.chunks(PAGE_ROWS).nth(page - 1).unwrap_or_default(),

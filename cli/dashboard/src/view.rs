@@ -40,6 +40,8 @@ use crate::{
 
 /// Ages on the page are refreshed at this interval.
 const RENDER_INTERVAL: Duration = Duration::from_secs(10);
+/// After a change of the cluster, the page waits so long for the data that is loaded again, and is rendered once.
+const RENDER_DELAY: Duration = Duration::from_millis(80);
 /// Time without a leader after which a browser is sent to find another manager.
 const OUTAGE_MAX: Duration = Duration::from_secs(15);
 /// For data that is loaded again with each change of the cluster.
@@ -69,6 +71,7 @@ pub(crate) struct LiveView {
     arrived: Arc<Notify>,
     sent: Value,
     rendered_at: Instant,
+    changed_at: Option<Instant>,
     failing_since: Option<Instant>,
 }
 
@@ -97,6 +100,7 @@ impl LiveView {
             arrived: Arc::default(),
             sent: Value::Null,
             rendered_at: Instant::now(),
+            changed_at: None,
             failing_since: None,
         }
     }
@@ -106,14 +110,30 @@ impl LiveView {
         self.arrived.notify_one();
     }
 
-    /// Returns the page when it has changed, or `None` if the connection has to close.
-    pub(crate) async fn next(&mut self) -> Option<Value> {
-        loop {
+    /// Cancel safe.
+    async fn wait_for_change(&mut self) -> Option<()> {
+        if self.changed_at.is_none() {
             tokio::select! {
-                changed = self.state.changed() => changed.ok()?,
+                changed = self.state.changed() => {
+                    changed.ok()?;
+                    self.changed_at = (!self.jobs.is_empty()).then(Instant::now);
+                }
                 () = self.arrived.notified() => {}
                 () = sleep_until(self.rendered_at + RENDER_INTERVAL) => {}
             }
+        }
+        if let Some(at) = self.changed_at {
+            sleep_until(at + RENDER_DELAY).await;
+            self.arrived.notified().now_or_never();
+            self.changed_at = None;
+        }
+        Some(())
+    }
+
+    /// Returns the page when it has changed, or `None` if the connection has to close.
+    pub(crate) async fn next(&mut self) -> Option<Value> {
+        loop {
+            self.wait_for_change().await?;
             let state = self.state.borrow_and_update().clone();
             self.rendered_at = Instant::now();
             self.failing_since = state

@@ -87,7 +87,7 @@ pub(super) fn table(
     let (first, rest): (Vec<&v1::ServiceOverview>, _) = services
         .iter()
         .partition(|service| failing.contains(&service.name));
-    let rows = first.into_iter().chain(rest).map(|service| {
+    let rows = table::needed_rows(view, title, &[first, rest].concat(), |service| {
         let [cpu, memory, requests] = usage_cells(&[service], usage);
         vec![
             Cell::Link("services", &service.name),
@@ -109,7 +109,7 @@ pub(super) fn table(
             "Name", "Status", "Tasks", "CPU", "Memory", "Requests", "Image", "Deployed",
         ],
         if_empty,
-        rows.collect(),
+        rows,
     )
 }
 

@@ -49,6 +49,8 @@ use crate::{
 
 /// Minimum time between two overviews.
 const INTERVAL_MIN: Duration = Duration::from_millis(500);
+/// Each overview reads all tasks, and renders all tabs again. So a large cluster gets them at up to twice the interval.
+const INTERVAL_PER_TASK: Duration = Duration::from_micros(100);
 /// Maximum age of an overview. Some problems arise from time alone.
 const INTERVAL_MAX: Duration = Duration::from_secs(3);
 const USAGE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -80,7 +82,7 @@ impl Handle {
         let mut latest = self.access.overview.lock().await;
         match &*latest {
             Some((at, overview)) if *at >= since => return Ok(Arc::clone(overview)),
-            Some((at, _)) => sleep_until(*at + INTERVAL_MIN).await,
+            Some((at, overview)) => sleep_until(*at + interval_after(overview)).await,
             None => {}
         }
         let (at, state) = (Instant::now(), self.state().await?);
@@ -91,6 +93,16 @@ impl Handle {
                 .1,
         ))
     }
+}
+
+fn interval_after(overview: &v1::ClusterOverview) -> Duration {
+    let tasks: usize = overview
+        .services
+        .iter()
+        .map(|service| service.tasks.len())
+        .sum();
+    (INTERVAL_PER_TASK * u32::try_from(tasks).unwrap_or(u32::MAX))
+        .clamp(INTERVAL_MIN, 2 * INTERVAL_MIN)
 }
 
 fn overview(handle: &Handle, state: &State, problems: &[Problem]) -> v1::ClusterOverview {
@@ -317,7 +329,9 @@ impl Overview for OverviewService {
         );
         // A recent overview comes at once, and the present one follows it.
         changes.mark_changed();
-        let first = handle.overview_since(Instant::now() - INTERVAL_MIN).await?;
+        let first = handle
+            .overview_since(Instant::now() - 2 * INTERVAL_MIN)
+            .await?;
         let rest = stream::try_unfold(
             (handle, place, changes, down, Arc::clone(&first)),
             |(handle, place, mut changes, mut down, sent)| async move {
