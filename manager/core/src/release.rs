@@ -12,7 +12,7 @@ use muster_types::{
     project::SOURCE_LABEL,
     service::{Mode, Service, ServiceSpec},
     stack::{DeploymentStep, Release, ReleaseFile, ReleaseService, Stack, StepState, owner},
-    version::Revision,
+    version::{Revision, Version},
 };
 
 use crate::{
@@ -358,6 +358,13 @@ pub fn next_pin(state: &State, stack: &str, spec: &FileSpec, fresh: FileId) -> F
         file_id: fresh,
         revision: Revision::FIRST,
     })
+}
+
+/// Returns whether a pin that [`next_pin`] chose at `basis` may now stand for other content.
+#[must_use]
+pub fn has_newer_file(state: &State, stack: &str, basis: Version) -> bool {
+    let mut files = state.files.rows();
+    files.any(|file| file.version > basis && owner(&file.spec.labels) == Some(stack))
 }
 
 #[must_use]

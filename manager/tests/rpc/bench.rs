@@ -20,7 +20,7 @@ use muster_manager::{
 };
 use muster_proto::v1::{
     self, control_client::ControlClient, dispatcher_client::DispatcherClient,
-    membership_client::MembershipClient,
+    membership_client::MembershipClient, stacks_client::StacksClient,
 };
 use muster_types::{
     as_written::AsWritten,
@@ -42,7 +42,7 @@ use muster_types::{
     time::Timestamp,
 };
 use tempfile::TempDir;
-use tokio::task::JoinSet;
+use tokio::{sync::Barrier, task::JoinSet};
 use tokio_stream::wrappers::TcpListenerStream;
 use tokio_util::sync::CancellationToken;
 use tonic::{
@@ -74,7 +74,10 @@ pub(crate) async fn soon<T>(what: &str, happens: impl Future<Output = T>) -> T {
 
 /// Responses of this host: the images in a registry, and the ports that are held. Tests change them.
 #[derive(Debug, Default)]
-pub(crate) struct StubHost(Mutex<(BTreeMap<String, String>, BTreeSet<u16>)>);
+pub(crate) struct StubHost(
+    Mutex<(BTreeMap<String, String>, BTreeSet<u16>)>,
+    Mutex<Option<Arc<Barrier>>>,
+);
 
 impl StubHost {
     pub(crate) fn push(&self, image: &str, digest: &str) {
@@ -83,6 +86,16 @@ impl StubHost {
             .expect("no test panics with it")
             .0
             .insert(image.to_owned(), digest.to_owned());
+    }
+
+    /// The next query to the registry waits at the barrier twice: when it arrives, and before its response.
+    pub(crate) fn delay_query(&self) -> Arc<Barrier> {
+        Arc::clone(
+            self.1
+                .lock()
+                .expect("no test panics with it")
+                .insert(Arc::new(Barrier::new(2))),
+        )
     }
 
     /// Marks a port as held by "another process".
@@ -102,6 +115,11 @@ impl Preflight for StubHost {
         image: &str,
         login: Option<&RegistryCredentials>,
     ) -> Result<Resolution, ResolveError> {
+        let delay = self.1.lock().expect("no test panics with it").take();
+        if let Some(barrier) = delay {
+            barrier.wait().await;
+            barrier.wait().await;
+        }
         if image.starts_with("private.example/") && !login.is_some_and(is_right) {
             return Err(ResolveError::Denied("unauthorized".to_owned()));
         }
@@ -251,6 +269,7 @@ impl Bench {
         let members = InterceptedService::new(handle.membership(), identify);
         let router = Server::builder()
             .add_service(handle.control())
+            .add_service(handle.stacks())
             .add_service(identified)
             .add_service(members);
         let endpoint = Channel::from_shared(format!("http://{address}")).expect("an address");
@@ -289,6 +308,10 @@ impl Bench {
             matches!(outcome, Ok(CommandOutcome::Done { .. })),
             "{outcome:?}"
         );
+    }
+
+    pub(crate) fn stacks(&self) -> StacksClient<Channel> {
+        StacksClient::new(self.channel.clone())
     }
 
     pub(crate) fn membership(&self) -> MembershipClient<Channel> {

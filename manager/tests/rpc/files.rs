@@ -16,7 +16,7 @@ use crate::{
 
 const VALUE: &[u8] = b"correct horse battery staple";
 
-fn creation(kind: FileKind, name: &str, content: &[u8]) -> v1::CreateFileRequest {
+pub(crate) fn creation(kind: FileKind, name: &str, content: &[u8]) -> v1::CreateFileRequest {
     let spec = FileSpec {
         has_placeholders: false,
         kind,

@@ -15,4 +15,5 @@ mod requests;
 mod services;
 mod sessions;
 mod settings;
+mod stacks;
 mod trust;

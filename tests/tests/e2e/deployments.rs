@@ -2,7 +2,7 @@
 
 use std::{
     fs,
-    process::{Child, Command, Stdio},
+    process::{Child, Command},
 };
 
 use expect_test::expect;
@@ -67,7 +67,7 @@ impl ComposeFile {
 
     fn spawn(&self, daemon: &Daemon, version: u32) -> Child {
         let mut command = self.command(daemon, version, &[]);
-        command.stderr(Stdio::null()).spawn().expect("muster runs")
+        command.spawn().expect("muster runs")
     }
 
     /// Returns whether the command succeeded, and its output.

@@ -54,8 +54,11 @@ impl Deployment {
     pub(super) async fn run(self, daemon: &Daemon, context: &mut Context<'_>) -> Result<(), Error> {
         let stack = &self.request.stack;
         if self.flags.dry_run {
-            let planned = daemon.stacks().plan_stack(self.request.clone()).await;
-            let planned = planned.map_err(rejected)?.into_inner();
+            let send = async || {
+                let planned = daemon.stacks().plan_stack(self.request.clone()).await;
+                Ok(planned.map_err(rejected)?.into_inner())
+            };
+            let planned = retry::when_overtaken(send).await?;
             if let Some(v1::deploy_stack_request::Target::Spec(spec)) = &self.request.target
                 && !planned.knows_builds
                 && spec.services.iter().any(|one| !one.built.is_empty())

@@ -6,7 +6,6 @@ mod step;
 use std::{collections::BTreeMap, sync::Arc};
 
 use muster_types::{
-    file::StoredFile,
     id::RequestId,
     stack::{
         Deployment, DeploymentStage, FailureReason, Release, ReleaseFile, RevisionCause,
@@ -219,10 +218,9 @@ fn begin(
             }
         }
     }
-    let is_newer =
-        |file: &StoredFile| file.version > *basis && owner(&file.spec.labels) == Some(stack);
+
     if row.deployment.id.max(row.deployment.last_start) > *basis
-        || state.files.rows().any(is_newer)
+        || release::has_newer_file(state, stack, *basis)
         || known_services.is_some_and(|known| known != release::known_services(state, stack))
     {
         return Err(changed());

@@ -16,7 +16,7 @@ use muster_core::{
     host_loss,
     liveness::ClusterView,
     rejection::Rejection,
-    release::DeployRequest,
+    release::{self, DeployRequest},
     stack::{self, Conflict, RollbackRequest, StackPlan},
     state::State,
 };
@@ -69,16 +69,25 @@ impl Stacks for Control {
             matches!(request.target, Some(Target::RollbackTo(_))),
         );
         self.up_to_date().await?;
+        let deployment = |state: &State| state.stack(&stack).map(|row| row.deployment.id);
         let check = |state: &State| match state.stack(&stack) {
             Some(row) if row.is_active() && !is_rollback => {
                 Err(status::rejected(&Rejection::StackDeploying(stack.clone())))
             }
-            Some(_) | None => Ok(()),
+            Some(_) | None => Ok(deployment(state)),
         };
         let (plan, version) = match self.inspect(context.first(), check)? {
             Repetition::Done(version) => (None, Some(version)),
-            Repetition::New(()) => {
-                let (mut plan, warnings, admission) = self.planned(request, false).await?;
+            Repetition::New(before) => {
+                let planned = self.planned(request, false).await;
+                // The error may be about objects that another deployment has changed only in part.
+                if planned.is_err()
+                    && !is_rollback
+                    && self.handle.replica.read(deployment) != before
+                {
+                    return Err(status::rejected(&Rejection::StackChanged(stack)));
+                }
+                let (mut plan, warnings, admission) = planned?;
                 let version = match plan.begin.take() {
                     Some(begin) => {
                         Some(super::host_loss::commit(admission, self.begin(context, begin)).await?)
@@ -205,7 +214,7 @@ impl Control {
         let (basis, known_services) = self.handle.replica.read(|state| {
             (
                 state.applied().index,
-                muster_core::release::known_services(state, &stack),
+                release::known_services(state, &stack),
             )
         });
         let goal = match target {
@@ -229,6 +238,11 @@ impl Control {
             DeployTarget::Rollback(_) => None,
         };
         let state = self.state_to_simulate();
+        if matches!(goal, DeployTarget::Spec(_))
+            && release::has_newer_file(&state, &stack, Version(basis))
+        {
+            return Err(status::rejected(&Rejection::StackChanged(stack)));
+        }
         let (liveness, now) = (
             self.handle.leases.liveness(),
             self.handle.platform.clock.now(),
