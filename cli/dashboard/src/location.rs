@@ -17,11 +17,13 @@ pub(crate) struct Location {
 }
 
 pub(crate) fn path(segments: &[impl AsRef<str>]) -> String {
-    let escaped: Vec<_> = segments
-        .iter()
-        .map(|segment| utf8_percent_encode(segment.as_ref(), ESCAPED).to_string())
-        .collect();
-    format!("/{}", escaped.join("/"))
+    let mut path = String::with_capacity(64);
+    path.push('/');
+    for (at, segment) in segments.iter().enumerate() {
+        path.extend((at > 0).then_some('/'));
+        path.extend(utf8_percent_encode(segment.as_ref(), ESCAPED));
+    }
+    path
 }
 
 impl Location {

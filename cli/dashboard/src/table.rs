@@ -1,11 +1,12 @@
 //! Tables that are filtered, sorted and paged before they are rendered, so a page stays small in a large cluster.
 
-use std::{borrow::Cow, cmp::Ordering};
+use std::{borrow::Cow, cmp::Ordering, convert::identity};
 
 use maud::{Markup, html};
 
 use crate::{
     chart::Quantity,
+    location::Location,
     parts::{self, Tone},
     view::View,
 };
@@ -101,86 +102,110 @@ impl<'a> Cell<'a> {
     }
 }
 
-fn id_of(title: &str) -> String {
-    title.rsplit(' ').next().unwrap_or_default().to_lowercase()
+type Row<'a> = Vec<Cell<'a>>;
+
+/// The rows that a URL selects.
+struct TablePage<'a> {
+    shown: Vec<Row<'a>>,
+    page: usize,
+    /// Number of rows that match the filter.
+    matches: usize,
+    sorted: Option<usize>,
 }
 
-/// Returns the page that is shown, and the number of pages.
-fn page_of(view: &View<'_>, id: &str, rows: usize) -> (usize, usize) {
-    let pages = rows.div_ceil(PAGE_ROWS).max(1);
-    (
-        view.location
-            .get(&format!("{id}.page"))
-            .parse()
-            .unwrap_or(1)
-            .clamp(1, pages),
-        pages,
-    )
-}
-
-/// Returns the rows for the table with this title. Those that it will not filter, sort or show stay empty.
-pub(crate) fn needed_rows<'a, T: Copy>(
-    view: &View<'_>,
-    title: &str,
-    items: &[T],
-    row: impl Fn(T) -> Vec<Cell<'a>>,
-) -> Vec<Vec<Cell<'a>>> {
-    let id = id_of(title);
-    let needs_all =
-        !view.location.get(&id).is_empty() || !view.location.get(&format!("{id}.sort")).is_empty();
-    let (page, _) = page_of(view, &id, items.len());
-    let rows = items.iter().enumerate().map(|(at, item)| {
-        if needs_all || at / PAGE_ROWS + 1 == page {
-            row(*item)
-        } else {
-            Vec::new()
-        }
-    });
-    rows.collect()
-}
-
-/// Renders a section with a table. Its parameters in the URL begin with its title.
-pub(crate) fn table<'a>(
-    view: &View<'_>,
-    title: &str,
+/// Without a filter or an order, only the items of the page become rows.
+fn select<'a, T>(
+    location: &Location,
+    id: &str,
     columns: &[&str],
-    if_empty: &str,
-    mut rows: Vec<Vec<Cell<'a>>>,
-) -> Markup {
-    if rows.is_empty() {
-        return parts::section(title, "", parts::empty(if_empty));
+    items: Vec<T>,
+    row: impl Fn(T) -> Row<'a>,
+) -> TablePage<'a> {
+    let (filter, order) = (
+        location.get(id).to_lowercase(),
+        location.get(&format!("{id}.sort")),
+    );
+    let sorted = columns
+        .iter()
+        .position(|column| !column.is_empty() && *column == order.trim_start_matches('-'));
+    let page = location.get(&format!("{id}.page")).parse().unwrap_or(1);
+    if filter.is_empty() && sorted.is_none() {
+        return cut(items, page, row);
     }
-    let (location, id) = (view.location, id_of(title));
-    let [sort_key, page_key] = ["sort", "page"].map(|key| format!("{id}.{key}"));
-    for word in location.get(&id).to_lowercase().split_whitespace() {
+    let mut rows = Vec::from_iter(items.into_iter().map(row));
+    for word in filter.split_whitespace() {
         rows.retain(|row| {
             row.iter()
                 .any(|cell| cell.key().1.to_lowercase().contains(word))
         });
     }
-    let order = location.get(&sort_key);
-    let (sorted, is_reversed) = (
-        columns
-            .iter()
-            .position(|column| !column.is_empty() && *column == order.trim_start_matches('-')),
-        order.starts_with('-'),
-    );
-    if let Some(at) = sorted {
-        rows.sort_by(|one, other| {
-            if is_reversed {
-                other[at].compare(&one[at])
-            } else {
-                one[at].compare(&other[at])
-            }
-        });
+    match sorted {
+        Some(at) if order.starts_with('-') => {
+            rows.sort_by(|one, other| other[at].compare(&one[at]))
+        }
+        Some(at) => rows.sort_by(|one, other| one[at].compare(&other[at])),
+        None => {}
     }
-    let (page, pages) = page_of(view, &id, rows.len());
-    let (first, shown) = (
-        (page - 1) * PAGE_ROWS + 1,
-        rows.chunks(PAGE_ROWS).nth(page - 1).unwrap_or_default(),
+    TablePage {
+        sorted,
+        ..cut(rows, page, identity)
+    }
+}
+
+fn cut<'a, T>(items: Vec<T>, page: usize, row: impl Fn(T) -> Row<'a>) -> TablePage<'a> {
+    let matches = items.len();
+    let page = page.min(matches.div_ceil(PAGE_ROWS)).max(1);
+    let shown = items
+        .into_iter()
+        .skip((page - 1) * PAGE_ROWS)
+        .take(PAGE_ROWS);
+    TablePage {
+        shown: shown.map(row).collect(),
+        page,
+        matches,
+        sorted: None,
+    }
+}
+
+/// Renders a section with a table. Its parameters in the URL begin with its title.
+pub(crate) fn table(
+    view: &View<'_>,
+    title: &str,
+    columns: &[&str],
+    if_empty: &str,
+    rows: Vec<Row<'_>>,
+) -> Markup {
+    table_of(view, title, columns, if_empty, rows, identity)
+}
+
+/// Like [`table`], for many items.
+pub(crate) fn table_of<'a, T>(
+    view: &View<'_>,
+    title: &str,
+    columns: &[&str],
+    if_empty: &str,
+    items: Vec<T>,
+    row: impl Fn(T) -> Row<'a>,
+) -> Markup {
+    if items.is_empty() {
+        return parts::section(title, "", parts::empty(if_empty));
+    }
+    let (location, id) = (
+        view.location,
+        title.rsplit(' ').next().unwrap_or_default().to_lowercase(),
     );
+    let [sort_key, page_key] = ["sort", "page"].map(|key| format!("{id}.{key}"));
+    let order = location.get(&sort_key);
+    let is_reversed = order.starts_with('-');
+    let TablePage {
+        shown,
+        page,
+        matches,
+        sorted,
+    } = select(location, &id, columns, items, row);
+    let (first, pages) = ((page - 1) * PAGE_ROWS + 1, matches.div_ceil(PAGE_ROWS));
     let tools = html! {
-        span.muted { (rows.len()) }
+        span.muted { (matches) }
         input type="search" data-parameter=(id) value=(location.get(&id)) placeholder="Filter"
             maxlength="200" aria-label={ "Filter " (id) };
     };
@@ -203,13 +228,13 @@ pub(crate) fn table<'a>(
                         @if !column.is_empty() { a href=(location.with(&sort_key, &next)) { (column) } }
                     }
                 } } }
-                tbody { @for row in shown { tr { @for (cell, column) in row.iter().zip(columns) {
+                tbody { @for row in &shown { tr { @for (cell, column) in row.iter().zip(columns) {
                     td.(cell.class()) data-label=(column) { (cell.render(view)) }
                 } } } }
             } }
             @if pages > 1 {
                 nav.pager aria-label={ "Pages of " (id) } {
-                    span.muted { (first) "–" (first + shown.len() - 1) " of " (rows.len()) }
+                    span.muted { (first) "–" (first + shown.len() - 1) " of " (matches) }
                     @for (label, other) in [("Previous", page - 1), ("Next", page + 1)] {
                         a href=[
                             (1..=pages).contains(&other).then(
@@ -223,4 +248,34 @@ pub(crate) fn table<'a>(
             }
         },
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_url_filters_sorts_and_pages() {
+        for (query, expected) in [
+            ("", (1, 120, 50, Some("web.1"))),
+            ("t.page=2", (2, 120, 50, Some("web.51"))),
+            ("t.page=9", (3, 120, 20, Some("web.101"))),
+            ("t.page=0", (1, 120, 50, Some("web.1"))),
+            ("t.page=x&t.sort=Other", (1, 120, 50, Some("web.1"))),
+            ("t.sort=Name&t.page=2", (2, 120, 50, Some("web.51"))),
+            ("t.sort=-Name&t.page=2", (2, 120, 50, Some("web.70"))),
+            ("t=WEB+.11&t.page=2", (1, 11, 11, Some("web.11"))),
+            ("t=db", (1, 0, 0, None)),
+        ] {
+            let location = Location::parse(&format!("/?{query}"));
+            let row = |slot| vec![Cell::text(format!("web.{slot}"))];
+            let found = select(&location, "t", &["Name"], Vec::from_iter(1..=120), row);
+            let first = found.shown.first().map(|row| row[0].key().1);
+            assert_eq!(
+                (found.page, found.matches, found.shown.len(), first),
+                expected,
+                "{query}"
+            );
+        }
+    }
 }

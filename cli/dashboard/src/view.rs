@@ -69,7 +69,8 @@ pub(crate) struct LiveView {
     location: Location,
     jobs: Jobs,
     arrived: Arc<Notify>,
-    sent: Value,
+    /// The HTML and the error.
+    sent: Option<(Option<String>, Option<String>)>,
     rendered_at: Instant,
     changed_at: Option<Instant>,
     failing_since: Option<Instant>,
@@ -98,7 +99,7 @@ impl LiveView {
             location: Location::parse("/"),
             jobs: Jobs::new(),
             arrived: Arc::default(),
-            sent: Value::Null,
+            sent: None,
             rendered_at: Instant::now(),
             changed_at: None,
             failing_since: None,
@@ -106,7 +107,7 @@ impl LiveView {
     }
 
     pub(crate) fn go_to(&mut self, location: Location) {
-        (self.location, self.sent) = (location, Value::Null);
+        (self.location, self.sent) = (location, None);
         self.arrived.notify_one();
     }
 
@@ -152,14 +153,11 @@ impl LiveView {
                 .overview
                 .as_ref()
                 .map(|cluster| self.render(cluster, &state.access).0);
-            let page = json!({
-                "type": "page",
-                "url": self.location.url,
-                "html": html,
-                "error": state.error.map(|error| sentence(&error).0)
-            });
-            if page != self.sent {
-                self.sent = page.clone();
+            let shown = (html, state.error.map(|error| sentence(&error).0));
+            if self.sent.as_ref() != Some(&shown) {
+                let (html, error) = self.sent.insert(shown);
+                let page =
+                    json!({"type": "page", "url": self.location.url, "html": html, "error": error});
                 return Some(page);
             }
         }

@@ -71,10 +71,10 @@ pub(super) fn usage_cells<'a>(
     ]
 }
 
-pub(super) fn table(
+pub(super) fn table<'a>(
     view: &View<'_>,
     title: &str,
-    services: &[&v1::ServiceOverview],
+    services: &[&'a v1::ServiceOverview],
     usage: Option<&v1::UsageHistory>,
 ) -> Markup {
     let failing: BTreeSet<_> = view
@@ -87,7 +87,7 @@ pub(super) fn table(
     let (first, rest): (Vec<&v1::ServiceOverview>, _) = services
         .iter()
         .partition(|service| failing.contains(&service.name));
-    let rows = table::needed_rows(view, title, &[first, rest].concat(), |service| {
+    let row = |service: &'a v1::ServiceOverview| {
         let [cpu, memory, requests] = usage_cells(&[service], usage);
         vec![
             Cell::Link("services", &service.name),
@@ -99,17 +99,18 @@ pub(super) fn table(
             Cell::text(service.image.split('@').next().unwrap_or_default()),
             Cell::Ago(Some(service.deployed_at)),
         ]
-    });
+    };
     let if_empty =
         "No services yet. Deploy a Compose file with `muster stack deploy -c compose.yml NAME`.";
-    table::table(
+    table::table_of(
         view,
         title,
         &[
             "Name", "Status", "Tasks", "CPU", "Memory", "Requests", "Image", "Deployed",
         ],
         if_empty,
-        rows,
+        [first, rest].concat(),
+        row,
     )
 }
 

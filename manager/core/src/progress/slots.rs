@@ -1,6 +1,6 @@
 //! Determines the phase of each slot of a service.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use muster_types::{
     progress::{SlotPhase, SlotProgress},
@@ -82,7 +82,7 @@ pub(crate) fn of<'a>(
     if service.is_dormant() {
         return Vec::new();
     }
-    let mut by_slot: BTreeMap<Slot, Vec<&Task>> = BTreeMap::new();
+
     let wanted = || {
         tasks.iter().filter(|task| {
             task.desired <= DesiredState::Running
@@ -90,7 +90,7 @@ pub(crate) fn of<'a>(
         })
     };
     let completed = || service.run.iter().flat_map(|run| run.completed.iter());
-    match service.spec.mode {
+    let slots: BTreeSet<Slot> = match service.spec.mode {
         Mode::Replicated { replicas } => {
             // A service that was scaled down may keep the slots 1 and 3. Missing slots get the
             // lowest free numbers. Slots that do not serve are the first that the planner removes.
@@ -106,7 +106,7 @@ pub(crate) fn of<'a>(
                 .copied()
                 .chain(free)
                 .take(usize::try_from(replicas).unwrap_or(usize::MAX));
-            by_slot.extend(slots.map(|slot| (slot, Vec::new())));
+            slots.collect()
         }
         Mode::ReplicatedJob { completions, .. } => {
             let begun: BTreeSet<Slot> = wanted().map(|task| task.slot).collect();
@@ -118,25 +118,27 @@ pub(crate) fn of<'a>(
             let slots = slots
                 .chain(free)
                 .take(usize::try_from(completions).unwrap_or(usize::MAX));
-            by_slot.extend(slots.map(|slot| (slot, Vec::new())));
+            slots.collect()
         }
         Mode::Global | Mode::GlobalJob => {
             let present = wanted().filter(|task| !is_lost(task, down));
             let slots = present.map(|task| task.slot).chain(completed().copied());
-            by_slot.extend(slots.map(|slot| (slot, Vec::new())));
+            slots.collect()
         }
-    }
-    let mut otherwise = BTreeSet::new();
-    for task in tasks {
-        match by_slot.get_mut(&task.slot) {
-            Some(of_slot) if counts(service, task, versions) => of_slot.push(task),
-            Some(_) if is_serving(task, down) => _ = otherwise.insert(task.slot),
-            Some(_) | None => {}
-        }
-    }
-    by_slot
+    };
+    let (mut counted, others): (Vec<&Task>, Vec<&Task>) = tasks
+        .iter()
+        .partition(|task| counts(service, task, versions));
+    counted.sort_unstable_by_key(|task| (task.slot, std::cmp::Reverse((task.created_at, task.id))));
+    let serving = others.into_iter().filter(|task| is_serving(task, down));
+    let otherwise: BTreeSet<Slot> = serving.map(|task| task.slot).collect();
+    slots
         .into_iter()
-        .map(|(slot, tasks)| slot_of(slot, tasks, otherwise.contains(&slot), down))
+        .map(|slot| {
+            let rest = &counted[counted.partition_point(|task| task.slot < slot)..];
+            let own = &rest[..rest.partition_point(|task| task.slot == slot)];
+            slot_of(slot, own, otherwise.contains(&slot), down)
+        })
         .map(|slot| of_run(service, slot))
         .collect()
 }
@@ -174,13 +176,13 @@ fn stays_complete(task: &Task) -> bool {
         && (condition != RestartCondition::Any || task.waiting.is_some())
 }
 
+/// `tasks` has the newest first.
 fn slot_of<'a>(
     slot: Slot,
-    mut tasks: Vec<&'a Task>,
+    tasks: &[&'a Task],
     serves_otherwise: bool,
     down: &Down,
 ) -> SlotTasks<'a> {
-    tasks.sort_by_key(|task| std::cmp::Reverse((task.created_at, task.id)));
     let is_over = |state: TaskState| state.is_failure() || state == TaskState::Complete;
     let first = |is: &dyn Fn(&Task) -> bool| tasks.iter().copied().find(|task| is(task));
     let last_failure = first(&|task| is_over(task.status.state));
