@@ -341,6 +341,17 @@ fn no_former_password_gets_later_backups_and_a_store_moves_with_its_predecessor(
         laptop.ok("admin backup-store ls --format {{.Name}} | xargs"),
         "nas nas-keys1 nas-keys2"
     );
+    laptop.ok("cp store/muster-keys pointer");
+    for (content, error) in [
+        ("keys-3", "is damaged"),
+        ("keys-3-00000000", "another cluster"),
+    ] {
+        laptop.write("store/muster-keys", content);
+        laptop.until(&format!(
+            "! admin backup-store backup nas 2>said && grep '{error}' said"
+        ));
+    }
+    laptop.until("cp pointer store/muster-keys && admin backup-store backup nas");
     laptop.ok("SOCKET0=$SOCKET1; admin backup-store rm prod; admin backup-store rm prod-keys1");
     laptop.ok(
         "SOCKET0=$SOCKET1; admin backup-store add prod $PWD/store --read-only --password-file old

@@ -38,14 +38,23 @@ fn read(base: &Store) -> Result<String> {
 /// A restore does not look behind the newest directory, and a former password may be stolen.
 pub(crate) fn check_newest(job: &v1::VolumeJob) -> Result<()> {
     let own = job.repository.clone().unwrap_or_default();
-    if key_generation(&read(&Store::open(&moved(job, ""))?)?) > key_generation(&own.key_directory) {
-        return Err(JobError::Other(
-            "the store has later backups with another password; give that with \
-             `muster backup-store update --password-file FILE STORE`"
-                .to_owned(),
-        ));
-    }
-    Ok(())
+    let base = Store::open(&moved(job, ""))?;
+    let newest = read(&base)?;
+    let (theirs, ours) = (key_generation(&newest), key_generation(&own.key_directory));
+    Err(JobError::Other(if theirs.is_none() {
+        format!(
+            "{} is damaged; write the name of the store's newest directory keys-… into it",
+            base.location.for_restic(POINTER)
+        )
+    } else if theirs > ours {
+        "the store has later backups with another password; give that with \
+         `muster backup-store update --password-file FILE STORE`"
+            .to_owned()
+    } else if theirs == ours && newest != own.key_directory {
+        "another cluster has replaced the store's keys at the same time; give this cluster another store".to_owned()
+    } else {
+        return Ok(());
+    }))
 }
 
 /// Makes the job's directory the newest one. It must have a backup of the cluster's state.

@@ -197,8 +197,9 @@ impl Control {
                 && former.key_generation().saturating_add(1) < store.key_generation()
             {
                 return Err(Status::failed_precondition(format!(
-                    "the latest backup may have the password of a rotation that this cluster has missed; add \
-                     that directory keys-… of store {} with --read-only, or choose an older backup with --from",
+                    "the latest backup may have the password of a rotation that this cluster has missed, or whose \
+                     store was removed; add that directory keys-… of store {} with --read-only, or \
+                     choose an older backup with --from",
                     store.name
                 )));
             }
