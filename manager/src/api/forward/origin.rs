@@ -20,6 +20,8 @@ use crate::{
 const ORIGIN: &str = "muster-origin";
 /// A header of its own, which older leaders ignore.
 const CALLER_NAME: &str = "muster-caller-name";
+/// Likewise. The forwarding manager may not know yet that a rotation of keys has begun, so the leader checks the key.
+const CALLER_KEY: &str = "muster-caller-key";
 const TOKEN: &str = "token";
 const HOST: &str = "host";
 const NOBODY: &str = "nobody";
@@ -76,6 +78,7 @@ pub(super) fn word(extensions: &Extensions) -> OriginTrust {
 pub(super) fn strip(headers: &mut HeaderMap) {
     headers.remove(ORIGIN);
     headers.remove(CALLER_NAME);
+    headers.remove(CALLER_KEY);
 }
 
 pub(super) fn write_name(extensions: &Extensions, headers: &mut HeaderMap) {
@@ -93,10 +96,11 @@ pub(super) fn adopt(parts: &mut Parts, replica: &Replica, now: Timestamp) -> Res
         return Ok(());
     };
     let cluster = replica.read(|state| state.cluster().map(|cluster| cluster.id));
+    let key = parts.headers.remove(CALLER_KEY);
     let origin = origin
         .to_str()
         .ok()
-        .and_then(|text| Origin::read(text, cluster?));
+        .and_then(|text| Origin::read(text, key.as_ref(), cluster?));
     let origin = origin.ok_or_else(|| {
         Status::invalid_argument("a manager forwarded a call of an unknown caller")
     })?;
@@ -145,6 +149,12 @@ impl Origin {
             Origin::Nobody(None) => NOBODY.to_owned(),
             Origin::Nobody(Some(from)) => format!("{NOBODY} {from}"),
             Origin::Node(identity) => {
+                if let Some(Ok(key)) = identity
+                    .key
+                    .map(|key| HeaderValue::from_str(&key.to_string()))
+                {
+                    headers.insert(CALLER_KEY, key);
+                }
                 // Raft messages are never forwarded, so the Raft id is left out.
                 let root = identity
                     .root
@@ -163,7 +173,7 @@ impl Origin {
         }
     }
 
-    fn read(text: &str, cluster_id: ClusterId) -> Option<Self> {
+    fn read(text: &str, key: Option<&HeaderValue>, cluster_id: ClusterId) -> Option<Self> {
         match text {
             HOST => return Some(Origin::Host),
             NOBODY => return Some(Origin::Nobody(None)),
@@ -198,7 +208,10 @@ impl Origin {
             role,
             raft_id: None,
             root,
-            key: None,
+            key: match key {
+                Some(key) => Some(key.to_str().ok()?.parse().ok()?),
+                None => None,
+            },
             expires_at,
         }))
     }
@@ -224,6 +237,7 @@ mod tests {
         };
         let of_a_root = Origin::Node(PeerIdentity {
             root: Some(Digest([7; 32])),
+            key: Some(Digest([8; 32])),
             ..node
         });
         let from = |text: &str| Origin::Nobody(Some(text.parse().unwrap()));
@@ -235,7 +249,11 @@ mod tests {
             let mut headers = HeaderMap::new();
             origin.write(&mut headers);
             assert_eq!(
-                Origin::read(headers[ORIGIN].to_str().unwrap(), cluster_id),
+                Origin::read(
+                    headers[ORIGIN].to_str().unwrap(),
+                    headers.get(CALLER_KEY),
+                    cluster_id
+                ),
                 Some(origin)
             );
         }
@@ -248,7 +266,7 @@ mod tests {
             "7 worker 5",
             "7 worker 5 root",
         ] {
-            assert_eq!(Origin::read(text, cluster_id), None, "{text}");
+            assert_eq!(Origin::read(text, None, cluster_id), None, "{text}");
         }
     }
 

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use muster_core::{command::Command, rejection::Rejection, state::State};
 use muster_proto::v1;
 use muster_types::{
-    node::{NodeSpec, Role},
+    node::NodeSpec,
     time::Timestamp,
     trust::{Digest, Token},
 };
@@ -119,10 +119,10 @@ fn check(
         }
         return reject(Rejection::NodeExists(validated.id));
     }
-    // A manager that is down would take it for a forgery, and could not follow it as the leader.
-    if token.role == Role::Manager && muster_core::keys::trusts_exposed_root(state) {
+    // A manager that is down would take it for a forgery, and could not follow it if it became the leader.
+    if muster_core::keys::trusts_exposed_root(state) {
         return Err(Status::failed_precondition(
-            "no manager can join before the CA is replaced; finish `muster cluster rotate-keys` first",
+            "no node can join before the CA is replaced; finish `muster cluster rotate-keys` first",
         ));
     }
     if token.is_spent(now) {

@@ -189,6 +189,11 @@ impl<'a> AuthorityAccess<'a> {
             _ => false,
         };
         if is_unknown {
+            // Without an account, a rotation goes on. So the note comes first.
+            let replica = &self.keeper.replica;
+            if replica.read(|state| state.keys().stage().is_some()) {
+                replica.propose(KeyCommand::NoteLostAccount.into()).await?;
+            }
             self.set_account(None).await?;
         }
         Ok(is_unknown)
@@ -221,9 +226,7 @@ impl<'a> AuthorityAccess<'a> {
         };
         drop(turn);
         match &error {
-            Error::Api(problem) if self.forget_if_unknown(problem).await? => {
-                Ok(Some(KeyCommand::NoteLostAccount))
-            }
+            Error::Api(problem) if self.forget_if_unknown(problem).await? => Ok(None),
             _ if is_refusal(&error) => Ok(Some(KeyCommand::KeepAccount)),
             _ => Err(error.into()),
         }

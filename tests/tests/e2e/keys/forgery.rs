@@ -93,9 +93,18 @@ fn a_stolen_ca_makes_no_manager_once_a_rotation_has_begun() {
             }
         });
     }
+    let mut newcomer = Daemon::start(binary(), Engine::Sim);
+    for role in ["worker", "manager"] {
+        let token = cluster[0].ok(&["join-token", "-q", role]);
+
+        let said =
+            newcomer.rejected(&["join", "--token", &token, &cluster[0].address().to_string()]);
+        assert!(said.contains("before the CA is replaced"), "{said}");
+    }
     cluster[0].ok(&["node", "promote", &cluster[1].node_id()]);
     cluster.wait_managers(0, 2);
     cluster[2].restart();
     cluster[0].ok(&["cluster", "rotate-keys"]);
     cluster.wait_ready(0);
+    newcomer.join(&cluster[0], "worker");
 }
