@@ -106,8 +106,10 @@ pub(crate) async fn serve(
                 continue;
             }
         };
+        // `Display` would make two calls through a formatter for each quote of a page.
+        let text = serde_json::to_string(&message).expect("a value has only strings as keys");
         if !matches!(
-            timeout(SILENCE_MAX, socket.send(Message::text(message.to_string()))).await,
+            timeout(SILENCE_MAX, socket.send(Message::text(text))).await,
             Ok(Ok(()))
         ) {
             break;
