@@ -103,8 +103,7 @@ fn run(job: &v1::VolumeJob, control: &Control) -> Result<()> {
         Action::Send => transfer::send(job, control, control::data_socket()?),
         Action::Receive => transfer::receive(job, control::data_socket()?),
         Action::BackUpFrozen | Action::BackUpStopped | Action::BackUpLive | Action::BackUpInput => {
-            backup::run(job, control)?;
-            store::keys::announce(job)
+            backup::run(job, control)
         }
         Action::Restore | Action::Verify => parts(job)
             .iter()

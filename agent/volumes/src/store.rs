@@ -73,6 +73,8 @@ impl log::Log for WarningCollector {
 trait Objects: Send + Sync + 'static {
     /// Returns the last part of the path and the size of each object below a directory.
     fn list(&self, directory: &str) -> Result<Vec<(String, u64)>>;
+    /// Returns the names of the directories at the top that begin with this prefix.
+    fn directories(&self, prefix: &str) -> Result<Vec<String>>;
     /// Returns `None` if there is no such object.
     fn read(&self, path: &str, range: Option<Range<u64>>) -> Result<Option<Bytes>>;
     /// The object is complete and durable afterwards, or absent.

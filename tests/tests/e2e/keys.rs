@@ -4,6 +4,7 @@ mod forgery;
 
 use muster_lab::{hosts, require, require::command};
 use muster_tests::{
+    backup_store::{self, S3Server},
     binary, busybox,
     daemon::Engine,
     engine,
@@ -264,7 +265,7 @@ fn a_rotation_outlasts_lost_nodes_and_leaders() {
     let _rotation = laptop.spawn(4, &format!("{command} >printed 2>said; touch finished"));
     laptop.until("grep 'password of store' printed");
     restart_leader(&mut laptop);
-    laptop.until("ls store/muster-keys");
+    laptop.until("ls store/keys-2-*/cluster/snapshots | grep -v partial");
     // It knows the new keys, so the rotation starts over.
     laptop.until(&format!(
         "admin node demote {}",
@@ -273,7 +274,7 @@ fn a_rotation_outlasts_lost_nodes_and_leaders() {
     laptop.cluster[3].restart();
     laptop.until("cat said; ls finished");
     laptop.ok(
-        "grep keys-3- store/muster-keys; tail -1 printed | cut -d' ' -f5 >password
+        "ls store/keys-3-*/cluster/snapshots/*; tail -1 printed | cut -d' ' -f5 >password
         admin backup-store update --password-file password nas",
     );
 
@@ -341,17 +342,13 @@ fn no_former_password_gets_later_backups_and_a_store_moves_with_its_predecessor(
         laptop.ok("admin backup-store ls --format {{.Name}} | xargs"),
         "nas nas-keys1 nas-keys2"
     );
-    laptop.ok("cp store/muster-keys pointer");
-    for (content, error) in [
-        ("keys-3", "is damaged"),
-        ("keys-3-00000000", "another cluster"),
-    ] {
-        laptop.write("store/muster-keys", content);
-        laptop.until(&format!(
-            "! admin backup-store backup nas 2>said && grep '{error}' said"
-        ));
-    }
-    laptop.until("cp pointer store/muster-keys && admin backup-store backup nas");
+    laptop.until(
+        "mkdir -p rival && cp -a store/keys-3-*/cluster rival && mv rival store/keys-3-ffffffff",
+    );
+    laptop.until("! admin backup-store backup nas 2>said && grep 'another cluster' said");
+    // A directory without a backup is the rest of an interrupted rotation.
+    laptop.ok("rm store/keys-3-ffffffff/cluster/snapshots/*; mv store/keys-{3,9}-ffffffff");
+    laptop.until("admin backup-store backup nas");
     laptop.ok("SOCKET0=$SOCKET1; admin backup-store rm prod; admin backup-store rm prod-keys1");
     laptop.ok(
         "SOCKET0=$SOCKET1; admin backup-store add prod $PWD/store --read-only --password-file old
@@ -386,4 +383,28 @@ fn the_keys_of_an_upgraded_cluster_are_replaced() {
     laptop.ok("admin backup-store update --password-file new nas; admin config inspect --pretty old | grep first
         admin service create -q --name web --mode global --config old app:1");
     laptop.cluster.wait_ready(0);
+}
+
+#[muster_lab::test(full)]
+fn a_restore_finds_the_newest_keys_at_s3() {
+    require!(hosts::present().and(backup_store::present()));
+    let laptop = Laptop::with_nodes(binary(), &Engine::Sim, 1, 1);
+    let server = S3Server::start(&laptop.hosts, 0);
+    let (url, credentials) = (server.url(), server.dir.join("s3.env"));
+    laptop.ok(&format!("cp {} s3; admin secret create s3 s3; admin backup-store add nas {url} --credentials s3 >old", credentials.display()));
+    laptop.until("admin backup-store backup nas");
+    rotate(&laptop, "new");
+    laptop.ok("echo text | admin config create late -");
+    rotate(&laptop, "newest");
+    laptop.ok("admin leave --force");
+
+    let restore = format!(
+        "admin restore --advertise-addr $HOST0 --store {url} --credentials-file s3 --password-file"
+    );
+    laptop.fails(
+        &format!("{restore} old"),
+        "later backups with another password",
+    );
+    laptop.fails(&format!("{restore} new"), "the password does not open");
+    laptop.ok(&format!("{restore} newest; admin config inspect late"));
 }

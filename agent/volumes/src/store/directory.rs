@@ -104,6 +104,22 @@ impl Objects for Directory {
         Ok(found)
     }
 
+    fn directories(&self, prefix: &str) -> Result<Vec<String>> {
+        let (mut found, failed) = (Vec::new(), |error| self.failed(&error));
+        for entry in present(fs::read_dir(&self.0))
+            .map_err(failed)?
+            .into_iter()
+            .flatten()
+        {
+            let entry = entry.map_err(failed)?;
+            let name = entry.file_name().to_string_lossy().into_owned();
+            if name.starts_with(prefix) && !entry.file_type().map_err(failed)?.is_file() {
+                found.push(name);
+            }
+        }
+        Ok(found)
+    }
+
     fn read(&self, path: &str, range: Option<Range<u64>>) -> Result<Option<Bytes>> {
         let path = self.0.join(path);
         let read = || {

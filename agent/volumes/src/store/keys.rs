@@ -1,15 +1,14 @@
-//! The file `muster-keys` of a store whose keys were rotated. It names the directory with the newest repositories, so
-//! the store keeps its URL, and a former password does not silently lead to outdated backups.
+//! Finds the newest repositories of a store whose keys were rotated. So the store keeps its URL, and a former password
+//! does not silently lead to outdated backups.
 
-use std::sync::Arc;
+use std::{cmp::Ordering, collections::BTreeSet, sync::Arc};
 
 use muster_proto::v1::{self, volume_job::Action};
 use muster_types::backup::{STATE_REPOSITORY, key_generation};
+use rustic_core::Id;
 
 use super::Store;
 use crate::{JobError, Result, control::Control, repository};
-
-const POINTER: &str = "muster-keys";
 
 /// Returns the job for the cluster's state in another directory of its store.
 fn moved(job: &v1::VolumeJob, directory: &str) -> v1::VolumeJob {
@@ -30,47 +29,40 @@ fn moved(job: &v1::VolumeJob, directory: &str) -> v1::VolumeJob {
     }
 }
 
-fn read(base: &Store) -> Result<String> {
-    let bytes = base.objects.read(POINTER, None)?.unwrap_or_default();
-    Ok(String::from_utf8_lossy(&bytes).trim().to_owned())
+/// Returns the last directory of keys that has a backup of the cluster's state, or the empty name of the store itself.
+fn newest(job: &v1::VolumeJob) -> Result<String> {
+    let base = Store::open(&moved(job, ""))?;
+    let names = base.objects.directories("keys-")?.into_iter();
+    let ordered =
+        BTreeSet::from_iter(names.filter_map(|name| Some((key_generation(&name)?, name))));
+    for (_, name) in ordered.into_iter().rev() {
+        let snapshots = base
+            .objects
+            .list(&format!("{name}/{STATE_REPOSITORY}/snapshots"))?;
+        if snapshots.iter().any(|(id, _)| id.parse::<Id>().is_ok()) {
+            return Ok(name);
+        }
+    }
+    Ok(String::new())
 }
 
 /// A restore does not look behind the newest directory, and a former password may be stolen.
 pub(crate) fn check_newest(job: &v1::VolumeJob) -> Result<()> {
-    let own = job.repository.clone().unwrap_or_default();
-    let base = Store::open(&moved(job, ""))?;
-    let newest = read(&base)?;
-    let (theirs, ours) = (key_generation(&newest), key_generation(&own.key_directory));
-    Err(JobError::Other(if theirs.is_none() {
-        format!(
-            "{} is damaged; write the name of the store's newest directory keys-… into it",
-            base.location.for_restic(POINTER)
-        )
-    } else if theirs > ours {
-        "the store has later backups with another password; give that with \
-         `muster backup-store update --password-file FILE STORE`"
-            .to_owned()
-    } else if theirs == ours && newest != own.key_directory {
-        "another cluster has replaced the store's keys at the same time; give this cluster another store".to_owned()
-    } else {
-        return Ok(());
-    }))
-}
-
-/// Makes the job's directory the newest one. It must have a backup of the cluster's state.
-pub(crate) fn announce(job: &v1::VolumeJob) -> Result<()> {
-    let own = job.repository.clone().unwrap_or_default();
-    if own.path != STATE_REPOSITORY || own.key_directory.is_empty() || !own.is_own {
-        return Ok(());
-    }
-    let base = Store::open(&moved(job, ""))?;
-    if key_generation(&read(&base)?) < key_generation(&own.key_directory) {
-        base.objects.write(
-            POINTER,
-            format!("{}\n", own.key_directory).into_bytes().into(),
-        )?;
-    }
-    Ok(())
+    let (own, newest) = (
+        job.repository.clone().unwrap_or_default().key_directory,
+        newest(job)?,
+    );
+    let error = match key_generation(&newest).cmp(&key_generation(&own)) {
+        Ordering::Greater => {
+            "the store has later backups with another password; give that with \
+             `muster backup-store update --password-file FILE STORE`"
+        }
+        Ordering::Equal if newest != own => {
+            "another cluster has replaced the store's keys at the same time; give this cluster another store"
+        }
+        Ordering::Equal | Ordering::Less => return Ok(()),
+    };
+    Err(JobError::Other(error.to_owned()))
 }
 
 /// Runs a job that reads. `work` also learns whether the store has later backups than those that it gets.
@@ -79,17 +71,8 @@ pub(crate) fn with_newest(
     control: &Control,
     work: impl FnOnce(&v1::VolumeJob, bool) -> Result<()>,
 ) -> Result<()> {
-    let (own, base) = (
-        job.repository.clone().unwrap_or_default(),
-        Store::open(&moved(job, ""))?,
-    );
-    let (newest, is_dump) = (read(&base)?, job.action() == Action::Dump);
-    if key_generation(&newest).is_none() && is_dump {
-        return Err(JobError::Other(format!(
-            "{} is damaged; add the store's newest directory keys-… to the URL",
-            base.location.for_restic(POINTER)
-        )));
-    }
+    let own = job.repository.clone().unwrap_or_default();
+    let (newest, is_dump) = (newest(job)?, job.action() == Action::Dump);
     if key_generation(&newest) <= key_generation(&own.key_directory) {
         return work(job, false);
     }

@@ -248,9 +248,44 @@ impl Bucket {
         }
     }
 
+    fn list_pages(
+        &self,
+        prefix: &str,
+        delimiter: Option<&str>,
+        mut take: impl FnMut(&ListObjectsV2Response),
+    ) -> Result<()> {
+        let mut token = None::<String>;
+        loop {
+            let signed = |bucket: &rusty_s3::Bucket| {
+                let mut action = bucket.list_objects_v2(Some(&self.credentials));
+                action.with_prefix(self.key(prefix));
+                if let Some(delimiter) = delimiter {
+                    action.with_delimiter(delimiter);
+                }
+                if let Some(token) = &token {
+                    action.with_continuation_token(token.clone());
+                }
+                action.sign(SIGNATURE_VALIDITY)
+            };
+            let body = self.request(&Method::GET, signed, &Payload::None)?;
+            let page = parse_list(&body.unwrap_or_default());
+            let page = page
+                .ok_or_else(|| self.failed("does not respond like an S3 server; check the URL"))?;
+            take(&page);
+            token = page.next_continuation_token;
+            if token.is_none() {
+                return Ok(());
+            }
+        }
+    }
+
     fn key(&self, path: &str) -> String {
         format!("{}{path}", self.prefix)
     }
+}
+
+fn last_part(key: &str) -> String {
+    key.rsplit('/').next().unwrap_or_default().to_owned()
 }
 
 /// The library demands Amazon's namespace. Google has another, and some servers have none.
@@ -272,31 +307,21 @@ fn unreachable(error: &(dyn Error + 'static)) -> String {
 
 impl Objects for Bucket {
     fn list(&self, directory: &str) -> Result<Vec<(String, u64)>> {
-        let (mut found, mut token) = (Vec::new(), None::<String>);
-        loop {
-            let signed = |bucket: &rusty_s3::Bucket| {
-                let mut action = bucket.list_objects_v2(Some(&self.credentials));
-                action.with_prefix(self.key(&format!("{directory}/")));
-                if let Some(token) = &token {
-                    action.with_continuation_token(token.clone());
-                }
-                action.sign(SIGNATURE_VALIDITY)
-            };
-            let body = self.request(&Method::GET, signed, &Payload::None)?;
-            let page = parse_list(&body.unwrap_or_default());
-            let page = page
-                .ok_or_else(|| self.failed("does not respond like an S3 server; check the URL"))?;
-            let name = |key: &str| key.rsplit('/').next().unwrap_or_default().to_owned();
-            found.extend(
-                page.contents
-                    .iter()
-                    .map(|object| (name(&object.key), object.size.unwrap_or_default())),
-            );
-            token = page.next_continuation_token;
-            if token.is_none() {
-                return Ok(found);
-            }
-        }
+        let mut found = Vec::new();
+        self.list_pages(&format!("{directory}/"), None, |page| {
+            let objects = page.contents.iter();
+            found.extend(objects.map(|one| (last_part(&one.key), one.size.unwrap_or_default())));
+        })?;
+        Ok(found)
+    }
+
+    fn directories(&self, prefix: &str) -> Result<Vec<String>> {
+        let mut found = Vec::new();
+        self.list_pages(prefix, Some("/"), |page| {
+            let prefixes = page.common_prefixes.iter();
+            found.extend(prefixes.map(|one| last_part(one.prefix.trim_end_matches('/'))));
+        })?;
+        Ok(found)
     }
 
     fn read(&self, path: &str, range: Option<Range<u64>>) -> Result<Option<Bytes>> {
