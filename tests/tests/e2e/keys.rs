@@ -391,7 +391,11 @@ fn a_restore_finds_the_newest_keys_at_s3() {
     let laptop = Laptop::with_nodes(binary(), &Engine::Sim, 1, 1);
     let server = S3Server::start(&laptop.hosts, 0);
     let (url, credentials) = (server.url(), server.dir.join("s3.env"));
-    laptop.ok(&format!("cp {} s3; admin secret create s3 s3; admin backup-store add nas {url} --credentials s3 >old", credentials.display()));
+    laptop.ok(&format!(
+        "cp {} s3; admin secret create s3 s3
+        admin backup-store add nas {url} --credentials s3 >old",
+        credentials.display()
+    ));
     laptop.until("admin backup-store backup nas");
     rotate(&laptop, "new");
     laptop.ok("echo text | admin config create late -");
