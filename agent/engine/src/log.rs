@@ -14,11 +14,19 @@ use std::{
 };
 
 pub use read::{Line, Reader};
+use rustix::{
+    fs::{FallocateFlags, fallocate},
+    io::Errno,
+};
 
 use crate::LogLimits;
 
 /// Maximum length of a record's text. Docker Engine has the same.
 const TEXT_BYTES_MAX: usize = 16 * 1024;
+/// Disk space is allocated ahead of the records in steps of this size.
+const RESERVE_STEP: u64 = 16 * 1024;
+/// Of that space, so much stays free for the notice about lost lines.
+const NOTICE_BYTES: u64 = 256;
 const NAME: &str = "log";
 /// The rest of this line is the time of the previous file's last record, in nanoseconds.
 const HEADER: &str = "# continues after ";
@@ -43,6 +51,8 @@ pub(crate) struct Writer {
     limits: LogLimits,
     file: Option<File>,
     written: u64,
+    /// End of the allocated space.
+    reserved: u64,
     /// Begun line of each stream.
     held: [Vec<u8>; 2],
     /// Rest of the record at which a write failed. A follower may have read its beginning, which must stay.
@@ -66,6 +76,10 @@ impl Writer {
         Ok(Self {
             dir: dir.to_owned(),
             limits,
+            reserved: file
+                .as_ref()
+                .and_then(|file| reserve(file, written, 0))
+                .unwrap_or(0),
             file,
             written,
             held: Default::default(),
@@ -99,7 +113,7 @@ impl Writer {
         self.write(&records);
     }
 
-    /// Writes unterminated lines.
+    /// Writes unterminated lines, and the last notice.
     pub(crate) fn finish(&mut self) {
         self.retry();
         for stream in 0..STREAMS.len() {
@@ -110,17 +124,34 @@ impl Writer {
                 self.write(&records);
             }
         }
+        self.report_loss();
     }
 
     pub(crate) fn is_stalled(&self) -> bool {
-        !self.unwritten.is_empty()
+        !self.unwritten.is_empty() || self.lost > 0
+    }
+
+    fn make_room(&mut self, bytes: u64) -> bool {
+        let end = self.written + bytes + NOTICE_BYTES;
+        if end > self.reserved
+            && let Some(file) = &self.file
+        {
+            self.reserved = reserve(file, self.written, bytes).unwrap_or(self.reserved);
+        }
+        end <= self.reserved
     }
 
     /// Completes a failed write, and reports the lines that were dropped since.
     pub(crate) fn retry(&mut self) {
         let unwritten = std::mem::take(&mut self.unwritten);
         self.store(&unwritten);
-        if self.is_stalled() || self.lost == 0 {
+        if self.lost > 0 && self.make_room(RESERVE_STEP) {
+            self.report_loss();
+        }
+    }
+
+    fn report_loss(&mut self) {
+        if !self.unwritten.is_empty() || self.lost == 0 {
             return;
         }
         let lost = std::mem::take(&mut self.lost);
@@ -140,7 +171,11 @@ impl Writer {
         if is_full && length > 0 && !self.is_stalled() {
             self.turn();
         }
-        self.store_records(records);
+        if !self.is_stalled() && self.make_room(length) {
+            self.store_records(records);
+        } else {
+            self.lost += split_records(records).count();
+        }
     }
 
     fn store_records(&mut self, records: &[u8]) {
@@ -153,7 +188,7 @@ impl Writer {
 
     /// Returns how many of the bytes are now in the file or in `unwritten`.
     fn store(&mut self, bytes: &[u8]) -> usize {
-        if self.is_stalled() {
+        if !self.unwritten.is_empty() {
             return 0;
         }
         let Some(file) = &mut self.file else { return 0 };
@@ -173,19 +208,31 @@ impl Writer {
         done + self.unwritten.len()
     }
 
+    /// The present file stays while the disk has no room for the next one.
     fn turn(&mut self) {
+        let next = self.dir.join("next-log");
+        let Ok(file) = append(&next) else { return };
+        let Some(reserved) = reserve(&file, 0, 0) else {
+            return;
+        };
         for age in (1..self.limits.files).rev() {
             let _ = fs::rename(path(&self.dir, age - 1), path(&self.dir, age));
         }
-        if self.limits.files == 1 {
-            let _ = fs::remove_file(path(&self.dir, 0));
-        }
-        if let Ok(file) = append(&path(&self.dir, 0)) {
-            self.file = Some(file);
-            self.written = 0;
+        if fs::rename(next, path(&self.dir, 0)).is_ok() {
+            (self.file, self.written, self.reserved) = (Some(file), 0, reserved);
             let header = format!("{HEADER}{}\n", self.last_time);
             self.store(header.as_bytes());
         }
+    }
+}
+
+/// Allocates space behind the end of the file. Returns where it ends, or `None` if the disk is full.
+fn reserve(file: &File, length: u64, bytes: u64) -> Option<u64> {
+    let end = (length + bytes + NOTICE_BYTES).next_multiple_of(RESERVE_STEP);
+    match fallocate(file, FallocateFlags::KEEP_SIZE, length, end - length) {
+        Err(Errno::NOSPC | Errno::DQUOT) => None,
+        // Not every file system can do this.
+        Ok(()) | Err(_) => Some(end),
     }
 }
 

@@ -56,6 +56,16 @@ fn with_a_small_disk(mebibytes: u64, mut daemon: Daemon) -> (SmallDisk, Daemon) 
     (disk, daemon)
 }
 
+fn init_with_image(daemon: &mut Daemon) {
+    daemon.init();
+    let (image, file) = (
+        busybox::ImageFiles::default().into_image("app:1", &serde_json::json!({})),
+        tempfile::NamedTempFile::new().unwrap(),
+    );
+    fs::write(&file, image.archive("app:1").unwrap()).unwrap();
+    daemon.ok(&["image", "load", &file.path().to_string_lossy()]);
+}
+
 fn unfinished(dir: &Path) -> usize {
     let entries = fs::read_dir(dir.join("manager/snapshots")).unwrap();
     entries
@@ -199,13 +209,7 @@ fn what_has_filled_the_disk_is_named_and_can_be_removed() {
         400,
         Daemon::prepare(binary(), Engine::Embedded, Loopback::random().place(0)),
     );
-    daemon.init();
-    let (image, file) = (
-        busybox::ImageFiles::default().into_image("app:1", &serde_json::json!({})),
-        tempfile::NamedTempFile::new().unwrap(),
-    );
-    fs::write(&file, image.archive("app:1").unwrap()).unwrap();
-    daemon.ok(&["image", "load", &file.path().to_string_lossy()]);
+    init_with_image(&mut daemon);
     let run = |daemon: &Daemon, line: &str| daemon.ok(&Vec::from_iter(line.split(' ')));
     // It takes each block that becomes free.
     let fill =
@@ -293,4 +297,29 @@ fn a_removal_gets_through_when_the_disks_of_all_managers_are_full() {
     wait_status(&cluster[1], "nearly full");
     cluster[1].ok(&["service", "rm", "third"]);
     assert_eq!(names(&cluster[2]), [""; 0]);
+}
+
+#[muster_lab::test(full(embedded), lease = 15)]
+fn a_task_that_exits_on_a_full_disk_has_its_lost_lines_counted() {
+    require!(small_disk::present().and(busybox::present()));
+    let daemon = Daemon::prepare(binary(), Engine::Embedded, Loopback::random().place(0));
+    let dir = daemon.data_dir().join("engine");
+    fs::create_dir_all(&dir).unwrap();
+    let (_disk, mut daemon) = (SmallDisk::mount(&dir, MEBIBYTES).unwrap(), daemon);
+    daemon.restart();
+    init_with_image(&mut daemon);
+    let line = "service create -d --name hog --restart-condition none app:1 sh -c";
+    let script = "cat /dev/zero >/a 2>&-; seq 200000";
+    daemon.ok(&Vec::from_iter(line.split(' ').chain([script])));
+    wait::until("each line to be in the log or in a notice", || {
+        let log = daemon.run(&["service", "logs", "--raw", "hog"]);
+        let notices = log.stderr.lines().filter(|line| line.contains(" lost, "));
+        let lost: usize = notices
+            .filter_map(|line| line.split(' ').nth(1)?.parse::<usize>().ok())
+            .sum();
+        let kept = log.stdout.lines().count();
+        (lost > 0 && kept + lost == 200_000)
+            .then_some(())
+            .ok_or((kept, log.stderr))
+    });
 }
