@@ -112,12 +112,12 @@ mod tests {
     fn the_disk_has_no_key_of_a_locked_manager() {
         let dir = tempfile::tempdir().unwrap();
         let (mut record, key) = (joining(), unlock::generate().unwrap());
-        record.identity.cluster_key = Some("c1a5".to_owned());
+        record.identity.cluster_key = Some("c1a5".repeat(16));
         record.identity.lock = Lock::With(key.clone());
         record.write(dir.path()).unwrap();
         let written = fs::read_to_string(dir.path().join("node.json")).unwrap();
         assert!(
-            !written.contains("PRIVATE KEY") && !written.contains("c1a5"),
+            !written.contains("PRIVATE KEY") && !written.contains(&"c1a5".repeat(4)),
             "{written}"
         );
 
