@@ -11,6 +11,10 @@ from selenium.common.exceptions import WebDriverException
 from selenium.webdriver.chrome.service import Service
 
 DEADLINE_SECONDS = 120
+PHONE_WIDTH, PHONE_HEIGHT = 390, 844
+HIDDEN = """[...document.querySelectorAll("main :is(td, dd, button, input, figure small), aside a")]
+    .filter((one) => one.getBoundingClientRect().right > innerWidth || one.scrollWidth > one.offsetWidth + 1)
+    .map((one) => one.outerHTML)"""
 os.environ.setdefault("MUSTER_HOST", os.environ["SOCKET0"])
 
 
@@ -80,6 +84,15 @@ class Browser(webdriver.Chrome):
     def visit(self, path):
         self.get(self.js("location.origin") + path)
         self.until(lambda: self.texts("[data-state=live] main") and not self.texts(".loading"))
+
+    def link(self, selector: str) -> str:
+        return self.until(lambda: self.js("document.querySelector(arguments[0])?.pathname", selector))
+
+    def assert_fits(self, path: str, text: str = "") -> None:
+        """Visits a page, waits for the text, and checks that nothing is cut off."""
+        self.visit(path)
+        self.see(text)
+        assert not (hidden := self.js(HIDDEN)), (path, hidden)
 
     def resize(self, width, height):
         size = {"width": width, "height": height, "deviceScaleFactor": 1, "mobile": False}

@@ -4,7 +4,7 @@ import os
 import signal
 import subprocess
 
-from browser import Browser, hosted_link, local_link, muster, until
+from browser import PHONE_HEIGHT, PHONE_WIDTH, Browser, hosted_link, local_link, muster, until
 from selenium.webdriver import Keys
 
 MARKUP = "<img src=x onerror=alert(1)><script>alert(2)</script>"
@@ -188,7 +188,11 @@ def the_page_survives_the_loss_of_the_leader():
     leader = until(lambda: next(filter(leads, "012"), None))
     os.kill(int(os.environ[f"PID{leader}"]), signal.SIGKILL)
     browser.see("node down", "[data-state=live] .problems")
-    browser.one(".host.down")
+    node = browser.link(".host.down a[href^='/nodes/']")
+    browser.resize(PHONE_WIDTH, PHONE_HEIGHT)
+    browser.assert_fits(node, "Platform")
+    for path in ["/services/shop_web", "/volumes/shop_data", "/check", *PAGES]:
+        browser.assert_fits(path)
     assert all("/socket" in message or "/session" in message for message in browser.console())
     browser.click("Sign out")
     browser.see("signed out", "#cover")

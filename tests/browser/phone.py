@@ -4,9 +4,8 @@ import json
 import os
 from pathlib import Path
 
-from browser import Browser, hosted_link, muster, until
+from browser import PHONE_HEIGHT, PHONE_WIDTH, Browser, hosted_link, muster, until
 
-WIDTH, HEIGHT = 390, 844
 COMPOSE = """
 services:
   web:
@@ -25,9 +24,6 @@ BAD_RELEASE = (
 )
 SECTIONS = "stacks services jobs nodes volumes routes resources check events access audit"
 OBJECTS = "stacks/shop stacks/shop/revisions services/shop_web services/shop_web/logs services/report volumes/shop_data"
-HIDDEN = """[...document.querySelectorAll("main :is(td, dd, button, input, figure small), aside a")]
-    .filter((one) => one.getBoundingClientRect().right > innerWidth || one.scrollWidth > one.offsetWidth + 1)
-    .map((one) => one.outerHTML)"""
 browser = Browser()
 
 
@@ -75,7 +71,7 @@ def repair() -> None:
     sign_in(token)
     browser.see("ROOT CAUSE", ".evidence")
     assert browser.current_url == message["url"] and browser.texts(".brand .tag") == ["prod"]
-    assert browser.js("document.querySelector('.evidence').getBoundingClientRect().bottom") < HEIGHT
+    assert browser.js("document.querySelector('.evidence').getBoundingClientRect().bottom") < PHONE_HEIGHT
     browser.js("addEventListener('click', () => window.taps = (window.taps ?? 0) + 1)")
     confirm("Roll back stack", "dashboard-test:2 -> dashboard-test:1", "PASSWORD")
     browser.see("running", ".page .status")
@@ -107,9 +103,16 @@ def jobs_and_backups() -> None:
     browser.see("paused")
     confirm("Run now", "echo sent the report")
     browser.see("succeeded")
+    confirm("Resume", "start runs at 0 3 29 2 *")
+    browser.see("Pause", "main button")
     browser.click("report")
     browser.click("Run 1")
     browser.see("sent the report", "#log")
+    muster("service create -d --name endless --schedule '0 3 29 2 *' dashboard-test:1 serve")
+    browser.visit("/services/endless")
+    confirm("Run now")
+    confirm("Stop", "stop run 1")
+    browser.see("stopped", "td[data-label=Result]")
 
     muster(f"backup-store add here {os.getcwd()}/store")
     muster("service update --health-cmd true --health-interval 1s shop_web")
@@ -129,14 +132,15 @@ def nothing_is_hidden() -> None:
     muster("stack allow shop --bind /var/run/docker.sock")
     expected = {"access": "equals root", "check": "would cause an outage", "resources": "shop_default"}
     for page in ["", *SECTIONS.split(), *OBJECTS.split()]:
-        browser.visit(f"/{page}")
-        browser.see(expected.get(page, ""))
-        assert not browser.js(HIDDEN), (page, browser.js(HIDDEN))
+        browser.assert_fits(f"/{page}", expected.get(page, ""))
+    browser.visit("/services/shop_web")
+    browser.assert_fits(browser.link("td a[href*='/tasks/']"), "Created")
+    browser.assert_fits(browser.link("dd a[href^='/nodes/']"), "Platform")
     browser.visit("//other.example.test/")
     browser.see("Not found")
 
 
-browser.resize(WIDTH, HEIGHT)
+browser.resize(PHONE_WIDTH, PHONE_HEIGHT)
 for step in [repair, a_dialog_does_only_what_it_shows, jobs_and_backups, nothing_is_hidden]:
     print(step.__name__)
     step()
