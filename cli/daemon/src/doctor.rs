@@ -12,7 +12,7 @@ mod security_modules;
 
 use std::{
     net::{SocketAddr, TcpListener},
-    path::PathBuf,
+    path::{Path, PathBuf},
     sync::Arc,
     time::Duration,
 };
@@ -267,6 +267,7 @@ impl ExaminedHost {
             findings.extend(security_modules::apparmor());
         }
         findings.extend(security_modules::selinux(self.kind));
+        findings.extend(gpu());
         findings
     }
 
@@ -400,6 +401,14 @@ impl ExaminedHost {
         });
         engine.chain(node).chain(session).map(problem).collect()
     }
+}
+
+/// Warns on a host that has NVIDIA's driver, whose CDI file relies on hooks.
+fn gpu() -> Option<Finding> {
+    let message = "this host has an NVIDIA GPU, which is untested: the hooks of CDI files do not run; \
+                   try `nvidia-smi` in a service with --gpus 1";
+    let has_driver = Path::new("/dev/nvidiactl").exists();
+    has_driver.then(|| finding(HostCheck::Kernel, Severity::Warning, message))
 }
 
 fn cgroups() -> Vec<Finding> {

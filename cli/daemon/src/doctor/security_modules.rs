@@ -10,7 +10,7 @@ pub(super) fn apparmor() -> Option<Finding> {
     let (severity, message) = match is_enabled().then(load)? {
         Ok(()) => (
             Severity::Ok,
-            format!("new containers get the AppArmor profile {PROFILE}"),
+            format!("new containers get the AppArmor profile {PROFILE} (untested on Ubuntu)"),
         ),
         Err(error) => (
             Severity::Warning,
