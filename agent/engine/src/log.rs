@@ -53,6 +53,8 @@ pub(crate) struct Writer {
     written: u64,
     /// End of the allocated space.
     reserved: u64,
+    /// The file has its maximum size, and the disk had no room for the next one.
+    must_turn: bool,
     /// Begun line of each stream.
     held: [Vec<u8>; 2],
     /// Rest of the record at which a write failed. A follower may have read its beginning, which must stay.
@@ -82,6 +84,7 @@ impl Writer {
                 .unwrap_or(0),
             file,
             written,
+            must_turn: false,
             held: Default::default(),
             unwritten: Vec::new(),
             lost: 0,
@@ -138,13 +141,16 @@ impl Writer {
         {
             self.reserved = reserve(file, self.written, bytes).unwrap_or(self.reserved);
         }
-        end <= self.reserved
+        end <= self.reserved && !self.must_turn
     }
 
     /// Completes a failed write, and reports the lines that were dropped since.
     pub(crate) fn retry(&mut self) {
         let unwritten = std::mem::take(&mut self.unwritten);
         self.store(&unwritten);
+        if self.must_turn {
+            self.must_turn = !self.turn();
+        }
         if self.lost > 0 && self.make_room(RESERVE_STEP) {
             self.report_loss();
         }
@@ -169,7 +175,7 @@ impl Writer {
         let is_full =
             self.written > 0 && self.written.saturating_add(length) > self.limits.file_bytes;
         if is_full && length > 0 && !self.is_stalled() {
-            self.turn();
+            self.must_turn = !self.turn();
         }
         if !self.is_stalled() && self.make_room(length) {
             self.store_records(records);
@@ -208,21 +214,34 @@ impl Writer {
         done + self.unwritten.len()
     }
 
-    /// The present file stays while the disk has no room for the next one.
-    fn turn(&mut self) {
-        let next = self.dir.join("next-log");
-        let Ok(file) = append(&next) else { return };
-        let Some(reserved) = reserve(&file, 0, 0) else {
-            return;
+    /// Returns whether it has begun the next file. The present one stays while the disk has no room for that.
+    fn turn(&mut self) -> bool {
+        let (next, newest) = (self.dir.join("next-log"), path(&self.dir, 0));
+        // Without it, an earlier attempt has moved the files already.
+        let ages = 1..if newest.exists() {
+            self.limits.files
+        } else {
+            1
         };
-        for age in (1..self.limits.files).rev() {
+        if let Some(oldest) = ages.clone().next_back() {
+            let _ = fs::remove_file(path(&self.dir, oldest));
+        }
+        let Ok(file) = append(&next) else {
+            return false;
+        };
+        let Some(reserved) = reserve(&file, 0, 0) else {
+            return false;
+        };
+        for age in ages.rev() {
             let _ = fs::rename(path(&self.dir, age - 1), path(&self.dir, age));
         }
-        if fs::rename(next, path(&self.dir, 0)).is_ok() {
-            (self.file, self.written, self.reserved) = (Some(file), 0, reserved);
-            let header = format!("{HEADER}{}\n", self.last_time);
-            self.store(header.as_bytes());
+        if fs::rename(next, newest).is_err() {
+            return false;
         }
+        (self.file, self.written, self.reserved) = (Some(file), 0, reserved);
+        let header = format!("{HEADER}{}\n", self.last_time);
+        self.store(header.as_bytes());
+        true
     }
 }
 
@@ -339,6 +358,28 @@ mod tests {
         let expected = [(false, "one"), (true, notice), (false, "four")];
         let expected = expected.map(|(is_stderr, text)| (is_stderr, text.to_owned(), true));
         assert_eq!(lines(dir.path(), None), expected);
+    }
+
+    #[test]
+    fn a_rotation_without_room_frees_the_oldest_file_and_keeps_the_limit() {
+        let dir = tempfile::tempdir().unwrap();
+        let limits = LogLimits {
+            file_bytes: 1,
+            files: 2,
+        };
+        let mut log = Writer::open(dir.path(), limits).unwrap();
+        log.take(0, b"one\n");
+        log.take(0, b"two\n");
+        let obstacle = dir.path().join("next-log");
+        fs::create_dir(&obstacle).unwrap();
+        log.take(0, b"three\n");
+        log.take(0, b"four\n");
+        let texts = || Vec::from_iter(lines(dir.path(), None).into_iter().map(|line| line.1));
+        assert_eq!(texts(), ["two"]);
+        fs::remove_dir(obstacle).unwrap();
+        log.retry();
+        let notice = "muster: 2 lines were lost, because the disk was full or failed";
+        assert_eq!(texts(), ["two", notice]);
     }
 
     #[test]
