@@ -73,7 +73,7 @@ pub(crate) fn with_newest(
 ) -> Result<()> {
     let own = job.repository.clone().unwrap_or_default();
     let (newest, is_dump) = (newest(job)?, job.action() == Action::Dump);
-    if key_generation(&newest) <= key_generation(&own.key_directory) {
+    if newest == own.key_directory || key_generation(&newest) < key_generation(&own.key_directory) {
         return work(job, false);
     }
     let later = moved(job, &newest);
