@@ -154,6 +154,7 @@ fn of_volumes(state: &State, facts: &LeaderFacts<'_>, down: &Down) -> Vec<Proble
     }
     let problems = users.iter().filter_map(|(name, users)| {
         let pinned = state.volumes().get(name);
+        let constrained = || volumes::constrained::excluding_all(state, down, name, users);
         let (cause, since) = match volumes::obstacle(state, down, facts.node_names, name, users)? {
             VolumeObstacle::Node { node, .. } => {
                 let id = pinned.and_then(|volume| volume.node);
@@ -165,11 +166,21 @@ fn of_volumes(state: &State, facts: &LeaderFacts<'_>, down: &Down) -> Vec<Proble
                     return None;
                 }
                 let since = host.and_then(|host| nodes::down_since(host, facts));
-                (ProblemCause::VolumeNodeDown { node }, since)
+                (
+                    ProblemCause::VolumeNodeDown {
+                        node,
+                        constrained: constrained(),
+                    },
+                    since,
+                )
             }
-            VolumeObstacle::NodeRemoved { node } => {
-                (ProblemCause::VolumeNodeRemoved { node }, None)
-            }
+            VolumeObstacle::NodeRemoved { node } => (
+                ProblemCause::VolumeNodeRemoved {
+                    node,
+                    constrained: constrained(),
+                },
+                None,
+            ),
             VolumeObstacle::Missing { node } => (ProblemCause::VolumeMissing { node }, None),
             VolumeObstacle::Superseded { node } => (ProblemCause::VolumeSuperseded { node }, None),
             VolumeObstacle::Copies { nodes } => (ProblemCause::VolumeConflict { nodes }, None),

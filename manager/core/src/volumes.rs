@@ -1,6 +1,7 @@
 //! The volumes that services and tasks mount. The state keeps no list of a volume's users: it is derived here.
 
 pub mod backup_settings;
+pub mod constrained;
 pub mod effects;
 pub mod host_storage;
 pub(crate) mod operation_tasks;

@@ -103,8 +103,8 @@ causes! {
     CanaryWaiting { detail }
     RolledBack { detail }
     PortClosed { port, nodes }
-    VolumeNodeDown { node }
-    VolumeNodeRemoved { node }
+    VolumeNodeDown { node, constrained }
+    VolumeNodeRemoved { node, constrained }
     VolumeMissing { node }
     VolumeConflict { nodes }
     VolumeUnconfirmed { nodes }

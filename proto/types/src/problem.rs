@@ -198,9 +198,12 @@ pub enum ProblemCause {
     },
     VolumeNodeDown {
         node: String,
+        /// The services whose constraints leave the volume no other node that is up.
+        constrained: Vec<String>,
     },
     VolumeNodeRemoved {
         node: String,
+        constrained: Vec<String>,
     },
     VolumeMissing {
         node: String,
@@ -465,8 +468,8 @@ impl ProblemCause {
             | Self::RoutePortClosed { nodes, .. }
             | Self::VolumeUnconfirmed { nodes }
             | Self::VolumeConflict { nodes } => nodes,
-            Self::VolumeNodeDown { node }
-            | Self::VolumeNodeRemoved { node }
+            Self::VolumeNodeDown { node, .. }
+            | Self::VolumeNodeRemoved { node, .. }
             | Self::VolumeSuperseded { node }
             | Self::VolumeInaccessible { node }
             | Self::VolumeForeignWriter { node, .. }

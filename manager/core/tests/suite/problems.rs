@@ -434,6 +434,19 @@ fn a_volume_needs_its_node() {
 }
 
 #[test]
+fn the_advice_for_a_volume_names_constraints_that_leave_it_no_node() {
+    for (constraint, is_named) in [("avoid=n1 avoid=n3", true), ("avoid=n1", false)] {
+        let cluster = TestCluster::after(&format!(
+            "volume on data n2; service create db pinned=data {constraint}; \
+             run 20s; node 2 down; run 20s"
+        ));
+        let text = cluster.problems().last().expect("a problem").to_string();
+        assert!(text.contains("start that host"), "{text}");
+        assert_eq!(text.contains("the constraints of db"), is_named, "{text}");
+    }
+}
+
+#[test]
 fn a_volume_that_its_node_cannot_mark_is_a_problem() {
     for copy in [VolumeCopy::Unreadable, VolumeCopy::Unmarked] {
         let mut cluster =

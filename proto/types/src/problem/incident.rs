@@ -200,7 +200,7 @@ impl Problem {
             Cause::KeyRotationUnfinished => "the rotation of keys is not finished".to_owned(),
             Cause::NoPrimary => format!("{subject} has no primary"),
             Cause::RouteClosed { .. } => format!("a route of {subject} is closed"),
-            Cause::VolumeNodeDown { node } => format!("{subject} is on {node}, which is down"),
+            Cause::VolumeNodeDown { node, .. } => format!("{subject} is on {node}, which is down"),
             Cause::VolumeNodeRemoved { .. } | Cause::VolumeMissing { .. } => {
                 format!("{subject} is missing")
             }

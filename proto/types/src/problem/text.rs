@@ -288,15 +288,15 @@ impl Problem {
                      `muster service update {name}`"
                 ),
             ),
-            Cause::VolumeNodeDown { node } => (
+            Cause::VolumeNodeDown { node, constrained } => (
                 format!("it is on node {node}, which is down"),
                 format!(
-                    "start that host, {restore}or give up the data with `muster volume reset {name}`"
+                    "start that host, {restore}or give up the data with `muster volume reset {name}`{}", before_a_move(constrained)
                 ),
             ),
-            Cause::VolumeNodeRemoved { node } => (
+            Cause::VolumeNodeRemoved { node, constrained } => (
                 format!("it is on node {node}, which has left the cluster"),
-                format!("join that host again, {restore}{import}, or {reset}"),
+                format!("join that host again, {restore}{import}, or {reset}{}", before_a_move(constrained)),
             ),
             Cause::VolumeMissing { node } if crate::host_storage::is_path(name) => (
                 format!("its data was removed or replaced on node {node}"),
@@ -534,6 +534,16 @@ impl LastBackup {
             }
         }
     }
+}
+
+fn before_a_move(constrained: &[String]) -> String {
+    if constrained.is_empty() {
+        return String::new();
+    }
+    let services = constrained.join(", ");
+    format!(
+        "; the constraints of {services} allow no other node, so first change them or a node's labels"
+    )
 }
 
 fn closed_because(reason: &ClosedReason) -> &str {

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use muster_core::constraints;
 use muster_core::{
     command::{Command, VolumeCommand},
     operations::moves,
@@ -356,26 +355,15 @@ impl Replacement<'_> {
     /// Rejects a node on which a service that needs the volume may not run.
     fn check_constraints(&self, node: NodeId) -> Result<(), Status> {
         let (state, name) = (self.state, self.name);
-        for service in self
-            .users
-            .services
-            .iter()
-            .filter_map(|service| state.service_named(service))
+        if let Some(host) = state.node(node)
+            && let Some(service) = volumes::constrained::excluding(state, name, &self.users, host)
         {
-            let mut mounted = volumes::distinct_slots(service)
-                .flat_map(|slot| volumes::of_slot(state, service, &service.template, slot));
-            if mounted.any(|one| one.name == name && one.pinning != Pinning::Never)
-                && state
-                    .node(node)
-                    .is_some_and(|node| constraints::check(&service.template, node).is_err())
-            {
-                return Err(Status::failed_precondition(format!(
-                    "service {} uses volume {name}, and its constraints exclude node {}; change \
-                     the service, or choose another node with --node",
-                    service.spec.name,
-                    node_name(state, node)
-                )));
-            }
+            return Err(Status::failed_precondition(format!(
+                "service {} uses volume {name}, and its constraints exclude node {}; change \
+                 the service, or choose another node with --node",
+                service.spec.name,
+                node_name(state, node)
+            )));
         }
         Ok(())
     }

@@ -1,0 +1,46 @@
+//! Finds the services whose placement constraints keep a volume from a node.
+
+use muster_types::{node::Node, service::Service, volume::Pinning};
+
+use super::{VolumeUsers, distinct_slots, of_slot};
+use crate::{constraints, progress::Down, state::State};
+
+/// Returns a service that needs the volume and may not run on the node.
+#[must_use]
+pub fn excluding<'a>(
+    state: &'a State,
+    name: &str,
+    users: &VolumeUsers<'_>,
+    node: &Node,
+) -> Option<&'a Service> {
+    let mut services = users
+        .services
+        .iter()
+        .filter_map(|service| state.service_named(service));
+    services.find(|service| {
+        constraints::check(&service.template, node).is_err()
+            && distinct_slots(service)
+                .flat_map(|slot| of_slot(state, service, &service.template, slot))
+                .any(|one| one.name == name && one.pinning != Pinning::Never)
+    })
+}
+
+/// Returns the services that together exclude all nodes that are up, or none if a node is left.
+pub(crate) fn excluding_all(
+    state: &State,
+    down: &Down,
+    name: &str,
+    users: &VolumeUsers<'_>,
+) -> Vec<String> {
+    let names: Option<std::collections::BTreeSet<_>> = state
+        .nodes()
+        .filter(|node| !down.contains(&node.id))
+        .map(|node| excluding(state, name, users, node).map(|service| &service.spec.name))
+        .collect();
+    names
+        .into_iter()
+        .flatten()
+        .take(super::NAMED_MAX)
+        .cloned()
+        .collect()
+}
