@@ -142,6 +142,11 @@ const OUTSIDE_OF_MANAGER: &[(&str, &[&str], &str)] = &[
         "keys and nonces: secret",
     ),
     (
+        "manager/src/leader/routes/key_change.rs",
+        &["SystemRandom"],
+        "nonces of signatures: secret",
+    ),
+    (
         "manager/src/ca/dial.rs",
         &["TcpStream"],
         "the daemon's connections, which it hands in as `Connect`",

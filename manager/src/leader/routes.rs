@@ -6,6 +6,7 @@ mod account;
 mod acme_http;
 mod addresses;
 mod dns_challenge;
+mod key_change;
 pub(crate) mod listeners;
 mod order;
 mod records;

@@ -506,7 +506,7 @@ fn a_rotation_changes_the_key_of_the_account_and_revokes_certificates() {
         "{left}"
     );
 
-    // The authority has the next key, and the leader dies before it is stored.
+    // The authority has the next key, and the leader dies before the response.
     fs::write(site.file("hold"), "/rollover-account-key").unwrap();
     wait::until("the change of the key", || {
         site.cluster[0].rejected(&["cluster", "rotate-keys", "--yes", "--timeout", "2s"]);
@@ -518,9 +518,22 @@ fn a_rotation_changes_the_key_of_the_account_and_revokes_certificates() {
     site.cluster.wait_ready(0);
     site.muster("cluster rotate-keys");
     assert_eq!(site.requests("/finalize-order"), 4);
+    assert_eq!(site.requests("/rollover-account-key"), 2);
+    let left = site.muster("cluster rotate-keys --status");
+    assert!(
+        !left.contains("ACME account") && !left.contains("revoked"),
+        "{left}"
+    );
+
+    fs::write(site.file("deleted"), "").unwrap();
+    site.muster("cluster rotate-keys --yes");
     assert!(
         site.muster("cluster rotate-keys --status")
             .contains("former ACME account")
     );
     site.wait_served("shop.example.com");
+
+    site.muster(&format!("cluster update --acme-eab shop:{BINDING_KEY}"));
+    let left = site.muster("cluster rotate-keys --status");
+    assert!(left.contains("ACME binding: shop"), "{left}");
 }

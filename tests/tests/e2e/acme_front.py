@@ -2,6 +2,7 @@
 
 hold     a path; the response to a request below it waits until the file is emptied, and `held` is created
 limit    new orders are rate-limited
+deleted  a change of the key finds no account
 early    the suggested window for renewals is in the past
 plain    the directory offers no renewal information
 patient  each successful response asks to wait for a day
@@ -21,6 +22,8 @@ class Front(http.server.BaseHTTPRequestHandler):
             return 200, [], b'{"suggestedWindow": {"start": "2020-01-01T00:00:00Z", "end": "2020-01-02T00:00:00Z"}}'
         if self.path == "/order-plz" and Path("limit").exists():
             return 429, [("Retry-After", "259200")], b'{"type": "urn:ietf:params:acme:error:rateLimited", "detail": "too many orders"}'
+        if self.path == "/rollover-account-key" and Path("deleted").exists():
+            return 400, [], b'{"type": "urn:ietf:params:acme:error:accountDoesNotExist"}'
         pebble = http.client.HTTPSConnection("127.0.0.1", 14001, context=ssl.create_default_context(cafile="front.crt"))
         pebble.request(self.command, self.path, body or None, dict(self.headers))
         response = pebble.getresponse()

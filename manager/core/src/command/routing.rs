@@ -86,6 +86,7 @@ impl RoutingCommand {
     pub(super) fn needs_provenance(&self) -> bool {
         matches!(self, Self::MoveRoute(_) | Self::Dns(_))
             || matches!(self, Self::Configure { settings, .. } if settings.entry_points.is_some())
+            || matches!(self, Self::SetAccount { account: Some(account), .. } if account.next.is_some())
     }
 }
 

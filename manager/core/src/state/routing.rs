@@ -33,6 +33,9 @@ pub struct AcmeAccount {
     /// The contact that the authority knows.
     pub email: String,
     pub credentials: SealedContent,
+    /// The same with the key that a rotation asks for. The authority may have taken it already.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub next: Option<SealedContent>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

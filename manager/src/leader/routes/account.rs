@@ -15,13 +15,15 @@ use muster_core::{
     keys::{self, PendingKey},
     state::{AcmeAccount, CertificateIssuer, StoredCertificate},
 };
-use muster_types::{lock::MutexExt, route::settings::AcmeSettings, version::Version};
+use muster_types::{
+    file::SealedContent, lock::MutexExt, route::settings::AcmeSettings, version::Version,
+};
 use tokio::time::{sleep, timeout};
 
 use super::{
     RouteKeeper,
     acme_http::{AcmeClient, RetryAfter},
-    propose,
+    key_change, propose,
 };
 use crate::ca::{
     ClusterKey,
@@ -36,6 +38,7 @@ const ERROR_CHARS_MAX: usize = 1_000;
 const ROTATION_INTERVAL: Duration = Duration::from_secs(1);
 const RETRY_DELAY: Duration = Duration::from_secs(30);
 const STEP_TIMEOUT: Duration = Duration::from_mins(1);
+const UNKNOWN_ACCOUNT: &str = "accountDoesNotExist";
 
 pub(super) struct AuthorityAccess<'a> {
     keeper: &'a RouteKeeper,
@@ -95,11 +98,16 @@ impl<'a> AuthorityAccess<'a> {
         })
     }
 
+    fn client(&self) -> Result<AcmeClient> {
+        AcmeClient::new(&self.settings.roots, self.retry_after.clone())
+    }
+
     fn builder(&self) -> Result<AccountBuilder> {
-        Ok(Account::builder_with_http(Box::new(AcmeClient::new(
-            &self.settings.roots,
-            self.retry_after.clone(),
-        )?)))
+        Ok(Account::builder_with_http(Box::new(self.client()?)))
+    }
+
+    fn open(&self, sealed: &SealedContent) -> Result<AccountCredentials> {
+        Ok(serde_json::from_str(&ca::open(self.cluster_key, sealed)?)?)
     }
 
     fn stored(&self) -> Result<Option<(AcmeAccount, AccountCredentials)>> {
@@ -110,7 +118,7 @@ impl<'a> AuthorityAccess<'a> {
         else {
             return Ok(None);
         };
-        let credentials = serde_json::from_str(&ca::open(self.cluster_key, &stored.credentials)?)?;
+        let credentials = self.open(&stored.credentials)?;
         Ok(Some((stored, credentials)))
     }
 
@@ -157,38 +165,73 @@ impl<'a> AuthorityAccess<'a> {
             .create(&request, self.settings.directory.clone(), binding.as_ref())
             .await?;
         let credentials = ca::seal(self.cluster_key, &serde_json::to_string(&credentials)?)?;
-        self.set_account(Some(AcmeAccount { email, credentials }))
-            .await?;
+        self.set_account(Some(AcmeAccount {
+            email,
+            credentials,
+            next: None,
+        }))
+        .await?;
         Ok(account)
     }
 
-    /// Forgets an account that is gone or has another key, as after the restore of an older state.
+    /// Asks whether the account has this key. Returns `None` if the authority refuses to say.
+    async fn has_key(&self, credentials: &AccountCredentials) -> Result<Option<bool>> {
+        let der = credentials.private_key();
+        let key = (
+            Key::from_pkcs8_der(der.clone_key())?,
+            der.clone_key().into(),
+        );
+        match self
+            .builder()?
+            .from_key(key, self.settings.directory.clone())
+            .await
+        {
+            Ok((found, _)) => Ok(Some(key_change::account_url(credentials)? == found.id())),
+            Err(Error::Api(problem)) if kind_of(&problem) == UNKNOWN_ACCOUNT => Ok(Some(false)),
+            Err(error) if is_refusal(&error) => Ok(None),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// Completes a change of the key whose response was lost. Returns whether there was one.
+    async fn adopt_next_key(&self) -> Result<bool> {
+        let Some((
+            AcmeAccount {
+                email,
+                next: Some(credentials),
+                ..
+            },
+            _,
+        )) = self.stored()?
+        else {
+            return Ok(false);
+        };
+        let is_changed = self.has_key(&self.open(&credentials)?).await? == Some(true);
+        if is_changed {
+            self.set_account(Some(AcmeAccount {
+                email,
+                credentials,
+                next: None,
+            }))
+            .await?;
+        }
+        Ok(is_changed)
+    }
+
+    /// Forgets credentials whose account is gone or has another key, as after the restore of an older state.
     /// Returns whether it did.
     pub(super) async fn forget_if_unknown(&self, problem: &Problem) -> Result<bool> {
-        const UNKNOWN: &str = "accountDoesNotExist";
         let _turn = self.keeper.account_turn.lock().await;
         let is_unknown = match (kind_of(problem), self.stored()?) {
-            (UNKNOWN, _) => true,
+            (UNKNOWN_ACCOUNT, _) => true,
             // A wrong signature has no type of its own.
             ("malformed" | "unauthorized", Some((_, credentials))) => {
-                let der = credentials.private_key();
-                let key = (
-                    Key::from_pkcs8_der(der.clone_key())?,
-                    der.clone_key().into(),
-                );
-                match self
-                    .builder()?
-                    .from_key(key, self.settings.directory.clone())
-                    .await
-                {
-                    Ok(_) => false,
-                    Err(Error::Api(problem)) => kind_of(&problem) == UNKNOWN,
-                    Err(error) => return Err(error.into()),
-                }
+                self.has_key(&credentials).await? == Some(false)
             }
             _ => false,
         };
-        if is_unknown {
+        // The next key is looked up last, because the request of a former leader can arrive late.
+        if is_unknown && !self.adopt_next_key().await? {
             // Without an account, a rotation goes on. So the note comes first.
             let replica = &self.keeper.replica;
             if replica.read(|state| state.keys().stage().is_some()) {
@@ -202,27 +245,36 @@ impl<'a> AuthorityAccess<'a> {
     /// The account stays, because CAA records and external bindings name it.
     async fn change_key(&self) -> Result<Option<KeyCommand>> {
         let turn = self.keeper.account_turn.lock().await;
-        let Some((stored, credentials)) = self.stored()? else {
+        let (false, Some((stored, credentials))) = (self.adopt_next_key().await?, self.stored()?)
+        else {
             return Ok(None);
         };
-        let error = match self
-            .builder()?
-            .from_credentials(credentials)
-            .await?
-            .update_key()
-            .await
-        {
-            Ok(credentials) => {
-                let credentials =
-                    ca::seal(self.cluster_key, &serde_json::to_string(&credentials)?)?;
+        let replica = &self.keeper.replica;
+        let next = match &stored.next {
+            Some(next) if !replica.read(|state| state.keys().is_exposed(next.bytes())) => {
+                next.clone()
+            }
+            _ => {
+                let next = ca::seal(self.cluster_key, &key_change::with_new_key(&credentials)?)?;
                 self.set_account(Some(AcmeAccount {
-                    credentials,
-                    ..stored
+                    next: Some(next.clone()),
+                    ..stored.clone()
                 }))
                 .await?;
-                return Ok(None);
+                next
             }
-            Err(error) => error,
+        };
+        let (client, new) = (self.client()?, self.open(&next)?);
+        let Err(error) =
+            key_change::send(&client, &self.settings.directory, &credentials, &new).await
+        else {
+            self.set_account(Some(AcmeAccount {
+                credentials: next,
+                next: None,
+                ..stored
+            }))
+            .await?;
+            return Ok(None);
         };
         drop(turn);
         match &error {
