@@ -146,6 +146,10 @@ pub fn recovered(
 /// [`recovered`] must follow.
 pub fn inherit(state: &mut State) {
     crate::routing::dns::set_inherited(state, true);
+    // They may have been ended since.
+    std::sync::Arc::make_mut(&mut state.access)
+        .tokens
+        .retain(|_, token| token.kind == muster_types::access::TokenKind::Token);
     std::sync::Arc::make_mut(&mut state.keys).is_account_inherited =
         state.uses_provenance() && state.routing().account.is_some();
     // The last stage only makes this backup.

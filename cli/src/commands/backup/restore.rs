@@ -132,6 +132,20 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
             &listed.get_ref().zones,
         ));
     }
+    if let Ok(listed) = daemon.access().list_tokens(v1::ListTokensRequest {}).await
+        && let names @ [_, ..] = &Vec::from_iter(
+            listed
+                .into_inner()
+                .tokens
+                .into_iter()
+                .map(|token| token.name),
+        )[..]
+    {
+        context.out.warn(&[format!(
+            "the backup has these tokens: {}; run `muster token rm` for each that was removed after it",
+            names.join(", ")
+        )]);
+    }
     join_token::print_instructions(&daemon, Role::Manager, context).await
 }
 
