@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use muster_types::{
-    access::TokenKind,
+    access::{AccessRole, TokenKind},
     file::{FileKind, SealedContent},
     id::NodeId,
     log_sink::SinkAddress,
@@ -265,6 +265,31 @@ pub fn next(
         }
         RotationStage::Account { .. } | RotationStage::Backups => None,
     }
+}
+
+/// Returns the name and the creator of each admin token that a removed token or a former manager has created.
+pub fn orphaned_admins(state: &State, now: Timestamp) -> impl Iterator<Item = (&str, &str)> {
+    let tokens = || {
+        state
+            .access()
+            .tokens
+            .values()
+            .filter(|token| token.kind == TokenKind::Token)
+    };
+    let admins =
+        tokens().filter(move |token| token.role == AccessRole::Admin && !token.is_expired(now));
+    admins.filter_map(move |token| {
+        let creator = token.created_by.as_deref()?;
+        // A local user is named `USER@HOST (LOGIN)`.
+        let is_present = match creator.split(' ').find_map(|word| word.rsplit_once('@')) {
+            Some((_, host)) => state
+                .managers()
+                .filter_map(|node| node.description.as_ref())
+                .any(|own| own.hostname == host),
+            None => tokens().any(|one| one.name == creator && one.created_at < token.created_at),
+        };
+        (!is_present).then_some((token.name.as_str(), creator))
+    })
 }
 
 /// Returns what is left from before the last rotation, with its name.

@@ -65,7 +65,7 @@ pub(crate) fn open(
 }
 
 /// No registry's address contains a line break.
-fn about(registry: &Registry, username: &str) -> Vec<u8> {
+pub(crate) fn about(registry: &Registry, username: &str) -> Vec<u8> {
     format!("muster registry login, 1\n{registry}\n{username}").into_bytes()
 }
 

@@ -63,7 +63,9 @@ fn a_person_leaves() {
     sign_in(&laptop, &ann, "anns");
     sign_in(&laptop, "admin", "roots");
 
-    laptop.ok("admin token rm ann 2>&1 | grep spare; admin token rm spare; admin audit | grep ann");
+    laptop.ok("admin token rm ann 2>&1 | grep spare");
+    laptop.fails("admin cluster rotate-keys --yes", "its creator ann is gone");
+    laptop.ok("admin token rm spare; admin audit | grep ann");
     for gone in [&ann, &spare] {
         laptop.fails(&format!("{gone} node ls"), "was removed");
     }
@@ -113,6 +115,38 @@ fn a_person_leaves() {
         replace();
     }
     laptop.ok("admin cluster rotate-keys --status | grep ': password'");
+    laptop.fails(
+        "admin cluster rotate-keys --yes --trust bob",
+        "--trust bob2",
+    );
+}
+
+#[muster_lab::test(full)]
+fn a_rotation_and_a_restore_name_the_credentials_that_return() {
+    require!(hosts::present().and(command(&["curl", "--version"])));
+    let laptop = Laptop::with_nodes(binary(), &Engine::Sim, 1, 1);
+    laptop.ok(
+        "admin cluster update --access-host m.test --access-port 7443
+        admin token create ann --role admin >ann; echo leaked | admin config create settings -",
+    );
+    laptop.until("MUSTER_TOKEN=$(<ann) muster -H https://$HOST0:7443 token create ci --role admin");
+    laptop.ok("admin token rm ann; admin cluster rotate-keys --yes --trust ci");
+    for content in ["new", "leaked"] {
+        let left = laptop.ok(&format!(
+            "echo {content} | admin config update settings -; admin cluster rotate-keys --status"
+        ));
+        assert_eq!(
+            left.contains("configs: settings"),
+            content == "leaked",
+            "{left}"
+        );
+    }
+
+    sign_in(&laptop, "admin", "roots");
+    laptop.ok("admin backup --passphrase-file ann state; admin leave --force
+        admin restore --advertise-addr $HOST0 --passphrase-file ann state 2>&1 | grep 'these tokens: ci;'");
+    sign_in(&laptop, "admin", "later");
+    assert!(!is_signed_in(&laptop, "roots"));
 }
 
 #[muster_lab::test(full(embedded, docker), lease = 10, minutes = 10)]
@@ -131,6 +165,8 @@ fn a_host_was_stolen() {
     ));
     sign_in(&laptop, "muster -H $SOCKET2", "thief");
     laptop.while_powered_off(2, |laptop| {
+        laptop.until("admin node ls | grep Down");
+        laptop.fails("admin cluster rotate-keys --yes", "would get the new keys");
         laptop.until(&format!("admin node demote {stolen}"));
         laptop.ok(&format!("admin node rm --force {stolen}"));
         assert!(!is_signed_in(laptop, "thief"));
@@ -235,7 +271,10 @@ fn a_rotation_outlasts_lost_nodes_and_leaders() {
     let mut laptop = Laptop::with_nodes(binary(), &Engine::Sim, 4, 3);
     laptop.add_token("ops", "--role admin");
     laptop.ok("mkdir store; admin backup-store add nas $PWD/store; echo first | admin config create old -");
-    let command = "muster --context ops cluster rotate-keys";
+    let command = format!(
+        "muster --context ops cluster rotate-keys --trust {}",
+        laptop.cluster[2].node_id()
+    );
     let stalls = |laptop: &Laptop, reason: &str| {
         laptop.until(&format!(
             "! {command} --yes --timeout 2s >>printed 2>said && grep '{reason}' said"
@@ -346,6 +385,7 @@ fn no_former_password_gets_later_backups_and_a_store_moves_with_its_predecessor(
         "mkdir -p rival && cp -a store/keys-3-*/cluster rival && mv rival store/keys-3-ffffffff",
     );
     laptop.until("! admin backup-store backup nas 2>said && grep 'another cluster' said");
+    laptop.fails("admin cluster rotate-keys --yes", "later backups");
     // A directory without a backup is the rest of an interrupted rotation.
     laptop.ok("rm store/keys-3-ffffffff/cluster/snapshots/*; mv store/keys-{3,9}-ffffffff");
     laptop.until("admin backup-store backup nas");

@@ -41,6 +41,9 @@ pub struct Args {
     /// Maximum time without progress
     #[arg(long, value_name = "DURATION", value_parser = parse::duration, default_value = "2m")]
     pub timeout: Duration,
+    /// Give the new keys to this manager that is down, or to this admin token whose creator is gone
+    #[arg(long, value_name = "NAME", conflicts_with = "status")]
+    pub trust: Vec<String>,
     /// Do not prompt for confirmation
     #[arg(short, long)]
     pub yes: bool,
@@ -66,7 +69,12 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
                 context.environment,
             )?;
         }
-        call(&daemon, Action::Begin).await?;
+        let request = v1::RotateKeysRequest {
+            action: Action::Begin.into(),
+            trusted: args.trust,
+            ..Default::default()
+        };
+        daemon.access().rotate_keys(request).await?;
         context.out.note("all sessions and join tokens have ended");
     }
     let status = tokio::select! {
@@ -255,6 +263,7 @@ impl RotationDriver {
                 password: password.clone(),
                 ..Default::default()
             }),
+            ..Default::default()
         };
         match daemon.access().rotate_keys(request).await {
             Ok(_) => Ok(String::new()),

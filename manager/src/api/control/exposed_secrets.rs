@@ -1,20 +1,104 @@
-//! Warns when a change brings back the content that a secret had before a rotation of the keys (ADR 41).
+//! Recognizes the content that a credential had before a rotation of the keys, and warns of its return (ADR 41).
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use muster_core::{change::Change, state::State};
+use muster_core::{change::Change, keys::ExposedKind, state::State};
 use muster_proto::v1;
 use muster_types::{
-    file::{FileKind, FilePin, StoredFile},
+    file::{FileKind, FilePin, SealedContent, StoredFile},
     service::ServiceSpec,
     stack::owner,
+    trust::KeyId,
 };
 
 use super::Control;
-use crate::{ca::files, replica::current_call};
+use crate::{
+    ca::{files, registry_credentials, routes},
+    replica::current_call,
+};
+
+/// A stored value that only a user can replace.
+pub(super) struct UserCredential {
+    pub(super) kind: ExposedKind,
+    pub(super) name: String,
+    pub(super) key: Option<KeyId>,
+    pub(super) content: Vec<u8>,
+}
+
+impl UserCredential {
+    fn new(kind: ExposedKind, name: &str, sealed: &SealedContent, content: Vec<u8>) -> Self {
+        Self {
+            kind,
+            name: name.to_owned(),
+            key: KeyId::of_sealed(sealed.bytes()),
+            content,
+        }
+    }
+}
 
 impl Control {
-    /// Returns whether any secret had this content under a former key.
+    pub(super) fn user_credentials<'a>(
+        &'a self,
+        state: &'a State,
+    ) -> impl Iterator<Item = UserCredential> {
+        let (key, routing) = (&self.handle.config.cluster_key, state.routing());
+        let files = move |of, kind| {
+            state.files_of(of).filter_map(move |file| {
+                let sealed = file.revisions.get(&file.newest())?;
+                let content = files::open(key, file.newest_pin(), sealed).ok()?;
+                Some(UserCredential::new(kind, &file.spec.name, sealed, content))
+            })
+        };
+        let logins = state.all_credentials().filter_map(move |login| {
+            let about = registry_credentials::about(&login.registry, &login.username);
+            let content = key.open(login.secret.bytes(), &about).ok()?;
+            Some(UserCredential::new(
+                ExposedKind::Registry,
+                &login.registry.to_string(),
+                &login.secret,
+                content,
+            ))
+        });
+        let of_services = state.services().filter_map(move |service| {
+            let login = service.spec.credentials.as_deref()?;
+            let about = registry_credentials::about(&login.registry, &login.username);
+            let content = key.open(login.secret.bytes(), &about).ok()?;
+            Some(UserCredential::new(
+                ExposedKind::ServiceRegistry,
+                &service.spec.name,
+                &login.secret,
+                content,
+            ))
+        });
+        let certificates = routing
+            .own
+            .iter()
+            .map(|(name, own)| (ExposedKind::OwnCertificate, name, &own.key));
+        let binding = routing
+            .settings
+            .acme
+            .binding
+            .iter()
+            .map(|(id, sealed)| (ExposedKind::AcmeBinding, id, sealed));
+        let of_routes = certificates
+            .chain(binding)
+            .filter_map(move |(kind, name, sealed)| {
+                let content = routes::open(key, sealed).ok()?;
+                Some(UserCredential::new(
+                    kind,
+                    name,
+                    sealed,
+                    content.into_bytes(),
+                ))
+            });
+        files(FileKind::Secret, ExposedKind::Secret)
+            .chain(files(FileKind::Config, ExposedKind::Config))
+            .chain(logins)
+            .chain(of_services)
+            .chain(of_routes)
+    }
+
+    /// Returns whether any credential had this content under a former key.
     pub(super) fn is_exposed_content(&self, state: &State, content: &[u8]) -> bool {
         let known = state.keys();
         let ids = known.later.iter().copied().map(Some).chain([None]);

@@ -13,16 +13,14 @@ use muster_proto::v1::{
 };
 use muster_types::{
     access::{AccessRole, AccessToken, TokenKind},
-    file::FileKind,
     node::NodeState,
     time::Timestamp,
-    trust::KeyId,
 };
 use tonic::{Request, Status};
 
 use super::{Control, RequestContext};
 use crate::{
-    ca::{bootstrap, files, unlock},
+    ca::{bootstrap, unlock},
     names::NodeNames,
     status,
 };
@@ -53,6 +51,9 @@ impl Control {
         let command = match request.action() {
             Action::Inspect => None,
             Action::Begin => {
+                self.handle
+                    .replica
+                    .read(|state| self.check_recipients(state, &request.trusted))?;
                 self.check_stores_current().await?;
                 self.prepare_format(&KeyCommand::Begin.into()).await?;
                 self.propose(context.first(), KeyCommand::Begin.into())
@@ -98,6 +99,39 @@ impl Control {
             self.check_password(state, &request)?;
             Ok(self.rotation(state))
         })
+    }
+
+    /// The new keys are worthless if the thief gets them, too.
+    fn check_recipients(&self, state: &State, trusted: &[String]) -> Result<(), Status> {
+        let (names, is_trusted) = (NodeNames::new(state), |name: &str| {
+            trusted.iter().any(|one| one == name)
+        });
+        let managers = state
+            .managers()
+            .filter(|node| self.handle.leases.state(node.id) == NodeState::Down)
+            .filter(|node| !is_trusted(&node.id.to_string()))
+            .map(|node| names.of(node))
+            .filter(|name| !is_trusted(name))
+            .map(|name| {
+                format!(
+                    "manager {name} is down, and would get the new keys when it returns; remove it with \
+                     `muster node rm --force {name}`, or add `--trust {name}`"
+                )
+            });
+        let tokens = keys::orphaned_admins(state, self.handle.platform.clock.now())
+            .filter(|(name, _)| !is_trusted(name))
+            .map(|(name, creator)| {
+                format!(
+                    "token {name} could read the new keys, and its creator {creator} is gone; remove it with \
+                     `muster token rm {name}`, or add `--trust {name}`"
+                )
+            });
+        // `Begin` has a more urgent objection to a restored cluster.
+        let is_new = state.keys().rotation.is_none() && !state.may_have_original();
+        match managers.chain(tokens).next() {
+            Some(doubt) if is_new => Err(Status::failed_precondition(doubt)),
+            Some(_) | None => Ok(()),
+        }
     }
 
     async fn replace_unlock_key(&self, context: RequestContext, text: &str) -> Result<(), Status> {
@@ -173,8 +207,8 @@ impl Control {
         };
         if matches!(state.keys().stage(), Some(RotationStage::ClusterKey { .. })) {
             let all = self
-                .secrets(state)
-                .filter_map(|(_, id, content)| key.fingerprint(id, &content));
+                .user_credentials(state)
+                .filter_map(|one| key.fingerprint(one.key, &one.content));
             let new = Vec::from_iter(all.filter(|one| !state.keys().exposed_secrets.contains(one)));
             if !new.is_empty() {
                 return Ok(Some(KeyCommand::NoteSecrets(new).into()));
@@ -200,32 +234,15 @@ impl Control {
         }))
     }
 
-    /// Returns the name, the key and the newest content of each secret.
-    fn secrets<'a>(
-        &'a self,
-        state: &'a State,
-    ) -> impl Iterator<Item = (&'a str, Option<KeyId>, Vec<u8>)> {
-        state.files_of(FileKind::Secret).filter_map(|file| {
-            let sealed = file.revisions.get(&file.newest())?;
-            let content =
-                files::open(&self.handle.config.cluster_key, file.newest_pin(), sealed).ok()?;
-            Some((
-                file.spec.name.as_str(),
-                KeyId::of_sealed(sealed.bytes()),
-                content,
-            ))
-        })
-    }
-
     fn exposed(&self, state: &State) -> Vec<(ExposedKind, String)> {
         let (known, mut all) = (
             state.keys(),
             keys::exposed(state, self.handle.platform.clock.now()),
         );
-        let returned = self.secrets(state).filter(|(_, id, content)| {
-            *id == known.current() && self.is_exposed_content(state, content)
+        let returned = self.user_credentials(state).filter(|one| {
+            one.key == known.current() && self.is_exposed_content(state, &one.content)
         });
-        for secret in returned.map(|(name, ..)| (ExposedKind::Secret, name.to_owned())) {
+        for secret in returned.map(|one| (one.kind, one.name)) {
             if !all.contains(&secret) {
                 all.push(secret);
             }
