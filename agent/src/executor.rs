@@ -473,6 +473,11 @@ pub trait Executor: fmt::Debug + Send + Sync + 'static {
         Ok(0)
     }
 
+    /// Returns a directory on the disk of the logs, if the engine does not report lines that it fails to write.
+    async fn lossy_log_directory(&self) -> Option<std::path::PathBuf> {
+        None
+    }
+
     /// Returns a file of this host that changes with the container's log.
     async fn log_file(&self, _container: &ContainerId) -> Result<Option<std::path::PathBuf>> {
         Ok(None)

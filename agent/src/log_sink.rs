@@ -4,6 +4,7 @@
 //! ever waits for the sink. A position is saved only after its lines, so a crash repeats lines and loses none.
 
 mod buffer;
+mod full_disk;
 mod http;
 mod reader;
 mod record;
@@ -215,6 +216,11 @@ impl LineCollector<'_> {
         // Their containers may have been removed while no daemon ran.
         let mut unadopted = self.progress.logs.clone();
         unadopted.retain(|_, log| !log.is_complete);
+        let disk_filled = Arc::new(Notify::new());
+        readers.spawn(full_disk::watch(
+            shipper.context.executor.clone(),
+            disk_filled.clone(),
+        ));
         while !stop.is_cancelled() {
             tokio::select! {
                 Some(read) = queue.recv(), if self.unwritten.len() < SEGMENT_BYTES => {
@@ -223,6 +229,7 @@ impl LineCollector<'_> {
                     }
                 }
                 _ = ticks.tick() => {}
+                () = disk_filled.notified() => self.unwritten.extend(shipper.own_line(full_disk::NOTICE)),
                 () = directory.sink_readers.is_awaited.notified() => {}
                 () = stop.cancelled() => {}
             }

@@ -571,6 +571,11 @@ impl Executor for Docker {
         attach::process(self.inspected(&container.0).await?)
     }
 
+    async fn lossy_log_directory(&self) -> Option<std::path::PathBuf> {
+        let info = self.client().await.ok()?.info().await.ok()?;
+        info.docker_root_dir.map(Into::into)
+    }
+
     async fn log_file(&self, container: &ContainerId) -> Result<Option<PathBuf>> {
         let found = self.inspected(&container.0).await?;
         Ok(found.log_path.map(PathBuf::from))

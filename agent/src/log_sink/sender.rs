@@ -199,7 +199,7 @@ impl LogShipper {
         Ok(())
     }
 
-    fn own_line(&self, message: &str) -> Vec<u8> {
+    pub(super) fn own_line(&self, message: &str) -> Vec<u8> {
         let record = SinkRecord {
             time: self.context.clock.now().to_string().into(),
             message: message.into(),
