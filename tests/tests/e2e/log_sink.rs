@@ -68,6 +68,7 @@ fn each_line_reaches_an_http_sink_or_is_counted() {
     );
     laptop.fails(&format!("{set} secret:url"), "no secret");
     laptop.fails(&format!("{set} http://{sink}:8000"), "401");
+    laptop.fails(&format!("{set} none"), "--yes");
     laptop.ok(&say("seq 1000"));
     laptop.ok(&format!(
         "echo http://:hunter2=@{sink}:8000 | admin secret create url -; {set} secret:url"
@@ -128,6 +129,7 @@ fn rsyslog_reads_the_lines_also_after_its_restart() {
     };
     laptop.ok(&format!("{CREATE} --name web app:1 sleep 999"));
     laptop.fails(&set("syslog+udp"), "refused");
+    laptop.ok("admin cluster update --log-sink none --yes");
     let server = serve();
     laptop.until(&set("syslog+udp"));
     laptop.ok(&say("echo \"<1>größe\" >&2"));

@@ -20,6 +20,7 @@ use crate::{
     commands::{status, unlock_key},
     connect::{Daemon, retry},
     context::Context,
+    environment::terminal,
     error::Error,
     flags::whole,
     format::text::one_line,
@@ -29,6 +30,9 @@ use crate::{
 /// A node gets the setting with its next heartbeat, and waits 20 s for the sink.
 const SINK_WAIT_MAX: Duration = Duration::from_mins(1);
 const SINK_POLL_INTERVAL: Duration = Duration::from_millis(250);
+const DISCARD_QUESTION: &str =
+    "This deletes the lines that have not reached the log sink. Continue? [y/N] ";
+const DISCARD_CONDITION: &str = "the lines that have not reached the log sink may be deleted";
 
 /// Change settings of the cluster
 ///
@@ -133,6 +137,9 @@ pub struct Args {
     /// With http or https, it gets lines of JSON. The other schemes are syslog+tcp, syslog+tls and syslog+udp.
     #[arg(long, value_name = "URL", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     pub log_sink: Option<String>,
+    /// Do not prompt for confirmation when --log-sink none deletes undelivered lines
+    #[arg(short, long)]
+    pub yes: bool,
 
     /// What services may have of their hosts: all, none (default), or a list of devices,
     /// generic-resources, privileged, security-opt, pid and ipc
@@ -190,6 +197,9 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
         ));
     }
     let daemon = context.connect().await?;
+    if args.log_sink.as_deref() == Some("none") && !args.yes && has_failed_sink(&daemon).await? {
+        terminal::confirm_change(DISCARD_QUESTION, DISCARD_CONDITION, context.environment)?;
+    }
     let id = retry::when_overtaken(async || {
         let before = daemon.cluster().await?;
         let spec = args.changed(before.spec)?;
@@ -263,6 +273,13 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
         context.out.note("each node that is up sends its logs");
     }
     Ok(())
+}
+
+async fn has_failed_sink(daemon: &Daemon) -> Result<bool, Error> {
+    let problems = status::problems(daemon).await?;
+    Ok(problems
+        .iter()
+        .any(|problem| matches!(problem.cause, ProblemCause::LogSinkFailed { .. })))
 }
 
 async fn confirm_sink(daemon: &Daemon) -> Result<(), Error> {
