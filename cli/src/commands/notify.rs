@@ -11,6 +11,7 @@ use muster_types::{
 };
 
 use crate::{
+    connect::Daemon,
     context::{BatchOutcome, Context},
     error::Error,
     format::list::{Column, List, ListFlags},
@@ -185,13 +186,32 @@ pub async fn run(command: Command, context: &mut Context<'_>) -> Result<(), Erro
             }
             each.outcome()
         }
-        Command::Test { name } => {
-            access
-                .test_webhook(v1::AccessObjectName { name: name.clone() })
-                .await?;
-            context
-                .out
-                .line(format_args!("webhook {name} has accepted a test message"))
-        }
+        Command::Test { name } => context.out.line(send_test(&daemon, &name).await?),
     }
+}
+
+/// Returns the success message.
+async fn send_test(daemon: &Daemon, name: &str) -> Result<String, Error> {
+    let mut access = daemon.access();
+    let listed = access
+        .list_webhooks(v1::ListWebhooksRequest {})
+        .await?
+        .into_inner();
+    access
+        .test_webhook(v1::AccessObjectName {
+            name: name.to_owned(),
+        })
+        .await?;
+    let is_teams = listed
+        .webhooks
+        .iter()
+        .any(|one| one.name == name && one.format() == v1::WebhookFormat::Teams);
+    let caveat = if is_teams {
+        ", but delivery to Teams cannot be confirmed; check the channel"
+    } else {
+        ""
+    };
+    Ok(format!(
+        "webhook {name} has accepted a test message{caveat}"
+    ))
 }

@@ -131,7 +131,10 @@ fn rsyslog_reads_the_lines_also_after_its_restart() {
     laptop.fails(&set("syslog+udp"), "refused");
     laptop.ok("admin cluster update --log-sink none --yes");
     let server = serve();
-    laptop.until(&set("syslog+udp"));
+    laptop.until(&format!(
+        "{} 2>&1 | grep 'UDP cannot be confirmed'",
+        set("syslog+udp")
+    ));
     laptop.ok(&say("echo \"<1>größe\" >&2"));
     laptop.until("grep -x 'imudp err web web.1 <1>größe' received");
     laptop.ok(&set("syslog+tcp"));

@@ -107,7 +107,7 @@ fn a_receiver_gets_what_it_can_take_and_a_muted_one_gets_it_later() {
     ] {
         add_webhook(&laptop, name, &format!("--format {format} --delay 1s"));
     }
-    laptop.until("admin notify test teams; grep AdaptiveCard teams");
+    laptop.until("admin notify test teams | grep 'cannot be confirmed'; grep AdaptiveCard teams");
     laptop.fails("admin notify mute --for 31d short", "up to 30d");
     laptop.ok(
         "admin notify mute short; admin cluster update --name prod; admin token create ci --role viewer --expires 50m

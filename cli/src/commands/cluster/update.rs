@@ -3,6 +3,7 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use clap::builder::BoolishValueParser;
+use muster_dial::log_sink::{SinkUrl, SyslogTransport};
 use muster_proto::v1::{self, LockChange};
 use muster_types::{
     cluster::ClusterSpec,
@@ -265,14 +266,27 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
             unlock_key::print_instructions(&key, context)?;
         }
     }
-    if access.is_some_and(|access| !access.log_sink().is_empty()) {
+    if let Some(sink) = args.log_sink.as_deref().filter(|sink| *sink != "none") {
         context
             .out
             .note("waiting until each node has sent a line to the log sink");
         confirm_sink(&daemon).await?;
-        context.out.note("each node that is up sends its logs");
+        context.out.note(sink_success(sink));
     }
     Ok(())
+}
+
+fn sink_success(sink: &str) -> &'static str {
+    match sink.parse::<SinkUrl>() {
+        Ok(SinkUrl::Syslog(server)) if server.transport == SyslogTransport::Udp => {
+            "each node that is up sends its logs, but delivery over UDP cannot be confirmed; check the sink"
+        }
+        Ok(_) => "each node that is up sends its logs",
+        // The URL is in a secret, which the client cannot read.
+        Err(_) => {
+            "each node that is up sends its logs; if the sink uses UDP, delivery cannot be confirmed"
+        }
+    }
 }
 
 async fn has_failed_sink(daemon: &Daemon) -> Result<bool, Error> {
