@@ -15,7 +15,7 @@ use crate::{ansi::TextStyle, parts::section, tab::Outbox, view::View};
 /// Lines in one message, and at the start.
 const BATCH_LINES: u32 = 500;
 const BATCH_INTERVAL: Duration = Duration::from_millis(200);
-/// Lines of each task that a search reads.
+/// Lines of each task that a search without a time range reads.
 const SEARCHED_LINES: u32 = 100_000;
 const SUMMARY_LINES: u32 = 10;
 const LINE_BYTES_MAX: usize = 4 << 10;
@@ -42,17 +42,12 @@ pub(crate) fn panel(view: &View<'_>, scope: v1::ServiceLogsRequest, is_summary: 
         "logs {}{}{} {shown} {since:?} {until:?} {search}",
         scope.service_id, scope.task_id, scope.stack
     );
+    let tail = tail_lines(shown, search, since.or(until).is_some());
     let request = v1::ServiceLogsRequest {
         follow: until.is_none_or(|end| end > view.now.millis()),
         since,
         timestamps: true,
-        tail: until
-            .is_none()
-            .then_some(if search.is_empty() && since.is_none() {
-                shown
-            } else {
-                SEARCHED_LINES
-            }),
+        tail,
         ..scope
     };
     let reader = LogReader {
@@ -76,11 +71,26 @@ pub(crate) fn panel(view: &View<'_>, scope: v1::ServiceLogsRequest, is_summary: 
         if is_summary { "Last log lines" } else { "Logs" },
         tools,
         html! {
+            @if tail == Some(SEARCHED_LINES) {
+                p.muted {
+                    "The search covers the last " (SEARCHED_LINES) " lines of each task. "
+                    "Set From to search older lines."
+                }
+            }
             div #log .console.tall[!is_summary] data-keep data-key=(key)
                 data-lines=[is_summary.then_some(shown)] tabindex="0" aria-label="Log lines"
                 data-empty=(if search.is_empty() { "No lines yet." } else { "No matching lines yet." }) {}
         },
     )
+}
+
+/// Returns how many past lines of each task are read. A time range is read whole; the batches bound the output.
+fn tail_lines(shown: u32, search: &str, has_range: bool) -> Option<u32> {
+    (!has_range).then_some(if search.is_empty() {
+        shown
+    } else {
+        SEARCHED_LINES
+    })
 }
 
 struct LogReader {
@@ -220,6 +230,13 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+
+    #[test]
+    fn a_time_range_is_searched_whole() {
+        assert_eq!(tail_lines(10, "error", true), None);
+        assert_eq!(tail_lines(10, "error", false), Some(SEARCHED_LINES));
+        assert_eq!(tail_lines(10, "", false), Some(10));
+    }
 
     proptest! {
         #[test]
