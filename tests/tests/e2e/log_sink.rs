@@ -24,6 +24,35 @@ class Handler(http.server.BaseHTTPRequestHandler):
 socketserver.ThreadingTCPServer(("", 8000), Handler).serve_forever()
 "#;
 
+/// Serves HTTPS and syslog over TLS, and appends what it gets to a file for each.
+const TLS_SERVER: &str = r#"
+import base64, http.server, socketserver, ssl, threading
+tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+tls.load_cert_chain("sink.crt", "sink.key")
+def keep(name, data):
+    with open(name, "ab") as file:
+        file.write(data)
+class Server(socketserver.ThreadingTCPServer):
+    def finish_request(self, request, address):
+        with tls.wrap_socket(request, server_side=True) as stream:
+            super().finish_request(stream, address)
+class Https(http.server.BaseHTTPRequestHandler):
+    def do_POST(self):
+        body = self.rfile.read(int(self.headers["content-length"]))
+        is_known = self.headers["authorization"] == "Basic " + base64.b64encode(b"ops:p@ss").decode()
+        if is_known:
+            keep("https.log", body)
+        self.send_response(204 if is_known else 401)
+        self.end_headers()
+class Syslog(socketserver.StreamRequestHandler):
+    def handle(self):
+        keep("syslog.log", self.rfile.read())
+threading.Thread(target=Server(("", 8443), Https).serve_forever).start()
+syslog = Server(("", 6514), Syslog)
+keep("listens", b"")
+syslog.serve_forever()
+"#;
+
 const RSYSLOG: &str = r#"
 module(load="imtcp")
 module(load="imudp")
@@ -143,4 +172,46 @@ fn rsyslog_reads_the_lines_also_after_its_restart() {
     laptop.until("(admin status || true) | grep refused");
     let _server = serve();
     laptop.until("sed -n 's/^imtcp info web web.1 //p' received | sort -n | cmp - <(seq 20000); admin status");
+}
+
+#[muster_lab::test(full(embedded))]
+fn a_tls_sink_gets_lines_only_with_a_trusted_certificate() {
+    require!(busybox::present().and_then(|()| require::command(&["openssl", "version"])));
+    let mut laptop = Laptop::with_nodes(binary(), &engine::real(), 1, 1);
+    laptop.load_busybox(&["app:1"]);
+    let (sink, set) = (laptop.hosts.address(1), "admin cluster update --log-sink");
+    laptop.ok(&format!(
+        r#"make="openssl req -x509 -newkey rsa:2048 -nodes"
+        for ca in ca trusted; do $make -subj /CN=$ca -keyout $ca.key -out $ca.crt; done
+        $make -subj /CN=sink -keyout sink.key -out sink.crt -CA ca.crt -CAkey ca.key \
+            -addext subjectAltName=IP:{sink} -addext basicConstraints=CA:FALSE
+        printf '#!/bin/sh\nexec env SSL_CERT_FILE=%s %s "$@"\n' $PWD/trusted.crt $(readlink muster) >trusting
+        chmod +x trusting
+        echo https://ops:p%40ss@{sink}:8443 | admin secret create right -
+        echo https://ops:other@{sink}:8443 | admin secret create wrong -"#
+    ));
+    let trusting = laptop.home().join("trusting");
+    laptop.cluster[0].stop();
+    laptop.cluster[0].install(&trusting);
+    laptop.cluster[0].restart();
+    laptop.cluster[0].install(std::path::Path::new(binary()));
+    laptop.write("server.py", TLS_SERVER);
+    let _server = laptop.spawn(1, &format!("{PYTHON} server.py 2>/dev/null"));
+    laptop.until("ls listens; admin status");
+    laptop.ok("admin service create -q --stop-grace-period 1s --name web app:1 sleep 999");
+    let syslog = format!("syslog+tls://{sink}");
+    let sinks = [(syslog.as_str(), "syslog"), ("secret:right", "https")];
+    for (url, name) in sinks {
+        laptop.fails(&format!("{set} {url}"), "certificate");
+        laptop.ok(&format!("[ ! -e {name}.log ]"));
+    }
+
+    // A node reads the CA certificates again for each setting.
+    laptop.ok("cat ca.crt >>trusted.crt");
+    for (url, name) in sinks {
+        laptop.ok(&format!("{set} {url}"));
+        laptop.ok(&say(&format!("echo over-{name}")));
+        laptop.until(&format!("grep over-{name} {name}.log"));
+    }
+    laptop.fails(&format!("{set} secret:wrong"), "401");
 }
