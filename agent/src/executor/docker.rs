@@ -571,9 +571,8 @@ impl Executor for Docker {
         attach::process(self.inspected(&container.0).await?)
     }
 
-    async fn lossy_log_directory(&self) -> Option<std::path::PathBuf> {
-        let info = self.client().await.ok()?.info().await.ok()?;
-        info.docker_root_dir.map(Into::into)
+    async fn lossy_log_directory(&self) -> Option<PathBuf> {
+        containerd::data_root(self.client().await.ok()?.info().await.ok()?)
     }
 
     async fn log_file(&self, container: &ContainerId) -> Result<Option<PathBuf>> {

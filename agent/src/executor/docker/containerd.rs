@@ -64,6 +64,11 @@ pub(super) async fn image_directories(engine: SystemInfo) -> Vec<PathBuf> {
     roots
 }
 
+/// Returns Docker Engine's own directory. It has the logs, also when containerd has the images.
+pub(super) fn data_root(engine: SystemInfo) -> Option<PathBuf> {
+    engine.docker_root_dir.map(PathBuf::from)
+}
+
 async fn plugins(socket: String) -> Option<Vec<Plugin>> {
     let connector = tower::service_fn(move |_: Uri| {
         let socket = socket.clone();

@@ -267,10 +267,7 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
         }
     }
     if let Some(sink) = args.log_sink.as_deref().filter(|sink| *sink != "none") {
-        context
-            .out
-            .note("waiting until each node has sent a line to the log sink");
-        confirm_sink(&daemon).await?;
+        confirm_sink(&daemon, context).await?;
         context.out.note(sink_success(sink));
     }
     Ok(())
@@ -296,7 +293,10 @@ async fn has_failed_sink(daemon: &Daemon) -> Result<bool, Error> {
         .any(|problem| matches!(problem.cause, ProblemCause::LogSinkFailed { .. })))
 }
 
-async fn confirm_sink(daemon: &Daemon) -> Result<(), Error> {
+async fn confirm_sink(daemon: &Daemon, context: &mut Context<'_>) -> Result<(), Error> {
+    context
+        .out
+        .note("waiting until each node has sent a line to the log sink");
     let began = Instant::now();
     loop {
         let unconfirmed = status::problems(daemon)
