@@ -32,7 +32,7 @@ pub(super) async fn watch(executor: Arc<dyn Executor>, filled: Arc<Notify>) {
 
 fn has_filled(dir: &Path, was_full: &mut bool) -> bool {
     statvfs(dir).is_ok_and(|disk| {
-        let is_full = disk.blocks_available().saturating_mul(disk.fragment_size()) < FREE_BYTES_MIN;
+        let is_full = disk.blocks_free().saturating_mul(disk.fragment_size()) < FREE_BYTES_MIN;
         !std::mem::replace(was_full, is_full) && is_full
     })
 }

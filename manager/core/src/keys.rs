@@ -284,6 +284,7 @@ pub fn orphaned_admins(state: &State, now: Timestamp) -> impl Iterator<Item = (&
         let is_present = match creator.split(' ').find_map(|word| word.rsplit_once('@')) {
             Some((_, host)) => state
                 .managers()
+                .filter(|node| node.created_at <= token.created_at)
                 .filter_map(|node| node.description.as_ref())
                 .any(|own| own.hostname == host),
             None => tokens().any(|one| one.name == creator && one.created_at < token.created_at),

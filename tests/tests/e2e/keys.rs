@@ -385,7 +385,7 @@ fn no_former_password_gets_later_backups_and_a_store_moves_with_its_predecessor(
         "mkdir -p rival && cp -a store/keys-3-*/cluster rival && mv rival store/keys-3-ffffffff",
     );
     laptop.until("! admin backup-store backup nas 2>said && grep 'another cluster' said");
-    laptop.fails("admin cluster rotate-keys --yes", "later backups");
+    laptop.fails("admin cluster rotate-keys --yes", "another cluster");
     // A directory without a backup is the rest of an interrupted rotation.
     laptop.ok("rm store/keys-3-ffffffff/cluster/snapshots/*; mv store/keys-{3,9}-ffffffff");
     laptop.until("admin backup-store backup nas");
@@ -419,6 +419,7 @@ fn the_keys_of_an_upgraded_cluster_are_replaced() {
         laptop.cluster[manager].restart();
     }
     laptop.until("admin cluster rotate-keys --status");
+    laptop.cluster.wait_ready(0);
     rotate(&laptop, "new");
     laptop.ok("admin backup-store update --password-file new nas; admin config inspect --pretty old | grep first
         admin service create -q --name web --mode global --config old app:1");

@@ -77,7 +77,8 @@ pub(crate) fn with_newest(
         return work(job, false);
     }
     let later = moved(job, &newest);
-    let is_used = (own.tries_newest_keys || is_dump) && opens(&later)?;
+    let is_rival = key_generation(&newest) == key_generation(&own.key_directory);
+    let is_used = !is_rival && (own.tries_newest_keys || is_dump) && opens(&later)?;
     work(if is_used { &later } else { job }, !is_used)?;
     control.report(|status| (status.newer_keys, status.uses_newer_keys) = (newest, is_used));
     Ok(())

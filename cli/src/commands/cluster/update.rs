@@ -198,7 +198,7 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
         ));
     }
     let daemon = context.connect().await?;
-    if args.log_sink.as_deref() == Some("none") && !args.yes && has_failed_sink(&daemon).await? {
+    if args.log_sink.as_deref() == Some("none") && !args.yes && may_have_backlog(&daemon).await? {
         terminal::confirm_change(DISCARD_QUESTION, DISCARD_CONDITION, context.environment)?;
     }
     let id = retry::when_overtaken(async || {
@@ -286,11 +286,14 @@ fn sink_success(sink: &str) -> &'static str {
     }
 }
 
-async fn has_failed_sink(daemon: &Daemon) -> Result<bool, Error> {
+async fn may_have_backlog(daemon: &Daemon) -> Result<bool, Error> {
     let problems = status::problems(daemon).await?;
-    Ok(problems
-        .iter()
-        .any(|problem| matches!(problem.cause, ProblemCause::LogSinkFailed { .. })))
+    Ok(problems.iter().any(|problem| {
+        matches!(
+            problem.cause,
+            ProblemCause::LogSinkFailed { .. } | ProblemCause::NodeDown
+        )
+    }))
 }
 
 async fn confirm_sink(daemon: &Daemon, context: &mut Context<'_>) -> Result<(), Error> {

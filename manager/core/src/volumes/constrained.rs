@@ -1,9 +1,16 @@
 //! Finds the services whose placement constraints keep a volume from a node.
 
-use muster_types::{node::Node, service::Service, volume::Pinning};
+use std::collections::BTreeSet;
+
+use muster_types::{
+    id::NodeId,
+    node::{Availability, Node},
+    service::Service,
+    volume::Pinning,
+};
 
 use super::{VolumeUsers, distinct_slots, of_slot};
-use crate::{constraints, progress::Down, state::State};
+use crate::{constraints, state::State};
 
 /// Returns a service that needs the volume and may not run on the node.
 #[must_use]
@@ -25,16 +32,16 @@ pub fn excluding<'a>(
     })
 }
 
-/// Returns the services that together exclude all nodes that are up, or none if a node is left.
+/// Returns the services that together exclude all active nodes that are up, or none if a node is left.
 pub(crate) fn excluding_all(
     state: &State,
-    down: &Down,
+    down: &BTreeSet<NodeId>,
     name: &str,
     users: &VolumeUsers<'_>,
 ) -> Vec<String> {
-    let names: Option<std::collections::BTreeSet<_>> = state
+    let names: Option<BTreeSet<_>> = state
         .nodes()
-        .filter(|node| !down.contains(&node.id))
+        .filter(|node| !down.contains(&node.id) && node.spec.availability == Availability::Active)
         .map(|node| excluding(state, name, users, node).map(|service| &service.spec.name))
         .collect();
     names

@@ -291,7 +291,9 @@ impl Problem {
             Cause::VolumeNodeDown { node, constrained } => (
                 format!("it is on node {node}, which is down"),
                 format!(
-                    "start that host, {restore}or give up the data with `muster volume reset {name}`{}", before_a_move(constrained)
+                    "start that host, {restore}or give up the data with \
+                     `muster volume reset {name}`{}",
+ before_a_move(constrained)
                 ),
             ),
             Cause::VolumeNodeRemoved { node, constrained } => (

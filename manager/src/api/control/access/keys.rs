@@ -108,13 +108,14 @@ impl Control {
         });
         let managers = state
             .managers()
-            .filter(|node| self.handle.leases.state(node.id) == NodeState::Down)
+            .filter(|node| self.handle.leases.state(node.id) != NodeState::Ready)
+            .filter(|node| node.id != self.handle.config.node_id)
             .filter(|node| !is_trusted(&node.id.to_string()))
             .map(|node| names.of(node))
             .filter(|name| !is_trusted(name))
             .map(|name| {
                 format!(
-                    "manager {name} is down, and would get the new keys when it returns; remove it with \
+                    "manager {name} is not ready, and would get the new keys when it returns; remove it with \
                      `muster node rm --force {name}`, or add `--trust {name}`"
                 )
             });

@@ -241,6 +241,14 @@ fn unreadable(store: &BackupStore, why: &Status) -> Status {
 pub(super) fn outdated(store: &BackupStore, listed: &v1::VolumeJobStatus) -> Option<String> {
     (!listed.newer_keys.is_empty() && !listed.uses_newer_keys && store.successor.is_none()).then(
         || {
+            if muster_types::backup::key_generation(&listed.newer_keys)
+                == Some(store.key_generation())
+            {
+                return format!(
+                    "another cluster has replaced the keys of store {}, too; use another store",
+                    store.name
+                );
+            }
             format!(
                 "store {0} has later backups with another password; give that with \
              `muster backup-store update --password-file FILE {0}`",
