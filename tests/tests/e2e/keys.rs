@@ -121,6 +121,26 @@ fn a_person_leaves() {
     );
 }
 
+#[muster_lab::test(full, lease = 10)]
+fn a_rotation_that_starts_over_stops_at_a_token_without_creator() {
+    require!(hosts::present());
+    let mut laptop = Laptop::with_nodes(binary(), &Engine::Sim, 3, 3);
+    let lost = laptop.cluster[2].node_id();
+    laptop.ok("admin cluster update --access-port 7443; admin token create ann --role admin >ann");
+    laptop.until("MUSTER_TOKEN=$(<ann) muster -H https://$HOST0:7443 token create ci --role admin");
+    laptop.fails("admin cluster rotate-keys --yes --trust nope", "named nope");
+    laptop.cluster[2].kill();
+    laptop.until("admin node ls | grep Unreachable");
+    let line = format!("admin cluster rotate-keys --yes --trust {lost} 2>said");
+    let _rotation = laptop.spawn(3, &line);
+    laptop.until("grep 'is down' said");
+    laptop.fails("admin cluster rotate-keys", "would get the new keys");
+    laptop.ok(&format!("admin token rm ann; admin node rm --force {lost}"));
+    laptop.until("grep 'its creator ann is gone' said");
+    laptop.fails("admin cluster rotate-keys", "its creator ann is gone");
+    laptop.ok("admin token rm ci; admin cluster rotate-keys");
+}
+
 #[muster_lab::test(full)]
 fn a_rotation_and_a_restore_name_the_credentials_that_return() {
     require!(hosts::present().and(command(&["curl", "--version"])));
@@ -165,7 +185,7 @@ fn a_host_was_stolen() {
     ));
     sign_in(&laptop, "muster -H $SOCKET2", "thief");
     laptop.while_powered_off(2, |laptop| {
-        laptop.until("admin node ls | grep Down");
+        laptop.until("admin node ls | grep Unreachable");
         laptop.fails("admin cluster rotate-keys --yes", "would get the new keys");
         laptop.until(&format!("admin node demote {stolen}"));
         laptop.ok(&format!("admin node rm --force {stolen}"));

@@ -42,7 +42,12 @@ pub struct Args {
     #[arg(long, value_name = "DURATION", value_parser = parse::duration, default_value = "2m")]
     pub timeout: Duration,
     /// Give the new keys to this manager that is down, or to this admin token whose creator is gone
-    #[arg(long, value_name = "NAME", conflicts_with = "status")]
+    #[arg(
+        long,
+        value_name = "NAME",
+        value_delimiter = ',',
+        conflicts_with = "status"
+    )]
     pub trust: Vec<String>,
     /// Do not prompt for confirmation
     #[arg(short, long)]
@@ -52,7 +57,12 @@ pub struct Args {
 pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     let daemon = context.connect().await?;
     daemon.check_provenance("rotate-keys").await?;
-    let status = call(&daemon, Action::Inspect).await?;
+    let first = if args.status {
+        Action::Inspect
+    } else {
+        Action::Check
+    };
+    let status = call(&daemon, first, &args.trust).await?;
     if args.status {
         return print_status(&status, context.out);
     }
@@ -69,16 +79,11 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
                 context.environment,
             )?;
         }
-        let request = v1::RotateKeysRequest {
-            action: Action::Begin.into(),
-            trusted: args.trust,
-            ..Default::default()
-        };
-        daemon.access().rotate_keys(request).await?;
+        call(&daemon, Action::Begin, &args.trust).await?;
         context.out.note("all sessions and join tokens have ended");
     }
     let status = tokio::select! {
-        finished = follow(daemon, args.timeout, context) => finished?,
+        finished = follow(daemon, args.timeout, args.trust, context) => finished?,
         _ = tokio::signal::ctrl_c() => return Err(unfinished("it was interrupted")),
     };
     context.out.note("the keys are replaced");
@@ -118,9 +123,14 @@ fn unfinished(why: &str) -> Error {
     ))
 }
 
-async fn call(daemon: &Daemon, action: Action) -> Result<v1::RotateKeysResponse, Error> {
+async fn call(
+    daemon: &Daemon,
+    action: Action,
+    trusted: &[String],
+) -> Result<v1::RotateKeysResponse, Error> {
     let request = v1::RotateKeysRequest {
         action: action.into(),
+        trusted: trusted.to_vec(),
         ..Default::default()
     };
     Ok(daemon.access().rotate_keys(request).await?.into_inner())
@@ -147,9 +157,14 @@ fn print_status(status: &v1::RotateKeysResponse, out: &mut Out) -> Result<(), Er
 async fn follow(
     daemon: Daemon,
     timeout: Duration,
+    trusted: Vec<String>,
     context: &mut Context<'_>,
 ) -> Result<v1::RotateKeysResponse, Error> {
-    let (mut driver, mut connected) = (RotationDriver::default(), Some(daemon));
+    let mut driver = RotationDriver {
+        trusted,
+        ..Default::default()
+    };
+    let mut connected = Some(daemon);
     let (mut shown, mut progress_at) = (BTreeSet::new(), Instant::now());
     loop {
         // Another manager of the context may have to take over.
@@ -187,6 +202,8 @@ async fn follow(
 
 #[derive(Default)]
 struct RotationDriver {
+    trusted: Vec<String>,
+
     /// By cluster key and label. A rotation that starts over needs other passwords.
     passwords: BTreeMap<(u64, String), String>,
     store_errors: BTreeMap<String, (Instant, String)>,
@@ -201,9 +218,9 @@ impl RotationDriver {
         daemon: &Daemon,
         out: &mut Out,
     ) -> Result<v1::RotateKeysResponse, Error> {
-        let mut status = call(daemon, Action::Inspect).await?;
+        let mut status = call(daemon, Action::Inspect, &[]).await?;
         while status.can_advance {
-            status = call(daemon, Action::Advance).await?;
+            status = call(daemon, Action::Advance, &self.trusted).await?;
             self.has_progressed = true;
         }
         for one in &mut status.pending {

@@ -1,5 +1,6 @@
 //! The Access service: tokens, sessions of browsers, grants and webhooks.
 
+mod key_recipients;
 mod keys;
 mod settings;
 mod webhooks;

@@ -40,7 +40,8 @@ pub(super) fn pending(all: &[v1::PendingKey]) -> Vec<String> {
     {
         if *is_node_down {
             lines.push(format!(
-                "node {name} is down; start it, or remove it with `muster node rm --force {name}`"
+                "node {name} is down; start it if you trust it, or remove it with \
+                 `muster node rm --force {name}`"
             ));
         } else if error.is_empty() {
             waiting.entry(one.kind()).or_default().push(name);

@@ -50,17 +50,19 @@ impl Control {
         }
         let command = match request.action() {
             Action::Inspect => None,
+            Action::Check => self.check_recipients(&request.trusted).map(|()| None)?,
             Action::Begin => {
-                self.handle
-                    .replica
-                    .read(|state| self.check_recipients(state, &request.trusted))?;
+                self.check_recipients(&request.trusted)?;
                 self.check_stores_current().await?;
                 self.prepare_format(&KeyCommand::Begin.into()).await?;
                 self.propose(context.first(), KeyCommand::Begin.into())
                     .await?;
                 None
             }
-            Action::Advance => self.handle.replica.read(|state| self.next_command(state))?,
+            Action::Advance => self.handle.replica.read(|state| {
+                self.check_restart(state, &request.trusted)?;
+                self.next_command(state)
+            })?,
             Action::ReplaceUnlockKey => {
                 self.replace_unlock_key(
                     context,
@@ -99,40 +101,6 @@ impl Control {
             self.check_password(state, &request)?;
             Ok(self.rotation(state))
         })
-    }
-
-    /// The new keys are worthless if the thief gets them, too.
-    fn check_recipients(&self, state: &State, trusted: &[String]) -> Result<(), Status> {
-        let (names, is_trusted) = (NodeNames::new(state), |name: &str| {
-            trusted.iter().any(|one| one == name)
-        });
-        let managers = state
-            .managers()
-            .filter(|node| self.handle.leases.state(node.id) != NodeState::Ready)
-            .filter(|node| node.id != self.handle.config.node_id)
-            .filter(|node| !is_trusted(&node.id.to_string()))
-            .map(|node| names.of(node))
-            .filter(|name| !is_trusted(name))
-            .map(|name| {
-                format!(
-                    "manager {name} is not ready, and would get the new keys when it returns; remove it with \
-                     `muster node rm --force {name}`, or add `--trust {name}`"
-                )
-            });
-        let tokens = keys::orphaned_admins(state, self.handle.platform.clock.now())
-            .filter(|(name, _)| !is_trusted(name))
-            .map(|(name, creator)| {
-                format!(
-                    "token {name} could read the new keys, and its creator {creator} is gone; remove it with \
-                     `muster token rm {name}`, or add `--trust {name}`"
-                )
-            });
-        // `Begin` has a more urgent objection to a restored cluster.
-        let is_new = state.keys().rotation.is_none() && !state.may_have_original();
-        match managers.chain(tokens).next() {
-            Some(doubt) if is_new => Err(Status::failed_precondition(doubt)),
-            Some(_) | None => Ok(()),
-        }
     }
 
     async fn replace_unlock_key(&self, context: RequestContext, text: &str) -> Result<(), Status> {
