@@ -42,12 +42,7 @@ pub struct Args {
     #[arg(long, value_name = "DURATION", value_parser = parse::duration, default_value = "2m")]
     pub timeout: Duration,
     /// Give the new keys to this manager that is down, or to this admin token whose creator is gone
-    #[arg(
-        long,
-        value_name = "NAME",
-        value_delimiter = ',',
-        conflicts_with = "status"
-    )]
+    #[arg(long, value_name = "NAME", value_delimiter = ',')]
     pub trust: Vec<String>,
     /// Do not prompt for confirmation
     #[arg(short, long)]
@@ -55,6 +50,11 @@ pub struct Args {
 }
 
 pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
+    if args.status && !args.trust.is_empty() {
+        return Err(Error::Usage(
+            "--status changes nothing; leave out --trust".to_owned(),
+        ));
+    }
     let daemon = context.connect().await?;
     daemon.check_provenance("rotate-keys").await?;
     let first = if args.status {
