@@ -5,7 +5,7 @@ use std::{
     net::{IpAddr, Ipv4Addr, SocketAddr},
     sync::{
         Arc,
-        atomic::{AtomicU8, AtomicUsize, Ordering},
+        atomic::{AtomicUsize, Ordering},
     },
     time::Duration,
 };
@@ -36,8 +36,6 @@ pub(super) const HERE: NodeId = NodeId::from_bits(1);
 
 /// Limit for each wait. All operations are fast, but the machine may be slow.
 pub(super) const DEADLINE: Duration = Duration::from_secs(60);
-
-static NETWORKS: AtomicU8 = AtomicU8::new(1);
 
 pub(super) fn task(n: u8) -> TaskId {
     TaskId::from_bits(u128::from(n))
@@ -166,10 +164,14 @@ fn port(protocol: Protocol) -> PortConfig {
     }
 }
 
+/// Returns a network that no other test has. A socket claims it until the process ends.
 fn network() -> [u8; 3] {
-    // Test processes that run at the same time usually differ in the second byte.
     let process = u8::try_from(std::process::id() % 250).expect("a remainder of 250 fits") + 2;
-    [127, process, NETWORKS.fetch_add(1, Ordering::Relaxed)]
+    let claim = |network| std::net::UdpSocket::bind((ip(network, 254), PUBLISHED - 1));
+    (1..=u8::MAX)
+        .map(|third| [127, process, third])
+        .find(|network| claim(*network).map(std::mem::forget).is_ok())
+        .expect("a free network")
 }
 
 fn ip(network: [u8; 3], n: u8) -> IpAddr {
