@@ -90,6 +90,36 @@ fn bits(text: &str) -> Result<[u8; 32], MalformedToken> {
         .ok_or(MalformedToken)
 }
 
+/// Splits the secret of a session in two. A browser sends its cookies to every port of a host, so the cookie has only
+/// the masked secret. The mask is in the page's storage, which belongs to one port.
+#[derive(Clone, Copy, Debug)]
+pub struct SessionMask(pub AccessSecret);
+
+impl SessionMask {
+    /// Masks a bearer, or unmasks it.
+    #[must_use]
+    pub fn apply(self, mut bearer: Bearer) -> Bearer {
+        for (byte, mask) in bearer.secret.0.iter_mut().zip(self.0.0) {
+            *byte ^= mask;
+        }
+        bearer
+    }
+}
+
+impl fmt::Display for SessionMask {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.write_str(&base36::encode(&self.0.0, DIGITS))
+    }
+}
+
+impl FromStr for SessionMask {
+    type Err = MalformedToken;
+
+    fn from_str(text: &str) -> Result<Self, MalformedToken> {
+        Ok(Self(AccessSecret(bits(text)?)))
+    }
+}
+
 impl FromStr for Bearer {
     type Err = MalformedToken;
 

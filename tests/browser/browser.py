@@ -19,7 +19,7 @@ os.environ.setdefault("MUSTER_HOST", os.environ["SOCKET0"])
 
 
 def muster(line, check=True):
-    done = subprocess.run(["muster", *shlex.split(line)], capture_output=True, text=True)
+    done = subprocess.run(["muster", *shlex.split(line)], capture_output=True, text=True, check=False)
     assert not check or done.returncode == 0, f"{line}: {done.stderr}"
     return done.stdout.strip() if done.returncode == 0 else ""
 
@@ -46,7 +46,7 @@ def hosted_link(flags=""):
     """Opens the access host, and waits until a manager responds there."""
     muster("cluster update --access-host muster.example.test")
     probe = ["curl", "-fsko/dev/null", "--connect-to", f"::{os.environ['HOST0']}:", "https://muster.example.test"]
-    until(lambda: subprocess.run(probe).returncode == 0)
+    until(lambda: subprocess.run(probe, check=False).returncode == 0)
     return muster(f"{flags} dashboard")
 
 

@@ -42,7 +42,7 @@ def act(label, command, keys=""):
 
 def status(*flags):
     curl = ["curl", "-sko/dev/null", "-w%{http_code}", "--connect-to", f"muster.example.test::{os.environ['HOST0']}:"]
-    return subprocess.run([*curl, *flags], capture_output=True, text=True).stdout
+    return subprocess.run([*curl, *flags], capture_output=True, text=True, check=False).stdout
 
 
 def use_twice(link):
@@ -54,6 +54,11 @@ def use_twice(link):
     assert status(*own, "-d", code, f"{origin}/login") == "401"
     assert status(*own, f"{origin}/socket") == status(*own, "-d{}", f"{origin}/action") == "401"
     assert status("-HHost: rebound.test", origin) == "421"
+    # A server at another port of this host gets the cookie. With the mask, only the empty body is rejected.
+    cookies = "; ".join(f"{cookie['name']}={cookie['value']}" for cookie in browser.get_cookies())
+    action = [*own, f"-b{cookies}", "-d{}", f"{origin}/action"]
+    assert status(*action) == status(*own, f"-b{cookies}", f"{origin}/socket") == "401"
+    assert status(*action, f"-Hmuster-mask: {browser.js('localStorage.mask')}") == "400"
 
 
 @step
@@ -174,7 +179,8 @@ def a_viewer_sees_its_stack_until_its_token_is_removed():
     browser.visit("/services/shop_web")
     assert not browser.texts("[data-action]")
     body = '{"kind":"Scale","name":"shop_web","number":0}'
-    assert "needs the role operator" in browser.js("fetch('/action', {method: 'POST', body: arguments[0]}).then(r => r.text())", body)
+    post = "fetch('/action', {method: 'POST', headers: {'muster-mask': localStorage.mask}, body: arguments[0]})"
+    assert "needs the role operator" in browser.js(f"{post}.then(r => r.text())", body)
     muster("token rm viewer")
     browser.see("signed out", "#cover")
     assert "shop_web" not in browser.js("document.body.innerText")

@@ -19,8 +19,11 @@ function send(message) {
   if (socket?.readyState === WebSocket.OPEN) socket.send(JSON.stringify(message));
 }
 
+// The cookie reaches every port of this host, so it is valid only with the mask, which stays in this origin.
 async function post(path, body = "") {
-  const response = await fetch(path, { method: "POST", body, signal: AbortSignal.timeout(path === "/session" ? 8000 : 60000) });
+  const headers = { "muster-mask": localStorage.mask || "none" };
+  const response = await fetch(path, { method: "POST", headers, body, signal: AbortSignal.timeout(path === "/session" ? 8000 : 60000) });
+  if (response.ok && ["/login", "/sign-in"].includes(path)) localStorage.mask = response.headers.get("muster-mask") ?? "";
   return response.json();
 }
 
@@ -127,7 +130,7 @@ async function connect() {
     $("dialog").close();
     return setState("signed-out", "You are signed out", session.html);
   }
-  socket = new WebSocket(`${location.origin.replace("http", "ws")}/socket`);
+  socket = new WebSocket(`${location.origin.replace("http", "ws")}/socket`, localStorage.mask || []);
   socket.onopen = requestView;
   socket.onclose = reconnect;
   socket.onmessage = ({ data }) => {

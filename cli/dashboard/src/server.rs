@@ -10,6 +10,7 @@ use http_body_util::{BodyExt, Limited};
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 use muster_cli::connect::HttpService;
+use muster_proto::access_token::{AccessSecret, SessionMask};
 use serde_json::json;
 use tokio::{sync::Semaphore, time::timeout};
 use tokio_tungstenite::{
@@ -21,7 +22,14 @@ use tokio_tungstenite::{
 };
 use tonic::body::Body;
 
-use crate::{actions, feed::Feeds, frame, parts::sentence, sessions::Sessions, tab};
+use crate::{
+    actions,
+    feed::Feeds,
+    frame,
+    parts::sentence,
+    sessions::{MASK_HEADER, SessionCookie, Sessions},
+    tab,
+};
 
 const BODY_BYTES_MAX: usize = 4 << 10;
 const BODY_TIMEOUT: Duration = Duration::from_secs(10);
@@ -185,29 +193,41 @@ impl DashboardServer {
         }
     }
 
+    fn with_cookie(&self, session: Option<SessionCookie>) -> Response<Body> {
+        with_header(
+            outcome(Ok(String::new())),
+            header::SET_COOKIE,
+            &self.sessions.set_cookie(session),
+        )
+    }
+
+    /// A client that requests no mask gets the whole secret in its cookie, as programs for version 0.2 expect.
+    fn signed_in(&self, request: &Parts, (bearer, life): SessionCookie) -> Response<Body> {
+        if !request.headers.contains_key(MASK_HEADER) {
+            return self.with_cookie(Some((bearer, life)));
+        }
+        let mask = SessionMask(AccessSecret(rand::random()));
+        with_header(
+            self.with_cookie(Some((mask.apply(bearer), life))),
+            header::HeaderName::from_static(MASK_HEADER),
+            &mask.to_string(),
+        )
+    }
+
     async fn post(&self, request: &Parts, body: &str) -> Result<Response<Body>, Refusal> {
-        let with_cookie = |bearer| {
-            with_header(
-                outcome(Ok(String::new())),
-                header::SET_COOKIE,
-                &self.sessions.set_cookie(bearer),
-            )
-        };
         if request.uri.path() == "/login" {
             return self
                 .sessions
                 .log_in(request, body)
                 .await
-                .map(Some)
-                .map(with_cookie)
+                .map(|session| self.signed_in(request, session))
                 .map_err(|why| (StatusCode::UNAUTHORIZED, why));
         }
         if request.uri.path() == "/sign-in" {
             let form = serde_json::from_str(body).map_err(|_| malformed())?;
             let session = self.sessions.sign_in(request, form).await;
             return session
-                .map(Some)
-                .map(with_cookie)
+                .map(|session| self.signed_in(request, session))
                 .map_err(|why| (StatusCode::UNAUTHORIZED, why));
         }
         let session = self
@@ -219,7 +239,7 @@ impl DashboardServer {
             "/session" => outcome(session.map(|_| String::new()).map_err(|(_, why)| why)),
             "/logout" => session?.close().await.map_or_else(
                 |error| outcome(Err(error.to_string())),
-                |()| with_cookie(None),
+                |()| self.with_cookie(None),
             ),
             "/plan" => match actions::plan(
                 &session?.daemon,
@@ -290,7 +310,12 @@ impl DashboardServer {
             (header::UPGRADE, "websocket"),
             (header::SEC_WEBSOCKET_ACCEPT, &accept),
         ];
-        let response = with_status(StatusCode::SWITCHING_PROTOCOLS, Response::default());
+        let mut response = with_status(StatusCode::SWITCHING_PROTOCOLS, Response::default());
+        if let Some(mask) = request.headers.get(header::SEC_WEBSOCKET_PROTOCOL) {
+            response
+                .headers_mut()
+                .insert(header::SEC_WEBSOCKET_PROTOCOL, mask.clone());
+        }
         Ok(headers
             .into_iter()
             .fold(response, |response, (name, value)| {

@@ -12,7 +12,7 @@ use muster_cli::{
     error::Error,
 };
 use muster_proto::{
-    access_token::{AccessSecret, Bearer, PrintedToken},
+    access_token::{AccessSecret, Bearer, PrintedToken, SessionMask},
     v1,
 };
 use muster_types::{
@@ -28,6 +28,8 @@ use tonic::Code;
 
 /// A check that takes longer waits for a leader, and the page then says so. Each later call is checked too.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(4);
+/// Carries the [`SessionMask`]. At a login, it requests one.
+pub(crate) const MASK_HEADER: &str = "muster-mask";
 const LINK_USED: &str =
     "this link was used already or has expired; get another with `muster dashboard`";
 
@@ -116,6 +118,18 @@ impl LocalSessions {
 
 fn manager(request: &Parts, bearer: Bearer) -> Option<Daemon> {
     Some(Daemon::of_service(request.extensions.get::<HttpService>()?.clone()).with_bearer(bearer))
+}
+
+/// The only header of a WebSocket that a page can set is its protocol.
+fn mask(request: &Parts) -> Option<SessionMask> {
+    let headers = &request.headers;
+    headers
+        .get(MASK_HEADER)
+        .or(headers.get(header::SEC_WEBSOCKET_PROTOCOL))?
+        .to_str()
+        .ok()?
+        .parse()
+        .ok()
 }
 
 impl Sessions {
@@ -245,6 +259,7 @@ impl Sessions {
                     .parse()
                     .ok()
             })?;
+        let bearer = mask(request).map_or(bearer, |mask| mask.apply(bearer));
         let (daemon, context, closed) = match self {
             Self::Local(local) => (
                 local.daemon.clone(),
