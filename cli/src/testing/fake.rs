@@ -1259,6 +1259,7 @@ impl Local for FakeDaemon {
         }
         Ok(Response::new(v1::RestoreResponse {
             backup: None,
+            revoke_tokens: false,
             cluster_id: super::objects::id("c1"),
             node_id: super::objects::id("n9"),
             advertise_addr: "10.0.0.9:7377".to_owned(),

@@ -162,6 +162,12 @@ pub fn inherit(state: &mut State) {
     state.operations_mut().original = crate::volumes::original::of_saved(state);
 }
 
+/// Removes the access tokens and join tokens of a backup, which cannot know which of them were removed later.
+pub fn revoke_tokens(state: &mut State) {
+    state.tokens.clear();
+    std::sync::Arc::make_mut(&mut state.access).tokens.clear();
+}
+
 fn displace(state: &mut State, id: NodeId, at: Timestamp, version: Version) {
     let tasks: Vec<TaskId> = state.tasks_of_node(id).map(|task| task.id).collect();
     for task in tasks {

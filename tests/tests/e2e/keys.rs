@@ -167,6 +167,15 @@ fn a_rotation_and_a_restore_name_the_credentials_that_return() {
         admin restore --advertise-addr $HOST0 --passphrase-file ann state 2>&1 | grep 'these tokens: ci;'");
     sign_in(&laptop, "admin", "later");
     assert!(!is_signed_in(&laptop, "roots"));
+
+    let as_ci = "MUSTER_TOKEN=$(<ci) muster -H https://$HOST0:7443 node ls";
+    laptop.ok("admin token rm ci; admin token create ci --role viewer >ci; admin join-token -q worker >join");
+    laptop.until(as_ci);
+    laptop.ok("admin backup --passphrase-file ann second; admin leave --force
+        admin restore --revoke-tokens --advertise-addr $HOST0 --passphrase-file ann second
+        admin join-token -q worker >other; [ $(<join) != $(<other) ]; admin token create bob --role viewer >bob");
+    laptop.until(&as_ci.replace("<ci", "<bob"));
+    laptop.fails(as_ci, "token is wrong");
 }
 
 #[muster_lab::test(full(embedded, docker), lease = 10, minutes = 10)]

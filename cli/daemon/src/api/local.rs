@@ -21,7 +21,10 @@ use crate::{
     host::{Host, JoinOutcome, LeaveOutcome, locking::LOCKED, membership::Membership},
     identity::record::{Lock, WrongKey},
     member::hostname,
-    transitions::{force::Force, restore::BACKUP_BYTES_MAX},
+    transitions::{
+        force::Force,
+        restore::{BACKUP_BYTES_MAX, RestoredTokens},
+    },
 };
 
 #[derive(Debug)]
@@ -243,8 +246,12 @@ impl Local for Service {
             .check_restore(&advertise_addr)
             .await
             .map_err(|error| rejected(&error))?;
+        let revoke_tokens = first.revoke_tokens;
         if first.check_only {
-            return Ok(Response::new(v1::RestoreResponse::default()));
+            return Ok(Response::new(v1::RestoreResponse {
+                revoke_tokens,
+                ..Default::default()
+            }));
         }
         let force = if first.force { Force::Yes } else { Force::No };
         let (backup, stored) = match first.repository {
@@ -253,11 +260,19 @@ impl Local for Service {
                 .map_err(|error| rejected(&error))?,
             None => (collect(first.bytes, messages).await?, None),
         };
+        let tokens = if revoke_tokens {
+            RestoredTokens::Revoked
+        } else {
+            RestoredTokens::Kept
+        };
         let (record, recovered) = self
-            .change(|host| async move { host.restore(&advertise_addr, force, backup).await })
+            .change(
+                |host| async move { host.restore(&advertise_addr, force, tokens, backup).await },
+            )
             .await?;
         local_user::audit(&self.host, call).await;
         Ok(Response::new(v1::RestoreResponse {
+            revoke_tokens,
             cluster_id: record.cluster_id.to_string(),
             node_id: record.node_id.to_string(),
             advertise_addr: record.advertise_addr,

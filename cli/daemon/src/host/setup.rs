@@ -117,12 +117,16 @@ impl Host {
         &self,
         advertise_addr: &str,
         force: Force,
+        tokens: restore::RestoredTokens,
         backup: Vec<u8>,
     ) -> anyhow::Result<(Record, RecoveredCluster)> {
         let mut slot = self.member.lock().await;
         self.reject_members(slot.as_ref())?;
         let (advertise_addr, listener) = self.listen(advertise_addr).await?;
-        let backup = restore::read(backup).await?;
+        let mut backup = restore::read(backup).await?;
+        if tokens == restore::RestoredTokens::Revoked {
+            muster_core::recovery::revoke_tokens(&mut backup.state);
+        }
         match self
             .go_on_from(backup, advertise_addr, force, listener)
             .await

@@ -20,6 +20,7 @@ use super::*;
 use crate::{
     api::local::Service,
     identity::record::{Lock, WrongKey},
+    transitions::restore::RestoredTokens,
     transport::manager_addresses::ManagerAddresses,
 };
 
@@ -404,7 +405,9 @@ async fn a_host_that_is_not_at_its_address_begins_nothing_and_leaves_nothing_beh
     let rejections = [
         host.init(&nobody, false).await.map(drop),
         host.check_restore(&nobody).await,
-        host.restore(&nobody, Force::No, Vec::new()).await.map(drop),
+        host.restore(&nobody, Force::No, RestoredTokens::Kept, Vec::new())
+            .await
+            .map(drop),
     ];
     for rejected in rejections {
         let said = rejected.unwrap_err().to_string();
@@ -583,7 +586,10 @@ async fn a_backup_is_restored_on_the_host_of_a_manager_that_it_knows() {
         backup.extend(chunk.bytes);
     }
     host.leave(Force::Yes).await.unwrap();
-    let (restored, _) = host.restore("", Force::No, backup).await.unwrap();
+    let (restored, _) = host
+        .restore("", Force::No, RestoredTokens::Kept, backup)
+        .await
+        .unwrap();
     assert_eq!(restored.cluster_id, record.cluster_id);
     host.stop().await;
 }

@@ -36,6 +36,12 @@ pub(crate) async fn read(bytes: Vec<u8>) -> anyhow::Result<Backup> {
     Ok(read.context("reading the backup was interrupted; repeat the command")??)
 }
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum RestoredTokens {
+    Kept,
+    Revoked,
+}
+
 /// Reads the cluster's state from a backup store.
 pub(crate) async fn fetch(
     repository: v1::BackupRepository,

@@ -69,6 +69,11 @@ pub struct Args {
     /// lost. Stop managers that joined after the backup yourself.
     #[arg(long)]
     pub force: bool,
+    /// Start without the access tokens and join tokens of the backup
+    ///
+    /// Use it if a token was removed after the backup was made.
+    #[arg(long)]
+    pub revoke_tokens: bool,
     /// A file made by `muster backup`
     #[arg(value_name = "FILE", required_unless_present = "store")]
     pub file: Option<PathBuf>,
@@ -80,7 +85,7 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     let (daemon, response) = match &args.file {
         Some(file) => from_file(&args, file, context).await?,
         None => {
-            let daemon = context.connect().await?;
+            let daemon = connect(&args, context).await?;
             let response =
                 from_store::restore(&args.from_store, settings(&args), &daemon, context).await?;
             (daemon, response)
@@ -166,6 +171,23 @@ pub(crate) fn describe_volumes(pinned: u32, awaits_nodes: bool, context: &mut Co
     }
 }
 
+/// Connects to a daemon that can restore with these settings.
+async fn connect(args: &Args, context: &mut Context<'_>) -> Result<Daemon, Error> {
+    let daemon = context.connect().await?;
+    let check = v1::RestoreRequest {
+        check_only: true,
+        ..settings(args)
+    };
+    let response = daemon.local().restore(tokio_stream::once(check)).await?;
+    if args.revoke_tokens && !response.get_ref().revoke_tokens {
+        return Err(Error::Failed(
+            "nothing was restored: this daemon does not support --revoke-tokens; upgrade it first"
+                .to_owned(),
+        ));
+    }
+    Ok(daemon)
+}
+
 async fn from_file(
     args: &Args,
     file: &Path,
@@ -175,12 +197,7 @@ async fn from_file(
         |error: OpenError| Error::Failed(format!("cannot restore {}: {error}", file.display()));
     let (header, _) = open(file).map_err(rejected)?;
     // Run the checks that need no key first. Key derivation from a passphrase is slow on purpose.
-    let daemon = context.connect().await?;
-    let check = v1::RestoreRequest {
-        check_only: true,
-        ..settings(args)
-    };
-    daemon.local().restore(tokio_stream::once(check)).await?;
+    let daemon = connect(args, context).await?;
     let secret = args.secret.recall(header.kind, context.environment)?;
     // Verify the whole file before the daemon receives any of it.
     let mut opener = opener(file, &secret).map_err(rejected)?;
@@ -236,6 +253,7 @@ fn settings(args: &Args) -> v1::RestoreRequest {
     v1::RestoreRequest {
         advertise_addr: Some(args.advertise_addr.clone()),
         force: args.force,
+        revoke_tokens: args.revoke_tokens,
         ..v1::RestoreRequest::default()
     }
 }
