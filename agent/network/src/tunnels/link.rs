@@ -9,7 +9,7 @@ use tokio::{
 
 use super::{
     frames::{self, FRAME_MAX, Frame, HEADER_BYTES, ParsedFrame},
-    queue::Queue,
+    queue::{Queue, QueueReceiver},
 };
 use crate::secured::TlsLink;
 
@@ -49,7 +49,7 @@ pub(super) async fn carry(
     deliver: impl Fn(u32, Frame<'_>),
 ) -> io::Error {
     let (reader, writer) = tokio::io::split(link.stream);
-    let _open = queue.open();
+    let queue = queue.open();
     let reason = tokio::select! {
         reason = send(writer, queue) => reason,
         reason = receive(reader, deliver) => reason,
@@ -76,7 +76,10 @@ async fn write(writer: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -> io::Resu
     writer.flush().await
 }
 
-async fn send(mut writer: impl AsyncWrite + Unpin, queue: &Queue) -> io::Result<Never> {
+async fn send(
+    mut writer: impl AsyncWrite + Unpin,
+    mut queue: QueueReceiver<'_>,
+) -> io::Result<Never> {
     let mut frames = Vec::new();
     loop {
         frames = queue.next(frames).await;
