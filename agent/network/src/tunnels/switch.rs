@@ -16,14 +16,11 @@ use super::{
     tap::Tap,
 };
 
-/// Frames for one peer are handed over to its link once they have this size in bytes. The link then
-/// sends them while the next ones are read.
-const BATCH_BYTES: usize = 64 << 10;
-/// Maximum number of frames, and of their bytes, that are read before other work of the process gets its
-/// turn. The link then encrypts the frames while they are in the CPU's cache, and returns the
-/// buffers in time for the next ones.
+/// Number of frames, or of their bytes, after which other work of the process gets its turn. The link
+/// then encrypts the frames while they are in the CPU's cache, and sends them in one write. With the
+/// frame that exceeds the limit, a turn fits into one read of the peer (256 KiB).
 const FRAMES_PER_TURN: usize = 64;
-const BYTES_PER_TURN: usize = 256 << 10;
+const BYTES_PER_TURN: usize = 190 << 10;
 
 #[derive(Debug, Default)]
 pub(super) struct Switch {
@@ -124,11 +121,7 @@ impl Batch {
             std::mem::swap(&mut self.frames, &mut self.next);
             self.peer = Some(peer);
         }
-        let length = *length;
-        if self.frames.len() >= BATCH_BYTES {
-            self.hand_over(routes);
-        }
-        Ok(length)
+        read
     }
 
     fn hand_over(&mut self, routes: &Routes) {
