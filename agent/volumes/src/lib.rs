@@ -109,8 +109,8 @@ fn run(job: &v1::VolumeJob, control: &Control) -> Result<()> {
             .iter()
             .try_for_each(|part| restore::run(part, control)),
         Action::RestoreImages => images::restore(job, control),
-        Action::Dump => store::keys::with_newest(job, control, |job, is_outdated| {
-            restore::dump(job, control, control::data_socket()?, is_outdated)
+        Action::Dump => store::keys::with_newest(job, control, |job, later| {
+            restore::dump(job, control, control::data_socket()?, later)
         }),
         Action::Prepare => repository::prepare(job, control),
         Action::List => {

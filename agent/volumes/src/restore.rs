@@ -137,7 +137,7 @@ pub(crate) fn dump(
     job: &v1::VolumeJob,
     control: &Control,
     mut output: File,
-    is_outdated: bool,
+    later: Option<crate::store::keys::LaterKeys>,
 ) -> Result<()> {
     repository::with_store(job, control, |store| {
         let repository = repository::open(job, store)?;
@@ -145,10 +145,11 @@ pub(crate) fn dump(
             repository::check_latest(&repository)?;
         }
         let snapshot = repository::find(&repository, &job.backup_id)?;
-        if is_outdated && job.backup_id.is_empty() {
+        if let Some(later) = later
+            && job.backup_id.is_empty()
+        {
             return Err(note_error(crate::JobError::Other(format!(
-                "the store has later backups with another password; give the one that `muster cluster rotate-keys` \
-                 has printed, or restore the state of {:.0} with `--from {}`",
+                "{later}, or restore the state of {:.0} with `--from {}`",
                 snapshot.time.timestamp(),
                 snapshot.id
             ))));

@@ -30,27 +30,29 @@ fn moved(job: &v1::VolumeJob, directory: &str) -> v1::VolumeJob {
 }
 
 /// Returns the last directory of keys that has a backup of the cluster's state, or the empty name of the store itself.
-fn newest(job: &v1::VolumeJob) -> Result<String> {
+/// Also returns whether later keys have no such backup, as in an incomplete copy or after an interrupted rotation.
+fn newest(job: &v1::VolumeJob) -> Result<(String, bool)> {
     let base = Store::open(&moved(job, ""))?;
     let names = base.objects.directories("keys-")?.into_iter();
     let ordered =
         BTreeSet::from_iter(names.filter_map(|name| Some((key_generation(&name)?, name))));
-    for (_, name) in ordered.into_iter().rev() {
+    let last = ordered.last().map(|(generation, _)| *generation);
+    for (generation, name) in ordered.into_iter().rev() {
         let snapshots = base
             .objects
             .list(&format!("{name}/{STATE_REPOSITORY}/snapshots"))?;
         if snapshots.iter().any(|(id, _)| id.parse::<Id>().is_ok()) {
-            return Ok(name);
+            return Ok((name, last > Some(generation)));
         }
     }
-    Ok(String::new())
+    Ok((String::new(), last.is_some()))
 }
 
 /// A restore does not look behind the newest directory, and a former password may be stolen.
 pub(crate) fn check_newest(job: &v1::VolumeJob) -> Result<()> {
     let (own, newest) = (
         job.repository.clone().unwrap_or_default().key_directory,
-        newest(job)?,
+        newest(job)?.0,
     );
     let error = match key_generation(&newest).cmp(&key_generation(&own)) {
         Ordering::Greater => {
@@ -65,21 +67,47 @@ pub(crate) fn check_newest(job: &v1::VolumeJob) -> Result<()> {
     Err(JobError::Other(error.to_owned()))
 }
 
-/// Runs a job that reads. `work` also learns whether the store has later backups than those that it gets.
+/// Why the backups that a job reads may not be the store's latest.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum LaterKeys {
+    OtherPassword,
+    WithoutState,
+}
+
+impl std::fmt::Display for LaterKeys {
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        out.write_str(match self {
+Self::OtherPassword => {
+                "the store has later backups with another password; give the one that `muster cluster rotate-keys` \
+                 has printed"
+}
+Self::WithoutState => {
+                "the store's newest keys have no backup of the state, so their rotation was interrupted or this copy \
+                 is incomplete; use a complete copy"
+}})
+    }
+}
+
+/// Runs a job that reads.
 pub(crate) fn with_newest(
     job: &v1::VolumeJob,
     control: &Control,
-    work: impl FnOnce(&v1::VolumeJob, bool) -> Result<()>,
+    work: impl FnOnce(&v1::VolumeJob, Option<LaterKeys>) -> Result<()>,
 ) -> Result<()> {
     let own = job.repository.clone().unwrap_or_default();
-    let (newest, is_dump) = (newest(job)?, job.action() == Action::Dump);
+    let ((newest, is_behind), is_dump) = (newest(job)?, job.action() == Action::Dump);
+    let gap = is_behind.then_some(LaterKeys::WithoutState);
     if newest == own.key_directory || key_generation(&newest) < key_generation(&own.key_directory) {
-        return work(job, false);
+        return work(job, gap);
     }
     let later = moved(job, &newest);
     let is_rival = key_generation(&newest) == key_generation(&own.key_directory);
     let is_used = !is_rival && (own.tries_newest_keys || is_dump) && opens(&later)?;
-    work(if is_used { &later } else { job }, !is_used)?;
+    if is_used {
+        work(&later, gap)?;
+    } else {
+        work(job, Some(LaterKeys::OtherPassword))?;
+    }
     control.report(|status| (status.newer_keys, status.uses_newer_keys) = (newest, is_used));
     Ok(())
 }
