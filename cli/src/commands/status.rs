@@ -187,8 +187,18 @@ fn all_well(checked: &v1::ObjectCounts) -> String {
             counted(nodes, "node")
         ),
     };
+    let (verdict, exposed) = match checked.exposed_credentials {
+        0 => ("all is well", String::new()),
+        count => (
+            "everything runs",
+            format!(
+                "; {} to replace, see `muster cluster rotate-keys --status`",
+                counted(count, "credential")
+            ),
+        ),
+    };
     format!(
-        "all is well: {}{drained}, {}, {}{held}, {}{unmeasured}",
+        "{verdict}: {}{drained}, {}, {}{held}, {}{unmeasured}{exposed}",
         counted(checked.nodes, "node"),
         counted(checked.stacks, "stack"),
         counted(checked.services, "service"),

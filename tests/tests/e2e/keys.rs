@@ -147,10 +147,14 @@ fn a_rotation_and_a_restore_name_the_credentials_that_return() {
     let laptop = Laptop::with_nodes(binary(), &Engine::Sim, 1, 1);
     laptop.ok(
         "admin cluster update --access-host m.test --access-port 7443
-        admin token create ann --role admin >ann; echo leaked | admin config create settings -",
+        admin token create ann --role admin >ann; echo leaked | admin config create settings -
+        echo first | admin secret create password -",
     );
     laptop.until("MUSTER_TOKEN=$(<ann) muster -H https://$HOST0:7443 token create ci --role admin");
     laptop.ok("admin token rm ann; admin cluster rotate-keys --yes --trust ci");
+    laptop.until("admin status | grep '^everything runs.*1 credential to replace'");
+    laptop.ok("echo second | admin secret update password -");
+    laptop.until("admin status | grep '^all is well'");
     for content in ["new", "leaked"] {
         let left = laptop.ok(&format!(
             "echo {content} | admin config update settings -; admin cluster rotate-keys --status"
@@ -430,6 +434,7 @@ fn no_former_password_gets_later_backups_and_a_store_moves_with_its_predecessor(
     laptop.until("admin backup-store rm nas");
     laptop.ok("admin backup-store add nas $PWD/store --password-file newest");
     laptop.ok("mv store away; touch store; admin backup-store update --read-only nas");
+    laptop.fails("admin leave --force; admin restore --advertise-addr $HOST0 --store $PWD/away --password-file newest", "newest keys have no backup of the state");
 }
 
 #[muster_lab::test(full, lease = 10)]

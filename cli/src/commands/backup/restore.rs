@@ -147,7 +147,8 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
         )[..]
     {
         context.out.warn(&[format!(
-            "the backup has these tokens: {}; run `muster token rm` for each that was removed after it",
+            "the backup has these tokens: {}; run `muster token rm` for each that was removed after it, and \
+             `muster join-token --rotate` if a join token was replaced",
             names.join(", ")
         )]);
     }

@@ -27,6 +27,7 @@ fn with(problems: &[Problem]) -> DaemonState {
                 services: 2,
                 held_services: 0,
                 unmeasured_nodes: 2,
+                exposed_credentials: 0,
                 volumes: 0,
             }),
         }),

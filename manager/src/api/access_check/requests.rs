@@ -213,7 +213,8 @@ fn dispatch(check: &mut RequestCheck<'_>, message: &mut Bytes) -> Verdict {
         Rpc::Rebalance => with!(|it: RebalanceRequest| check.read_only_if(it.dry_run)),
         Rpc::RotateKeys => with!(|it: RotateKeysRequest| {
             check.name(&it.store)?;
-            check.read_only_if(it.action() == v1::rotate_keys_request::Action::Inspect)
+            use v1::rotate_keys_request::Action::{Check, Inspect};
+            check.read_only_if(matches!(it.action(), Inspect | Check))
         }),
         Rpc::RotateCa => with!(|it: RotateCaRequest| check.read_only_if(!it.begin)),
         Rpc::GetJoinToken => with!(|it: GetJoinTokenRequest| {

@@ -155,6 +155,7 @@ pub(super) fn filter(
             it.services
                 .retain(|service| token.covers(service.stack.as_deref()));
             view.stacks(&mut it.stacks);
+            it.exposed_credentials = 0;
             view.problems(&mut it.problems)
         }),
         _ => message,
@@ -410,6 +411,8 @@ impl TokenView<'_> {
     }
 
     fn counts(&self, counts: &mut v1::ObjectCounts) {
+        // It would confirm guesses at the secrets of other stacks.
+        counts.exposed_credentials = 0;
         let services = || self.state.services().map(|service| &service.spec.labels);
         let stacks = self
             .token

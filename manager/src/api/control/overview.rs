@@ -146,6 +146,10 @@ fn overview(handle: &Handle, state: &State, problems: &[Problem]) -> v1::Cluster
         problems: problems.iter().map(Into::into).collect(),
         stacks: stacks.collect(),
         unmeasured_nodes: handle.unmeasured_nodes(),
+        exposed_credentials: super::Control {
+            handle: handle.clone(),
+        }
+        .exposed_credentials(state),
     }
 }
 

@@ -44,7 +44,7 @@ impl Control {
                 .iter()
                 .map(Into::into)
                 .collect(),
-            checked: Some(counts(&state, self.handle.unmeasured_nodes())),
+            checked: Some(counts(&state, self)),
         }))
     }
 
@@ -147,7 +147,7 @@ impl Handle {
     }
 }
 
-fn counts(state: &State, unmeasured_nodes: u32) -> v1::ObjectCounts {
+fn counts(state: &State, control: &Control) -> v1::ObjectCounts {
     let count = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
     let drained = state
         .nodes()
@@ -162,7 +162,8 @@ fn counts(state: &State, unmeasured_nodes: u32) -> v1::ObjectCounts {
         held_services: count(held.count()),
         nodes: count(state.nodes().count()),
         drained_nodes: count(drained.count()),
-        unmeasured_nodes,
+        unmeasured_nodes: control.handle.unmeasured_nodes(),
+        exposed_credentials: control.exposed_credentials(state),
         stacks: count(stacks.collect::<BTreeSet<_>>().len()),
         services: count(state.services().count()),
         volumes: count(state.volumes().pinned().count()),

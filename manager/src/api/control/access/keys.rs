@@ -219,6 +219,28 @@ impl Control {
         all
     }
 
+    /// Leaves out configs, which are mostly public, and the entries that stay listed whatever the user does.
+    pub(in crate::api::control) fn exposed_credentials(&self, state: &State) -> u32 {
+        use ExposedKind::{
+            AcmeBinding, LogSink, OwnCertificate, Registry, Secret, ServiceRegistry,
+        };
+        if state.keys().finished_at.is_none() {
+            return 0;
+        }
+        let counted = [
+            Secret,
+            Registry,
+            ServiceRegistry,
+            OwnCertificate,
+            AcmeBinding,
+            LogSink,
+        ];
+        self.exposed(state)
+            .iter()
+            .map(|(kind, _)| u32::from(counted.contains(kind)))
+            .sum()
+    }
+
     fn rotation(&self, state: &State) -> v1::RotateKeysResponse {
         let (names, is_rotating) = (NodeNames::new(state), state.keys().rotation.is_some());
         let exposed = if is_rotating {
