@@ -28,10 +28,23 @@ build() {
     sync
 }
 
+# pull NAME: on the hosts that did not build it, all at once. The engines of test hosts run with
+# DOCKER_SERVICE_PREFER_OFFLINE_IMAGE, with which a task of Swarm never pulls, even if its image is missing.
+pull() {
+    local pulls=()
+    for ((host = 1; host < NODES; host++)); do
+        on $host pull -q "$1" >/dev/null &
+        pulls+=($!)
+    done
+    for pid in "${pulls[@]}"; do wait "$pid"; done
+}
+
 images() {
+    trap '[ $? = 0 ] || cat said >&2' EXIT
     swarm
     echo "{version: 0.1, storage: {filesystem: {rootdirectory: $HOME/registry}}, http: {addr: '$LAPTOP:5000'}}" >registry.yml
     docker-registry serve registry.yml &>registry.log &
+    await "curl -fsm 5 http://$LAPTOP:5000/v2/"
     mkdir app && cp root.tar app
     printf '%s\n' 'FROM scratch' 'ADD root.tar /' 'COPY large /' 'COPY small /' 'CMD ["/bin/serve"]' >app/Dockerfile
     for round in 1 2 3; do
@@ -39,10 +52,12 @@ images() {
         began=$(now)
         docker push -q "$LAPTOP:5000/app:$round" >said
         pushed=$(now)
+        pull "$LAPTOP:5000/app:$round"
+        pulled=$(now)
         docker service create -d --name app --mode global "$LAPTOP:5000/app:$round" &>said
         await 'docker service ls | grep 5/5'
         peer=$(($(now) - began))
-        echo "registry and Swarm $peer ms (push $((pushed - began)))"
+        echo "registry and Swarm $peer ms (push $((pushed - began)), pull $((pulled - pushed)))"
         docker service rm app >said
 
         build "app:$round"
