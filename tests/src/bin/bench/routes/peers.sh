@@ -1,5 +1,7 @@
 # Writes the configuration of the backend and of the other proxies. Proxy N listens at 808N, and with TLS at 844N.
-echo hello >small
+# Port 845N leads to the backend on the host $REMOTE. Only that one has /remote/small.
+mkdir -p second/remote
+echo hello | tee second/remote/small >small
 truncate -s 1G large
 cat bench.crt bench.key >bench.pem
 
@@ -11,6 +13,7 @@ http { access_log off; sendfile on; keepalive_requests 100000000; $3 }
 END
 }
 nginx_with backend 1 "server { listen 127.0.0.1:9000; root $PWD; open_file_cache max=8; }"
+nginx_with remote 1 "server { listen 9000; root $PWD/second; open_file_cache max=8; }"
 nginx_with nginx auto 'upstream app { server 127.0.0.1:9000; keepalive 128; keepalive_requests 100000000; }
 server {
     listen 8081; listen 8441 ssl http2; ssl_protocols TLSv1.3; ssl_certificate bench.crt; ssl_certificate_key bench.key;
@@ -30,6 +33,12 @@ listen app
     option forwardfor
     http-reuse always
     server app 127.0.0.1:9000
+listen remote
+    mode http
+    bind :8452 ssl crt bench.pem alpn h2,http/1.1
+    option forwardfor
+    http-reuse always
+    server app $REMOTE:9000
 END
 
 cat >traefik.yml <<END
