@@ -136,7 +136,7 @@ enum Benchmark {
     },
     /// The list of many volumes, and tasks beside the measurement of a large one
     Volumes(volumes::VolumesOptions),
-    /// Moves beside rsync, backups beside restic, and a move of PostgreSQL under pgbench
+    /// Moves beside rsync, backups and restores beside restic, and a move of PostgreSQL under pgbench
     VolumeData(volume_data::VolumeDataOptions),
     /// Routes beside nginx, HAProxy, Traefik and Caddy
     Routes(routes::RoutesOptions),

@@ -1,5 +1,9 @@
-//! Moves beside `rsync -a` over ssh, and backups to S3 beside restic, on three managers with the embedded engine.
-//! It needs sshd, pgbench and the shop's images too.
+//! Moves beside `rsync -a` over ssh, and backups to S3 and restores beside restic, on three managers with the embedded
+//! engine. Without `--backups-only`, it needs sshd, pgbench and the shop's images too.
+//!
+//! Muster syncs the data of a move or a restore before it reports success. rsync and restic do not, so each is shown
+//! with and without a `sync` after it. Muster's first backup creates its repository, so restic's is shown with and
+//! without `restic init`.
 
 use std::{
     fs,
@@ -27,6 +31,17 @@ use crate::spread;
 const TASK: &str =
     "trap 'cat /proc/uptime >>/v/times; exit' TERM; cat /proc/uptime >>/v/times; sleep 9999 & wait";
 
+/// The work and the peer of each comparison: those of [`Bench::backups`], then those of [`Bench::moves`].
+const ROWS: [(&str, &str); 7] = [
+    ("first backup", "restic"),
+    ("first backup", "restic with init"),
+    ("second backup", "restic"),
+    ("restore, which only Muster syncs", "restic"),
+    ("restore", "restic and sync"),
+    ("move, which only Muster syncs", "rsync"),
+    ("move", "rsync and sync"),
+];
+
 #[derive(clap::Args, Debug)]
 pub(crate) struct VolumeDataOptions {
     /// Size of the volume in MB
@@ -36,6 +51,9 @@ pub(crate) struct VolumeDataOptions {
     files: usize,
     #[arg(long, default_value_t = 3)]
     rounds: usize,
+    /// Measure only backups and restores
+    #[arg(long)]
+    backups_only: bool,
 }
 
 struct Bench {
@@ -52,20 +70,29 @@ fn seconds<T>(work: impl FnOnce() -> T) -> f64 {
     began.elapsed().as_secs_f64()
 }
 
+/// Returns the time of `work`, and the time until its writes are on the disk.
+fn seconds_and_synced<T>(work: impl FnOnce() -> T) -> (f64, f64) {
+    let (unsynced, finished_at) = (seconds(work), Instant::now());
+    rustix::fs::sync();
+    (unsynced, unsynced + finished_at.elapsed().as_secs_f64())
+}
+
 fn compare(what: &str, peer: &str, pairs: &[(f64, f64)]) {
     let (own, theirs): (Vec<f64>, Vec<f64>) = pairs.iter().copied().unzip();
     let ratios: Vec<f64> = pairs.iter().map(|(own, theirs)| theirs / own).collect();
     println!(
-        "{what}\n  muster: {}\n  {peer}: {}\n  times as fast: {ratios:.2?}",
+        "{what}\n  muster: {}\n  {peer}: {}\n  times as fast: {}{ratios:.2?}",
         spread(&own, "s"),
-        spread(&theirs, "s")
+        spread(&theirs, "s"),
+        spread(&ratios, "")
     );
 }
 
 pub(crate) fn run(binary: &str, size: &VolumeDataOptions) -> anyhow::Result<()> {
-    shop::present()
-        .and_then(|()| backup_store::present())
-        .map_err(anyhow::Error::msg)?;
+    backup_store::present().map_err(anyhow::Error::msg)?;
+    if !size.backups_only {
+        shop::present().map_err(anyhow::Error::msg)?;
+    }
     let hosts = Hosts::make(3);
     let bench = Bench {
         cluster: Cluster::on(binary, &hosts, &Engine::Embedded, 3),
@@ -81,7 +108,7 @@ pub(crate) fn run(binary: &str, size: &VolumeDataOptions) -> anyhow::Result<()> 
             .archive("box:1")?,
     )?;
     bench.muster(&format!("image load {}", archive.display()));
-    let ssh = bench.start_sshd();
+    let ssh = (!size.backups_only).then(|| bench.start_sshd());
     let events = |action: &str| {
         bench
             .muster(&format!(
@@ -91,64 +118,33 @@ pub(crate) fn run(binary: &str, size: &VolumeDataOptions) -> anyhow::Result<()> 
             .count()
     };
     let elections = events("lead");
-    let (mut rows, mut away) = ([(); 4].map(|()| Vec::new()), Vec::new());
+    let (mut rows, mut away) = (ROWS.map(|_| Vec::<(f64, f64)>::new()), Vec::new());
     for round in 0..size.rounds {
         let name = format!("v{round}");
         bench.create(&name, size.megabytes, size.files)?;
-        let data = data_of(&bench.cluster[0], &name);
-        bench.server.restic(&name, "init");
-        for row in &mut rows[..2] {
-            let theirs = seconds(|| {
-                bench
-                    .server
-                    .restic(&name, &format!("backup {}", data.display()))
-            });
-            row.push((
-                seconds(|| bench.muster(&format!("volume backup {name}"))),
-                theirs,
-            ));
+        let mut pairs = bench.backups(&name)?;
+        if let Some(ssh) = &ssh {
+            pairs.extend(bench.moves(&name, ssh)?);
+            away.push(time_away(&data_of(&bench.cluster[0], &name)));
         }
-        let (copy, mut rsync) = (
-            bench.hosts.dir().join("copy"),
-            bench.hosts.command(0, "rsync"),
-        );
-        rsync.args(["-a", "-e", &ssh]).arg(&data).arg(format!(
-            "{}:{}",
-            bench.hosts.address(1),
-            copy.display()
-        ));
-        let (theirs, copied_at) = (seconds(|| output(&mut rsync)), Instant::now());
-        rustix::fs::sync();
-        let durable = theirs + copied_at.elapsed().as_secs_f64();
-        let own = seconds(|| {
-            bench.muster(&format!(
-                "volume move {name} --to {}",
-                bench.cluster[1].node_id()
-            ))
-        });
-        rows[2].push((own, theirs));
-        rows[3].push((own, durable));
-        away.push(time_away(&data_of(&bench.cluster[0], &name)));
-        fs::remove_dir_all(copy)?;
+        for (row, pair) in rows.iter_mut().zip(pairs) {
+            row.push(pair);
+        }
         bench.muster(&format!("service rm {name}"));
         bench.muster(&format!("volume rm {name}"));
     }
-    for ((what, peer), row) in [
-        ("first backup", "restic"),
-        ("second backup", "restic"),
-        ("move", "rsync"),
-        ("move", "rsync and sync"),
-    ]
-    .iter()
-    .zip(&rows)
-    {
-        compare(what, peer, row);
+    for ((what, peer), row) in ROWS.iter().zip(&rows) {
+        if !row.is_empty() {
+            compare(what, peer, row);
+        }
     }
-    println!("the task is away: {}", spread(&away, "s"));
-    for files in [size.files, size.files * 10] {
-        bench.memory(size.megabytes, files)?;
+    if !size.backups_only {
+        println!("the task is away: {}", spread(&away, "s"));
+        for files in [size.files, size.files * 10] {
+            bench.memory(size.megabytes, files)?;
+        }
+        bench.database()?;
     }
-    bench.database()?;
     println!(
         "during all of it: {} nodes down, {} elections",
         events("down"),
@@ -190,6 +186,56 @@ pub(crate) fn mebibytes(pid: impl std::fmt::Display, field: &str) -> u64 {
 impl Bench {
     fn muster(&self, line: &str) -> String {
         self.cluster[0].ok(&line.split(' ').collect::<Vec<_>>())
+    }
+
+    /// Returns pairs of Muster's and restic's seconds. Each restores its own backup into an empty directory.
+    fn backups(&self, name: &str) -> anyhow::Result<Vec<(f64, f64)>> {
+        let data = data_of(&self.cluster[0], name);
+        let restic = |line: &str| self.server.restic(name, line);
+        let init = seconds(|| restic("init"));
+        let [first, second] = [(); 2].map(|()| {
+            let theirs = seconds(|| restic(&format!("backup {}", data.display())));
+            (
+                seconds(|| self.muster(&format!("volume backup {name}"))),
+                theirs,
+            )
+        });
+        let copy = self.hosts.dir().join("copy");
+        let line = format!("restore latest --target {}", copy.display());
+        let (theirs, synced) = seconds_and_synced(|| restic(&line));
+        let (restored, node) = (format!("{name}-restored"), self.cluster[0].node_id());
+        let line = format!("volume restore {name} --as {restored} --node {node}");
+        let own = seconds(|| self.muster(&line));
+        for result in [
+            copy.join(data.strip_prefix("/")?),
+            data_of(&self.cluster[0], &restored),
+        ] {
+            output(Command::new("diff").arg("-rq").arg(&data).arg(result));
+        }
+        fs::remove_dir_all(copy)?;
+        self.muster(&format!("volume rm {restored}"));
+        Ok(vec![
+            first,
+            (first.0, first.1 + init),
+            second,
+            (own, theirs),
+            (own, synced),
+        ])
+    }
+
+    /// Returns pairs of Muster's and rsync's seconds.
+    fn moves(&self, name: &str, ssh: &str) -> anyhow::Result<[(f64, f64); 2]> {
+        let copy = self.hosts.dir().join("copy");
+        let mut rsync = self.hosts.command(0, "rsync");
+        rsync
+            .args(["-a", "-e", ssh])
+            .arg(data_of(&self.cluster[0], name))
+            .arg(format!("{}:{}", self.hosts.address(1), copy.display()));
+        let (theirs, synced) = seconds_and_synced(|| output(&mut rsync));
+        let line = format!("volume move {name} --to {}", self.cluster[1].node_id());
+        let own = seconds(|| self.muster(&line));
+        fs::remove_dir_all(copy)?;
+        Ok([(own, theirs), (own, synced)])
     }
 
     /// Returns the client's command. The server exits with its host.
