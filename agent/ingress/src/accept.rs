@@ -7,11 +7,13 @@
 //! waits for it. This module does not inspect the bytes, because the accepting node moves a client
 //! between two requests.
 
+mod copy;
+
 use std::{io, time::Duration};
 
 use muster_types::{endpoint::Protocol, id::NodeId};
 use tokio::{
-    io::{AsyncWriteExt, copy_bidirectional},
+    io::AsyncWriteExt,
     net::{TcpStream, UdpSocket},
     sync::OwnedSemaphorePermit,
     time::{Instant, timeout, timeout_at},
@@ -145,7 +147,7 @@ async fn connect(
 /// clean close.
 async fn relay(mut stream: Stream, container: TcpStream) -> io::Result<()> {
     let mut container = ReadFirstStream::new(container);
-    let result = copy_bidirectional(&mut stream, &mut container).await;
+    let result = copy::both_ways(&mut stream, &mut container).await;
     if container.write_error.is_some() {
         let linger = async {
             stream.flush().await?;

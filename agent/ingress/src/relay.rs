@@ -8,7 +8,7 @@
 
 mod backend;
 mod bulk;
-mod stream;
+pub(super) mod stream;
 mod up;
 
 use std::{

@@ -14,7 +14,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 pub(super) const CHUNK_BYTES: usize = 32 * 1024;
 
 #[derive(Debug)]
-pub(super) enum Read<T> {
+pub(crate) enum Read<T> {
     /// Bytes have arrived. The value is the result of `take`.
     Bytes(T),
     Eof,
@@ -22,7 +22,7 @@ pub(super) enum Read<T> {
 
 /// Result of a step. If no step has transferred anything, all wakers of the relay are registered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum StepProgress {
+pub(crate) enum StepProgress {
     Yes,
     No,
 }
@@ -37,7 +37,7 @@ impl<T> Read<T> {
 }
 
 /// Reads once into a buffer on the stack, and passes the bytes to `take`.
-pub(super) fn read<T>(
+pub(crate) fn read<T>(
     from: &mut (impl AsyncRead + Unpin),
     cx: &mut Context<'_>,
     take: impl FnOnce(&[u8], &mut Context<'_>) -> T,
@@ -53,7 +53,7 @@ pub(super) fn read<T>(
 
 /// Writes the bytes that the stream accepts and keeps the others in `rest`, which must be empty
 /// before.
-pub(super) fn write(
+pub(crate) fn write(
     to: &mut (impl AsyncWrite + Unpin),
     bytes: &[u8],
     rest: &mut BytesMut,
@@ -68,7 +68,7 @@ pub(super) fn write(
 }
 
 /// Writes the kept bytes, as far as the stream accepts them.
-pub(super) fn flush(
+pub(crate) fn flush(
     to: &mut (impl AsyncWrite + Unpin),
     kept: &mut BytesMut,
     cx: &mut Context<'_>,
