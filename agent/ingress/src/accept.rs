@@ -9,7 +9,7 @@
 
 mod copy;
 
-use std::{io, time::Duration};
+use std::{io, sync::atomic::Ordering::Relaxed, time::Duration};
 
 use muster_types::{endpoint::Protocol, id::NodeId};
 use tokio::{
@@ -21,12 +21,17 @@ use tokio::{
 use tracing::debug;
 
 use super::{
-    hop::{self, HopHeader},
+    hop::{self, HopHeader, HopMode, framed::FramedStream, pool},
     rotation::Admission,
     shared::ProxyState,
     udp,
 };
-use crate::{hop::HopResult, nodes::Stream, read_first::ReadFirstStream, rotation::BackendClaim};
+use crate::{
+    hop::HopResult,
+    nodes::{Duplex, IdleGrace, Stream},
+    read_first::ReadFirstStream,
+    rotation::BackendClaim,
+};
 
 /// Maximum time from the connection to a complete header.
 const HEADER_MAX: Duration = Duration::from_secs(5);
@@ -43,41 +48,99 @@ const LINGER_MAX: Duration = Duration::from_millis(250);
 /// Time after its start in which a proxy may not know all tasks of its node.
 const FINDING_MAX: Duration = Duration::from_secs(15);
 
-pub(super) async fn serve(peer: NodeId, mut stream: Stream, shared: &ProxyState) {
-    let received = match timeout(HEADER_MAX, hop::receive(&mut stream)).await {
+/// Maximum time between two clients of a stream. The other node gives the stream up earlier.
+const NEXT_HEADER_MAX: Duration = pool::IDLE_MAX.saturating_mul(3);
+/// Number of free permits below which no stream keeps its permit to wait for another client.
+const FREE_PERMITS_MIN: usize = 32;
+
+/// Serves the clients of a stream, one after another.
+pub(super) async fn serve(
+    peer: NodeId,
+    mut stream: Stream,
+    grace: &IdleGrace,
+    shared: &ProxyState,
+) {
+    let mut received = match timeout(HEADER_MAX, hop::receive(&mut stream)).await {
         Ok(Ok(received)) => received,
         Ok(Err(error)) => {
             return debug!(%peer, %error, "a relayed connection closed without a valid header");
         }
         Err(_elapsed) => return debug!(%peer, "a relayed connection sent no header in time"),
     };
+    loop {
+        // The other node knows whether its client waits, and closes its own end.
+        grace.grant(shared.outage_max());
+        let Some(reusable) = serve_client(peer, stream, received, shared).await else {
+            return;
+        };
+        stream = reusable;
+        let Some(header) = next_header(&mut stream, shared).await else {
+            return;
+        };
+        received = Some(header);
+    }
+}
+
+/// Returns `None` if the stream is to be closed. The other node then repeats its header on a new one.
+async fn next_header(stream: &mut Stream, shared: &ProxyState) -> Option<HopHeader> {
+    // New clients would keep a superseded process from exiting.
+    let is_current = || shared.has_sockets.load(Relaxed);
+    if !is_current() || shared.relayed_permits.available_permits() < FREE_PERMITS_MIN {
+        return None;
+    }
+    let next = timeout(NEXT_HEADER_MAX, hop::receive(stream));
+    let received = shared.stopping.run_until_cancelled(next).await?;
+    received.ok()?.ok()?.filter(|_| is_current())
+}
+
+/// Returns the stream if it can carry another client.
+async fn serve_client(
+    peer: NodeId,
+    mut stream: Stream,
+    received: Option<HopHeader>,
+    shared: &ProxyState,
+) -> Option<Stream> {
     let connected = match received {
         Some(header) => connect(header, shared).await,
         None => Err(HopResult::OtherVersion),
     };
-    match connected {
-        Ok((container, lease)) => {
-            if say(&mut stream, HopResult::Connected).await {
-                let finished = match container {
-                    ContainerSocket::Stream(container) => {
-                        let relayed = lease.deposed.run_until_cancelled(relay(stream, container));
-                        relayed.await.unwrap_or(Ok(()))
-                    }
-                    ContainerSocket::Datagrams(container, _place) => {
-                        udp::serve_relayed(stream, &container, &lease).await
-                    }
-                };
-                if let Err(error) = finished {
-                    debug!(%error, "a relayed connection failed");
-                }
-            }
-            drop(lease);
-        }
+    let (container, lease) = match connected {
+        Ok(connected) => connected,
         Err(rejection) => {
             debug!(%peer, ?received, ?rejection, "rejected a relayed connection");
             say(&mut stream, rejection).await;
+            return None;
         }
+    };
+    let header = received?;
+    let response = match header.mode {
+        HopMode::Plain => HopResult::Connected,
+        HopMode::Framed => HopResult::Accepted,
+    };
+    if !say(&mut stream, response).await {
+        return None;
     }
+    let finished = match container {
+        ContainerSocket::Stream(container) if header.mode == HopMode::Framed => {
+            let mut framed = FramedStream::new(stream);
+            let relayed = relay(&mut framed, container);
+            let result = lease.deposed.run_until_cancelled(relayed).await?;
+            result.map(|()| framed.into_reusable())
+        }
+        ContainerSocket::Stream(container) => {
+            let relayed = relay(&mut stream, container);
+            let result = lease.deposed.run_until_cancelled(relayed).await?;
+            result.map(|()| None)
+        }
+        ContainerSocket::Datagrams(container, _place) => {
+            let result = udp::serve_relayed(stream, &container, &lease).await;
+            result.map(|()| None)
+        }
+    };
+    finished.unwrap_or_else(|error| {
+        debug!(%error, "a relayed connection failed");
+        None
+    })
 }
 
 /// Rejects a connection because no permit is free.
@@ -145,15 +208,15 @@ async fn connect(
 /// Forwards bytes until both directions have closed or one has failed. After a failure, both streams
 /// are dropped without a shutdown, which the other end sees as a broken connection instead of a
 /// clean close.
-async fn relay(mut stream: Stream, container: TcpStream) -> io::Result<()> {
+async fn relay(stream: &mut impl Duplex, container: TcpStream) -> io::Result<()> {
     let mut container = ReadFirstStream::new(container);
-    let result = copy::both_ways(&mut stream, &mut container).await;
+    let result = copy::both_ways(stream, &mut container).await;
     if container.write_error.is_some() {
         let linger = async {
             stream.flush().await?;
-            tokio::io::copy(&mut stream, &mut tokio::io::sink()).await
+            tokio::io::copy(&mut *stream, &mut tokio::io::sink()).await
         };
         drop(timeout(LINGER_MAX, linger).await);
     }
-    result.map(drop)
+    result
 }

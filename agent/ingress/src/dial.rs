@@ -19,7 +19,10 @@ use tokio::{
 };
 
 use super::{
-    hop::{self, HopHeader},
+    hop::{
+        self, HopHeader, HopMode,
+        pool::{NodeStream, ReusableHop},
+    },
     rotation::{BackendChoice, BackendPath, Destination, FailedBackends, PickResult},
     shared::ProxyState,
 };
@@ -32,6 +35,10 @@ use crate::{
 /// Maximum time to connect to another node. It allows for one lost SYN but not for two, because
 /// there may be other nodes.
 pub(super) const NODE_CONNECT_TIMEOUT: Duration = Duration::from_millis(1_300);
+
+/// Time without a response on a reused stream, after which the node is also dialled. The rest of
+/// [`NODE_CONNECT_TIMEOUT`] still allows for one lost SYN.
+const REDIAL_DELAY: Duration = Duration::from_millis(100);
 
 /// Maximum time for the other node to report whether the task accepts the connection. It includes
 /// that node's own connection to the task.
@@ -72,6 +79,8 @@ pub(super) enum Link {
     Here(TcpStream),
     /// Through the task's node.
     Through(Stream, IdleGrace),
+    /// Through the task's node, on a stream that can carry another client afterwards.
+    Reusable(Box<ReusableHop>),
 }
 
 impl Link {
@@ -79,6 +88,23 @@ impl Link {
         match self {
             Link::Here(socket) => socket,
             Link::Through(stream, _) => stream,
+            Link::Reusable(hop) => &mut hop.stream,
+        }
+    }
+
+    pub(super) fn into_stream(self) -> Stream {
+        match self {
+            Link::Here(socket) => Box::new(socket),
+            Link::Through(stream, _) => stream,
+            Link::Reusable(hop) => Box::new(hop.stream),
+        }
+    }
+
+    /// Closes a connection on which nothing is in flight.
+    pub(super) fn release(self) {
+        match self {
+            Link::Here(_) | Link::Through(..) => {}
+            Link::Reusable(hop) => hop.release(),
         }
     }
 
@@ -86,6 +112,7 @@ impl Link {
         match self {
             Link::Here(_) => None,
             Link::Through(_, grace) => Some(grace),
+            Link::Reusable(hop) => Some(&hop.grace),
         }
     }
 
@@ -93,7 +120,7 @@ impl Link {
     pub(super) fn socket(&self) -> Option<&TcpStream> {
         match self {
             Link::Here(socket) => Some(socket),
-            Link::Through(..) => None,
+            Link::Through(..) | Link::Reusable(_) => None,
         }
     }
 }
@@ -108,6 +135,7 @@ pub(super) async fn upstream(
     let connector = Connection {
         shared,
         client: client.peer_addr().ok(),
+        mode: HopMode::Framed,
     };
     wait_for_backend(
         shared,
@@ -278,6 +306,7 @@ pub(super) async fn round<L>(
 pub(super) struct Connection<'a> {
     pub(super) shared: &'a ProxyState,
     pub(super) client: Option<SocketAddr>,
+    pub(super) mode: HopMode,
 }
 
 impl BackendConnector for Connection<'_> {
@@ -309,9 +338,9 @@ impl Connection<'_> {
                     task_id,
                     target: *target,
                     client: self.client,
+                    mode: self.mode,
                 };
-                let stream = through(self.shared, *node, address, header).await;
-                stream.map(|(stream, grace)| Link::Through(stream, grace))
+                through(self.shared, *node, address, header).await
             }
         }
     }
@@ -323,23 +352,23 @@ pub(super) async fn through(
     node: NodeId,
     address: &str,
     header: HopHeader,
-) -> Result<(Stream, IdleGrace), DialFailure> {
-    let late = |_elapsed| DialFailure::Node(io::ErrorKind::TimedOut.into());
-    let grace = IdleGrace::default();
-    let dialled = shared.dial.node(node, address, grace.clone());
-    let mut stream = timeout(NODE_CONNECT_TIMEOUT, dialled)
-        .await
-        .map_err(late)?
-        .map_err(DialFailure::Node)?;
+) -> Result<Link, DialFailure> {
+    let exchanged = exchange(shared, node, address, header).await;
+    let (opened, response) = exchanged.map_err(DialFailure::Node)?;
     // Only the rejections that concern all tasks of the node count against the node. Flows have permits
     // of their own there, and an older version rejects all flows but no connections.
     let rejected = |why| match header.protocol {
         Protocol::Tcp => DialFailure::Node(io::Error::other(why)),
         Protocol::Udp => DialFailure::Task(io::Error::other(why)),
     };
-    let exchange = timeout(NODE_RESPONSE_TIMEOUT, hop::request(&mut stream, header));
-    match exchange.await.map_err(late)?.map_err(DialFailure::Node)? {
-        HopResult::Connected => Ok((stream, grace)),
+    match response {
+        HopResult::Accepted if header.mode == HopMode::Framed => {
+            let hop = ReusableHop::new(opened, node, shared.hops.clone());
+            Ok(Link::Reusable(Box::new(hop)))
+        }
+        HopResult::Connected | HopResult::Accepted => {
+            Ok(Link::Through(opened.stream, opened.grace))
+        }
         HopResult::NotHere => Err(DialFailure::Leaving),
         HopResult::Unreachable => Err(DialFailure::Task(io::Error::other(
             "the port is closed on its node",
@@ -347,4 +376,53 @@ pub(super) async fn through(
         HopResult::Full => Err(rejected("its node accepts no more connections")),
         HopResult::OtherVersion => Err(rejected("its node runs another version of muster")),
     }
+}
+
+/// Sends the header on an idle stream or a new one, and returns that stream with the response.
+///
+/// Silence on an idle stream may mean a slow task or a dead host. Only a new connection distinguishes them, so
+/// one is opened meanwhile, with the deadline that it would have had without the idle stream.
+async fn exchange(
+    shared: &ProxyState,
+    node: NodeId,
+    address: &str,
+    header: HopHeader,
+) -> io::Result<(NodeStream, HopResult)> {
+    let opened_at = Instant::now();
+    let mut dial = pin!(async {
+        let grace = IdleGrace::default();
+        let dialled = shared.dial.node(node, address, grace.clone());
+        let stream = timeout_at(opened_at + NODE_CONNECT_TIMEOUT, dialled).await??;
+        Ok::<_, io::Error>(NodeStream {
+            stream,
+            grace,
+            opened_at,
+        })
+    });
+    let request = |mut opened: NodeStream| async move {
+        let response = hop::request(&mut opened.stream, header).await?;
+        Ok::<_, io::Error>((opened, response))
+    };
+    let mut redialled = None;
+    if header.mode == HopMode::Framed
+        && let Some(idle) = shared.hops.take(node)
+    {
+        let redial = async {
+            sleep(REDIAL_DELAY).await;
+            dial.as_mut().await
+        };
+        tokio::select! {
+            biased;
+            result = request(idle) => match result {
+                Ok(exchanged) => return Ok(exchanged),
+                Err(error) => tracing::debug!(%node, %error, "an idle stream was closed, opening another"),
+            },
+            result = redial => redialled = Some(result?),
+        }
+    }
+    let opened = match redialled {
+        Some(opened) => opened,
+        None => dial.await?,
+    };
+    timeout(NODE_RESPONSE_TIMEOUT, request(opened)).await?
 }

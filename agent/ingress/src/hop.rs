@@ -7,6 +7,12 @@
 //! and port. Agents skip fields that a later version appends. The version therefore increases only
 //! if an older agent would do something wrong. Agents of the first release send no client, and
 //! reject version 2. After a header of version 2, the stream carries datagrams.
+//!
+//! The header's last field requests a [`HopMode`]. An agent that grants it responds with [`HopResult::Accepted`],
+//! a length of one byte, and that many bytes of fields. An older agent responds with [`HopResult::Connected`].
+
+pub(super) mod framed;
+pub(super) mod pool;
 
 use std::{
     io,
@@ -18,7 +24,16 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 const TCP_VERSION: u8 = 1;
 const UDP_VERSION: u8 = 2;
-const BODY_BYTES: u8 = 36;
+const BODY_BYTES: u8 = 37;
+
+/// The use of a stream after a positive response.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum HopMode {
+    /// The stream closes with its connection.
+    Plain = 0,
+    /// The connection's bytes are in frames, and another header may follow them.
+    Framed = 1,
+}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct HopHeader {
@@ -28,12 +43,15 @@ pub(super) struct HopHeader {
     pub(super) target: u16,
     /// The client, as the other node sees it.
     pub(super) client: Option<SocketAddr>,
+    pub(super) mode: HopMode,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum HopResult {
     /// All following bytes belong to the connection.
     Connected,
+    /// Connected, in the mode that the header has requested.
+    Accepted,
     /// The task is not on this node, has left it, or is draining. No byte was forwarded, so the
     /// other node can try another task.
     NotHere,
@@ -46,7 +64,8 @@ pub(super) enum HopResult {
 }
 
 impl HopResult {
-    const ALL: [Self; 5] = [
+    const ALL: [Self; 6] = [
+        Self::Accepted,
         Self::Connected,
         Self::NotHere,
         Self::Unreachable,
@@ -61,6 +80,7 @@ impl HopResult {
             Self::Unreachable => 2,
             Self::Full => 3,
             Self::OtherVersion => 4,
+            Self::Accepted => 5,
         }
     }
 
@@ -86,7 +106,8 @@ pub(super) async fn request(
         Protocol::Tcp => TCP_VERSION,
         Protocol::Udp => UDP_VERSION,
     };
-    let mut bytes = vec![version, BODY_BYTES];
+    let mut bytes = Vec::with_capacity(2 + usize::from(BODY_BYTES));
+    bytes.extend([version, BODY_BYTES]);
     bytes.extend_from_slice(&header.task_id.bits().to_be_bytes());
     bytes.extend_from_slice(&header.target.to_be_bytes());
     // The unspecified address stands for no client.
@@ -99,17 +120,22 @@ pub(super) async fn request(
     });
     bytes.extend_from_slice(&ip.octets());
     bytes.extend_from_slice(&port.to_be_bytes());
+    bytes.push(header.mode as u8);
     stream.write_all(&bytes).await?;
     stream.flush().await?;
-    stream.read_u8().await.map(HopResult::of_code)
+    let response = HopResult::of_code(stream.read_u8().await?);
+    if response == HopResult::Accepted {
+        let mut fields = vec![0; usize::from(stream.read_u8().await?)];
+        stream.read_exact(&mut fields).await?;
+    }
+    Ok(response)
 }
 
 /// Reads a header. Returns None if its version is unknown.
 pub(super) async fn receive(
     stream: &mut (impl AsyncRead + Unpin),
 ) -> io::Result<Option<HopHeader>> {
-    let version = stream.read_u8().await?;
-    let length = stream.read_u8().await?;
+    let [version, length] = stream.read_u16().await?.to_be_bytes();
     let mut body = vec![0; usize::from(length)];
     stream.read_exact(&mut body).await?;
     let protocol = match version {
@@ -128,6 +154,10 @@ pub(super) async fn receive(
         task_id: TaskId::from_bits(u128::from_be_bytes(*id)),
         target: u16::from_be_bytes(*target),
         client: client(rest),
+        mode: match (protocol, body.get(usize::from(BODY_BYTES) - 1)) {
+            (Protocol::Tcp, Some(1)) => HopMode::Framed,
+            (Protocol::Tcp | Protocol::Udp, _) => HopMode::Plain,
+        },
     }))
 }
 
@@ -142,7 +172,11 @@ pub(super) async fn respond(
     stream: &mut (impl AsyncWrite + Unpin),
     response: HopResult,
 ) -> io::Result<()> {
-    stream.write_all(&[response.code()]).await?;
+    let mut bytes = vec![response.code()];
+    if response == HopResult::Accepted {
+        bytes.push(0);
+    }
+    stream.write_all(&bytes).await?;
     stream.flush().await
 }
 
@@ -159,6 +193,7 @@ mod tests {
         task_id: TaskId::from_bits(u128::MAX / 3),
         target: 8080,
         client: Some(SocketAddr::new(IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), 99)),
+        mode: HopMode::Plain,
     };
 
     #[tokio::test]
@@ -180,6 +215,7 @@ mod tests {
         bytes.extend([7; 18]);
         let header = read(&bytes).await.unwrap().expect("the same version");
         assert_eq!((header.target, header.client), (0x0707, None));
+        assert_eq!(header.mode, HopMode::Plain);
     }
 
     async fn read(bytes: &[u8]) -> io::Result<Option<HopHeader>> {

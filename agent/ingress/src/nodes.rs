@@ -7,7 +7,10 @@
 
 use std::{
     fmt, io,
-    sync::{Arc, OnceLock},
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
     time::Duration,
 };
 
@@ -26,22 +29,42 @@ pub type Stream = Box<dyn Duplex>;
 /// The outage that a stream may outlast while it is idle. The ingress grants it, because only the ingress knows whether
 /// an HTTP response is incomplete.
 #[derive(Clone, Debug, Default)]
-pub struct IdleGrace(Arc<OnceLock<Duration>>);
+pub struct IdleGrace(Arc<GraceState>);
+
+#[derive(Debug, Default)]
+struct GraceState {
+    /// Zero without a grace.
+    millis: AtomicU64,
+    resets: AtomicU64,
+}
 
 impl IdleGrace {
-    /// Only the first call counts.
     pub(crate) fn grant(&self, outage_max: Duration) {
-        self.0.get_or_init(|| outage_max);
+        let millis = u64::try_from(outage_max.as_millis()).unwrap_or(u64::MAX);
+        self.0.millis.store(millis, Relaxed);
+    }
+
+    /// Revokes the grace, because the stream passes to another client.
+    pub(crate) fn reset(&self) {
+        self.0.millis.store(0, Relaxed);
+        self.0.resets.fetch_add(1, Relaxed);
+    }
+
+    /// Returns how often the stream has passed to another client.
+    #[must_use]
+    pub fn resets(&self) -> u64 {
+        self.0.resets.load(Relaxed)
     }
 
     #[must_use]
     pub fn get(&self) -> Option<Duration> {
-        self.0.get().copied().filter(|span| !span.is_zero())
+        let millis = self.0.millis.load(Relaxed);
+        (millis > 0).then(|| Duration::from_millis(millis))
     }
 }
 
 pub trait DialNode: fmt::Debug + Send + Sync {
-    /// Connects to the agent of exactly this node, for one connection to one of its tasks.
+    /// Connects to the agent of exactly this node, for one connection at a time to its tasks.
     /// The stream may get its `grace` later.
     fn node(
         &self,

@@ -7,7 +7,10 @@ use std::{
     io,
     os::fd::OwnedFd,
     pin::pin,
-    sync::{Arc, Mutex},
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
     time::Duration,
 };
 
@@ -86,6 +89,8 @@ impl Proxy {
         Self {
             shared: Arc::new(ProxyState {
                 dial,
+                hops: Arc::default(),
+                has_sockets: AtomicBool::new(false),
                 clients: ClientAddressDialer::new(node, shows_clients),
                 begun: Instant::now(),
                 rotation: Mutex::new(Rotation::new(node)),
@@ -109,9 +114,7 @@ impl Proxy {
     /// Accepts a connection that another node's ingress forwards. The connection is served in the
     /// background until it closes or the proxy stops.
     pub fn accept_relay(&self, peer: NodeId, stream: Stream, grace: &IdleGrace) {
-        // The other node knows whether its client waits, and closes its own end.
-        grace.grant(self.shared.outage_max());
-        let shared = self.shared.clone();
+        let (shared, grace) = (self.shared.clone(), grace.clone());
         if shared.stopping.is_cancelled() {
             return;
         }
@@ -122,7 +125,7 @@ impl Proxy {
                 () = shared.abort.cancelled() => {}
                 () = async {
                     match permit {
-                        Ok(_permit) => accept::serve(peer, stream, &shared).await,
+                        Ok(_permit) => accept::serve(peer, stream, &grace, &shared).await,
                         Err(_full) => accept::reject(stream).await,
                     }
                 } => {}
@@ -145,6 +148,7 @@ impl Proxy {
         let (mut draining, mut has_order, mut has_sockets) = (BTreeMap::new(), false, false);
         orders.mark_changed();
         loop {
+            shared.hops.expire();
             let mut drained: FuturesUnordered<_> = (draining.values())
                 .filter(|connections: &&TaskTracker| !connections.is_empty())
                 .cloned()
@@ -170,6 +174,7 @@ impl Proxy {
                     let ProxyOrder { view, sockets } = orders.borrow_and_update().clone();
                     draining = self.follow(&view);
                     (has_order, has_sockets) = (true, !sockets.is_empty());
+                    shared.has_sockets.store(has_sockets, Relaxed);
                     if acceptors.open.is_empty() && !view.services.is_empty() && has_sockets {
                         // The first clients wait in the kernel's queue meanwhile.
                         shared.clients.set_up().await;

@@ -53,7 +53,12 @@ pub(super) async fn run(client: TcpStream, port: u16, visit: ClientGuard, shared
                     return;
                 }
             },
-            RelayAction::Close => return,
+            RelayAction::Close => {
+                if relay.is_between_requests() || (relay.up_shut && relay.down_closed) {
+                    relay.release_backend();
+                }
+                return;
+            }
             RelayAction::Abort => {
                 relay.visit.failed();
                 // After a plain close, a truncated response would look complete if the end of the
@@ -150,6 +155,16 @@ impl Relay {
             && self.held.is_empty()
             && self.is_up_empty()
             && self.is_down_empty()
+    }
+
+    /// Closes the backend's connection after a complete exchange. Every other close breaks a hop's stream.
+    fn release_backend(&mut self) {
+        if let Some(backend) = self.backend.take()
+            && !backend.is_broken
+            && self.is_up_empty()
+        {
+            backend.link.release();
+        }
     }
 
     fn drop_up(&mut self) {
@@ -311,8 +326,8 @@ impl Relay {
         let replay = self.backend.as_ref().is_some_and(Backend::has_replay);
         match (self.tracker.state(), how) {
             (ExchangeState::Between, _) => {
+                self.release_backend();
                 self.drop_up();
-                self.backend = None;
             }
             (ExchangeState::Busy { replayable: true }, _) if replay => {
                 let kept = self
@@ -336,6 +351,8 @@ impl Relay {
             (state @ (ExchangeState::Busy { .. } | ExchangeState::Last), Ok(())) => {
                 if state != ExchangeState::Last || self.visit.is_waiting() {
                     self.visit.failed();
+                } else {
+                    self.release_backend();
                 }
                 self.backend_gone();
                 self.down_closed = true;

@@ -1,7 +1,7 @@
 //! The state that the acceptors and all connections of a proxy share.
 
 use std::{
-    sync::{Arc, Mutex, MutexGuard},
+    sync::{Arc, Mutex, MutexGuard, atomic::AtomicBool},
     time::Duration,
 };
 
@@ -13,13 +13,16 @@ use tokio::{
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::{
-    clients::ClientAddressDialer, nodes::DialNode, rotation::Rotation, router::Router,
-    traffic::Traffic, udp::limits::Limits,
+    clients::ClientAddressDialer, hop::pool::HopPool, nodes::DialNode, rotation::Rotation,
+    router::Router, traffic::Traffic, udp::limits::Limits,
 };
 
 #[derive(Debug)]
 pub(super) struct ProxyState {
     pub(super) dial: Arc<dyn DialNode>,
+    pub(super) hops: Arc<HopPool>,
+    /// False once another process has taken over.
+    pub(super) has_sockets: AtomicBool,
     pub(super) clients: ClientAddressDialer,
     pub(super) begun: Instant,
     pub(super) rotation: Mutex<Rotation>,

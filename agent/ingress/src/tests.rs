@@ -3,6 +3,7 @@
 mod datagrams;
 mod harness;
 mod hops;
+mod reuse;
 mod traffic;
 mod waiting;
 

@@ -30,11 +30,7 @@ use tokio::time::{Instant, timeout};
 use tokio_rustls::TlsConnector;
 
 use super::{headers, request_body::RequestBody};
-use crate::{
-    dial::Link,
-    nodes::{IdleGrace, Stream},
-    read_first::ReadFirstStream,
-};
+use crate::{dial::Link, nodes::IdleGrace, read_first::ReadFirstStream};
 
 /// A hop holds up the drain of its task, and only a new one is refused by it.
 const AGE_MAX: Duration = Duration::from_secs(5);
@@ -107,10 +103,7 @@ impl BackendConnection {
         server_name: Option<ServerName<'static>>,
     ) -> io::Result<Box<Self>> {
         let grace = link.grace().cloned();
-        let mut stream = match link {
-            Link::Here(socket) => Box::new(socket) as Stream,
-            Link::Through(stream, _) => stream,
-        };
+        let mut stream = link.into_stream();
         if let Some(name) = server_name {
             stream = Box::new(timeout(HANDSHAKE_TIMEOUT, TASK_TLS.connect(name, stream)).await??);
         }

@@ -33,6 +33,7 @@ use super::{
 };
 use crate::{
     dial::{self, BackendConnector, DialFailure, RoundResult, Upstream},
+    hop::HopMode,
     rotation::{BackendChoice, Destination},
     shared::ProxyState,
 };
@@ -221,6 +222,7 @@ impl BackendConnector for TaskChooser<'_> {
             let link = dial::Connection {
                 shared: self.shared,
                 client: None,
+                mode: HopMode::Plain,
             }
             .open(choice.task_id, &choice.way.clone().with_port(port))
             .await

@@ -24,11 +24,13 @@ use super::{
 };
 use crate::fake::{FakeNetwork, NodePresence};
 
-const THERE: NodeId = NodeId::from_bits(2);
+pub(super) const THERE: NodeId = NodeId::from_bits(2);
 const ELSEWHERE: NodeId = NodeId::from_bits(3);
 
 /// Starts this node without a task, and another node with the given tasks.
-async fn here_and_there(tasks: &[u8]) -> (Arc<FakeNetwork>, TestIngress, TestIngress, Vec<Server>) {
+pub(super) async fn here_and_there(
+    tasks: &[u8],
+) -> (Arc<FakeNetwork>, TestIngress, TestIngress, Vec<Server>) {
     let nodes = Arc::<FakeNetwork>::default();
     let [here, there] = <[TestIngress; 2]>::try_from(TestIngress::several(&nodes, &[HERE, THERE]))
         .ok()
@@ -44,7 +46,7 @@ async fn here_and_there(tasks: &[u8]) -> (Arc<FakeNetwork>, TestIngress, TestIng
     (nodes, here, there, servers)
 }
 
-async fn stop(edges: impl IntoIterator<Item = TestIngress>) {
+pub(super) async fn stop(edges: impl IntoIterator<Item = TestIngress>) {
     for edge in edges {
         edge.stop().await;
     }
@@ -273,6 +275,7 @@ async fn garbage_and_silence_from_a_peer_are_let_go_and_other_ports_are_closed()
         task_id: task(21),
         target: 22,
         client: None,
+        mode: crate::hop::HopMode::Plain,
     };
     let response = timeout(DEADLINE, crate::hop::request(&mut wire, ssh))
         .await

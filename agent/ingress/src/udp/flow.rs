@@ -18,7 +18,7 @@ use super::{
 };
 use crate::{
     dial::{self, BackendConnector, DialFailure, RoundFailure, RoundResult},
-    hop::HopHeader,
+    hop::{HopHeader, HopMode},
     nodes::Stream,
     rotation::{BackendChoice, BackendPath},
     shared::ProxyState,
@@ -89,9 +89,10 @@ impl BackendConnector for Flow {
                     task_id: choice.task_id,
                     target: *target,
                     client,
+                    mode: HopMode::Plain,
                 };
                 let stream = dial::through(&self.shared, *node, address, header);
-                stream.await.map(|(stream, _)| Link::Through(stream))
+                stream.await.map(|link| Link::Through(link.into_stream()))
             }
         }
     }

@@ -73,6 +73,8 @@ pub(crate) struct RelayedStream<S> {
     activity: HopActivity,
     /// Since the connection was last idle.
     received_bytes: usize,
+    /// Identifies the client whose bytes are counted.
+    grace_resets: u64,
     /// None while the connection is left to the keep-alive.
     next_check: Option<Pin<Box<Sleep>>>,
 }
@@ -86,6 +88,7 @@ impl<S: OverTcp> RelayedStream<S> {
             grace,
             activity: HopActivity::Sent,
             received_bytes: 0,
+            grace_resets: 0,
             next_check: None,
         })
     }
@@ -150,6 +153,10 @@ impl<S: OverTcp> AsyncRead for RelayedStream<S> {
         let filled = into.filled().len();
         ready!(Pin::new(&mut self.stream).poll_read(context, into))?;
         if let bytes @ 1.. = into.filled().len() - filled {
+            let resets = self.grace.resets();
+            if std::mem::replace(&mut self.grace_resets, resets) != resets {
+                self.received_bytes = 0;
+            }
             self.received_bytes = self.received_bytes.saturating_add(bytes);
             self.note(HopActivity::Received)?;
         }
@@ -169,7 +176,11 @@ impl<S: OverTcp> AsyncWrite for RelayedStream<S> {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_flush(context)
+        let flushed = Pin::new(&mut self.stream).poll_flush(context);
+        if flushed.is_pending() {
+            self.check(context)?;
+        }
+        flushed
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
