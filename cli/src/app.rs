@@ -214,9 +214,34 @@ pub(crate) fn plain() -> clap::Command {
     App::command()
 }
 
+/// Parses a valid line of a long-lived process without building the other commands, whose code and memory would
+/// stay resident. Returns `None` for all other lines, including requests for help.
+fn parse_long_lived(words: &[OsString]) -> Option<App> {
+    fn args<A: clap::Args>(words: &[OsString]) -> Option<A> {
+        let command = flags::alike(A::augment_args(clap::Command::new("muster")));
+        A::from_arg_matches(&command.try_get_matches_from(words).ok()?).ok()
+    }
+    let words = words.get(1..)?;
+    let command = match words.first()?.to_str()? {
+        "daemon" => Command::Daemon(args(words)?),
+        "guard" => Command::Guard(args(words)?),
+        "network-process" => Command::NetworkProcess(args(words)?),
+        _ => return None,
+    };
+    Some(App {
+        host: None,
+        context: None,
+        removes: false,
+        command,
+    })
+}
+
 /// Returns the exit code as an error if nothing is left to do: help was shown, or the line was
 /// rejected.
 fn parse(words: &mut [OsString], out: &mut Out) -> Result<App, u8> {
+    if let Some(app) = parse_long_lived(words) {
+        return Ok(app);
+    }
     let mut command = flags::alike(plain());
     usage::hosts::rename(&command, words);
     let typed: Vec<String> = words
@@ -464,6 +489,29 @@ pub fn runtime() -> Result<tokio::runtime::Runtime, Error> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn long_lived_processes_get_the_same_arguments_from_both_parsers() {
+        let words = |line: &str| line.split(' ').map(OsString::from).collect::<Vec<_>>();
+        for line in [
+            "muster daemon",
+            "muster daemon --data-dir /srv/m --log-format JSON",
+            "muster network-process --data-dir /srv/m",
+        ] {
+            let matches = flags::alike(plain()).try_get_matches_from(words(line));
+            let expected = App::from_arg_matches(&matches.unwrap()).unwrap();
+            let found = parse_long_lived(&words(line)).unwrap();
+            assert_eq!(format!("{found:?}"), format!("{expected:?}"));
+        }
+        for line in [
+            "muster",
+            "muster status",
+            "muster daemon --help",
+            "muster daemon --context a",
+        ] {
+            assert!(parse_long_lived(&words(line)).is_none(), "{line}");
+        }
+    }
 
     #[test]
     fn the_command_line_contradicts_itself_nowhere() {
