@@ -449,10 +449,14 @@ impl Rotation {
                 let member = members
                     .get(&backend.task_id)
                     .filter(|m| m.listing == Listing::Listed)?;
-                let way = way(self.node, own, backend, route)?;
-                let until = member
-                    .avoid_until
-                    .max(way.node().and_then(|node| suspects.get(&node).copied()));
+                let suspected = if !is_here(self.node, backend, route) {
+                    suspects.get(&backend.node_id).copied()
+                } else if own.contains_key(&backend.task_id) {
+                    None
+                } else {
+                    return None;
+                };
+                let until = member.avoid_until.max(suspected);
                 let last_resort = until.is_some_and(|until| until > now) || member.is_unhealthy;
                 let rank = BackendRank {
                     last_resort,
@@ -462,13 +466,16 @@ impl Rotation {
                 };
                 let fresh = !tried.tasks.contains(&backend.task_id)
                     && !tried.nodes.contains(&backend.node_id);
-                fresh.then_some((rank, at, way))
+                fresh.then_some((rank, at))
             })
-            .min_by_key(|(rank, _, _)| *rank);
-        let Some((_, at, way)) = best else {
+            .min_by_key(|(rank, _)| *rank);
+        let Some((_, at)) = best else {
             return PickResult::NoBackend;
         };
         route.cursor = (at + 1) % count;
+        let Some(way) = way(self.node, &self.own, &route.backends[at], route) else {
+            return PickResult::NoBackend;
+        };
         let task_id = route.backends[at].task_id;
         if let Some(until) = way.node().and_then(|node| self.suspects.get_mut(&node)) {
             *until = now + AVOID_AFTER_FAILURE;
@@ -487,6 +494,11 @@ impl Rotation {
     }
 }
 
+fn is_here(here: NodeId, backend: &Backend, route: &Route) -> bool {
+    // This node's manager is behind its port, like any other.
+    backend.node_id == here && route.service_id != muster_types::access::MANAGERS_SERVICE
+}
+
 /// Returns the path to a backend. None if the backend is listed on this node but not offered by the
 /// agent.
 fn way(
@@ -496,8 +508,7 @@ fn way(
     route: &Route,
 ) -> Option<BackendPath> {
     let target = route.target;
-    // This node's manager is behind its port, like any other.
-    if backend.node_id == here && route.service_id != muster_types::access::MANAGERS_SERVICE {
+    if is_here(here, backend, route) {
         return own
             .get(&backend.task_id)
             .map(|own| BackendPath::Here(SocketAddr::new(own.address, target)));
