@@ -115,7 +115,13 @@ async fn serve_client(
     let header = received?;
     let response = match header.mode {
         HopMode::Plain => HopResult::Connected,
-        HopMode::Framed => HopResult::Accepted,
+        HopMode::Framed | HopMode::Routed => {
+            let is_routed = header.mode == HopMode::Routed;
+            let clients = shared
+                .rotation()
+                .own_clients(header.task_id, header.target, is_routed);
+            HopResult::Accepted { clients }
+        }
     };
     if !say(&mut stream, response).await {
         return None;

@@ -355,6 +355,12 @@ pub(super) async fn through(
 ) -> Result<Link, DialFailure> {
     let exchanged = exchange(shared, node, address, header).await;
     let (opened, response) = exchanged.map_err(DialFailure::Node)?;
+    if let HopResult::Accepted { clients } = response {
+        let (is_routed, now) = (header.mode == HopMode::Routed, Instant::now());
+        shared
+            .rotation()
+            .note_peer_clients(header.task_id, header.target, is_routed, clients, now);
+    }
     // Only the rejections that concern all tasks of the node count against the node. Flows have permits
     // of their own there, and an older version rejects all flows but no connections.
     let rejected = |why| match header.protocol {
@@ -362,11 +368,11 @@ pub(super) async fn through(
         Protocol::Udp => DialFailure::Task(io::Error::other(why)),
     };
     match response {
-        HopResult::Accepted if header.mode == HopMode::Framed => {
+        HopResult::Accepted { .. } if header.mode == HopMode::Framed => {
             let hop = ReusableHop::new(opened, node, shared.hops.clone());
             Ok(Link::Reusable(Box::new(hop)))
         }
-        HopResult::Connected | HopResult::Accepted => {
+        HopResult::Connected | HopResult::Accepted { .. } => {
             Ok(Link::Through(opened.stream, opened.grace))
         }
         HopResult::NotHere => Err(DialFailure::Leaving),

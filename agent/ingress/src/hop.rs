@@ -33,6 +33,8 @@ pub(super) enum HopMode {
     Plain = 0,
     /// The connection's bytes are in frames, and another header may follow them.
     Framed = 1,
+    /// Like `Plain`, for the requests of a route.
+    Routed = 2,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,8 +52,9 @@ pub(super) struct HopHeader {
 pub(super) enum HopResult {
     /// All following bytes belong to the connection.
     Connected,
-    /// Connected, in the mode that the header has requested.
-    Accepted,
+    /// Connected, in the mode that the header has requested. `clients` counts the responding node's own clients
+    /// of this service, port and mode.
+    Accepted { clients: u64 },
     /// The task is not on this node, has left it, or is draining. No byte was forwarded, so the
     /// other node can try another task.
     NotHere,
@@ -65,7 +68,7 @@ pub(super) enum HopResult {
 
 impl HopResult {
     const ALL: [Self; 6] = [
-        Self::Accepted,
+        Self::Accepted { clients: 0 },
         Self::Connected,
         Self::NotHere,
         Self::Unreachable,
@@ -80,7 +83,7 @@ impl HopResult {
             Self::Unreachable => 2,
             Self::Full => 3,
             Self::OtherVersion => 4,
-            Self::Accepted => 5,
+            Self::Accepted { .. } => 5,
         }
     }
 
@@ -124,9 +127,14 @@ pub(super) async fn request(
     stream.write_all(&bytes).await?;
     stream.flush().await?;
     let response = HopResult::of_code(stream.read_u8().await?);
-    if response == HopResult::Accepted {
+    if matches!(response, HopResult::Accepted { .. }) {
         let mut fields = vec![0; usize::from(stream.read_u8().await?)];
         stream.read_exact(&mut fields).await?;
+        let clients = fields
+            .first_chunk::<8>()
+            .copied()
+            .map_or(0, u64::from_be_bytes);
+        return Ok(HopResult::Accepted { clients });
     }
     Ok(response)
 }
@@ -156,6 +164,7 @@ pub(super) async fn receive(
         client: client(rest),
         mode: match (protocol, body.get(usize::from(BODY_BYTES) - 1)) {
             (Protocol::Tcp, Some(1)) => HopMode::Framed,
+            (Protocol::Tcp, Some(2)) => HopMode::Routed,
             (Protocol::Tcp | Protocol::Udp, _) => HopMode::Plain,
         },
     }))
@@ -173,8 +182,9 @@ pub(super) async fn respond(
     response: HopResult,
 ) -> io::Result<()> {
     let mut bytes = vec![response.code()];
-    if response == HopResult::Accepted {
-        bytes.push(0);
+    if let HopResult::Accepted { clients } = response {
+        bytes.push(8);
+        bytes.extend(clients.to_be_bytes());
     }
     stream.write_all(&bytes).await?;
     stream.flush().await
@@ -198,7 +208,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_header_arrives_as_it_was_sent_and_so_does_every_response() {
-        for said in HopResult::ALL {
+        let counted = HopResult::Accepted { clients: 1_234 };
+        for said in HopResult::ALL.into_iter().chain([counted]) {
             let (mut here, mut there) = tokio::io::duplex(64);
             let received = async {
                 assert_eq!(receive(&mut there).await.unwrap(), Some(HEADER));

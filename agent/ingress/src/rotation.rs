@@ -8,6 +8,9 @@
 //! A backend of this node must also be offered by the node's own agent, which knows the current
 //! address. The address in the list may be older than the container.
 
+mod locality;
+mod substitution;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::SocketAddr,
@@ -25,6 +28,7 @@ use tokio_util::{
     task::{TaskTracker, task_tracker::TaskTrackerToken},
 };
 
+use self::{locality::Locality, substitution::LocalityKey};
 use super::{port::Port, view::LocalBackend};
 
 /// Time for which a backend that refused a connection, or a node that did not respond, is the last
@@ -45,6 +49,7 @@ pub(super) struct Rotation {
     own: BTreeMap<TaskId, LocalBackend>,
     /// Listed nodes that did not respond, and the time until which each is avoided.
     suspects: BTreeMap<NodeId, Instant>,
+    localities: BTreeMap<LocalityKey, Locality>,
 }
 
 /// What a client wants to reach.
@@ -78,6 +83,10 @@ struct Member {
     /// Counts the leases. Closed once the task leaves rotation, because a wait for the last
     /// connection finishes only on a closed tracker.
     connections: TaskTracker,
+    /// Counts the connections that local tasks serve in place of this remote one.
+    replaced: TaskTracker,
+    /// Counts the connections that this local task serves in place of remote ones.
+    substituting: TaskTracker,
     leaving: CancellationToken,
     /// Known from the first connection on.
     service: Option<ServiceId>,
@@ -93,10 +102,17 @@ impl Member {
             first_failure: None,
             avoid_until: None,
             connections: TaskTracker::new(),
+            replaced: TaskTracker::new(),
+            substituting: TaskTracker::new(),
             leaving: CancellationToken::new(),
             service: None,
             deposed: CancellationToken::new(),
         }
+    }
+
+    /// Returns the number of connections that the task would have without substitution.
+    fn load(&self) -> usize {
+        (self.connections.len() + self.replaced.len()).saturating_sub(self.substituting.len())
     }
 
     fn leave(&mut self, listing: Listing) {
@@ -112,6 +128,7 @@ impl Member {
             unpublished: route.unpublished.clone(),
             deposed: self.deposed.clone(),
             _connection: self.connections.token(),
+            _substitution: None,
         }
     }
 
@@ -145,6 +162,7 @@ pub(super) struct BackendClaim {
     /// Another task has become the primary, so the connection is to be reset.
     pub(super) deposed: CancellationToken,
     _connection: TaskTrackerToken,
+    _substitution: Option<[TaskTrackerToken; 2]>,
 }
 
 /// The path to a backend.
@@ -235,6 +253,7 @@ impl Rotation {
             routed: BTreeSet::new(),
             own: BTreeMap::new(),
             suspects: BTreeMap::new(),
+            localities: BTreeMap::new(),
         }
     }
 
@@ -285,6 +304,11 @@ impl Rotation {
             }
         }
         self.routes = routes;
+        let served = BTreeSet::from_iter(self.routes.values().map(|route| route.service_id));
+        self.localities.retain(|key, locality| {
+            locality.retain(|task| listed.contains(task));
+            served.contains(&key.service_id)
+        });
         before.values().for_each(|route| route.unpublished.cancel());
         self.suspects.retain(|node, _| nodes.contains(node));
         for (id, member) in &mut self.members {
@@ -442,6 +466,8 @@ impl Rotation {
         };
         let count = route.backends.len();
         let (members, own, suspects) = (&self.members, &self.own, &self.suspects);
+        // Only a client that may go to any task takes part in substitution.
+        let (mut is_free, mut first_penalty) = (tried.tasks.is_empty(), None::<u8>);
         let best = (0..count)
             .filter_map(|turn| {
                 let at = (route.cursor + turn) % count;
@@ -461,9 +487,10 @@ impl Rotation {
                 let rank = BackendRank {
                     last_resort,
                     penalty: penalty(backend.task_id),
-                    connections: member.connections.len(),
+                    connections: member.load(),
                     turn,
                 };
+                is_free &= *first_penalty.get_or_insert(rank.penalty) == rank.penalty;
                 let fresh = !tried.tasks.contains(&backend.task_id)
                     && !tried.nodes.contains(&backend.node_id);
                 fresh.then_some((rank, at))
@@ -473,6 +500,12 @@ impl Rotation {
             return PickResult::NoBackend;
         };
         route.cursor = (at + 1) % count;
+        if is_free && let Some(choice) = self.substitute(destination, at, now) {
+            return PickResult::Backend(choice);
+        }
+        let Some(route) = self.routes.get(&destination) else {
+            return PickResult::NoRoute;
+        };
         let Some(way) = way(self.node, &self.own, &route.backends[at], route) else {
             return PickResult::NoBackend;
         };

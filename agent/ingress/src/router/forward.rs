@@ -222,7 +222,7 @@ impl BackendConnector for TaskChooser<'_> {
             let link = dial::Connection {
                 shared: self.shared,
                 client: None,
-                mode: HopMode::Plain,
+                mode: HopMode::Routed,
             }
             .open(choice.task_id, &choice.way.clone().with_port(port))
             .await
