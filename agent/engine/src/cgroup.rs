@@ -1,4 +1,4 @@
-//! The container's cgroups, on cgroup v1 and v2. `libcontainer` moves the container into them.
+//! The container's cgroups, on cgroup v1 and v2. `libcontainer` creates them.
 
 use std::{
     fs,

@@ -8,7 +8,6 @@
 //! | `exit.json` | shim | the process has exited. After a crash of the shim, whoever notices writes it |
 //! | `log` | shim | output |
 //! | `upper`, `work`, `root` | shim | the container's own layer |
-//! | `cgroups` | shim | mount point of the container's cgroups on v1 |
 //! | `oci` | `libcontainer` | its state |
 //!
 //! All files appear whole. A directory is made and removed under another name so that a container

@@ -4,7 +4,6 @@
 //! It has one thread, because it changes its own namespaces. The container is killed with it, since
 //! nobody else could read its exit code.
 
-mod cgroup_view;
 mod create;
 pub(crate) mod follow;
 mod mounts;

@@ -79,7 +79,7 @@ const READ_ONLY: [&str; 5] = [
     "/proc/sysrq-trigger",
 ];
 
-/// On cgroup v1, each controller is a writable mount of its own.
+/// On cgroup v1, each controller is a mount of its own, which `libcontainer` makes writable.
 fn read_only_paths() -> Vec<String> {
     let controllers = if cgroup::is_unified() {
         Vec::new()
@@ -321,11 +321,8 @@ fn mounts(late: &[LateMount]) -> Vec<Value> {
         ),
         special("/sys", "sysfs", &["nosuid", "noexec", "nodev", "ro"]),
     ];
-    // On v1, the cgroups are the first of the late mounts.
-    if cgroup::is_unified() {
-        let options = ["nosuid", "noexec", "nodev", "ro"];
-        mounts.push(special(cgroup::ROOT, "cgroup", &options));
-    }
+    let options = ["nosuid", "noexec", "nodev", "ro"];
+    mounts.push(special(cgroup::ROOT, "cgroup", &options));
     mounts.push(special(
         "/dev/mqueue",
         "mqueue",

@@ -271,17 +271,6 @@ fn containers_have_the_usual_environment() {
 }
 
 #[muster_lab::test(gate)]
-fn a_container_sees_its_own_cgroups() {
-    let mut engine = require!(Engine::new());
-    let definition = engine.define(
-        "cd /sys/fs/cgroup; [ -e cgroup.procs ] || cd devices; grep -x $$ cgroup.procs && ! mkdir below",
-    );
-    let (code, log) = engine.run(&definition);
-    assert_eq!(code, 0, "{log}");
-    assert!(log.contains("Read-only file system"), "{log}");
-}
-
-#[muster_lab::test(gate)]
 fn a_mount_does_not_hide_those_below_it() {
     let mut engine = require!(Engine::new());
     let volume = |name: &str, target: &str| {

@@ -14,7 +14,7 @@ use nix::{
 };
 use rustix::process::{PidfdFlags, pidfd_open};
 
-use super::{OCI, StartedContainer, cgroup_view, mounts, prepare};
+use super::{OCI, StartedContainer, mounts, prepare};
 use crate::{
     Definition, Error, Network, Result, cgroup,
     command::Console,
@@ -57,13 +57,7 @@ pub(super) fn create(definition: &Definition, dir: &Path) -> Result<CreatedConta
     root::enter_namespace()?;
     let root = root::mount_layers(definition, dir)?;
     prepare::complete_image(&root).map_err(|error| failed(workload::causes(&error)))?;
-    let mut late = mounts::attach_all(definition, &root, dir)?;
-    if !cgroup::is_unified() {
-        let view = cgroup_view::build(&definition.id, dir)
-            .map_err(|error| Error::failed("cannot mount the container's cgroups", error))?;
-        // The container's own mounts may cover it.
-        late.insert(0, view);
-    }
+    let late = mounts::attach_all(definition, &root, dir)?;
     mounts::make_workdir(definition, &root)?;
     if let Network::Own(interfaces) = &definition.network {
         network::enter(interfaces, definition.dns_gateway)?;
