@@ -28,7 +28,7 @@ use super::{
 };
 use crate::{
     hop::HopResult,
-    nodes::{Duplex, IdleGrace, Stream},
+    nodes::{IdleGrace, Stream},
     read_first::ReadFirstStream,
     rotation::BackendClaim,
 };
@@ -214,7 +214,7 @@ async fn connect(
 /// Forwards bytes until both directions have closed or one has failed. After a failure, both streams
 /// are dropped without a shutdown, which the other end sees as a broken connection instead of a
 /// clean close.
-async fn relay(stream: &mut impl Duplex, container: TcpStream) -> io::Result<()> {
+async fn relay(stream: &mut impl copy::HopStream, container: TcpStream) -> io::Result<()> {
     let mut container = ReadFirstStream::new(container);
     let result = copy::both_ways(stream, &mut container).await;
     if container.write_error.is_some() {

@@ -11,17 +11,36 @@ use bytes::BytesMut;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use crate::{
+    hop::framed::FramedStream,
     nodes::Duplex,
     relay::stream::{self, Read},
 };
 
+pub(super) trait HopStream: Duplex {
+    /// Returns an error if the other node has dropped the stream after closing its direction.
+    fn check_peer(&mut self, _cx: &mut Context<'_>) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+impl<S: Duplex + ?Sized> HopStream for Box<S> {}
+
+impl<S: Duplex> HopStream for FramedStream<S> {
+    fn check_peer(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
+        self.check_half_closed(cx)
+    }
+}
+
 /// Returns when both directions have closed or one has failed.
-pub(super) async fn both_ways(hop: &mut impl Duplex, task: &mut impl Duplex) -> io::Result<()> {
+pub(super) async fn both_ways(hop: &mut impl HopStream, task: &mut impl Duplex) -> io::Result<()> {
     let (mut up, mut down) = (CopyDirection::default(), CopyDirection::default());
     poll_fn(|cx| -> Poll<io::Result<()>> {
         let sent = up.poll(&mut *hop, &mut *task, cx)?;
-        ready!(down.poll(&mut *task, &mut *hop, cx))?;
-        sent.map(Ok)
+        if down.poll(&mut *task, &mut *hop, cx)?.is_ready() {
+            return sent.map(Ok);
+        }
+        hop.check_peer(cx)?;
+        Poll::Pending
     })
     .await
 }

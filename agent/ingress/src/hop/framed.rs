@@ -1,7 +1,7 @@
 //! One client's connection on a stream that outlasts it.
 //!
 //! A frame is a length of two bytes and that many bytes. An empty frame closes its direction. The end of the
-//! stream itself is always an error, so a truncated connection never looks complete. Nothing is read beyond the
+//! stream itself is always an error, so a truncated connection never looks complete. A read never goes beyond the
 //! empty frame, because the next client's header follows it.
 
 use std::{
@@ -59,6 +59,18 @@ impl<S> FramedStream<S> {
 }
 
 impl<S: AsyncRead + Unpin> FramedStream<S> {
+    /// Watches the stream while only the other end has closed. The next header cannot arrive in that state.
+    pub(crate) fn check_half_closed(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
+        if self.reading == ReadState::Closed
+            && !self.is_shut
+            && let Poll::Ready(result) = self.poll_some(cx, &mut [0])
+        {
+            result?;
+            return self.note(Err(io::ErrorKind::InvalidData.into()));
+        }
+        Ok(())
+    }
+
     /// Reads at least one byte, and returns their number.
     fn poll_some(&mut self, cx: &mut Context<'_>, into: &mut [u8]) -> Poll<io::Result<usize>> {
         let mut into = ReadBuf::new(into);

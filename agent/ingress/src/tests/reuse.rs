@@ -1,10 +1,14 @@
 //! Tests of streams between nodes that carry one client after another.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
+};
 
 use muster_types::endpoint::Protocol;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex},
+    net::TcpListener,
     sync::Semaphore,
     time::{Instant, timeout},
 };
@@ -17,7 +21,7 @@ use crate::{
     IdleGrace, Proxy,
     dial::{self, DialFailure, Link, NODE_CONNECT_TIMEOUT},
     fake::{FakeNetwork, NodePresence},
-    hop::{HopHeader, HopMode, pool::NodeStream},
+    hop::{self, HopHeader, HopMode, HopResult, framed::FramedStream, pool::NodeStream},
 };
 
 /// Puts a stream with a grace into the pool, and returns its other end.
@@ -34,15 +38,77 @@ fn pool_stream(proxy: &Proxy) -> DuplexStream {
     far
 }
 
-async fn open(proxy: &Proxy) -> Result<Link, DialFailure> {
-    let header = HopHeader {
+fn header() -> HopHeader {
+    HopHeader {
         protocol: Protocol::Tcp,
         task_id: task(21),
         target: TARGET,
         client: None,
         mode: HopMode::Framed,
+    }
+}
+
+async fn open(proxy: &Proxy) -> Result<Link, DialFailure> {
+    dial::through(&proxy.shared, THERE, "", header()).await
+}
+
+fn stream_to(proxy: &Proxy) -> DuplexStream {
+    let (near, far) = duplex(1_024);
+    proxy.accept_relay(HERE, Box::new(far), &IdleGrace::default());
+    near
+}
+
+/// Returns whether the stream has carried a connection without bytes.
+async fn carries_client(stream: &mut DuplexStream) -> bool {
+    let Ok(response) = hop::request(stream, header()).await else {
+        return false;
     };
-    dial::through(&proxy.shared, THERE, "", header).await
+    assert!(matches!(response, HopResult::Accepted { .. }));
+    let (mut framed, mut all) = (FramedStream::new(stream), Vec::new());
+    framed.shutdown().await.unwrap();
+    let read = framed.read_to_end(&mut all);
+    timeout(DEADLINE, read).await.unwrap().unwrap();
+    true
+}
+
+#[tokio::test]
+async fn a_superseded_process_takes_no_further_client_on_a_stream() {
+    let (_nodes, here, there, _servers) = here_and_there(&[21]).await;
+    assert_eq!(there.connect().await.get("/").await.as_deref(), Some("21"));
+    let proxy = there.handle.proxy().unwrap();
+    let mut stream = stream_to(proxy);
+    for _ in 0..2 {
+        assert!(carries_client(&mut stream).await);
+    }
+    proxy.shared.has_sockets.store(false, Relaxed);
+    assert!(!carries_client(&mut stream).await);
+    stop([here, there]).await;
+}
+
+#[tokio::test]
+async fn an_idle_stream_does_not_keep_the_last_permit() {
+    let (_nodes, here, there, _servers) = here_and_there(&[21]).await;
+    assert_eq!(there.connect().await.get("/").await.as_deref(), Some("21"));
+    let proxy = there.handle.proxy().unwrap();
+    let permits = &proxy.shared.relayed_permits;
+    permits.forget_permits(permits.available_permits() - 1);
+    for _ in 0..2 {
+        let mut stream = stream_to(proxy);
+        assert!(carries_client(&mut stream).await);
+        assert!(!carries_client(&mut stream).await);
+    }
+    stop([here, there]).await;
+}
+
+#[tokio::test]
+async fn a_task_that_ignores_the_close_of_its_client_still_drains() {
+    let (_nodes, here, there, _servers) = here_and_there(&[]).await;
+    let listener = TcpListener::bind((there.ip(21), TARGET)).await.unwrap();
+    there.publish(&[21]);
+    open(here.handle.proxy().unwrap()).await.unwrap().release();
+    let _kept_open = listener.accept().await.unwrap();
+    there.drained(21).await;
+    stop([here, there]).await;
 }
 
 #[tokio::test]
