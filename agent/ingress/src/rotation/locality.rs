@@ -42,6 +42,8 @@ struct RemoteFlow {
     /// A client is kept whenever this reaches one.
     credit: f64,
     backlog: f64,
+    /// The latest excess of open connections at local tasks.
+    surplus: f64,
 }
 
 /// A remote task whose turn it is.
@@ -59,11 +61,15 @@ pub(super) struct RemoteTurn {
 impl Locality {
     /// Notes the count of clients that the task's node has reported.
     pub(super) fn report(&mut self, task: TaskId, peer_clients: u64, now: Instant) {
-        let mut ratio = 0.0;
+        let (mut ratio, mut backlog, mut surplus) = (0.0, 0.0, 0.0);
         if let Some(last) = self.flows.get(&task) {
             let interval = now.duration_since(last.reported_at);
             if interval < INTERVAL_MIN {
                 return;
+            }
+            // A task that hangs gets no new chance while its clients still wait.
+            if last.surplus > 0.0 {
+                (backlog, surplus) = (last.backlog, last.surplus);
             }
             let own = (self.clients - last.own_clients) as f64;
             // A new process counts from zero.
@@ -78,7 +84,8 @@ impl Locality {
             peer_clients,
             ratio,
             credit: 0.5,
-            backlog: 0.0,
+            backlog,
+            surplus,
         };
         self.flows.insert(task, flow);
     }
@@ -88,15 +95,18 @@ impl Locality {
         let Some(flow) = self.flows.get_mut(&turn.task) else {
             return false;
         };
-        if now.duration_since(flow.reported_at) > REPORT_AGE_MAX || flow.backlog > BACKLOG_MAX {
+        if now.duration_since(flow.reported_at) > REPORT_AGE_MAX {
             return false;
         }
         let returned = flow.ratio * turn.tasks_here as f64 / turn.tasks_there as f64;
         let share = KEPT_SHARE * returned.min(1.0);
         // Equally fast tasks have open connections in proportion to their shares. Twice as many are tolerated.
         let tolerated = share * (2.0 * turn.open_there as f64 + 0.5);
-        let surplus = (1.0 - share) * turn.open_here as f64 - tolerated;
-        flow.backlog = (flow.backlog + surplus).max(0.0);
+        flow.surplus = (1.0 - share) * turn.open_here as f64 - tolerated;
+        if flow.backlog > BACKLOG_MAX {
+            return false;
+        }
+        flow.backlog = (flow.backlog + flow.surplus).max(0.0);
         flow.credit += share;
         if flow.credit < 1.0 {
             return false;

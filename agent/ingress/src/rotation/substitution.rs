@@ -275,5 +275,12 @@ mod tests {
             .collect();
         assert!(unfinished.len() < 50, "{}", unfinished.len());
         assert_eq!(cluster.local_of_100(|_| 0), 0);
+        let kept = |node: &Rotation| node.localities.values().next().unwrap().kept;
+        let before = kept(&cluster.nodes[0]);
+        cluster.run(&[90, 90]);
+        assert_eq!(kept(&cluster.nodes[0]), before, "despite new reports");
+        drop(unfinished);
+        cluster.run(&[90, 90]);
+        assert!(cluster.local_of_100(|_| 0) > 85);
     }
 }
