@@ -1,5 +1,5 @@
-//! One turn of one scheduler, from empty disks. All schedulers get the same requests through Docker's API, and
-//! replicas are counted as processes.
+//! One turn of one scheduler, from empty disks. Swarm and Muster get the same requests through Docker's API, and
+//! Nomad gets their equivalents. Replicas are counted as processes.
 
 use std::{
     path::Path,
@@ -12,30 +12,39 @@ use anyhow::{Context, Result, ensure};
 use muster_lab::namespace::NetworkNamespace;
 use serde_json::{Value, json};
 
-use super::Figure;
-use crate::lab::{
-    self, HOSTS, Http, Lab, MANAGERS, Process, ProcessKind, Registry, Software, until,
-};
+use super::{Contender, Figure, nomad::NomadCluster};
+use crate::lab::{self, HOSTS, Http, Lab, MANAGERS, Process, ProcessKind, Registry, until};
 use crate::traffic;
 
 const SERVICES: u32 = 500;
+/// By default, a new leader of Nomad waits 300 s for heartbeats, which exceeds the limit of one wait.
+const NOMAD_FAILOVER_MAX: Duration = Duration::from_secs(400);
 
 struct Turn<'a> {
     lab: &'a Lab,
-    software: Software,
+    contender: Contender,
+    nomad: Option<NomadCluster>,
     figures: Vec<Figure>,
     images: Vec<String>,
 }
 
 pub(super) fn take(
     lab: &Lab,
-    software: Software,
+    contender: Contender,
     binary: &Path,
     swarm_heartbeat: u16,
 ) -> Result<Vec<Figure>> {
+    let nomad = contender
+        .nomad()
+        .map(|settings| NomadCluster::new(lab, settings))
+        .transpose()?;
+    let daemon = match &nomad {
+        Some(nomad) => nomad.install(lab)?,
+        None => binary.to_owned(),
+    };
     lab::each(&lab.machines, |machine| {
         machine.wipe()?;
-        machine.install(software, binary)?;
+        machine.install(contender.software(), &daemon)?;
         machine.power_on()
     })?;
     // With a digest that its host has, a task of Swarm does not call the registry.
@@ -48,14 +57,18 @@ pub(super) fn take(
     });
     let mut turn = Turn {
         lab,
-        software,
+        contender,
+        nomad,
         figures: Vec::new(),
         images: images.collect::<Result<_>>()?,
     };
     turn.form_cluster(swarm_heartbeat)?;
     turn.rollouts()?;
     turn.outages()?;
-    turn.traffic()?;
+    // Nomad has no network between hosts.
+    if turn.nomad.is_none() {
+        turn.traffic()?;
+    }
     turn.api_calls()?;
     turn.power_losses()?;
     lab::each(&lab.machines, lab::Machine::power_off)?;
@@ -68,7 +81,7 @@ impl Turn<'_> {
         self.figures.push(Figure {
             work,
             unit,
-            software: self.software,
+            contender: self.contender,
             value,
         });
     }
@@ -115,14 +128,38 @@ impl Turn<'_> {
         })
     }
 
-    fn create(&self, name: &str, replicas: usize, version: usize) -> Result<()> {
-        self.api(0)?
-            .api("services/create", Some(&self.spec(name, replicas, version)))?;
+    fn leader(&self) -> Result<usize> {
+        match &self.nomad {
+            Some(nomad) => nomad.leader(),
+            None => self.lab.leader(0),
+        }
+    }
+
+    /// Returns when the tasks run.
+    fn start(&self, name: &str, replicas: usize, version: usize) -> Result<()> {
+        if let Some(nomad) = &self.nomad {
+            nomad.submit(0, name, replicas, version)?;
+        } else {
+            self.api(0)?
+                .api("services/create", Some(&self.spec(name, replicas, version)))?;
+        }
         self.wait(&format!("{name}@{version}"), replicas)
+    }
+
+    /// Also waits for Nomad's first deployment, so it does not overlap the next measurement.
+    fn create(&self, name: &str, replicas: usize, version: usize) -> Result<()> {
+        self.start(name, replicas, version)?;
+        self.nomad
+            .as_ref()
+            .map_or(Ok(()), |nomad| nomad.wait_for_deployment(name))
     }
 
     /// Returns when the containers are gone, so their removal does not slow the next measurement.
     fn remove(&self, name: &str) -> Result<()> {
+        if let Some(nomad) = &self.nomad {
+            nomad.remove(name)?;
+            return self.wait(name, 0);
+        }
         let api = self.api(0)?;
         api.send(
             api.client
@@ -137,6 +174,9 @@ impl Turn<'_> {
     }
 
     fn wait_for_nodes(&self) -> Result<()> {
+        if let Some(nomad) = &self.nomad {
+            return until(200, || nomad.check_nodes());
+        }
         until(200, || {
             let nodes = self.api(0)?.api("nodes", None)?;
             let ready = nodes
@@ -150,8 +190,10 @@ impl Turn<'_> {
     }
 
     fn form_cluster(&self, swarm_heartbeat: u16) -> Result<()> {
-        self.lab.form_cluster()?;
-        if self.software == Software::Swarm {
+        if self.nomad.is_none() {
+            self.lab.form_cluster()?;
+        }
+        if self.contender == Contender::Swarm {
             self.lab.machines[0].sh(&format!(
                 "docker swarm update --dispatcher-heartbeat {swarm_heartbeat}s"
             ))?;
@@ -167,13 +209,27 @@ impl Turn<'_> {
 
     fn rollouts(&mut self) -> Result<()> {
         let began = Instant::now();
-        self.create("many", 100, 1)?;
+        self.start("many", 100, 1)?;
         self.note_time("create 100 replicas", began);
         self.remove("many")?;
 
         self.create("app", 20, 1)?;
+        let began = self.update()?;
+        self.wait("app@2", 20)?;
+        self.note_time("update 20 replicas, until all are replaced", began);
+        self.wait_for_update()?;
+        self.note_time("update 20 replicas, until it is complete", began);
+        Ok(())
+    }
+
+    /// Returns the time of the request that was accepted.
+    fn update(&self) -> Result<Instant> {
+        if let Some(nomad) = &self.nomad {
+            let began = Instant::now();
+            return nomad.submit(0, "app", 20, 2).map(|()| began);
+        }
         let api = self.api(0)?;
-        let began = until(100, || {
+        until(100, || {
             let (version, began) = (
                 &api.api("services/app", None)?["Version"]["Index"],
                 Instant::now(),
@@ -183,18 +239,21 @@ impl Turn<'_> {
                 Some(&self.spec("app", 20, 2)),
             )
             .map(|_| began)
-        })?;
-        self.wait("app@2", 20)?;
-        self.note_time("update 20 replicas, until all are replaced", began);
+        })
+    }
+
+    fn wait_for_update(&self) -> Result<()> {
+        if let Some(nomad) = &self.nomad {
+            return nomad.wait_for_deployment("app");
+        }
+        let api = self.api(0)?;
         until(50, || {
             ensure!(
                 api.api("services/app", None)?["UpdateStatus"]["State"] == "completed",
                 "the update does not complete"
             );
             Ok(())
-        })?;
-        self.note_time("update 20 replicas, until it is complete", began);
-        Ok(())
+        })
     }
 
     /// Counts the tasks that a worker's outage replaces. The shorter one hits a host with busy CPUs and disk.
@@ -240,7 +299,7 @@ impl Turn<'_> {
     /// Measures TCP between tasks on two hosts. By default, only Muster encrypts.
     fn traffic(&mut self) -> Result<()> {
         // Swarm encrypts if the option has any value.
-        let plain = if self.software == Software::Swarm {
+        let plain = if self.contender == Contender::Swarm {
             json!({})
         } else {
             json!({"encrypted": "false"})
@@ -288,13 +347,16 @@ impl Turn<'_> {
     }
 
     fn api_calls(&mut self) -> Result<()> {
-        let api = self.api(self.lab.leader(0)?)?;
+        let leader = self.leader()?;
+        let api = self.api(leader)?;
         let began = Instant::now();
         for number in 0..SERVICES {
-            api.api(
-                "services/create",
-                Some(&self.spec(&format!("s{number}"), 0, 1)),
-            )?;
+            let name = format!("s{number}");
+            if let Some(nomad) = &self.nomad {
+                nomad.submit(leader, &name, 0, 1)?;
+            } else {
+                api.api("services/create", Some(&self.spec(&name, 0, 1)))?;
+            }
         }
         self.note(
             "create a service with a digest and no replicas",
@@ -312,7 +374,7 @@ impl Turn<'_> {
         self.wait("app@1", 20)?;
         self.note_time("a worker loses power, until 20 replicas run", began);
 
-        let leader = self.lab.leader(0)?;
+        let leader = self.leader()?;
         let survivor = (leader + 1) % MANAGERS;
         let (began, written) = thread::scope(|scope| {
             let began = self.before_power_loss(leader)?;
@@ -328,7 +390,11 @@ impl Turn<'_> {
             "s",
             (written - began).as_secs_f64(),
         );
-        self.wait("app@1", 20)?;
+        while let Err(error) = self.wait("app@1", 20) {
+            if self.contender != Contender::Nomad || began.elapsed() > NOMAD_FAILOVER_MAX {
+                return Err(error);
+            }
+        }
         self.note_time(
             "the leader's host loses power, until 20 replicas run",
             began,
@@ -340,14 +406,15 @@ impl Turn<'_> {
     fn first_write(&self, host: usize) -> Result<Instant> {
         let (api, (succeeded, first)) = (self.api(host)?, mpsc::channel());
         let written = until(0, || {
-            let (api, succeeded, spec) = (
-                api.clone(),
-                succeeded.clone(),
-                self.spec(&format!("after{}", rand::random::<u32>()), 0, 1),
-            );
+            let name = format!("after{}", rand::random::<u32>());
+            let (api, nomad) = (api.clone(), self.nomad.clone());
+            let (succeeded, spec) = (succeeded.clone(), self.spec(&name, 0, 1));
             thread::spawn(move || {
-                api.api("services/create", Some(&spec))
-                    .map(|_| succeeded.send(Instant::now()))
+                let written = match nomad {
+                    Some(nomad) => nomad.submit(host, &name, 0, 1),
+                    None => api.api("services/create", Some(&spec)).map(drop),
+                };
+                written.map(|()| succeeded.send(Instant::now()))
             });
             first.recv_timeout(Duration::from_millis(200))
         });
