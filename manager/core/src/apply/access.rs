@@ -40,6 +40,9 @@ pub(super) fn apply(
             return Err(AccessError::NoSinkSecret(name));
         }
     }
+    if let AccessCommand::RemoveToken { id } = command {
+        super::keys::note_token_removal(state, *id, stamp, touched);
+    }
     let access = Arc::make_mut(&mut state.access);
     match command {
         AccessCommand::Configure(change) => configure(access, change, stamp.at, touched),

@@ -3,7 +3,12 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use muster_types::{
-    access::TokenKind, file::SealedContent, node::Node, time::Timestamp, version::Version,
+    access::{AccessRole, TokenKind},
+    file::SealedContent,
+    id::TokenId,
+    node::Node,
+    time::Timestamp,
+    version::Version,
 };
 
 use super::{EntryStamp, TouchedObjects};
@@ -197,6 +202,21 @@ fn replace_store(
         },
     );
     Ok(())
+}
+
+/// Starts a rotation over before an admin token is removed. The token could read the new keys in a backup.
+pub(super) fn note_token_removal(
+    state: &mut State,
+    id: TokenId,
+    stamp: EntryStamp,
+    touched: &mut TouchedObjects,
+) {
+    let is_admin = (state.access.tokens.get(&id))
+        .is_some_and(|token| token.kind == TokenKind::Token && token.role == AccessRole::Admin);
+    if is_admin && state.keys.rotation.is_some() {
+        enter(state, Some(FIRST_STAGE), stamp.version(), stamp.at);
+        touched.orders = true;
+    }
 }
 
 /// Follows the removal or the demotion of a node. A rotation starts over if the node may have a key of it.

@@ -55,7 +55,7 @@ impl Control {
         })
     }
 
-    /// The removal of a manager starts a rotation over, and leaves its tokens without a creator.
+    /// The removal of a manager or an admin token starts a rotation over, and leaves its tokens without a creator.
     pub(super) fn check_restart(&self, state: &State, trusted: &[String]) -> Result<(), Status> {
         if matches!(state.keys().stage(), Some(RotationStage::ClusterKey { .. })) {
             reject(self.doubtful_tokens(state, trusted))?;
