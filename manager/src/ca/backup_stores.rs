@@ -4,7 +4,7 @@
 use muster_core::state::{BackupStore, State};
 use muster_proto::v1;
 use muster_types::{
-    backup::STATE_REPOSITORY,
+    backup::{STATE_REPOSITORY, VOLUMES_DIRECTORY},
     file::{FileKind, SealedContent},
 };
 
@@ -71,7 +71,7 @@ pub(crate) fn directory(volume: &str) -> String {
     /// Keeps the name below the limit of file systems.
     const CHARS_MAX: usize = 100;
     if !muster_types::host_storage::is_path(volume) {
-        return format!("volumes/{volume}");
+        return format!("{VOLUMES_DIRECTORY}/{volume}");
     }
     let plain = volume
         .chars()
@@ -83,5 +83,8 @@ pub(crate) fn directory(volume: &str) -> String {
         .first_chunk()
         .copied()
         .map_or(0, u64::from_be_bytes);
-    format!("volumes/{}-{short:016x}", String::from_iter(plain))
+    format!(
+        "{VOLUMES_DIRECTORY}/{}-{short:016x}",
+        String::from_iter(plain)
+    )
 }

@@ -35,6 +35,8 @@ pub const VERIFICATION_LABEL: &str = "muster.verification";
 
 /// Directory of a store that has the repository of the cluster's state.
 pub const STATE_REPOSITORY: &str = "cluster";
+/// Directory of a store that has the repositories of the volumes.
+pub const VOLUMES_DIRECTORY: &str = "volumes";
 
 /// Returns the name of a directory in a store for repositories with new keys. Each attempt has its own `tag`.
 #[must_use]

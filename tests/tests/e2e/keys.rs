@@ -141,6 +141,25 @@ fn a_rotation_that_starts_over_stops_at_a_token_without_creator() {
     laptop.ok("admin token rm ci; admin cluster rotate-keys");
 }
 
+#[muster_lab::test(full, lease = 5)]
+fn an_admin_token_that_is_removed_during_a_rotation_has_no_current_key() {
+    require!(hosts::present().and(command(&["restic", "version"])));
+    let mut laptop = Laptop::with_nodes(binary(), &Engine::Sim, 2, 1);
+    laptop.ok("admin cluster update --access-port 7443; admin token create ann --role admin >ann");
+    laptop.cluster[1].kill();
+    laptop.until("! admin cluster rotate-keys --yes --timeout 2s 2>said && grep 'is down' said");
+    laptop.ok("admin token rm ann");
+    laptop.cluster[1].restart();
+    laptop.ok(
+        "mkdir store; admin cluster rotate-keys; admin backup-store add nas $PWD/store >password",
+    );
+    laptop.until("admin backup-store backup nas");
+    laptop.ok("restic -r store/cluster -p password dump latest /dump >dump");
+    let dump = std::fs::read(laptop.home().join("dump")).expect("a file");
+    let backup = muster_manager::storage::backup::read(&dump).expect("a backup");
+    assert_eq!(backup.state.keys().later.len(), 2);
+}
+
 #[muster_lab::test(full)]
 fn a_rotation_and_a_restore_name_the_credentials_that_return() {
     require!(hosts::present().and(command(&["curl", "--version"])));
@@ -296,6 +315,37 @@ fn lose_all_hosts_after_another_rotation(mut laptop: Laptop, own: &str) {
         admin volume restore --from $(admin volume backups -q --store nas-keys1 data) data",
     );
     laptop.until("muster -H $SOCKET2 exec db cat /data/row | grep -x before");
+}
+
+#[muster_lab::test(full(embedded), minutes = 10)]
+fn a_store_without_its_newest_state_hides_no_later_backup_of_a_volume() {
+    require!(busybox::present());
+    let laptop = Laptop::new(binary(), &engine::real(), 1);
+    laptop.load_busybox(&["app:1"]);
+    laptop.ok("mkdir store; admin backup-store add nas $PWD/store >old
+        admin service create -q --name db --mount source=data,target=/data app:1
+        admin exec db sh -c 'echo before >/data/row'; admin volume backup data");
+    laptop.until("admin backup-store backup nas");
+    rotate(&laptop, "new");
+    laptop.ok(
+        "admin exec db sh -c 'echo after >/data/row'; admin volume backup data
+        admin leave --force; rm store/keys-2-*/cluster/snapshots/*",
+    );
+    let restore = "admin restore --advertise-addr $HOST0 --store $PWD/store --password-file";
+    laptop.fails(&format!("{restore} new"), "give the previous password");
+    laptop.fails(&format!("{restore} old"), "with `--from");
+    laptop.ok(&format!(
+        "{restore} old --from $(ls store/cluster/snapshots | head -1)"
+    ));
+    laptop.fails(
+        "admin volume restore --store nas --as copy data",
+        "later backups with another password",
+    );
+    laptop.ok(
+        "admin backup-store update --password-file new nas; admin volume restore --store nas --as copy data
+        admin service create -q --name reader --mount source=copy,target=/data app:1",
+    );
+    laptop.until("admin exec reader cat /data/row | grep -x after");
 }
 
 #[muster_lab::test(full, lease = 5, minutes = 10)]

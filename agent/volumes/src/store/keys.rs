@@ -4,7 +4,7 @@
 use std::{cmp::Ordering, collections::BTreeSet, sync::Arc};
 
 use muster_proto::v1::{self, volume_job::Action};
-use muster_types::backup::{STATE_REPOSITORY, key_generation};
+use muster_types::backup::{STATE_REPOSITORY, VOLUMES_DIRECTORY, key_generation};
 use rustic_core::Id;
 
 use super::Store;
@@ -29,7 +29,9 @@ fn moved(job: &v1::VolumeJob, directory: &str) -> v1::VolumeJob {
     }
 }
 
-/// Returns the last directory of keys that has a backup of the cluster's state, or the empty name of the store itself.
+/// Returns the last directory of keys that has a backup for this job, or the empty name of the store itself. A dump
+/// needs a backup of the cluster's state. For other jobs, backups of volumes count too.
+///
 /// Also returns whether later keys have no such backup, as in an incomplete copy or after an interrupted rotation.
 fn newest(job: &v1::VolumeJob) -> Result<(String, bool)> {
     let base = Store::open(&moved(job, ""))?;
@@ -41,11 +43,17 @@ fn newest(job: &v1::VolumeJob) -> Result<(String, bool)> {
         let snapshots = base
             .objects
             .list(&format!("{name}/{STATE_REPOSITORY}/snapshots"))?;
-        if snapshots.iter().any(|(id, _)| id.parse::<Id>().is_ok()) {
+        let has_state = snapshots.iter().any(|(id, _)| id.parse::<Id>().is_ok());
+        if has_state || job.action() != Action::Dump && has_volumes(&moved(job, &name))? {
             return Ok((name, last > Some(generation)));
         }
     }
     Ok((String::new(), last.is_some()))
+}
+
+fn has_volumes(job: &v1::VolumeJob) -> Result<bool> {
+    let found = Store::open(job)?.objects.directories(VOLUMES_DIRECTORY)?;
+    Ok(found.iter().any(|name| name == VOLUMES_DIRECTORY))
 }
 
 /// A restore does not look behind the newest directory, and a former password may be stolen.
@@ -77,14 +85,15 @@ pub(crate) enum LaterKeys {
 impl std::fmt::Display for LaterKeys {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         out.write_str(match self {
-Self::OtherPassword => {
-                "the store has later backups with another password; give the one that `muster cluster rotate-keys` \
-                 has printed"
-}
-Self::WithoutState => {
-                "the store's newest keys have no backup of the state, so their rotation was interrupted or this copy \
-                 is incomplete; use a complete copy"
-}})
+            Self::OtherPassword => {
+                "the store has later backups with another password; give the one that \
+                 `muster cluster rotate-keys` has printed"
+            }
+            Self::WithoutState => {
+                "the store's newest keys have no backup of the state, so their rotation was \
+                 interrupted or this copy is incomplete; use a complete copy"
+            }
+        })
     }
 }
 
@@ -97,6 +106,12 @@ pub(crate) fn with_newest(
     let own = job.repository.clone().unwrap_or_default();
     let ((newest, is_behind), is_dump) = (newest(job)?, job.action() == Action::Dump);
     let gap = is_behind.then_some(LaterKeys::WithoutState);
+    if is_dump && is_behind && !opens(&moved(job, &newest))? && !opens(job)? {
+        return Err(JobError::Other(format!(
+            "{}, or give the previous password",
+            LaterKeys::WithoutState
+        )));
+    }
     if newest == own.key_directory || key_generation(&newest) < key_generation(&own.key_directory) {
         return work(job, gap);
     }
