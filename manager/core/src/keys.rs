@@ -388,7 +388,9 @@ pub fn exposed(state: &State, now: Timestamp) -> Vec<(ExposedKind, String)> {
             .then(|| (ExposedKind::LostAcmeAccount, String::new())),
     );
     let sink = access.settings.log_sink.as_ref().filter(|sink| {
-        !matches!(sink.address, SinkAddress::Secret(_)) && Some(sink.set_at) < keys.finished_at
+        // Syslog has no credentials, and a URL in a secret is listed as that secret.
+        matches!(&sink.address, SinkAddress::Url(url) if url.to_ascii_lowercase().starts_with("http"))
+            && Some(sink.set_at) < keys.finished_at
     });
     all.extend(sink.map(|_| (ExposedKind::LogSink, String::new())));
     all

@@ -37,17 +37,22 @@ impl UserCredential {
 }
 
 impl Control {
+    /// Decrypts the credentials. Secrets and configs, which can be large, only if their kind is wanted.
     pub(super) fn user_credentials<'a>(
         &'a self,
         state: &'a State,
+        is_wanted: fn(ExposedKind) -> bool,
     ) -> impl Iterator<Item = UserCredential> {
         let (key, routing) = (&self.handle.config.cluster_key, state.routing());
         let files = move |of, kind| {
-            state.files_of(of).filter_map(move |file| {
-                let sealed = file.revisions.get(&file.newest())?;
-                let content = files::open(key, file.newest_pin(), sealed).ok()?;
-                Some(UserCredential::new(kind, &file.spec.name, sealed, content))
-            })
+            state
+                .files_of(of)
+                .filter(move |_| is_wanted(kind))
+                .filter_map(move |file| {
+                    let sealed = file.revisions.get(&file.newest())?;
+                    let content = files::open(key, file.newest_pin(), sealed).ok()?;
+                    Some(UserCredential::new(kind, &file.spec.name, sealed, content))
+                })
         };
         let logins = state.all_credentials().filter_map(move |login| {
             let about = registry_credentials::about(&login.registry, &login.username);

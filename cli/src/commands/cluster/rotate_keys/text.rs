@@ -155,7 +155,7 @@ fn advice(kind: ExposedKind) -> (&'static str, &'static str) {
         ),
         ExposedKind::LogSink => (
             "the URL of the log sink",
-            "if it has a key, change it with `muster cluster update --log-sink`",
+            "set it again with `muster cluster update --log-sink`, with a new key if it has one",
         ),
         ExposedKind::Unspecified => (
             "others:",

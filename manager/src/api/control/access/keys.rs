@@ -176,7 +176,7 @@ impl Control {
         };
         if matches!(state.keys().stage(), Some(RotationStage::ClusterKey { .. })) {
             let all = self
-                .user_credentials(state)
+                .user_credentials(state, |_| true)
                 .filter_map(|one| key.fingerprint(one.key, &one.content));
             let new = Vec::from_iter(all.filter(|one| !state.keys().exposed_secrets.contains(one)));
             if !new.is_empty() {
@@ -203,12 +203,16 @@ impl Control {
         }))
     }
 
-    fn exposed(&self, state: &State) -> Vec<(ExposedKind, String)> {
+    fn exposed(
+        &self,
+        state: &State,
+        is_wanted: fn(ExposedKind) -> bool,
+    ) -> Vec<(ExposedKind, String)> {
         let (known, mut all) = (
             state.keys(),
             keys::exposed(state, self.handle.platform.clock.now()),
         );
-        let returned = self.user_credentials(state).filter(|one| {
+        let returned = self.user_credentials(state, is_wanted).filter(|one| {
             one.key == known.current() && self.is_exposed_content(state, &one.content)
         });
         for secret in returned.map(|one| (one.kind, one.name)) {
@@ -216,6 +220,7 @@ impl Control {
                 all.push(secret);
             }
         }
+        all.retain(|(kind, _)| is_wanted(*kind));
         all
     }
 
@@ -227,18 +232,13 @@ impl Control {
         if state.keys().finished_at.is_none() {
             return 0;
         }
-        let counted = [
-            Secret,
-            Registry,
-            ServiceRegistry,
-            OwnCertificate,
-            AcmeBinding,
-            LogSink,
-        ];
-        self.exposed(state)
-            .iter()
-            .map(|(kind, _)| u32::from(counted.contains(kind)))
-            .sum()
+        let counted = self.exposed(state, |kind| {
+            matches!(
+                kind,
+                Secret | Registry | ServiceRegistry | OwnCertificate | AcmeBinding | LogSink
+            )
+        });
+        u32::try_from(counted.len()).unwrap_or(u32::MAX)
     }
 
     fn rotation(&self, state: &State) -> v1::RotateKeysResponse {
@@ -246,7 +246,7 @@ impl Control {
         let exposed = if is_rotating {
             Vec::new()
         } else {
-            self.exposed(state)
+            self.exposed(state, |_| true)
         };
         v1::RotateKeysResponse {
             is_rotating,
