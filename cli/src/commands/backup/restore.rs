@@ -147,10 +147,15 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
         )[..]
     {
         context.out.warn(&[format!(
-            "the backup has these tokens: {}; run `muster token rm` for each that was removed after it, and \
-             `muster join-token --rotate` if a join token was replaced",
+            "the backup has these tokens: {}; run `muster token rm` for each that was removed after it",
             names.join(", ")
         )]);
+    }
+    if !args.revoke_tokens {
+        context.out.note(
+            "the join tokens are those of the backup; if one was replaced after it, run \
+             `muster join-token --rotate ROLE` again",
+        );
     }
     join_token::print_instructions(&daemon, Role::Manager, context).await
 }
