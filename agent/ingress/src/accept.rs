@@ -50,6 +50,9 @@ const FINDING_MAX: Duration = Duration::from_secs(15);
 
 /// Maximum time between two clients of a stream. The other node gives the stream up earlier.
 const NEXT_HEADER_MAX: Duration = pool::IDLE_MAX.saturating_mul(3);
+/// Age from which a stream is closed before its next client. Only a handshake checks the other node's certificate
+/// against the present roots. An honest node gives the stream up earlier.
+const STREAM_AGE_MAX: Duration = pool::AGE_MAX.saturating_add(pool::IDLE_MAX);
 /// Number of free permits below which no stream keeps its permit to wait for another client.
 const FREE_PERMITS_MIN: usize = 32;
 
@@ -60,6 +63,7 @@ pub(super) async fn serve(
     grace: &IdleGrace,
     shared: &ProxyState,
 ) {
+    let expires_at = Instant::now() + STREAM_AGE_MAX;
     let mut received = match timeout(HEADER_MAX, hop::receive(&mut stream)).await {
         Ok(Ok(received)) => received,
         Ok(Err(error)) => {
@@ -74,7 +78,7 @@ pub(super) async fn serve(
             return;
         };
         stream = reusable;
-        let Some(header) = next_header(&mut stream, shared).await else {
+        let Some(header) = next_header(&mut stream, expires_at, shared).await else {
             return;
         };
         received = Some(header);
@@ -82,9 +86,13 @@ pub(super) async fn serve(
 }
 
 /// Returns `None` if the stream is to be closed. The other node then repeats its header on a new one.
-async fn next_header(stream: &mut Stream, shared: &ProxyState) -> Option<HopHeader> {
+async fn next_header(
+    stream: &mut Stream,
+    expires_at: Instant,
+    shared: &ProxyState,
+) -> Option<HopHeader> {
     // New clients would keep a superseded process from exiting.
-    let is_current = || shared.has_sockets.load(Relaxed);
+    let is_current = || shared.has_sockets.load(Relaxed) && Instant::now() < expires_at;
     if !is_current() || shared.relayed_permits.available_permits() < FREE_PERMITS_MIN {
         return None;
     }

@@ -22,7 +22,7 @@ use crate::nodes::{IdleGrace, Stream};
 /// Maximum time between two clients of a stream. Handshakes that are rarer cost little.
 pub(crate) const IDLE_MAX: Duration = Duration::from_secs(1);
 /// Age from which a stream gets no further client. Only a handshake presents a renewed certificate.
-const AGE_MAX: Duration = Duration::from_secs(10);
+pub(crate) const AGE_MAX: Duration = Duration::from_secs(10);
 /// Maximum time for a task to close after its client. The task's drain waits meanwhile.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(250);
 /// Maximum number of streams without a client. They use reserved file descriptors.

@@ -86,6 +86,23 @@ async fn a_superseded_process_takes_no_further_client_on_a_stream() {
 }
 
 #[tokio::test]
+async fn the_node_of_the_task_limits_the_age_of_a_stream() {
+    let (_nodes, here, there, _servers) = here_and_there(&[21]).await;
+    assert_eq!(there.connect().await.get("/").await.as_deref(), Some("21"));
+    let mut stream = stream_to(there.handle.proxy().unwrap());
+    // An open connection keeps the stream from its idle timeout.
+    hop::request(&mut stream, header()).await.unwrap();
+    tokio::time::pause();
+    tokio::time::advance(2 * hop::pool::AGE_MAX).await;
+    tokio::time::resume();
+    let mut framed = FramedStream::new(&mut stream);
+    framed.shutdown().await.unwrap();
+    framed.read_to_end(&mut Vec::new()).await.unwrap();
+    assert!(!carries_client(&mut stream).await);
+    stop([here, there]).await;
+}
+
+#[tokio::test]
 async fn an_idle_stream_does_not_keep_the_last_permit() {
     let (_nodes, here, there, _servers) = here_and_there(&[21]).await;
     assert_eq!(there.connect().await.get("/").await.as_deref(), Some("21"));
