@@ -466,6 +466,9 @@ impl Rotation {
         };
         let count = route.backends.len();
         let (members, own, suspects) = (&self.members, &self.own, &self.suspects);
+        let has_surplus = LocalityKey::of(destination, route)
+            .and_then(|key| self.localities.get(&key))
+            .is_some_and(Locality::has_surplus);
         // Only a client that may go to any task takes part in substitution.
         let (mut is_free, mut first_penalty) = (tried.tasks.is_empty(), None::<u8>);
         let best = (0..count)
@@ -487,7 +490,11 @@ impl Rotation {
                 let rank = BackendRank {
                     last_resort,
                     penalty: penalty(backend.task_id),
-                    connections: member.load(),
+                    connections: if has_surplus {
+                        member.connections.len()
+                    } else {
+                        member.load()
+                    },
                     turn,
                 };
                 is_free &= *first_penalty.get_or_insert(rank.penalty) == rank.penalty;

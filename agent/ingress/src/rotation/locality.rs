@@ -116,6 +116,11 @@ impl Locality {
         true
     }
 
+    /// Returns whether local tasks have more open connections than their shares explain.
+    pub(super) fn has_surplus(&self) -> bool {
+        self.flows.values().any(|flow| flow.surplus > 0.0)
+    }
+
     pub(super) fn retain(&mut self, is_listed: impl Fn(&TaskId) -> bool) {
         self.flows.retain(|task, _| is_listed(task));
     }

@@ -1,7 +1,7 @@
 //! Lets a local task serve a client in place of a remote one, as far as [`super::locality`] allows.
 //!
 //! Such a connection still counts as the remote task's in the search for the least busy backend. That search
-//! would otherwise undo the decision.
+//! would otherwise undo the decision. While local tasks are slower, the search counts real connections.
 
 use muster_types::{
     endpoint::Protocol,
@@ -9,7 +9,7 @@ use muster_types::{
 };
 use tokio::time::Instant;
 
-use super::{BackendChoice, Destination, Listing, Rotation, locality::RemoteTurn, way};
+use super::{BackendChoice, Destination, Listing, Rotation, Route, locality::RemoteTurn, way};
 
 /// Connections by which a local task may be busier before that counts, for each backend.
 const LOAD_TOLERANCE: usize = 2;
@@ -20,6 +20,22 @@ pub(super) struct LocalityKey {
     pub(super) service_id: ServiceId,
     target: u16,
     is_routed: bool,
+}
+
+impl LocalityKey {
+    /// Returns `None` for datagrams, whose clients are never kept.
+    pub(super) fn of(destination: Destination, route: &Route) -> Option<Self> {
+        let is_routed = match destination {
+            Destination::Published((Protocol::Udp, _)) => return None,
+            Destination::Published((Protocol::Tcp, _)) => false,
+            Destination::Routed(..) => true,
+        };
+        Some(Self {
+            service_id: route.service_id,
+            target: route.target,
+            is_routed,
+        })
+    }
 }
 
 impl Rotation {
@@ -62,12 +78,8 @@ impl Rotation {
         at: usize,
         now: Instant,
     ) -> Option<BackendChoice> {
-        let is_routed = match destination {
-            Destination::Published((Protocol::Udp, _)) => return None,
-            Destination::Published((Protocol::Tcp, _)) => false,
-            Destination::Routed(..) => true,
-        };
         let route = self.routes.get(&destination)?;
+        let key = LocalityKey::of(destination, route)?;
         let (here, members, own) = (self.node, &self.members, &self.own);
         let mut locals = route.backends.iter().filter(|backend| {
             backend.node_id == here
@@ -82,11 +94,6 @@ impl Rotation {
         if tasks_here == 0 {
             return None;
         }
-        let key = LocalityKey {
-            service_id: route.service_id,
-            target: route.target,
-            is_routed,
-        };
         let locality = self.localities.entry(key).or_default();
         locality.clients += 1;
         let chosen = &route.backends[at];
@@ -273,7 +280,7 @@ mod tests {
         let unfinished: Vec<_> = choices
             .filter(|choice| choice.way.node().is_none())
             .collect();
-        assert!(unfinished.len() < 50, "{}", unfinished.len());
+        assert!(unfinished.len() < 25, "{}", unfinished.len());
         assert_eq!(cluster.local_of_100(|_| 0), 0);
         let kept = |node: &Rotation| node.localities.values().next().unwrap().kept;
         let before = kept(&cluster.nodes[0]);
