@@ -42,9 +42,9 @@ pub struct ScaleOptions {
     /// Number of nodes that are lost at once
     #[arg(long, default_value_t = 40, value_parser = clap::value_parser!(u32).range(1..))]
     lost: u32,
-    /// Seconds of the nodes' lease, which has ten heartbeats
-    #[arg(long, default_value_t = 12, value_parser = clap::value_parser!(u32).range(1..=120))]
-    lease: u32,
+    /// Seconds of the nodes' lease, which has ten heartbeats [default: the cluster's]
+    #[arg(long, value_parser = clap::value_parser!(u32).range(1..=120))]
+    lease: Option<u32>,
     /// The binary under test (default: `muster` beside this one, which `cargo run` builds)
     #[arg(long, value_name = "PATH")]
     muster: Option<PathBuf>,
@@ -87,13 +87,12 @@ fn measure(options: &ScaleOptions, managers: &mut Managers) -> Result<bool> {
         .worker_threads(1)
         .enable_all()
         .build()?;
-    managers.command(
-        0,
-        &format!(
-            "cluster update --lease {0}s --heartbeat {0}00ms",
-            options.lease
-        ),
-    )?;
+    if let Some(lease) = options.lease {
+        managers.command(
+            0,
+            &format!("cluster update --lease {lease}s --heartbeat {lease}00ms"),
+        )?;
+    }
     let (terms, token) = (
         managers.logged("this manager leads term"),
         managers.command(0, "join-token -q worker")?.parse()?,

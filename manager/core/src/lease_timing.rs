@@ -15,9 +15,11 @@ use muster_types::{
 
 use crate::state::State;
 
-/// Heartbeats that one core of a leader can handle, at about 200 µs each. Replicated leases depend on this number,
-/// so a change needs a new log format.
-pub const HEARTBEATS_PER_SECOND_MAX: u32 = 5_000;
+/// Heartbeats that take about a third of a leader's core. The rest is for plans and reports. Replicated leases depend
+/// on this number, so a change needs a new log format.
+const HEARTBEATS_PER_SECOND_MAX: u32 = 1_000;
+/// The same limit before the log format [`crate::formats::PROVENANCE`].
+const FORMER_HEARTBEATS_PER_SECOND_MAX: u32 = 5_000;
 /// Minimum number of heartbeats in a lease. A lease counts from the last heartbeat that was
 /// acknowledged. A node therefore survives network failures up to its lease minus the time since that
 /// heartbeat.
@@ -41,25 +43,27 @@ impl LeaseTiming {
     #[must_use]
     pub fn of(state: &State) -> Self {
         let nodes = u32::try_from(state.nodes.len()).unwrap_or(u32::MAX);
+        let rate_max = if state.uses_provenance() {
+            HEARTBEATS_PER_SECOND_MAX
+        } else {
+            FORMER_HEARTBEATS_PER_SECOND_MAX
+        };
         match state.cluster() {
-            Some(cluster) => Self::stretched(&cluster.spec, nodes),
-            None => Self::stretched(&ClusterSpec::default(), nodes),
+            Some(cluster) => Self::stretched(&cluster.spec, nodes, rate_max),
+            None => Self::stretched(&ClusterSpec::default(), nodes, rate_max),
         }
     }
 
     /// Returns the timing for this number of nodes. Both values are doubled until the nodes send at
-    /// most [`HEARTBEATS_PER_SECOND_MAX`]. The steps are coarse, because each one closes all sessions
+    /// most `rate_max` heartbeats a second. The steps are coarse, because each one closes all sessions
     /// once.
-    #[must_use]
-    pub fn stretched(spec: &ClusterSpec, nodes: u32) -> Self {
+    fn stretched(spec: &ClusterSpec, nodes: u32, rate_max: u32) -> Self {
         let mut heartbeat = spec
             .heartbeat
             .min(spec.lease / HEARTBEATS_IN_A_LEASE)
             .max(PERIOD_MIN);
         let mut lease = spec.lease;
-        while Duration::from_secs(nodes.into())
-            > heartbeat.saturating_mul(HEARTBEATS_PER_SECOND_MAX)
-        {
+        while Duration::from_secs(nodes.into()) > heartbeat.saturating_mul(rate_max) {
             (heartbeat, lease) = (heartbeat.saturating_mul(2), lease.saturating_mul(2));
         }
         Self { heartbeat, lease }
@@ -113,7 +117,8 @@ mod tests {
             lease,
             ..ClusterSpec::default()
         };
-        let LeaseTiming { heartbeat, lease } = LeaseTiming::stretched(&spec, nodes);
+        let LeaseTiming { heartbeat, lease } =
+            LeaseTiming::stretched(&spec, nodes, HEARTBEATS_PER_SECOND_MAX);
         (heartbeat, lease)
     }
 
@@ -144,13 +149,13 @@ mod tests {
     #[test]
     fn large_clusters_send_heartbeats_less_often() {
         let default = |nodes| stretched(SECOND, SECOND * 3, nodes);
-        assert_eq!(default(1_500), (SECOND * 3 / 10, SECOND * 3));
-        assert_eq!(default(1_501), (SECOND * 6 / 10, SECOND * 6));
-        assert_eq!(default(10_000), (SECOND * 24 / 10, SECOND * 24));
+        assert_eq!(default(300), (SECOND * 3 / 10, SECOND * 3));
+        assert_eq!(default(301), (SECOND * 6 / 10, SECOND * 6));
+        assert_eq!(default(1_000), (SECOND * 12 / 10, SECOND * 12));
         assert_eq!(
-            stretched(SECOND * 5, SECOND * 60, 10_000),
+            stretched(SECOND * 5, SECOND * 60, 5_000),
             (SECOND * 5, SECOND * 60),
-            "who beats slowly is not"
+            "a long interval needs no stretching"
         );
     }
 
