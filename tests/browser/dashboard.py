@@ -4,7 +4,15 @@ import os
 import signal
 import subprocess
 
-from browser import PHONE_HEIGHT, PHONE_WIDTH, Browser, hosted_link, local_link, muster, until
+from browser import (
+    PHONE_HEIGHT,
+    PHONE_WIDTH,
+    Browser,
+    hosted_link,
+    local_link,
+    muster,
+    until,
+)
 from selenium.webdriver import Keys
 
 MARKUP = "<img src=x onerror=alert(1)><script>alert(2)</script>"
