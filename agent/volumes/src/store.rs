@@ -141,14 +141,16 @@ impl Store {
         Ok(store)
     }
 
-    /// An empty mount point must not become a second store.
+    /// An empty mount point must not become a second store. An incomplete copy may have only this repository.
     pub(crate) fn check_present(&self) -> Result<()> {
-        if self
-            .objects
-            .read(&format!("{STATE_REPOSITORY}/config"), None)?
-            .is_some()
-        {
-            return Ok(());
+        for repository in [STATE_REPOSITORY, &self.path] {
+            if self
+                .objects
+                .read(&format!("{repository}/config"), None)?
+                .is_some()
+            {
+                return Ok(());
+            }
         }
         let next = match self.location {
             StoreLocation::Directory(_) => "mount the store's directory on every node",

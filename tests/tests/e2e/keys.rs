@@ -329,20 +329,25 @@ fn a_store_without_its_newest_state_hides_no_later_backup_of_a_volume() {
     rotate(&laptop, "new");
     laptop.ok(
         "admin exec db sh -c 'echo after >/data/row'; admin volume backup data
-        admin leave --force; rm store/keys-2-*/cluster/snapshots/*",
+        admin leave --force; mv store copy; rm -r copy/keys-2-*/cluster",
     );
-    let restore = "admin restore --advertise-addr $HOST0 --store $PWD/store --password-file";
+    let restore = "admin restore --advertise-addr $HOST0 --store $PWD/copy --password-file";
     laptop.fails(&format!("{restore} new"), "give the previous password");
     laptop.fails(&format!("{restore} old"), "with `--from");
     laptop.ok(&format!(
-        "{restore} old --from $(ls store/cluster/snapshots | head -1)"
+        "{restore} old --from $(ls copy/cluster/snapshots | head -1)"
     ));
+    laptop.ok(
+        "admin backup-store update --password-file new nas 2>&1 | grep 'has no backups'
+        admin backup-store update --password-file old nas; mv copy store",
+    );
     laptop.fails(
         "admin volume restore --store nas --as copy data",
         "later backups with another password",
     );
     laptop.ok(
-        "admin backup-store update --password-file new nas; admin volume restore --store nas --as copy data
+        "mv store copy; admin backup-store update --url $PWD/copy --password-file new nas 2>said
+        [ $(grep -c 'starts empty' said) = 0 ]; admin volume restore --store nas --as copy data
         admin service create -q --name reader --mount source=copy,target=/data app:1",
     );
     laptop.until("admin exec reader cat /data/row | grep -x after");

@@ -44,16 +44,33 @@ fn newest(job: &v1::VolumeJob) -> Result<(String, bool)> {
             .objects
             .list(&format!("{name}/{STATE_REPOSITORY}/snapshots"))?;
         let has_state = snapshots.iter().any(|(id, _)| id.parse::<Id>().is_ok());
-        if has_state || job.action() != Action::Dump && has_volumes(&moved(job, &name))? {
+        if has_state || job.action() != Action::Dump && !of_volumes(&moved(job, &name))?.is_empty()
+        {
             return Ok((name, last > Some(generation)));
         }
     }
     Ok((String::new(), last.is_some()))
 }
 
-fn has_volumes(job: &v1::VolumeJob) -> Result<bool> {
-    let found = Store::open(job)?.objects.directories(VOLUMES_DIRECTORY)?;
-    Ok(found.iter().any(|name| name == VOLUMES_DIRECTORY))
+/// Returns the same job for the repository of each volume.
+fn of_volumes(job: &v1::VolumeJob) -> Result<Vec<v1::VolumeJob>> {
+    let own = job.repository.clone().unwrap_or_default();
+    let at = |url, path| v1::VolumeJob {
+        repository: Some(v1::BackupRepository {
+            url,
+            path,
+            ..own.clone()
+        }),
+        ..job.clone()
+    };
+    let parent = format!("{}/{VOLUMES_DIRECTORY}", own.url.trim_end_matches('/'));
+    let names = Store::open(&at(parent, STATE_REPOSITORY.to_owned()))?
+        .objects
+        .directories("")?;
+    let jobs = names
+        .iter()
+        .map(|name| at(own.url.clone(), format!("{VOLUMES_DIRECTORY}/{name}")));
+    Ok(jobs.collect())
 }
 
 /// A restore does not look behind the newest directory, and a former password may be stolen.
@@ -127,14 +144,27 @@ pub(crate) fn with_newest(
     Ok(())
 }
 
+/// Checks the job's password. An incomplete copy may have only repositories of volumes.
 fn opens(job: &v1::VolumeJob) -> Result<bool> {
+    if let Some(is_open) = opens_repository(job)? {
+        return Ok(is_open);
+    }
+    let volumes = of_volumes(job)?;
+    let first = volumes
+        .iter()
+        .find_map(|job| opens_repository(job).transpose());
+    first.unwrap_or(Ok(false))
+}
+
+/// Returns `None` if there is no repository.
+fn opens_repository(job: &v1::VolumeJob) -> Result<Option<bool>> {
     let store = Arc::new(Store::open(job)?);
     if !repository::exists(&store).map_err(|error| store.explain(&error))? {
-        return Ok(false);
+        return Ok(None);
     }
     match repository::open(job, &store) {
-        Ok(_) => Ok(true),
-        Err(error) if error.is_incorrect_password() => Ok(false),
+        Ok(_) => Ok(Some(true)),
+        Err(error) if error.is_incorrect_password() => Ok(Some(false)),
         Err(error) => Err(store.explain(&error)),
     }
 }

@@ -151,12 +151,11 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
             names.join(", ")
         )]);
     }
-    if !args.revoke_tokens {
-        context.out.note(
-            "the join tokens are those of the backup; if one was replaced after it, run \
-             `muster join-token --rotate ROLE` again",
-        );
-    }
+    context.out.note(if args.revoke_tokens {
+        "the access tokens and join tokens of the backup are revoked"
+    } else {
+        "if a join token was replaced after the backup, run `muster join-token --rotate ROLE` again"
+    });
     join_token::print_instructions(&daemon, Role::Manager, context).await
 }
 

@@ -82,10 +82,11 @@ impl Control {
     }
 
     /// Points a requested store at the repositories that its password opens, and returns the states in them.
+    /// Returns `None` if they have no backup. An incomplete copy may have only backups of volumes.
     pub(super) async fn find_keys(
         &self,
         store: &mut BackupStore,
-    ) -> Result<Vec<v1::StoredBackup>, Status> {
+    ) -> Result<Option<Vec<v1::StoredBackup>>, Status> {
         let listed = self.access_store(store, &[], Action::List, "").await?;
         if listed.uses_newer_keys {
             store.key_directory.clone_from(&listed.newer_keys);
@@ -120,7 +121,7 @@ impl Control {
                 store.name
             )));
         }
-        Ok(listed.backups)
+        Ok((listed.uses_newer_keys || !listed.backups.is_empty()).then_some(listed.backups))
     }
 
     fn predecessors(&self, store: &BackupStore) -> Vec<BackupStore> {

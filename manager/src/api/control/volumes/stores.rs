@@ -92,17 +92,18 @@ impl Control {
                                 }
                     })
             });
-            let states = if only_stops_writes {
-                Vec::new()
+            let found = if only_stops_writes {
+                None
             } else {
                 self.find_keys(&mut store).await?
             };
+            let (is_empty, states) = (found.is_none(), found.unwrap_or_default());
             self.handle.replica.read(|state| {
                 check_unique(state, &store, |other| {
                     other.key_directory == store.key_directory
                 })
             })?;
-            if store.is_read_only && states.is_empty() && !is_update {
+            if store.is_read_only && is_empty && !is_update {
                 return Err(Status::failed_precondition(format!(
                     "{} has no backups to read; check the URL, or leave out --read-only",
                     store.url
@@ -112,12 +113,8 @@ impl Control {
                 let before = state.operations().stores.get(&store.name);
                 let is_new = before.is_none_or(|before| before.url != store.url);
                 store.is_inherited |= is_new && !replaces_original && has_original(state, &states);
-                if let Some(before) = before.filter(|_| is_new && states.is_empty()) {
-                    warnings.push(format!(
-                        "store {} starts empty, and leaves its backups behind at {}; back up each \
-                         volume now, and add that place with --read-only to restore from it",
-                        store.name, before.url
-                    ));
+                if let Some(before) = before.filter(|_| is_empty) {
+                    warnings.extend(of_empty_place(before, &store));
                 }
                 if !store.is_read_only {
                     warnings.extend(of_other_cluster(state, &store, &states));
@@ -423,6 +420,24 @@ fn has_original(state: &State, states: &[v1::StoredBackup]) -> bool {
         .cluster()
         .filter(|cluster| cluster.incarnation > 1 && state.log_format() >= PROVENANCE);
     cluster.is_some_and(|cluster| states.iter().any(|one| one.owner == cluster.id.to_string()))
+}
+
+/// Warns of an update that has found no backup at the store's place.
+fn of_empty_place(before: &BackupStore, store: &BackupStore) -> Option<String> {
+    if before.url != store.url {
+        return Some(format!(
+            "store {} starts empty, and leaves its backups behind at {}; back up each \
+             volume now, and add that place with --read-only to restore from it",
+            store.name, before.url
+        ));
+    }
+    (before.password != store.password).then(|| {
+        format!(
+            "{} has no backups, so the password may not be that of your earlier ones; if they \
+             are elsewhere, repeat the command with --url",
+            store.url
+        )
+    })
 }
 
 /// Warns of a store that gets no scheduled backups yet.
