@@ -517,17 +517,17 @@ fn a_change_of_heartbeat_or_lease_touches_every_session() {
         )
         .orders
     );
-    // The minimum heartbeat interval is 50 ms. With that, the 251st node exceeds the limit.
+    // The minimum heartbeat interval is 50 ms. With that, the 51st node exceeds the limit.
     let join = |number| membership::admission(NodeId::from_bits(number), 2, membership::WORKERS);
-    for number in 2..=250 {
+    for number in 2..=50 {
         assert!(!touched(&mut log, join(number)).orders, "{number}");
     }
-    assert!(touched(&mut log, join(251)).orders);
+    assert!(touched(&mut log, join(51)).orders);
     assert!(
         touched(
             &mut log,
             Command::RemoveNode {
-                id: NodeId::from_bits(251),
+                id: NodeId::from_bits(51),
                 departure: Departure::TakenOut
             }
         )
