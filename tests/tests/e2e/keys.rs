@@ -320,7 +320,7 @@ fn lose_all_hosts_after_another_rotation(mut laptop: Laptop, own: &str) {
 #[muster_lab::test(full(embedded), minutes = 10)]
 fn a_store_without_its_newest_state_hides_no_later_backup_of_a_volume() {
     require!(busybox::present());
-    let laptop = Laptop::new(binary(), &engine::real(), 1);
+    let laptop = Laptop::with_nodes(binary(), &engine::real(), 1, 1);
     laptop.load_busybox(&["app:1"]);
     laptop.ok("mkdir store; admin backup-store add nas $PWD/store >old
         admin service create -q --name db --mount source=data,target=/data app:1
@@ -489,7 +489,11 @@ fn no_former_password_gets_later_backups_and_a_store_moves_with_its_predecessor(
     laptop.until("admin backup-store rm nas");
     laptop.ok("admin backup-store add nas $PWD/store --password-file newest");
     laptop.ok("mv store away; touch store; admin backup-store update --read-only nas");
-    laptop.fails("admin leave --force; admin restore --advertise-addr $HOST0 --store $PWD/away --password-file newest", "newest keys have no backup of the state");
+    laptop.ok("admin leave --force");
+    laptop.fails(
+        "admin restore --advertise-addr $HOST0 --store $PWD/away --password-file newest",
+        "newest keys have no backup of the state",
+    );
 }
 
 #[muster_lab::test(full, lease = 10)]
