@@ -389,6 +389,8 @@ fn a_rotation_outlasts_lost_nodes_and_leaders() {
         "still has a former password",
     );
 
+    // The attempt above has printed a password too.
+    laptop.ok("rm printed");
     let _rotation = laptop.spawn(4, &format!("{command} >printed 2>said; touch finished"));
     laptop.until("grep 'password of store' printed");
     restart_leader(&mut laptop);
