@@ -14,7 +14,7 @@ use std::{
 
 use anyhow::Context;
 use muster_tests::cluster::Cluster;
-use tokio::task::JoinSet;
+use tokio::{runtime::Runtime, task::JoinSet};
 use tonic::{client::Grpc, transport::Channel};
 
 use crate::{
@@ -76,17 +76,21 @@ impl System {
         System::Muster(cluster)
     }
 
-    async fn turn(
+    fn turn(
         &self,
+        runtime: &Runtime,
         targets: Targets,
         options: &WritesOptions,
     ) -> anyhow::Result<WriteResults> {
         let count = size(options.clients);
         let clients = match self {
-            System::Muster(cluster) => ours(cluster, targets, count).await?,
-            System::Etcd(etcd) => theirs(etcd, targets, count).await?,
+            // The query for the leader has a runtime of its own.
+            System::Muster(cluster) => {
+                runtime.block_on(ours(cluster, cluster.leader(), targets, count))?
+            }
+            System::Etcd(etcd) => runtime.block_on(theirs(etcd, targets, count))?,
         };
-        measure(clients, options).await
+        runtime.block_on(measure(clients, options))
     }
 }
 
@@ -140,7 +144,7 @@ pub(crate) fn run(binary: &str, options: &WritesOptions) -> anyhow::Result<()> {
                 order.reverse();
             }
             for ((_, system), rounds) in order {
-                rounds.push(runtime.block_on(system.turn(targets, options))?);
+                rounds.push(system.turn(&runtime, targets, options)?);
             }
         }
         println!("{words}");
@@ -188,8 +192,13 @@ impl Client {
     }
 }
 
-async fn ours(cluster: &Cluster, targets: Targets, count: usize) -> anyhow::Result<Vec<Client>> {
-    let (leader, mut clients) = (cluster.leader(), Vec::new());
+async fn ours(
+    cluster: &Cluster,
+    leader: usize,
+    targets: Targets,
+    count: usize,
+) -> anyhow::Result<Vec<Client>> {
+    let mut clients = Vec::new();
     for client in 0..count {
         let control = api::connect(&cluster[target(targets, leader, client, MANAGERS)]).await?;
         clients.push(Client::Muster(Box::new(

@@ -59,8 +59,9 @@ impl NodeTestbed {
     }
 
     fn known_as_down(&self, node: &str) -> anyhow::Result<Instant> {
+        let leader = &self.cluster[self.cluster.leader()];
         self.runtime.block_on(async {
-            let mut control = api::connect(&self.cluster[self.cluster.leader()]).await?;
+            let mut control = api::connect(leader).await?;
             loop {
                 let nodes = control
                     .list_nodes(v1::ListNodesRequest {})
