@@ -31,20 +31,17 @@ pub enum CommandOutcome {
 /// second, several times what one leader's disk can take. Each costs about 70 bytes.
 const REMEMBERED_MAX: usize = 65_536;
 const PAGE_MAX: usize = 1_024;
+const SHARD_BITS: u32 = 6;
 
-/// Copies of the state share the pages. Only the oldest and the newest page change.
-#[derive(Clone, Debug, Default, Deserialize)]
+/// Copies of the state share the pages and the shards. A new request changes at most two of each.
+#[derive(Clone, Debug, Deserialize)]
 #[serde(from = "Vec<(RequestId, CommandOutcome)>")]
 pub(crate) struct Requests {
-    pages: VecDeque<Arc<Page>>,
+    /// The ids, oldest first.
+    pages: VecDeque<Arc<VecDeque<RequestId>>>,
+    /// The outcomes, by [`shard_of`]. Every write searches them several times, nearly always in vain.
+    shards: Vec<Arc<BTreeMap<RequestId, CompactOutcome>>>,
     len: usize,
-}
-
-#[derive(Clone, Debug, Default)]
-struct Page {
-    outcomes: BTreeMap<RequestId, CompactOutcome>,
-    /// Oldest first.
-    order: VecDeque<RequestId>,
 }
 
 /// A rejection is many times as large as the usual outcome.
@@ -54,27 +51,35 @@ enum CompactOutcome {
     Other(Arc<CommandOutcome>),
 }
 
-impl Page {
-    fn outcome(&self, id: RequestId) -> Option<CommandOutcome> {
-        Some(match self.outcomes.get(&id)? {
-            CompactOutcome::Done(version) => CommandOutcome::Done { version: *version },
-            CompactOutcome::Other(outcome) => CommandOutcome::clone(outcome),
-        })
+/// Fibonacci hashing, because a client need not choose its ids at random.
+fn shard_of(id: RequestId) -> usize {
+    let mixed = id
+        .bits()
+        .wrapping_mul(0x9e37_79b9_7f4a_7c15_f39c_c060_5ced_c835);
+    (mixed >> (u128::BITS - SHARD_BITS)) as usize
+}
+
+impl Default for Requests {
+    fn default() -> Self {
+        Self {
+            pages: VecDeque::new(),
+            shards: std::iter::repeat_n(Arc::default(), 1 << SHARD_BITS).collect(),
+            len: 0,
+        }
     }
 }
 
 impl Requests {
     pub(crate) fn outcome(&self, id: RequestId) -> Option<CommandOutcome> {
-        self.pages.iter().rev().find_map(|page| page.outcome(id))
+        Some(match self.shards[shard_of(id)].get(&id)? {
+            CompactOutcome::Done(version) => CommandOutcome::Done { version: *version },
+            CompactOutcome::Other(outcome) => CommandOutcome::clone(outcome),
+        })
     }
 
     /// Adds a request that has no outcome yet.
     pub(crate) fn remember(&mut self, id: RequestId, outcome: CommandOutcome) {
-        if self
-            .pages
-            .back()
-            .is_none_or(|page| page.order.len() == PAGE_MAX)
-        {
+        if self.pages.back().is_none_or(|page| page.len() == PAGE_MAX) {
             self.pages.push_back(Arc::default());
         }
         if let Some(page) = self.pages.back_mut().map(Arc::make_mut) {
@@ -84,28 +89,25 @@ impl Requests {
                     CompactOutcome::Other(Arc::new(other))
                 }
             };
-            page.outcomes.insert(id, outcome);
-            page.order.push_back(id);
+            Arc::make_mut(&mut self.shards[shard_of(id)]).insert(id, outcome);
+            page.push_back(id);
             self.len += 1;
         }
         if self.len > REMEMBERED_MAX
             && let Some(page) = self.pages.front_mut().map(Arc::make_mut)
-            && let Some(oldest) = page.order.pop_front()
+            && let Some(oldest) = page.pop_front()
         {
-            page.outcomes.remove(&oldest);
+            Arc::make_mut(&mut self.shards[shard_of(oldest)]).remove(&oldest);
             self.len -= 1;
-            if page.order.is_empty() {
+            if page.is_empty() {
                 self.pages.pop_front();
             }
         }
     }
 
     fn rows(&self) -> impl Iterator<Item = (RequestId, CommandOutcome)> {
-        self.pages.iter().flat_map(|page| {
-            page.order
-                .iter()
-                .filter_map(|id| Some((*id, page.outcome(*id)?)))
-        })
+        let ids = self.pages.iter().flat_map(|page| page.iter());
+        ids.filter_map(|id| Some((*id, self.outcome(*id)?)))
     }
 }
 
@@ -166,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_shares_all_pages_but_the_oldest_and_the_newest() {
+    fn a_copy_shares_all_that_a_new_request_does_not_change() {
         let rows = (0..70_000).map(|number| (RequestId::from_bits(number), done(1)));
         let copy = Requests::from(rows.collect::<Vec<_>>());
         let mut requests = copy.clone();
@@ -176,7 +178,22 @@ mod tests {
             .iter()
             .filter(|page| Arc::strong_count(page) == 1);
         assert_eq!(own.count(), 2);
+        let own = requests
+            .shards
+            .iter()
+            .filter(|shard| Arc::strong_count(shard) == 1);
+        assert!(own.count() <= 2);
         assert_eq!(requests.rows().count(), REMEMBERED_MAX);
         assert_eq!(copy.outcome(RequestId::from_bits(70_000)), None);
+    }
+
+    #[test]
+    fn counted_ids_fill_the_shards_evenly() {
+        for shift in [0, 64] {
+            let rows = (0..65_536).map(|number| (RequestId::from_bits(number << shift), done(1)));
+            let requests = Requests::from(rows.collect::<Vec<_>>());
+            let largest = requests.shards.iter().map(|shard| shard.len()).max();
+            assert!(largest < Some(2 * (REMEMBERED_MAX >> SHARD_BITS)));
+        }
     }
 }
