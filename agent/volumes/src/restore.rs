@@ -6,8 +6,10 @@ use std::{
     fs::File,
     io,
     path::{Path, PathBuf},
+    thread,
 };
 
+use bytes::Bytes;
 use muster_files::{self as files, Destination, EntryChange, FileMetadata};
 use muster_proto::v1;
 use rustic_core::{DataId, RusticResult, repofile::Node};
@@ -28,9 +30,9 @@ use crate::{
 
 /// Number of requests to the store at a time.
 const REQUESTS_MAX: usize = 8;
-/// Limits of the steps whose blobs are fetched together, and held in memory.
+/// Limits of the steps whose blobs are fetched together. One batch is written while the next is fetched.
 const BATCH_STEPS_MAX: usize = 100_000;
-const BATCH_BYTES_MAX: u64 = 128 << 20;
+const BATCH_BYTES_MAX: u64 = 64 << 20;
 
 enum RestoreStep {
     Create(PathBuf, FileMetadata),
@@ -41,11 +43,25 @@ enum RestoreStep {
     Finish(PathBuf, FileMetadata),
 }
 
+#[derive(Default)]
+struct FetchedBatch {
+    steps: Vec<RestoreStep>,
+    blobs: HashMap<DataId, Bytes>,
+}
+
+struct StepWriter<'a> {
+    control: &'a Control,
+    destination: Destination,
+    /// Length of the open file so far.
+    offset: u64,
+}
+
 struct Restorer<'a> {
     repository: &'a IndexedRepository,
     store: &'a Store,
-    control: &'a Control,
-    destination: Destination,
+    writer: StepWriter<'a>,
+    /// The batch before `steps`, which is not written yet.
+    fetched: FetchedBatch,
     steps: Vec<RestoreStep>,
     /// The blobs of `steps`, and their size.
     blobs: HashSet<DataId>,
@@ -54,8 +70,6 @@ struct Restorer<'a> {
     zeros: HashMap<DataId, u64>,
     /// Zero is no limit.
     bytes_per_second: u64,
-    /// Length of the open file so far.
-    offset: u64,
     /// The first path of each file with several names. The content is part of the key, because an inode may have
     /// been used again during a live backup.
     first_names: HashMap<(u64, Option<Vec<DataId>>), PathBuf>,
@@ -98,19 +112,23 @@ pub(crate) fn run(job: &v1::VolumeJob, control: &Control) -> Result<()> {
         let mut restorer = Restorer {
             repository,
             store,
-            control,
-            destination,
+            writer: StepWriter {
+                control,
+                destination,
+                offset: 0,
+            },
+            fetched: FetchedBatch::default(),
             steps: Vec::new(),
             blobs: HashSet::new(),
             bytes: 0,
             zeros: HashMap::new(),
             bytes_per_second: job.bytes_per_second,
-            offset: 0,
             first_names: HashMap::new(),
         };
         restorer.fill(PathBuf::new(), &root)?;
         restorer.flush()?;
-        restorer.destination.sync().map_err(failed)
+        restorer.writer.write(restorer.fetched)?;
+        restorer.writer.destination.sync().map_err(failed)
     })
 }
 
@@ -228,19 +246,36 @@ impl Restorer<'_> {
         } else {
             0
         };
-        let blobs = fetch::blobs(self.repository, self.store, self.blobs.drain(), gap_max)?;
+        let (repository, store, wanted) = (self.repository, self.store, self.blobs.drain());
+        let blobs = thread::scope(|scope| {
+            let fetching = scope.spawn(move || fetch::blobs(repository, store, wanted, gap_max));
+            self.writer.write(std::mem::take(&mut self.fetched))?;
+            fetching
+                .join()
+                .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+        })?;
         self.bytes = 0;
         let zeros = blobs
             .iter()
             .filter(|(_, bytes)| bytes.iter().all(|byte| *byte == 0));
         self.zeros
             .extend(zeros.map(|(blob, bytes)| (*blob, bytes.len() as u64)));
-        for mut step in std::mem::take(&mut self.steps) {
-            if let RestoreStep::Append(blob) = &step
+        let mut steps = std::mem::take(&mut self.steps);
+        for step in &mut steps {
+            if let RestoreStep::Append(blob) = step
                 && let Some(bytes) = self.zeros.get(blob)
             {
-                step = RestoreStep::Skip(*bytes);
+                *step = RestoreStep::Skip(*bytes);
             }
+        }
+        self.fetched = FetchedBatch { steps, blobs };
+        Ok(())
+    }
+}
+
+impl StepWriter<'_> {
+    fn write(&mut self, FetchedBatch { steps, blobs }: FetchedBatch) -> RusticResult<()> {
+        for step in steps {
             let blob = match &step {
                 RestoreStep::Append(blob) => &blobs[blob][..],
                 RestoreStep::Create(..)

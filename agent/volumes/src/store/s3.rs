@@ -37,6 +37,8 @@ const REQUEST_TIMEOUT: Duration = Duration::from_mins(10);
 /// The delay between repetitions doubles from the first to the second value.
 const BACKOFF_FIRST: Duration = Duration::from_secs(1);
 const BACKOFF_MAX: Duration = Duration::from_secs(30);
+/// Maximum memory that a response gets before its body has arrived. It holds a pack.
+const RESERVED_BYTES_MAX: u64 = 32 << 20;
 const SIGNATURE_VALIDITY: Duration = Duration::from_hours(2);
 const LIST_ROOT: &str = "<ListBucketResult";
 const NAMESPACE: &str = "http://s3.amazonaws.com/doc/2006-03-01/";
@@ -181,7 +183,9 @@ impl Bucket {
             self.has_responded.store(true, Ordering::Relaxed);
             let seconds = response.headers().get(header::RETRY_AFTER);
             let seconds = seconds.and_then(|value| value.to_str().ok()?.parse::<u32>().ok());
-            let (status, mut body) = (response.status(), Vec::new());
+            let announced = response.content_length().unwrap_or_default();
+            let mut body = Vec::with_capacity(announced.min(RESERVED_BYTES_MAX) as usize);
+            let status = response.status();
             while let Some(chunk) = timeout(limit, response.chunk()).await?.map_err(hide)? {
                 body.extend_from_slice(&chunk);
             }
