@@ -10,7 +10,7 @@ usage() {
 usage: run.sh [options] [STEP...]
 
   --package FILE    the package under test (default: the newest target/dist/muster_*_amd64.deb)
-  --released FILE   the binary of release $released_commit, plain or .xz; the steps upgrade and package need it
+  --released FILE   the binary of release 107b9a53 or e5a6e303, plain or .xz; the steps upgrade and package need it
   --docker HOST     run Docker Engine on host 1 or 2 (default: the embedded engine); can be repeated
   --keep            leave the hosts running at the end
   --continue        use the hosts that --keep has left; not for the steps install and upgrade
@@ -22,7 +22,6 @@ TEXT
 
 here=$(CDPATH='' cd -- "$(dirname -- "$0")" && pwd)
 repository=${here%/tests/hosts}
-released_commit=e5a6e303
 package='' released='' keep=no fresh=yes steps=() docker_hosts=()
 
 say() { printf '%3d:%02d  %s\n' $((SECONDS / 60)) $((SECONDS % 60)) "$*"; }
@@ -232,9 +231,26 @@ ensure_cluster() {
     has_cluster=yes
 }
 
+# Sets `released_version`.
 unpack_released() {
     [ -e "$scratch/released" ] || xz -dcf -- "$released" >"$scratch/released"
     chmod 0755 "$scratch/released"
+    released_version=$("$scratch/released" --version | cut -d' ' -f2)
+    [[ $released_version == 0.[12].0 ]] || fail "$released is neither version 0.1.0 nor 0.2.0; name a released binary"
+}
+
+# Installs the released version on host1, with the units and scripts of its own commit. Version 0.1 has no package.
+install_released() {
+    if [ "$released_version" = 0.1.0 ]; then
+        send 1 "$scratch/released" released
+        git -C "$repository" archive e5a6e303 deploy/{install.sh,muster.service,engine.conf} | vm ssh 1 tar -x
+        run 1 "chmod +x released && deploy/install.sh --binary ./released"
+    else
+        git -C "$repository" archive --prefix=source/ 107b9a53 deploy docs LICENSE | tar -x -C "$scratch"
+        DPKG_DEB_COMPRESSOR_LEVEL=1 "$scratch/source/deploy/package.sh" --binary "$scratch/released" --out "$scratch"
+        send 1 "$scratch/muster_${released_version}_amd64.deb" released.deb
+        run 1 dpkg -i released.deb
+    fi
 }
 
 # Steps
@@ -253,20 +269,24 @@ step_install() {
 step_upgrade() {
     local before
     unpack_released
-    send 1 "$scratch/released" released
-    git -C "$repository" archive "$released_commit" deploy/{install.sh,muster.service,engine.conf} | vm ssh 1 tar -x
-    run 1 "chmod +x released && deploy/install.sh --binary ./released"
+    install_released
     create_host1
     await "the released version serves" responds 1
     await "app1 runs" has_started 1 app1
     await "job1 runs" has_started 1 job1
     before=$(containers 1)
     start_load 1
-    rejected 1 'would hide' dpkg -i muster.deb
-    run 1 "$(grep -o 'rm /[^`]*' <<<"$output")"
+    if [ "$released_version" = 0.1.0 ]; then
+        rejected 1 'would hide' dpkg -i muster.deb
+        run 1 "$(grep -o 'rm /[^`]*' <<<"$output")"
+    fi
     install_package 1
     await "the new version serves" responds 1
-    stop_load "upgrade from $released_commit, whose daemon carries the published ports itself"
+    if [ "$released_version" = 0.1.0 ]; then
+        stop_load "upgrade from 0.1.0, whose daemon carries the published ports itself"
+    else
+        stop_lossless_load "upgrade from $released_version"
+    fi
     expect "the containers kept running" "$before" "$(containers 1)"
     run 1 muster version
     expect "the daemon is the package's" /usr/bin/muster "$(on 1 'readlink /proc/$(systemctl show -P MainPID muster)/exe')"
@@ -530,7 +550,7 @@ step_package() {
     before1=$(containers 1) before2=$(containers 2)
     unpack_released
     variant foreign 's/^Architecture: .*/Architecture: arm64/'
-    variant older 's/^Version: .*/Version: 0.1.0/' "$scratch/released"
+    variant older "s/^Version: .*/Version: $released_version/" "$scratch/released"
 
     start_load 2
     # dpkg treats the same version as an upgrade, and replaces every file.
@@ -541,9 +561,13 @@ step_package() {
     run 2 dpkg --purge muster
     run 2 test -e /var/lib/muster/member/node.json -a ! -e /usr/bin/muster
     install_package 2
-    # The released version cannot take its port from the ingress process, and does not read pinned volumes.
-    rejected 1 'cannot listen.*install version' dpkg -i older.deb
-    rejected 1 'format.*install version' 'pkill -x muster-ingress; dpkg --configure muster'
+    # The pinned volumes have raised the log format. Version 0.1 also cannot take its port from the ingress process.
+    if [ "$released_version" = 0.1.0 ]; then
+        rejected 1 'cannot listen.*install version' dpkg -i older.deb
+        rejected 1 'format.*install version' 'pkill -x muster-ingress; dpkg --configure muster'
+    else
+        rejected 1 'format.*install version' dpkg -i older.deb
+    fi
     install_package 1
     await_services
     stop_lossless_load "upgrades, removal and rejected packages"
