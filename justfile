@@ -18,7 +18,7 @@ fix:
     cargo clippy --workspace --all-targets --features muster-tests/bench --fix --allow-dirty --allow-staged
     UPDATE_EXPECT=1 cargo test --workspace
 
-# Figures: idle, converge, commands, failover, writes, memory, nodes
+# One of the benchmarks; `just bench --help` lists them
 bench *ARGS:
     cargo build --profile dist -p muster-tests --features bench
     target/dist/bench {{ARGS}}

@@ -1,6 +1,5 @@
-//! Benchmarks for the figures of the README, to be run by hand on this machine. Build them in
-//! the profile of packages with `cargo build --profile dist -p muster-tests --features bench`, and run
-//! `target/dist/bench [idle|converge|commands|failover|hop|writes|memory|nodes|networks|backends|engine|docker-api]`.
+//! The benchmarks of `docs/benchmarks.md`, which are run by hand. They measure the binary in `MUSTER_TEST_BINARY`, or
+//! else the one that was built with them.
 //!
 //! The benchmark prints distributions and ratios and does not judge them. The machine must be
 //! otherwise idle. Benchmarks with containers need Docker Engine, `nodes`,
@@ -30,9 +29,8 @@ mod volume_data;
 mod volumes;
 mod writes;
 
-use std::{path::PathBuf, time::Duration};
+use std::{path::Path, time::Duration};
 
-use anyhow::Context;
 use clap::{Parser, Subcommand};
 
 #[derive(Debug, Parser)]
@@ -161,16 +159,20 @@ fn size(number: u64) -> usize {
 }
 
 fn main() -> anyhow::Result<()> {
-    let binary = binary()?;
-    match Args::parse().what {
-        Some(Benchmark::Idle { windows }) => idle::run(&binary, windows)?,
-        Some(Benchmark::Converge { replicas, rounds }) => converge::run(&binary, replicas, rounds)?,
+    let (args, binary) = (Args::parse(), muster_tests::binary());
+    anyhow::ensure!(
+        Path::new(binary).is_absolute() && Path::new(binary).is_file(),
+        "cannot find {binary}; set MUSTER_TEST_BINARY to the absolute path of the binary to measure"
+    );
+    match args.what {
+        Some(Benchmark::Idle { windows }) => idle::run(binary, windows)?,
+        Some(Benchmark::Converge { replicas, rounds }) => converge::run(binary, replicas, rounds)?,
         Some(Benchmark::Stacks { services, rounds }) => {
-            stacks::run(&binary, services, rounds.into())?
+            stacks::run(binary, services, rounds.into())?
         }
-        Some(Benchmark::Commands { rounds }) => commands::run(&binary, rounds),
+        Some(Benchmark::Commands { rounds }) => commands::run(binary, rounds),
         Some(Benchmark::Failover { kills, hand_overs }) => {
-            failover::run(&binary, size(kills), size(hand_overs))?
+            failover::run(binary, size(kills), size(hand_overs))?
         }
         Some(Benchmark::Hop {
             clients,
@@ -178,7 +180,7 @@ fn main() -> anyhow::Result<()> {
             rounds,
         }) => {
             hop::run(
-                &binary,
+                binary,
                 hop::HopOptions {
                     clients: size(clients),
                     seconds,
@@ -186,9 +188,9 @@ fn main() -> anyhow::Result<()> {
                 },
             )?;
         }
-        Some(Benchmark::Writes(options)) => writes::run(&binary, &options)?,
+        Some(Benchmark::Writes(options)) => writes::run(binary, &options)?,
         Some(Benchmark::Memory { services, tasks }) => {
-            memory::run(&binary, size(services), size(tasks))?
+            memory::run(binary, size(services), size(tasks))?
         }
         Some(Benchmark::Nodes {
             rounds,
@@ -203,41 +205,26 @@ fn main() -> anyhow::Result<()> {
                 updates: size(updates),
             };
             let cut_spans: Vec<Duration> = cut_ms.into_iter().map(Duration::from_millis).collect();
-            nodes::run(&binary, rounds, size(replicas), &cut_spans)?;
+            nodes::run(binary, rounds, size(replicas), &cut_spans)?;
         }
-        Some(Benchmark::Networks(size)) => networks::run(&binary, size)?,
-        Some(Benchmark::Volumes(size)) => volumes::run(&binary, &size)?,
-        Some(Benchmark::VolumeData(size)) => volume_data::run(&binary, &size)?,
-        Some(Benchmark::Routes(size)) => routes::run(&binary, &size)?,
-        Some(Benchmark::Dashboard { services }) => dashboard::run(&binary, services),
-        Some(Benchmark::LogSink) => log_sink::run(&binary),
-        Some(Benchmark::Delivery { part }) => delivery::run(&binary, &part),
-        Some(Benchmark::Ports(size)) => ports::run(&binary, &size)?,
-        Some(Benchmark::Engine(size)) => engine::run(&binary, size)?,
-        Some(Benchmark::Backends(size)) => backends::run(&binary, size)?,
-        Some(Benchmark::DockerApi(size)) => docker_api::run(&binary, size)?,
+        Some(Benchmark::Networks(size)) => networks::run(binary, size)?,
+        Some(Benchmark::Volumes(size)) => volumes::run(binary, &size)?,
+        Some(Benchmark::VolumeData(size)) => volume_data::run(binary, &size)?,
+        Some(Benchmark::Routes(size)) => routes::run(binary, &size)?,
+        Some(Benchmark::Dashboard { services }) => dashboard::run(binary, services),
+        Some(Benchmark::LogSink) => log_sink::run(binary),
+        Some(Benchmark::Delivery { part }) => delivery::run(binary, &part),
+        Some(Benchmark::Ports(size)) => ports::run(binary, &size)?,
+        Some(Benchmark::Engine(size)) => engine::run(binary, size)?,
+        Some(Benchmark::Backends(size)) => backends::run(binary, size)?,
+        Some(Benchmark::DockerApi(size)) => docker_api::run(binary, size)?,
         None => {
-            idle::run(&binary, 20)?;
-            converge::run(&binary, 50, 3)?;
-            commands::run(&binary, 3);
+            idle::run(binary, 20)?;
+            converge::run(binary, 50, 3)?;
+            commands::run(binary, 3);
         }
     }
     Ok(())
-}
-
-/// Returns the path of the binary under test. Cargo builds it into the same directory as this one.
-fn binary() -> anyhow::Result<String> {
-    let dir = std::env::current_exe()?
-        .parent()
-        .context("an executable has a directory")?
-        .to_owned();
-    let binary: PathBuf = dir.join("muster-under-test");
-    anyhow::ensure!(
-        binary.exists(),
-        "{} is not built; run `cargo build --profile dist -p muster-tests --features bench` first",
-        binary.display()
-    );
-    Ok(binary.display().to_string())
 }
 
 /// Formats some figures as `min / median / max`.

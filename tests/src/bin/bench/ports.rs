@@ -28,9 +28,6 @@ pub(crate) struct PortsOptions {
     /// The binary to compare with, such as the last release
     #[arg(long)]
     baseline: PathBuf,
-    /// The binary to measure [default: the one beside this executable]
-    #[arg(long)]
-    program: Option<PathBuf>,
     #[arg(long, default_value_t = 16, value_parser = bounded(1, 512))]
     clients: u64,
     /// Duration of one turn in seconds
@@ -114,8 +111,10 @@ pub(crate) fn run(program: &str, of: &PortsOptions) -> anyhow::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
-    let program = of.program.as_deref().unwrap_or(Path::new(program));
-    let pairs = [NodePair::make(program)?, NodePair::make(&of.baseline)?];
+    let pairs = [
+        NodePair::make(program.as_ref())?,
+        NodePair::make(&of.baseline)?,
+    ];
     for (pair, name) in pairs.iter().zip(["this version", "the baseline"]) {
         println!("an idle worker of {name}");
         pair.print_worker_memory("without a service")?;
@@ -133,24 +132,37 @@ pub(crate) fn run(program: &str, of: &PortsOptions) -> anyhow::Result<()> {
         rounds: size(of.rounds),
     };
     for (kind, words) in KINDS {
-        for (host, way) in ["the task's node", "another node"].into_iter().enumerate() {
-            let mut rates = [Vec::new(), Vec::new()];
-            for _ in 0..turn.rounds {
-                for (pair, rates) in pairs.iter().zip(&mut rates) {
+        // By version and by host.
+        let mut rates: [[Vec<f64>; 2]; 2] = Default::default();
+        for _ in 0..turn.rounds {
+            for (pair, rates) in pairs.iter().zip(&mut rates) {
+                for (host, rates) in rates.iter_mut().enumerate() {
                     let mut seen = PathResults::default();
                     hop::turn(&runtime, pair.port(host), kind, turn, &mut seen)?;
                     rates.push(seen.per_second());
                 }
             }
-            let ratios: Vec<_> = rates[0]
-                .iter()
-                .zip(&rates[1])
-                .map(|(new, old)| new / old)
-                .collect();
-            println!("{words}, through {way}");
-            println!("  this version: {}", spread(&rates[0], "requests/s"));
-            println!("  ratio to the baseline: {}", spread(&ratios, ""));
         }
+        let [own, baseline] = &rates;
+        for (host, way) in ["the task's node", "another node"].into_iter().enumerate() {
+            println!("{words}, through {way}");
+            println!("  this version: {}", spread(&own[host], "requests/s"));
+            println!(
+                "  ratio to the baseline: {}",
+                ratios(&own[host], &baseline[host])
+            );
+        }
+        println!("  ratio to the task's node: {}", ratios(&own[1], &own[0]));
+        println!(
+            "  the same in the baseline: {}",
+            ratios(&baseline[1], &baseline[0])
+        );
     }
     Ok(())
+}
+
+/// A ratio compares turns of the same round, because the speed of a machine changes.
+fn ratios(rates: &[f64], others: &[f64]) -> String {
+    let pairs = rates.iter().zip(others);
+    spread(&Vec::from_iter(pairs.map(|(rate, other)| rate / other)), "")
 }
