@@ -100,7 +100,7 @@ impl Manager {
         }
         self.handle.inbox.installing.close().await;
         self.handle.history.close().await;
-        self.handle.audit.flush().await;
+        self.handle.audit.sync().await;
     }
 }
 

@@ -11,7 +11,7 @@ use std::{
 #[derive(Debug)]
 pub struct SmallDisk {
     mounted: PathBuf,
-    _image: tempfile::NamedTempFile,
+    image: tempfile::NamedTempFile,
 }
 
 /// Checks that this machine can mount a file system on a loop device.
@@ -54,10 +54,22 @@ impl SmallDisk {
         run("mount", &["-o", "loop"], image.path(), &[at])?;
         let disk = Self {
             mounted: at.to_owned(),
-            _image: image,
+            image,
         };
         fs::remove_dir(at.join("lost+found"))?;
         Ok(disk)
+    }
+
+    /// Discards the writes that were not synced, and mounts the file system again. No process may use it.
+    pub fn cut_power(&self) -> anyhow::Result<()> {
+        muster_lab::ext4::shut_down(&self.mounted, self.image.path())?;
+        run("umount", &[], &self.mounted, &[])?;
+        Ok(run(
+            "mount",
+            &["-o", "loop"],
+            self.image.path(),
+            &[&self.mounted],
+        )?)
     }
 
     fn filler(&self) -> PathBuf {

@@ -31,7 +31,10 @@ use crate::{
         Batch, LogId, Outcomes, SnapshotFile, SnapshotMeta, StorageError, StoredMembership,
         TypeConfig, shared::SharedState, term_of,
     },
-    storage::snapshots::{SavedSnapshot, Snapshots},
+    storage::{
+        audit::AuditLog,
+        snapshots::{SavedSnapshot, Snapshots},
+    },
 };
 
 /// Delay before a snapshot for which there was no room is tried again.
@@ -54,6 +57,7 @@ pub(crate) struct StateMachine {
 #[derive(Debug)]
 pub(crate) struct Builder {
     snapshots: Arc<Snapshots>,
+    audit: AuditLog,
     failure: Failure,
     meta: SnapshotMeta,
     state: State,
@@ -237,6 +241,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         };
         Builder {
             snapshots: self.snapshots.clone(),
+            audit: self.attribution.log.clone(),
             failure: self.failure.clone(),
             meta,
             state,
@@ -252,6 +257,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         _meta: &SnapshotMeta,
         file: Box<SnapshotFile>,
     ) -> Result<(), StorageError> {
+        self.attribution.log.sync().await;
         let installed = self
             .snapshots
             .run(move |snapshots| snapshots.install(&file))
@@ -287,6 +293,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
 
 impl RaftSnapshotBuilder<TypeConfig> for Builder {
     async fn build_snapshot(&mut self) -> Result<Snapshot<TypeConfig>, StorageError> {
+        self.audit.sync().await;
         let state = Arc::new(std::mem::take(&mut self.state));
         loop {
             let (meta, state) = (self.meta.clone(), state.clone());

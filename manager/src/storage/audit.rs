@@ -1,15 +1,17 @@
 //! This manager's copy of the audit log: rotated files with one JSON object on each line.
 //!
-//! One thread writes and reads them. It does not sync, because a restart replays the Raft log, and the records that are
-//! in the files already are skipped. Denied calls and logins have files of their own, so neither a stranger nor a
-//! viewer can displace the changes.
+//! One thread writes and reads them. A write is not synced, because a restart replays the Raft log, and the records
+//! that are in the files already are skipped. That replay begins at the newest snapshot, so a snapshot waits for
+//! [`AuditLog::sync`]. Denied calls and logins have files of their own, so neither a stranger nor a viewer can displace
+//! the changes.
 
 use std::{
     collections::BTreeSet,
-    fs::{self, DirBuilder, OpenOptions},
+    fs::{self, DirBuilder, File, OpenOptions},
     io::{self, Write},
     os::unix::fs::{DirBuilderExt, FileExt},
     path::{Path, PathBuf},
+    time::Duration,
 };
 
 use muster_types::{
@@ -17,6 +19,8 @@ use muster_types::{
     time::Timestamp,
 };
 use tokio::sync::{mpsc, oneshot};
+
+use super::files::{make_durable, make_names_durable};
 
 /// Size at which a file is rotated. It then has about 40,000 records.
 const FILE_BYTES_MAX: u64 = 8 << 20;
@@ -26,6 +30,9 @@ const SERIES: [(&str, usize); 3] = [("calls", 8), ("denied", 2), ("logins", 2)];
 const QUEUED_MAX: usize = 65_536;
 /// Maximum number of requests between two writes.
 const BATCH_MAX: usize = 1_024;
+/// Time in which further requests gather after a partial batch. A write costs far more than a record in it. A kill in
+/// that time loses only records that no leader has taken.
+const WRITE_INTERVAL: Duration = Duration::from_millis(50);
 
 #[derive(Debug)]
 pub(crate) struct AuditQuery {
@@ -39,7 +46,7 @@ pub(crate) struct AuditQuery {
 enum WriterRequest {
     Append(AuditRecord),
     Read(AuditQuery, oneshot::Sender<io::Result<Vec<AuditRecord>>>),
-    Flush(oneshot::Sender<()>),
+    Sync(oneshot::Sender<()>),
 }
 
 /// The default keeps nothing, as in the simulation.
@@ -74,8 +81,9 @@ impl AuditLog {
             .unwrap_or(Ok(Vec::new()))
     }
 
-    pub(crate) async fn flush(&self) {
-        self.request(WriterRequest::Flush).await;
+    /// Makes the appended records durable. An error is only logged, because a full disk needs its snapshot.
+    pub(crate) async fn sync(&self) {
+        self.request(WriterRequest::Sync).await;
     }
 
     async fn request<T>(
@@ -91,7 +99,7 @@ impl AuditLog {
 fn serve(dir: &Path, mut queue: mpsc::Receiver<WriterRequest>) {
     let mut all = SERIES.map(|(name, files)| FileSeries::open(dir, name, files));
     let mut requests = Vec::new();
-    while queue.blocking_recv_many(&mut requests, BATCH_MAX) > 0 {
+    while let count @ 1.. = queue.blocking_recv_many(&mut requests, BATCH_MAX) {
         for request in requests.drain(..) {
             if !matches!(request, WriterRequest::Append(_)) {
                 all.iter_mut().for_each(FileSeries::flush);
@@ -110,10 +118,18 @@ fn serve(dir: &Path, mut queue: mpsc::Receiver<WriterRequest>) {
                         all.iter().map(|series| series.read(&query)).collect();
                     drop(tx.send(found.map(|found| found.concat())));
                 }
-                WriterRequest::Flush(tx) => _ = tx.send(()),
+                WriterRequest::Sync(tx) => {
+                    for error in all.iter().filter_map(|series| series.sync().err()) {
+                        tracing::warn!(%error, "cannot sync the audit log");
+                    }
+                    _ = tx.send(());
+                }
             }
         }
         all.iter_mut().for_each(FileSeries::flush);
+        if count < BATCH_MAX {
+            std::thread::sleep(WRITE_INTERVAL);
+        }
     }
 }
 
@@ -170,16 +186,30 @@ impl FileSeries {
         }
     }
 
+    /// Syncs the newest file, and the names in its directory, in `audit` and in the data directory.
+    fn sync(&self) -> io::Result<()> {
+        match File::open(&self.paths[0]) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+            file => make_durable(&file?)?,
+        }
+        let directories = self.paths[0].ancestors().skip(1);
+        directories.take(3).try_for_each(make_names_durable)
+    }
+
+    fn rotate(&self) -> io::Result<()> {
+        make_durable(&File::open(&self.paths[0])?)?;
+        self.paths
+            .windows(2)
+            .rev()
+            .filter(|pair| pair[0].exists())
+            .try_for_each(|pair| fs::rename(&pair[0], &pair[1]))
+    }
+
     fn write(&self) -> io::Result<()> {
         let path = &self.paths[0];
         match fs::metadata(path) {
             Ok(file) if file.len() < FILE_BYTES_MAX => {}
-            Ok(_) => self
-                .paths
-                .windows(2)
-                .rev()
-                .filter(|pair| pair[0].exists())
-                .try_for_each(|pair| fs::rename(&pair[0], &pair[1]))?,
+            Ok(_) => self.rotate()?,
             Err(_) => DirBuilder::new()
                 .recursive(true)
                 .mode(0o700)

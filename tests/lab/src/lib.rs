@@ -8,6 +8,7 @@ extern crate self as muster_lab;
 
 pub mod command;
 pub mod docker;
+pub mod ext4;
 pub mod hosts;
 #[cfg(feature = "http")]
 pub mod http;

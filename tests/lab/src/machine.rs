@@ -5,7 +5,7 @@ mod process;
 use std::{
     fs::{self, File},
     net::Ipv4Addr,
-    os::{fd::AsRawFd, unix::fs::symlink},
+    os::unix::fs::symlink,
     path::{Path, PathBuf},
     process::{Child, Command, Stdio},
     sync::{Arc, Mutex, MutexGuard, PoisonError},
@@ -13,8 +13,6 @@ use std::{
 
 use anyhow::{Context, Result, ensure};
 use nix::{
-    errno::Errno,
-    libc,
     sys::signal::{Signal, kill},
     unistd::Pid,
 };
@@ -256,28 +254,8 @@ impl Machine {
     }
 
     /// Discards all writes that have not reached the disk, and fails further ones until the next boot.
-    #[expect(unsafe_code, reason = "no library wraps this ioctl")]
     pub fn fail_disk(&self) -> Result<()> {
-        const EXT4_IOC_SHUTDOWN: u32 = 0x8004_587d;
-        const NO_LOG_FLUSH: u32 = 2;
-        let root = File::open(self.path("/var/lib"))?;
-        let device = nix::sys::stat::fstat(&root)?.st_dev;
-        let backing = format!(
-            "/sys/dev/block/{}:{}/loop/backing_file",
-            libc::major(device),
-            libc::minor(device)
-        );
-        ensure!(
-            Path::new(fs::read_to_string(backing)?.trim_end())
-                == self.dir.join("disk").canonicalize()?,
-            "/var/lib of {} is not its own disk",
-            self.name
-        );
-        // SAFETY: The descriptor is open, and the request reads one u32 through the pointer.
-        Errno::result(unsafe {
-            libc::ioctl(root.as_raw_fd(), EXT4_IOC_SHUTDOWN as _, &NO_LOG_FLUSH)
-        })?;
-        Ok(())
+        crate::ext4::shut_down(&self.path("/var/lib"), &self.dir.join("disk"))
     }
 
     /// Returns 0, which is no process, while the machine is off.

@@ -1,4 +1,4 @@
-//! Real disks that are filled to the last byte.
+//! Real disks that are filled to the last byte, or that lose their power.
 
 use std::{fs, path::Path};
 
@@ -119,6 +119,40 @@ fn a_leader_whose_disk_is_full_gives_way_and_is_a_manager_again_when_there_is_ro
         ["after", "before", "meanwhile-1", "meanwhile-2"]
     );
     assert_eq!(unfinished(&cluster[0].data_dir()), 0);
+}
+
+#[muster_lab::test(full)]
+fn a_power_cut_after_a_snapshot_loses_no_audit_record() {
+    // Their 20 MB of log make a snapshot due.
+    const CONFIGS: usize = 50;
+    require!(small_disk::present());
+    let daemon = Daemon::prepare(binary(), Engine::Sim, Loopback::random().place(0));
+    let (disk, mut daemon) = with_a_small_disk(512, daemon);
+    daemon.init();
+    let content = tempfile::NamedTempFile::new().unwrap();
+    fs::write(&content, vec![b'x'; 400_000]).unwrap();
+    for number in 0..CONFIGS {
+        let name = format!("config{number}");
+        daemon.ok(&["config", "create", &name, &content.path().to_string_lossy()]);
+        daemon.ok(&["config", "rm", &name]);
+    }
+    wait::until("a snapshot", || {
+        let files = fs::read_dir(daemon.data_dir().join("manager/snapshots")).unwrap();
+        (files.count() > unfinished(&daemon.data_dir()))
+            .then_some(())
+            .ok_or(())
+    });
+    created(&daemon, "last");
+    let before = daemon.ok(&["audit", "--format", "json"]);
+    assert!(before.lines().count() > 2 * CONFIGS, "{before}");
+
+    daemon.kill();
+    disk.cut_power().unwrap();
+    daemon.restart();
+    assert_eq!(names(&daemon), ["last"]);
+    let after = daemon.ok(&["audit", "--format", "json"]);
+    assert_eq!(after.lines().count(), before.lines().count());
+    assert_eq!(after, before);
 }
 
 #[muster_lab::test(full)]
