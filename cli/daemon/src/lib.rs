@@ -26,6 +26,7 @@ use muster_proto::v1::{
 use std::sync::Arc;
 
 use anyhow::Context;
+use futures_util::TryStreamExt;
 use muster_manager::api::authorization::AuthorizationLayer;
 use muster_proto::v1::{
     access_server::AccessServer, audit_server::AuditServer, containers_server::ContainersServer,
@@ -87,6 +88,7 @@ async fn serve(settings: Settings) -> anyhow::Result<()> {
     };
     let changes = TaskTracker::new();
     let commands = local::Service::new(Arc::clone(&host), changes.clone(), shutdown.clone());
+    let incoming = listener.incoming()?.map_ok(local_user::LocalConnection);
     let local = tokio::spawn(
         Server::builder()
             .layer(AuthorizationLayer::at_socket())
@@ -118,7 +120,7 @@ async fn serve(settings: Settings) -> anyhow::Result<()> {
                 host.proxy(),
             ))
             .add_service(proxy::ServiceProxy::<EventsServer<()>>::new(host.proxy()))
-            .serve_with_incoming_shutdown(listener.incoming()?, shutdown.clone().cancelled_owned()),
+            .serve_with_incoming_shutdown(incoming, shutdown.clone().cancelled_owned()),
     );
     let docker_api = docker_api::start(&host, api_sockets, &shutdown)?;
     let renewing = CancellationToken::new();

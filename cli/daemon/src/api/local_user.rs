@@ -1,13 +1,24 @@
 //! Names the user behind a call on the local socket, for the audit log.
 
-use std::{collections::BTreeMap, fs, path::Path, sync::Mutex};
+use std::{
+    collections::BTreeMap,
+    fs, io,
+    path::Path,
+    pin::Pin,
+    sync::Mutex,
+    task::{Context, Poll},
+};
 
 use muster_manager::api::authorization::CallerName;
 use muster_proto::v1;
 use muster_types::lock::MutexExt;
 use nix::unistd::User;
-use tokio::time::timeout;
-use tonic::{body::Body, transport::server::UdsConnectInfo};
+use tokio::{
+    io::{AsyncRead, AsyncWrite, ReadBuf},
+    net::UnixStream,
+    time::timeout,
+};
+use tonic::{body::Body, transport::server::Connected};
 
 use crate::host::Host;
 
@@ -51,24 +62,88 @@ fn user(uid: u32) -> String {
     user.clone()
 }
 
-pub(crate) fn name_caller(mut request: http::Request<Body>) -> http::Request<Body> {
-    if let Some(peer) = request
-        .extensions()
-        .get::<UdsConnectInfo>()
-        .and_then(|info| info.peer_cred)
-    {
-        let is_own = peer.pid() == Some(nix::unistd::getpid().as_raw());
-        let client = request
-            .uri()
-            .host()
-            .filter(|_| is_own)
-            .and_then(|host| host.strip_prefix(ON_BEHALF_OF)?.parse().ok());
-        let name = match peer.pid().filter(|_| !is_own) {
-            Some(pid) => name_with_login(peer.uid(), format!("/proc/{pid}").as_ref()),
-            None => name(client.unwrap_or(peer.uid())),
+/// The process at the other end of a connection.
+#[derive(Clone, Debug)]
+pub(crate) enum LocalPeer {
+    /// This daemon, whose calls may be those of different users.
+    Daemon {
+        uid: u32,
+    },
+    Client(CallerName),
+    Unknown,
+}
+
+/// A connection that names its peer once, because the peer's process id may be reused later.
+#[derive(Debug)]
+pub(crate) struct LocalConnection(pub(crate) UnixStream);
+
+impl Connected for LocalConnection {
+    type ConnectInfo = LocalPeer;
+
+    fn connect_info(&self) -> LocalPeer {
+        let Ok(peer) = self.0.peer_cred() else {
+            return LocalPeer::Unknown;
         };
-        request.extensions_mut().insert(CallerName(name));
+        let uid = peer.uid();
+        LocalPeer::Client(CallerName(match peer.pid() {
+            Some(pid) if pid == nix::unistd::getpid().as_raw() => return LocalPeer::Daemon { uid },
+            Some(pid) => name_with_login(uid, format!("/proc/{pid}").as_ref()),
+            None => name(uid),
+        }))
     }
+}
+
+impl AsyncRead for LocalConnection {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        into: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.0).poll_read(cx, into)
+    }
+}
+
+impl AsyncWrite for LocalConnection {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.0).poll_write(cx, bytes)
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        slices: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.0).poll_write_vectored(cx, slices)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.0.is_write_vectored()
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.0).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.0).poll_shutdown(cx)
+    }
+}
+
+pub(crate) fn name_caller(mut request: http::Request<Body>) -> http::Request<Body> {
+    let caller = match request.extensions_mut().remove() {
+        Some(LocalPeer::Client(caller)) => caller,
+        Some(LocalPeer::Daemon { uid }) => {
+            let host = request.uri().host();
+            let client = host.and_then(|host| host.strip_prefix(ON_BEHALF_OF)?.parse().ok());
+            CallerName(name(client.unwrap_or(uid)))
+        }
+        Some(LocalPeer::Unknown) | None => return request,
+    };
+    request.extensions_mut().insert(caller);
     request
 }
 
@@ -108,6 +183,20 @@ pub(crate) async fn audit(host: &Host, record: v1::AuditRecord) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn only_the_daemon_calls_on_behalf_of_another_user() {
+        let own = LocalConnection(UnixStream::pair().unwrap().0).connect_info();
+        let other = LocalPeer::Client(CallerName(name(7)));
+        for (peer, uid) in [(own, 3_999_999), (other, 7)] {
+            let request = http::Request::post("http://uid-3999999/").extension(peer);
+            let request = name_caller(request.body(Body::empty()).unwrap());
+            assert_eq!(
+                request.extensions().get::<CallerName>().unwrap().0,
+                name(uid)
+            );
+        }
+    }
 
     #[test]
     fn a_call_through_sudo_names_who_has_logged_in() {
