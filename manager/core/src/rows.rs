@@ -15,6 +15,27 @@ use muster_types::{
 
 use crate::state::State;
 
+/// Returns whether the task exited with code 0 before it was ready, in place of a ready task of another version. That
+/// is a failure under every restart condition, or a server that exits at its start would replace every replica.
+pub(crate) fn exited_unready<'a, I>(task: &Task, of_slot: impl FnOnce() -> I) -> bool
+where
+    I: Iterator<Item = &'a Task>,
+{
+    if task.status.state != TaskState::Complete || task.status.running_at.is_some() {
+        return false;
+    }
+    let were_ready = of_slot().filter(|row| row.status.running_at.is_some());
+    let predecessor = were_ready.max_by_key(|row| (row.is_active(), row.created_at, row.id));
+    predecessor.is_some_and(|row| {
+        row.template_version != task.template_version
+            && row.desired != DesiredState::Remove
+            && matches!(
+                row.status.state,
+                TaskState::Running | TaskState::Shutdown | TaskState::Orphaned
+            )
+    })
+}
+
 /// Returns whether the task's process may have run.
 pub(crate) fn has_started(task: &Task) -> bool {
     task.status.running_at.is_some()

@@ -4,7 +4,9 @@ use muster_types::{
     rollout::RolloutState, service::Service, task_state::TaskState, version::TemplateVersion,
 };
 
-use super::{pass::PlanPass, rollout, unplaceable, view::SlotView};
+use super::{
+    pass::PlanPass, rollout, slot_state::has_run_to_completion, unplaceable, view::SlotView,
+};
 use crate::effect;
 
 /// Returns the template version that the slot should have.
@@ -49,13 +51,16 @@ pub(super) fn goal(
     }
 }
 
-/// Returns the version that serves in the slot if the target does not run there.
+/// Returns the version that serves in the slot if the target neither runs there nor has run to completion.
 fn served_by_another(service: &Service, view: &SlotView<'_>) -> Option<TemplateVersion> {
     let serving = || {
         view.current()
             .filter(|task| task.status.state == TaskState::Running && task.disruption.is_none())
     };
-    let of_target = serving().any(|task| task.template_version == service.template_version);
+    let finished = view.current().filter(|task| has_run_to_completion(task));
+    let of_target = serving()
+        .chain(finished)
+        .any(|task| task.template_version == service.template_version);
     serving()
         .map(|task| task.template_version)
         .last()

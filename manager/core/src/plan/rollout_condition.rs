@@ -18,9 +18,9 @@ use super::{
     monitor::{window, window_end},
     pass::PlanPass,
     rollout::config,
-    slot_state::{ClassifiedSlot, SlotState, has_finished},
+    slot_state::{ClassifiedSlot, SlotState, exited_unready, has_finished},
     unplaceable,
-    view::ClassifiedTask,
+    view::{ClassifiedTask, SlotView},
     words,
 };
 use crate::rows::waits_for_canaries;
@@ -56,7 +56,8 @@ pub(super) fn record(
     for view in slots.iter().map(|slot| slot.view) {
         let is_done = |task: ClassifiedTask<'_>| {
             task.template_version == rollout.target
-                && (task.status.running_at.is_some() || has_finished(&task))
+                && (task.status.running_at.is_some()
+                    || has_finished(&task) && !exited_unready(view, &task))
         };
         if waits_for_canaries(service)
             && view
@@ -71,7 +72,7 @@ pub(super) fn record(
         let failure = view
             .rows
             .iter()
-            .find(|task| counts_against(config(service), rollout, task));
+            .find(|task| counts_against(config(service), rollout, view, task));
         if let Some(task) = failure
             && next.failed.insert(view.slot)
         {
@@ -94,19 +95,22 @@ pub(super) fn exceeded_budget<'a>(slots: &[ClassifiedSlot<'_, 'a>]) -> Option<&'
 }
 
 /// Returns whether the rollout made this task and it failed unready or in the monitor window.
-fn counts_against(config: &UpdateConfig, rollout: &Rollout, task: &Task) -> bool {
+fn counts_against(
+    config: &UpdateConfig,
+    rollout: &Rollout,
+    view: &SlotView<'_>,
+    task: &Task,
+) -> bool {
     let made_by_it =
         task.template_version == rollout.target && task.created_at >= rollout.started_at;
     let early = task
         .status
         .running_at
         .is_none_or(|since| task.status.at.since(since) <= config.monitor);
+    let condition = task.template.spec.restart.condition;
     made_by_it
         && early
-        && task
-            .status
-            .state
-            .failed_by_itself(task.template.spec.restart.condition)
+        && (task.status.state.failed_by_itself(condition) || exited_unready(view, task))
 }
 
 pub(super) fn keep_evidence(rollout: &mut Rollout, failure: RolloutFailure) {

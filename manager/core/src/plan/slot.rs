@@ -33,7 +33,7 @@ use super::{
     restart::{self, AfterExit, NoRestartReason},
     rollout,
     schedule::StartCondition,
-    slot_state::ClassifiedSlot,
+    slot_state::{ClassifiedSlot, exited_unready, has_run_to_completion},
     view::{ClassifiedTask, SlotView, waited_for_the_planner},
 };
 use crate::{effect, volumes};
@@ -198,7 +198,8 @@ fn start_attempt(
     }
 }
 
-/// Leaves `last` as the slot's result. If it has run, the lost tasks that it has replaced do not return.
+/// Leaves `last` as the slot's result. If it has run, the lost tasks that it has replaced do not return. If it has
+/// also finished, the tasks of other versions stop.
 fn give_up(pass: &mut PlanPass<'_, '_>, view: &SlotView<'_>, last: &Task, reason: NoRestartReason) {
     match reason {
         NoRestartReason::AttemptsUsedUp { max_attempts } => {
@@ -209,8 +210,11 @@ fn give_up(pass: &mut PlanPass<'_, '_>, view: &SlotView<'_>, last: &Task, reason
     }
     if last.status.running_at.is_some() {
         let is_replaced = |task: &ClassifiedTask<'_>| {
-            task.disruption == Some(Disruption::NodeDown)
-                && task.template_version == last.template_version
+            if task.template_version == last.template_version {
+                task.disruption == Some(Disruption::NodeDown)
+            } else {
+                has_run_to_completion(last)
+            }
         };
         retire(pass, view.current().filter(is_replaced));
     }
@@ -234,13 +238,19 @@ fn after_exit(
             && rollout.target == last.template_version
             && last.created_at < rollout.started_at
     });
-    if taken_up && last.status.state.is_failure() || volumes::has_left(pass.draft.state(), last) {
+    let has_failed = last.status.state.is_failure() || exited_unready(view, last);
+    if taken_up && has_failed || volumes::has_left(pass.draft.state(), last) {
         return AfterExit::Restart {
             restart_delay: Duration::ZERO,
             record: RestartRecord::default(),
         };
     }
-    if view.current().any(|task| is_leaving(&task)) {
+    let is_replaced =
+        |task: &Task| task.template_version != last.template_version && has_run_to_completion(last);
+    if view
+        .current()
+        .any(|task| is_leaving(&task) && !is_replaced(&task))
+    {
         restart::again(last, pass.now)
     } else {
         decision

@@ -155,7 +155,7 @@ fn state_of(pass: &PlanPass<'_, '_>, service: &Service, view: &SlotView<'_>) -> 
         None => {}
     }
     match of_target().last() {
-        Some(last) if has_finished(&last) => SlotState::Finished,
+        Some(last) if has_finished(&last) && !exited_unready(view, &last) => SlotState::Finished,
         Some(_) if unplaceable::reason(pass, service, view).is_some() => SlotState::Unplaceable,
         Some(_) => SlotState::Starting,
         None if view.exists() || crate::rows::waits_for_canaries(service) => SlotState::Outdated,
@@ -234,6 +234,16 @@ fn takes_nothing_new(pass: &PlanPass<'_, '_>, service: &Service, view: &SlotView
 pub(super) fn has_finished(task: &Task) -> bool {
     task.status.state == TaskState::Complete
         && restart::after_exit(task, task.status.at) == AfterExit::Stay(NoRestartReason::Condition)
+}
+
+/// Returns whether the task became ready and then finished. It has replaced its predecessors, even if its node has
+/// reported both at once.
+pub(super) fn has_run_to_completion(task: &Task) -> bool {
+    task.status.running_at.is_some() && has_finished(task)
+}
+
+pub(super) fn exited_unready(view: &SlotView<'_>, task: &Task) -> bool {
+    crate::rows::exited_unready(task, || view.rows.iter().map(|row| row.task))
 }
 
 /// Returns the migration of the slot. A successor for the task that leaves is wanted, and none has

@@ -51,6 +51,12 @@ pub(crate) fn cause(task: &Task) -> String {
         (Some(0), _) if task.status.state == TaskState::Complete && is_always_restarted => {
             r#"exited with code 0 (a program that runs once needs restart: "no")"#.to_owned()
         }
+        (Some(0), _)
+            if task.status.state == TaskState::Complete && task.status.running_at.is_none() =>
+        {
+            "exited with code 0 before it was ready (if it runs once, remove its checks and routes)"
+                .to_owned()
+        }
         (Some(code), _) if task.status.state.is_final() => format!("exited with code {code}"),
         (_, Some(waiting)) => waiting.to_string(),
         (_, None) if task.status.message.is_empty() => task.status.state.to_string().to_lowercase(),

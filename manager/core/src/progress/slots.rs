@@ -1,6 +1,6 @@
 //! Determines the phase of each slot of a service.
 
-use std::collections::BTreeSet;
+use std::{cell::LazyCell, collections::BTreeSet, ops::Deref};
 
 use muster_types::{
     progress::{SlotPhase, SlotProgress},
@@ -132,6 +132,11 @@ pub(crate) fn of<'a>(
     counted.sort_unstable_by_key(|task| (task.slot, std::cmp::Reverse((task.created_at, task.id))));
     let serving = others.into_iter().filter(|task| is_serving(task, down));
     let otherwise: BTreeSet<Slot> = serving.map(|task| task.slot).collect();
+    let by_slot = LazyCell::new(|| {
+        let mut sorted = tasks.to_vec();
+        sorted.sort_unstable_by_key(|task| task.slot);
+        sorted
+    });
     slots
         .into_iter()
         .map(|slot| {
@@ -139,8 +144,30 @@ pub(crate) fn of<'a>(
             let own = &rest[..rest.partition_point(|task| task.slot == slot)];
             slot_of(slot, own, otherwise.contains(&slot), down)
         })
+        .map(|slot| with_unready_exit(slot, &by_slot))
         .map(|slot| of_run(service, slot))
         .collect()
+}
+
+/// Corrects the phase of a slot whose task has failed with code 0. `tasks` are in order of slot.
+fn with_unready_exit<'a>(
+    mut slot: SlotTasks<'a>,
+    tasks: &impl Deref<Target = Vec<&'a Task>>,
+) -> SlotTasks<'a> {
+    let of_slot = || {
+        let rest = &tasks[tasks.partition_point(|task| task.slot < slot.slot)..];
+        rest.iter()
+            .copied()
+            .take_while(|task| task.slot == slot.slot)
+    };
+    if slot.phase == SlotPhase::Complete
+        && slot
+            .task
+            .is_some_and(|task| crate::rows::exited_unready(task, of_slot))
+    {
+        slot.phase = SlotPhase::GivenUp;
+    }
+    slot
 }
 
 /// Corrects the phase for a job, whose slots have reached their goal when a task has succeeded.

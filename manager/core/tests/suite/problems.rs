@@ -615,3 +615,14 @@ fn a_service_is_offline_while_all_tasks_fail_their_health_check() {
         cluster.play("run 1s").has(expected);
     }
 }
+
+#[test]
+fn a_server_that_exits_with_code_0_after_its_update_is_a_problem() {
+    TestCluster::after("image quits never exit=0 after=1s")
+        .play(
+            "service create web replicas=1 restart=none order=stop-first action=continue; run 10s",
+        )
+        .has(&[])
+        .play("service update web image=quits; run 1m")
+        .says("exited with code 0 before it was ready");
+}

@@ -14,6 +14,7 @@ use muster_types::{
     isolation::OnIsolation,
     node::Availability,
     resources::Resources,
+    restart::RestartCondition,
     rollout::{RolloutConfidence, RolloutState, UpdateOrder},
     service::{Mode, Service},
     task::{Slot, Task},
@@ -347,7 +348,7 @@ impl Promises {
 }
 
 /// Checks slots that can run two tasks at once. The planner never stops the serving task there
-/// before another one serves, in any rollout, drain or move. The order in force decides, so the
+/// before another one has served, in any rollout, drain or move. The order in force decides, so the
 /// check is exact whatever the earlier specs were.
 ///
 /// Planted bugs: a drain that stops first, and a default order that does. Both are caught by the
@@ -370,8 +371,18 @@ fn only_what_must_goes_first(world: &World, service: ServiceId, slot: Slot) {
         let is_shutting_down = |node| world.liveness().shutting_down().contains(&node);
         task.node_id.is_some_and(is_shutting_down) && mounts.any(|mount| mount.is_exclusive())
     };
+    let has_served_and_finished = |task: &Task| {
+        task.desired == DesiredState::Running
+            && task.template_version == service.template_version
+            && task.template.spec.restart.condition != RestartCondition::Any
+            && task.status.state == TaskState::Complete
+            && task.status.running_at.is_some()
+    };
     assert!(
-        !is_wanted || must || rows().any(writes_on_stopping_host),
+        !is_wanted
+            || must
+            || rows().any(has_served_and_finished)
+            || rows().any(writes_on_stopping_host),
         "slot {slot} of {} was given up\n{}",
         service.spec.name,
         world.trace_text()
