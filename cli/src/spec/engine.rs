@@ -29,7 +29,7 @@ pub struct EngineFlags {
     /// Option of the log driver, like max-size=10m
     #[arg(long, value_name = "KEY=VALUE", value_parser = parse::log_option)]
     pub log_opt: Vec<(String, String)>,
-    /// Adjustment of the kernel's choice when memory is short, from -1000 (last) to 1000 (default 0)
+    /// OOM score adjustment, from -1000 (never killed) to 1000 (default 0)
     #[arg(long, value_name = "SCORE", value_parser = parse::oom_score, allow_negative_numbers = true)]
     pub oom_score_adj: Option<i32>,
 

@@ -110,9 +110,13 @@ pub struct Args {
     /// running and can be scaled. `muster stack check` gives advice about the same points.
     ///
     /// - pinned-images: images have the tag of a version, or a digest
+    ///
     /// - health-checks: the service itself has a health check, unless its tasks run once
+    ///
     /// - memory-limits: the service has a memory limit
+    ///
     /// - non-root: the service names a user, who is not root
+    ///
     /// - no-plain-passwords: no variable seems to hold a password
     ///
     /// survives-host-loss rejects changes and scaling after which a lost node stops a service.
