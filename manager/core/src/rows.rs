@@ -27,12 +27,15 @@ where
     let were_ready = of_slot().filter(|row| row.status.running_at.is_some());
     let predecessor = were_ready.max_by_key(|row| (row.is_active(), row.created_at, row.id));
     predecessor.is_some_and(|row| {
+        let has_failed_since =
+            row.status.state == TaskState::Failed && row.status.at >= task.created_at;
+        let has_not_exited = matches!(
+            row.status.state,
+            TaskState::Running | TaskState::Shutdown | TaskState::Orphaned
+        );
         row.template_version != task.template_version
             && row.desired != DesiredState::Remove
-            && matches!(
-                row.status.state,
-                TaskState::Running | TaskState::Shutdown | TaskState::Orphaned
-            )
+            && (has_not_exited || has_failed_since)
     })
 }
 

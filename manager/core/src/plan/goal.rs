@@ -1,7 +1,8 @@
 //! Chooses the template version for a slot. Partial rollouts, pauses and lost tasks meet here.
 
 use muster_types::{
-    rollout::RolloutState, service::Service, task_state::TaskState, version::TemplateVersion,
+    rollout::RolloutState, service::Service, task::Task, task_state::TaskState,
+    version::TemplateVersion,
 };
 
 use super::{
@@ -11,7 +12,8 @@ use crate::effect;
 
 /// Returns the template version that the slot should have.
 /// - A slot that the rollout has not reached keeps the version that serves there. So does a slot in
-///   which the old task still serves when the rollout is paused.
+///   which the old task still serves when the rollout is paused. If the new version has failed there, that
+///   also holds for an old task that is lost or has to leave its node.
 /// - An empty slot gets the new version. While an update is paused or its canaries are watched, it
 ///   gets the previous one, which is known to work.
 /// - After the rollout, every new task gets the new version.
@@ -29,7 +31,7 @@ pub(super) fn goal(
         return version;
     }
     if view.has(target) {
-        return target;
+        return disrupted_predecessor(service, view).unwrap_or(target);
     }
     let stays = view.current().map(|task| task.template_version).last();
     let known = stays.filter(|version| effect::template_of(service, *version).is_some());
@@ -65,4 +67,23 @@ fn served_by_another(service: &Service, view: &SlotView<'_>) -> Option<TemplateV
         .map(|task| task.template_version)
         .last()
         .filter(|_| !of_target)
+}
+
+/// Returns the version of an old task that needs a successor, in a slot where the target has failed and does not serve.
+fn disrupted_predecessor(service: &Service, view: &SlotView<'_>) -> Option<TemplateVersion> {
+    let rollout = service.rollout.as_deref()?;
+    let is_of_target = |task: &Task| task.template_version == service.template_version;
+    let is_running = |task: &Task| task.status.state == TaskState::Running;
+    let has_replaced = view
+        .current()
+        .any(|task| is_of_target(&task) && (is_running(&task) || has_run_to_completion(&task)));
+    if has_replaced || !rollout.failed.contains(&view.slot) {
+        return None;
+    }
+    let version = view
+        .current()
+        .filter(|task| is_running(task))
+        .last()?
+        .template_version;
+    effect::template_of(service, version).map(|_| version)
 }
