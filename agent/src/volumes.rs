@@ -304,7 +304,7 @@ impl Volumes {
         }
     }
 
-    /// Fails while a container that is no task writes to one of the volumes.
+    /// Fails while a container that is no task of this node writes to one of the volumes.
     pub(crate) async fn check_writers(
         &self,
         volumes: &[(String, Option<HostStorage>)],
@@ -321,10 +321,15 @@ impl Volumes {
                 .iter()
                 .find(|mount| mount.is_of(name, storage.as_ref()))
             {
+                let next = match store.docker_socket() {
+                    Some(_) => format!(
+                        "stop it on this node with `docker stop {container}`, or mount the volume \
+                         read-only there"
+                    ),
+                    None => "it is left from an earlier membership, so restart the host".to_owned(),
+                };
                 return Err(format!(
-                    "container {container}, which Muster did not start, writes to volume {name}; \
-                     stop it on this node with `docker stop {container}`, or mount the volume \
-                     read-only there"
+                    "container {container}, which this node does not manage, writes to volume {name}; {next}"
                 ));
             }
         }

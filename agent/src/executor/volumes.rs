@@ -50,10 +50,9 @@ pub trait VolumeStore: Send + Sync {
     /// Changes nothing if the volume exists.
     async fn create(&self, name: &str, options: &VolumeOptions) -> Result<NamedVolume>;
 
-    /// Returns what the running containers that are no tasks may write to.
-    async fn foreign_mounts(&self) -> Result<Vec<ForeignMount>> {
-        Ok(Vec::new())
-    }
+    /// Returns what the running containers that are no tasks of this node may write to. They include those of a node
+    /// that this host was before its data directory was damaged.
+    async fn foreign_mounts(&self) -> Result<Vec<ForeignMount>>;
 
     /// Returns the engine's socket if Docker Compose can use the same engine.
     fn docker_socket(&self) -> Option<&Path> {

@@ -220,7 +220,7 @@ pub enum ProblemCause {
     VolumeInaccessible {
         node: String,
     },
-    /// A container that Muster did not start writes to the volume beside a task. `detail` is its name.
+    /// A container that the node does not manage writes to the volume beside a task. `detail` is its name.
     VolumeForeignWriter {
         node: String,
         detail: String,

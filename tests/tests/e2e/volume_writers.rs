@@ -1,5 +1,5 @@
 //! Writers that an operation cannot simply stop and start again: single runs, tasks that do not
-//! stop, and containers that Muster did not start.
+//! stop, and containers that the node does not manage.
 
 use std::process::Stdio;
 
@@ -12,7 +12,8 @@ use muster_lab::require;
 use muster_tests::{
     binary,
     busybox::{self, BusyboxCluster},
-    engine::block_on,
+    daemon::Engine,
+    engine::{self, block_on},
 };
 
 use crate::{
@@ -126,7 +127,7 @@ fn a_task_waits_while_a_container_of_compose_writes_to_its_volume() {
     lab.create("db", "--detach --mount source=db,target=/v IMAGE");
     lab.until_shown(
         "service ps --no-trunc db",
-        "container shop-db-1, which Muster did not start",
+        "container shop-db-1, which this node does not manage",
     );
     assert!(!lab.try_shell("db", "true").status.success());
     block_on(client().kill_container("shop-db-1", None::<KillContainerOptions>)).expect("it stops");
@@ -155,4 +156,34 @@ fn a_task_waits_while_a_container_of_compose_writes_to_its_volume() {
         block_on(client().kill_container(name, None::<KillContainerOptions>)).expect("it stops");
     }
     lab.until_shown("status", "all is well");
+}
+
+#[muster_lab::test(full(embedded, docker))]
+fn a_task_waits_while_a_container_of_an_earlier_membership_writes_to_its_volume() {
+    require!(busybox::present());
+    let mut lab = BusyboxCluster::make(binary(), 1);
+    lab.create("db", "--mount source=db,target=/v IMAGE");
+    lab.shell("db", "echo kept >/v/row");
+    let container = format!("db.1.{}", lab.muster("service ps -q --no-trunc db").trim());
+
+    let node = &mut lab.cluster[0];
+    node.stop();
+    for damaged in ["manager", "member", "agent"] {
+        std::fs::remove_dir_all(node.data_dir().join(damaged)).expect("a directory");
+    }
+    node.restart();
+    node.init();
+    lab.create("db", "--detach --mount source=db,target=/v IMAGE");
+    let reason = format!("container {container}, which this node does not manage");
+    lab.until_shown("service ps --no-trunc db", &reason);
+    assert!(!lab.try_shell("db", "true").status.success());
+
+    if engine::real() == Engine::Embedded {
+        lab.cluster[0].kill_containers();
+    } else {
+        let docker = block_on(image::connect(&lab.engines[0].socket())).expect("a client");
+        block_on(docker.kill_container(&container, None::<KillContainerOptions>))
+            .expect("it stops");
+    }
+    assert_eq!(lab.until_shell("db", "cat /v/row"), "kept");
 }

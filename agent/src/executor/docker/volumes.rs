@@ -24,7 +24,7 @@ use muster_types::{
 };
 
 use super::{failure, ownership};
-use crate::executor::{ExecutorError, Result};
+use crate::executor::{ExecutorError, Result, labels};
 
 #[async_trait]
 impl VolumeStore for Docker {
@@ -74,7 +74,10 @@ impl VolumeStore for Docker {
         let mut found = Vec::new();
         for container in listed.map_err(failure::of_engine)? {
             let id = container.id.clone().unwrap_or_default();
-            if ownership::is_listed_as_task(&container) || self.own_containers.contains(&id) {
+            let label = |name: &str| container.labels.as_ref()?.get(name);
+            let is_own_task = ownership::is_listed_as_task(&container)
+                && labels::owner(&self.options.identity, label).is_some();
+            if is_own_task || self.own_containers.contains(&id) {
                 continue;
             }
             let name = name_of(&container);

@@ -19,6 +19,7 @@ use crate::executor::{
         MountDetails, MountKind, PortDetails, VolumeDetails,
     },
     labels,
+    volumes::ForeignMount,
 };
 
 #[async_trait]
@@ -185,6 +186,34 @@ impl Inner {
             target: mount.target.clone(),
             read_only: mount.read_only,
         }
+    }
+
+    /// Returns what the running containers of other nodes may write to.
+    pub(super) fn foreign_mounts(&self) -> Result<Vec<ForeignMount>> {
+        let mut found = Vec::new();
+        for id in self.containers.ids().map_err(of_disk)? {
+            let Some(definition) = self.containers.definition(&id).map_err(of_disk)? else {
+                continue;
+            };
+            if labels::owner(&self.options.identity, |name| definition.labels.get(name)).is_some() {
+                continue;
+            }
+            match self.state(&id) {
+                Ok(State::Starting | State::Running(_)) => {}
+                Ok(State::Created | State::Exited(_)) | Err(ExecutorError::Gone) => continue,
+                Err(error) => return Err(error),
+            }
+            let written = definition.mounts.iter().filter(|mount| !mount.read_only);
+            found.extend(written.map(|mount| {
+                let MountDetails { name, source, .. } = self.mount(mount);
+                ForeignMount {
+                    container: labels::name_in(&definition.labels),
+                    volume: Some(name).filter(|name| !name.is_empty()),
+                    source,
+                }
+            }));
+        }
+        Ok(found)
     }
 
     /// Returns the names of the volumes that containers use, each with one of these containers.

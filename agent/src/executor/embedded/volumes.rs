@@ -3,10 +3,10 @@
 //! The first container that uses a volume decides its options. A later one that names others is
 //! rejected, because its application would write to another place than its user thinks.
 
-use super::EmbeddedExecutor;
+use super::{EmbeddedExecutor, Inner};
 use crate::executor::{
     inventory::Inventory,
-    volumes::{NamedVolume, VolumeStore},
+    volumes::{ForeignMount, NamedVolume, VolumeStore},
 };
 use async_trait::async_trait;
 use muster_files::{Durability, write_atomically};
@@ -213,6 +213,10 @@ impl VolumeStore for EmbeddedExecutor {
     async fn create(&self, name: &str, options: &VolumeOptions) -> Result<NamedVolume> {
         self.create_volume(name, options.clone()).await?;
         self.find(name).await?.ok_or(ExecutorError::Gone)
+    }
+
+    async fn foreign_mounts(&self) -> Result<Vec<ForeignMount>> {
+        self.blocking(Inner::foreign_mounts).await?
     }
 
     async fn remove(&self, name: &str) -> Result<()> {

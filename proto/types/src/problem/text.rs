@@ -333,12 +333,12 @@ impl Problem {
             ),
             Cause::VolumeForeignWriter { node, detail } => (
                 format!(
-                    "container {detail} on node {node}, which Muster did not start, writes to it \
+                    "container {detail}, which node {node} does not manage, writes to it there \
                      beside a task"
                 ),
                 format!(
                     "remove that container there with `docker rm --force {detail}`, or mount the \
-                     volume read-only in it"
+                     volume read-only in it; without Docker Engine, restart that host"
                 ),
             ),
             Cause::VolumeConflict { .. } => (
