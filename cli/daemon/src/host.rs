@@ -114,7 +114,8 @@ impl Host {
             Some(record) => host.resume(record).await?,
             None if host.data_dir.manager().exists() => bail!(
                 "{} is missing, but {} holds the state of a cluster; restore the directory \
-                 `member` from a copy, or move the data directory away to start anew",
+                 `member` from a copy, or move manager, member and agent out of the data \
+                 directory to start anew",
                 host.data_dir.member().join("node.json").display(),
                 host.data_dir.manager().display()
             ),

@@ -58,14 +58,15 @@ pub enum OpenError {
 
 /// Returns the user's next steps. An old copy of a store would take back votes and acknowledgements
 /// that other managers rely on. So a manager starts afresh if there are others. A store is useless
-/// without the membership that is recorded beside it, so both are moved away together.
+/// without the membership that is recorded beside it, so both are moved away together. The rest of the
+/// data directory stays, because it has the volumes of the embedded engine.
 fn go_on(store: &Path) -> String {
     let dir = store.parent().unwrap_or(store).display();
     format!(
-        "if the cluster has other managers, run `muster node rm --force` for this node on one of \
-         them, move the data directory {dir} away and join again with a token; if this was the \
-         only one, move the directory away and restore a backup with `muster restore`, or create \
-         a new cluster with `muster init`"
+        "move the directories manager, member and agent out of {dir}; if the cluster has other \
+         managers, run `muster node rm --force` for this node on one of them and join again with \
+         a token; if this was the only one, restore a backup with `muster restore`, or create a \
+         new cluster with `muster init`"
     )
 }
 

@@ -155,8 +155,8 @@ impl Record {
         match fs::read(&path) {
             Ok(bytes) => serde_json::from_slice(&bytes).map(Some).with_context(|| {
                 format!(
-                    "{} is damaged; restore it from a copy, or move the data directory away to \
-                     start anew",
+                    "{} is damaged; restore it from a copy, or move manager, member and agent out \
+                     of the data directory to start anew",
                     path.display()
                 )
             }),
