@@ -141,16 +141,15 @@ impl Store {
         Ok(store)
     }
 
+    fn has_repository(&self, path: &str) -> Result<bool> {
+        let config = self.objects.read(&format!("{path}/config"), None)?;
+        Ok(config.is_some())
+    }
+
     /// An empty mount point must not become a second store. An incomplete copy may have only this repository.
     pub(crate) fn check_present(&self) -> Result<()> {
-        for repository in [STATE_REPOSITORY, &self.path] {
-            if self
-                .objects
-                .read(&format!("{repository}/config"), None)?
-                .is_some()
-            {
-                return Ok(());
-            }
+        if self.has_repository(STATE_REPOSITORY)? || self.has_repository(&self.path)? {
+            return Ok(());
         }
         let next = match self.location {
             StoreLocation::Directory(_) => "mount the store's directory on every node",

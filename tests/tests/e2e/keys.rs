@@ -317,6 +317,29 @@ fn lose_all_hosts_after_another_rotation(mut laptop: Laptop, own: &str) {
     laptop.until("muster -H $SOCKET2 exec db cat /data/row | grep -x before");
 }
 
+#[muster_lab::test(full(embedded))]
+fn a_copy_with_only_volumes_takes_only_its_own_password() {
+    require!(busybox::present());
+    let laptop = Laptop::with_nodes(binary(), &engine::real(), 1, 1);
+    laptop.load_busybox(&["app:1"]);
+    laptop.ok(
+        "mkdir -p store copy/volumes/a-stranger; admin backup-store add nas $PWD/store >right
+        admin service create -q --name db --mount source=data,target=/data app:1
+        admin exec db sh -c 'echo kept >/data/row'; admin volume backup data
+        cp -r store/volumes copy; echo not-the-password-of-this-store >wrong",
+    );
+    laptop.fails(
+        "admin backup-store add --password-file wrong old $PWD/copy",
+        "has backups with another password",
+    );
+    laptop.ok(
+        "[ ! -e copy/cluster ]; admin backup-store add --read-only --password-file right old $PWD/copy
+        admin volume restore --store old --as copy data
+        admin service create -q --name reader --mount source=copy,target=/data app:1",
+    );
+    laptop.until("admin exec reader cat /data/row | grep -x kept");
+}
+
 #[muster_lab::test(full(embedded), minutes = 10)]
 fn a_store_without_its_newest_state_hides_no_later_backup_of_a_volume() {
     require!(busybox::present());

@@ -130,7 +130,8 @@ pub(crate) fn with_newest(
         )));
     }
     if newest == own.key_directory || key_generation(&newest) < key_generation(&own.key_directory) {
-        return work(job, gap);
+        work(job, gap)?;
+        return check_without_state(job, control);
     }
     let later = moved(job, &newest);
     let is_rival = key_generation(&newest) == key_generation(&own.key_directory);
@@ -139,8 +140,33 @@ pub(crate) fn with_newest(
         work(&later, gap)?;
     } else {
         work(job, Some(LaterKeys::OtherPassword))?;
+        check_without_state(job, control)?;
     }
     control.report(|status| (status.newer_keys, status.uses_newer_keys) = (newest, is_used));
+    Ok(())
+}
+
+/// Checks the password against a volume if the state's repository is missing. A new one would otherwise be created with
+/// any password, and reject the right one from then on.
+fn check_without_state(job: &v1::VolumeJob, control: &Control) -> Result<()> {
+    let path = |job: &v1::VolumeJob| job.repository.clone().unwrap_or_default().path;
+    if path(job) != STATE_REPOSITORY {
+        return Ok(());
+    }
+    let base = Store::open(job)?;
+    if base.has_repository(STATE_REPOSITORY)? {
+        return Ok(());
+    }
+    for volume in of_volumes(job)? {
+        // An interrupted copy may lack the key of a repository.
+        let keys = format!("{}/keys", path(&volume));
+        if base.has_repository(&path(&volume))? && !base.objects.list(&keys)?.is_empty() {
+            let store = Arc::new(Store::open(&volume)?);
+            repository::open(&volume, &store).map_err(|error| store.explain(&error))?;
+            control.report(|status| status.has_only_volumes = true);
+            break;
+        }
+    }
     Ok(())
 }
 

@@ -121,7 +121,8 @@ impl Control {
                 store.name
             )));
         }
-        Ok((listed.uses_newer_keys || !listed.backups.is_empty()).then_some(listed.backups))
+        let has_volumes = listed.uses_newer_keys || listed.has_only_volumes;
+        Ok((has_volumes || !listed.backups.is_empty()).then_some(listed.backups))
     }
 
     fn predecessors(&self, store: &BackupStore) -> Vec<BackupStore> {
