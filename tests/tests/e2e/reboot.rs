@@ -42,6 +42,19 @@ pub(crate) fn prepare_shutdown(site: &HostCluster, host: usize) -> String {
     String::from_utf8_lossy(&output.stdout).trim().to_owned()
 }
 
+#[muster_lab::test(gate)]
+fn a_wrong_data_directory_is_no_host_without_tasks() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let output = std::process::Command::new(binary())
+        .args(["prepare-shutdown", "--data-dir=typo", "--socket=none.sock"])
+        .current_dir(dir.path())
+        .output()
+        .expect("muster runs");
+    let said = String::from_utf8_lossy(&output.stderr);
+    assert!(!output.status.success(), "{output:?}");
+    assert!(said.contains("is not the data directory"), "{said}");
+}
+
 #[muster_lab::test(full(embedded, docker), failover)]
 fn a_reboot_of_each_host_in_turn_drops_no_request() {
     require!(site::present());

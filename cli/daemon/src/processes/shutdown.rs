@@ -75,6 +75,7 @@ async fn through_daemon(socket: &Path) -> anyhow::Result<ShutdownResult> {
 }
 
 async fn without_daemon(settings: &Settings) -> anyhow::Result<ShutdownResult> {
+    data_dir::check_exists(&settings.data_dir)?;
     let Some(record) = Record::read(&data_dir::member(&settings.data_dir))? else {
         return Ok(ShutdownResult::default());
     };

@@ -90,6 +90,16 @@ impl DataDir {
     }
 }
 
+/// Fails unless a daemon has used the directory. A wrong path would otherwise look like a host without tasks.
+pub(crate) fn check_exists(data_dir: &Path) -> anyhow::Result<()> {
+    let shown = data_dir.display();
+    let exists = data_dir.join(FORMAT_FILE).try_exists();
+    if !exists.with_context(|| format!("cannot read {shown}"))? {
+        bail!("{shown} is not the data directory of a daemon; name that one with --data-dir");
+    }
+    Ok(())
+}
+
 /// Returns the agent's directory in a data directory. For processes beside the daemon that owns it.
 pub(crate) fn agent(data_dir: &Path) -> PathBuf {
     data_dir.join("agent")
