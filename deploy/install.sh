@@ -168,12 +168,14 @@ install_files() {
 
     [ -e "$settings" ] || put 0644 "$here/daemon.env" "$settings"
     if [ -n "$wanted_engine" ]; then
+        # The file may hold a proxy's password, so each copy has its mode.
+        cp -p -- "$settings" "$scratch/settings"
         sed "/^MUSTER_DAEMON_ARGS=/ {
             s/--engine[= ][a-z]* *//
             s/=[\"']*/&--engine $engine /
             s/ *\$//
         }" "$settings" >"$scratch/settings"
-        put 0644 "$scratch/settings" "$settings"
+        put "$(stat -Lc %a -- "$settings")" "$scratch/settings" "$settings"
     fi
     if [ ! -d "$state" ]; then
         mkdir -p -- "$state"

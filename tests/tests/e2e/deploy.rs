@@ -1,6 +1,11 @@
 //! Files that are shipped with the binary.
 
-use std::{fs, os::unix::net::UnixListener, path::Path, process::Command};
+use std::{
+    fs,
+    os::unix::{fs::PermissionsExt, net::UnixListener},
+    path::Path,
+    process::Command,
+};
 
 use muster_lab::require;
 
@@ -73,6 +78,31 @@ fn install_sh_keeps_the_sandbox_where_docker_engine_is() {
     assert!(!install(), "an upgrade changes nothing");
     fs::remove_file(units.join("muster.service")).expect("the unit goes");
     assert!(install(), "containers would inherit the sandbox");
+}
+
+#[muster_lab::test(gate)]
+fn a_change_of_the_engine_keeps_the_settings_private() {
+    require!(require::command(&["/bin/sh", "-c", ":"]));
+    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/install.sh");
+    let tree = tempfile::tempdir().expect("a directory");
+    let settings = tree.path().join("etc/muster/daemon.env");
+    fs::create_dir_all(tree.path().join("etc/muster")).expect("a directory");
+    fs::write(&settings, "MUSTER_DAEMON_ARGS=\n").expect("a file");
+    fs::set_permissions(&settings, fs::Permissions::from_mode(0o600)).expect("a mode");
+    let installed = Command::new("/bin/sh")
+        .arg(&script)
+        .args(["--binary", "/bin/sh", "--engine", "embedded", "--destdir"])
+        .arg(tree.path())
+        .output()
+        .expect("the script runs");
+    assert!(installed.status.success(), "{installed:?}");
+    let text = fs::read_to_string(&settings).expect("the settings");
+    assert!(text.contains("--engine embedded"), "{text}");
+    let mode = fs::metadata(&settings)
+        .expect("the settings")
+        .permissions()
+        .mode();
+    assert_eq!(mode & 0o777, 0o600);
 }
 
 #[muster_lab::test(gate)]
