@@ -62,11 +62,16 @@ pub(crate) fn runs(task: &Task) -> bool {
     has_begun && !task.node_is_down
 }
 
-/// Chooses the first slot with a task that stays, and there the older task.
+/// Chooses among the tasks that stay: the primary, or else the first slot, and there the older task.
 pub(crate) fn preferred(tasks: &[Task]) -> Option<&Task> {
-    tasks
-        .iter()
-        .min_by_key(|task| (!task.is_active(), task.slot, task.created_at))
+    tasks.iter().min_by_key(|task| {
+        (
+            !task.is_active(),
+            !task.is_primary,
+            task.slot,
+            task.created_at,
+        )
+    })
 }
 
 #[cfg(test)]
@@ -85,5 +90,16 @@ mod tests {
         tasks[0].desired = DesiredState::Shutdown;
         assert_eq!(preferred(&tasks).unwrap().id, tasks[1].id);
         assert_eq!(preferred(&tasks[..1]).unwrap().id, tasks[0].id);
+    }
+
+    #[test]
+    fn the_primary_is_chosen_first() {
+        let service = objects::service("--name db app:1");
+        let mut tasks = [(1, "a"), (2, "b")].map(|(slot, id)| {
+            Task::try_from(objects::task(&service, slot, id, v1::TaskState::Running)).unwrap()
+        });
+        assert_eq!(preferred(&tasks).unwrap().id, tasks[0].id);
+        tasks[1].is_primary = true;
+        assert_eq!(preferred(&tasks).unwrap().id, tasks[1].id);
     }
 }
