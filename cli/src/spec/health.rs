@@ -29,12 +29,23 @@ pub(super) fn command(text: &str) -> Result<Command, String> {
     match text.strip_prefix("CMD ").unwrap_or(text).trim_start() {
         "" => Ok(Command::ImagesOwn),
         "NONE" => Ok(Command::Disabled),
-        words if words.starts_with('[') => words_of(words),
+        words if words.starts_with('[') && !is_shell_test(words) => words_of(words),
         line => Ok(Command::Own(Probe::Command {
             argv: vec![line.to_owned()],
             shell: true,
         })),
     }
+}
+
+/// Returns whether the text is the shell's command `[` or `[[` with a condition. A malformed array such as `[ /check ]`
+/// is none, because the shell would let it pass always.
+fn is_shell_test(text: &str) -> bool {
+    let mut words = text.split_whitespace();
+    let is_condition = |word: &str| word.starts_with(['-', '=', '!']) || word.contains('$');
+    matches!(words.next(), Some("[" | "[["))
+        && words.clone().any(is_condition)
+        && !words.any(|word| word.ends_with(','))
+        && serde_json::from_str::<Vec<String>>(text).is_err()
 }
 
 fn words_of(array: &str) -> Result<Command, String> {
@@ -182,6 +193,30 @@ mod tests {
         HealthFlags {
             health_cmd: Some(Command::Own(probe)),
             ..HealthFlags::default()
+        }
+    }
+
+    #[test]
+    fn a_test_of_the_shell_is_no_array() {
+        let is_shell = |text| match command(text) {
+            Ok(Command::Own(Probe::Command { shell, .. })) => Some(shell),
+            _ => None,
+        };
+        for (text, expected) in [
+            ("[ -e /tmp/ready ]", Some(true)),
+            (r#"[ "$(cat /state)" = up ] || exit 1"#, Some(true)),
+            ("[[ -e /tmp/ready ]]", Some(true)),
+            (r#"[ "/app", "check" ]"#, Some(false)),
+            (r#"[ "$(pgrep app)" ] || exit 1"#, Some(true)),
+            (r#"[ "/app -v" ]"#, Some(false)),
+            ("[ /app/check ]", None),
+            ("[ curl, -f, http://localhost ]", None),
+            (r#"[ "/app", check ]"#, None),
+            ("[ '/app', 'check' ]", None),
+            ("[ ]", None),
+            ("[/app]", None),
+        ] {
+            assert_eq!(is_shell(text), expected, "{text}");
         }
     }
 
