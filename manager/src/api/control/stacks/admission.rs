@@ -129,7 +129,7 @@ impl Control {
                     &content.bytes,
                 )?;
             }
-            self.admit_file(file, is_project, &mut request)?;
+            self.admit_file(file, is_project, &mut request, warnings)?;
         }
         self.handle.replica.read(|state| {
             let is_uploaded = |key: (muster_types::file::FileKind, &str)| {
@@ -255,6 +255,7 @@ impl Control {
         file: v1::StackFile,
         is_project: bool,
         request: &mut DeployRequest,
+        warnings: &mut Vec<String>,
     ) -> Result<(), Status> {
         let spec = file
             .spec
@@ -292,7 +293,13 @@ impl Control {
         }
         let pin = match existing {
             Some(existing) if self.opened(&existing)? == content.bytes => existing.newest_pin(),
-            Some(_) | None => {
+            other => {
+                if other.is_some_and(|file| file.rotated == Some(file.newest())) {
+                    warnings.push(format!(
+                        "{object} gets the content of its file, in place of the one from `muster secret update`; \
+                         to keep that one, put it into the file and deploy again"
+                    ));
+                }
                 let sealed = ca::files::seal(&self.handle.config.cluster_key, next, &content.bytes);
                 request
                     .new_contents
