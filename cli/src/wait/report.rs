@@ -86,16 +86,18 @@ fn converged(service: &Service, views: &[SlotTasks<'_>]) -> String {
         let tasks = counted(count(views, SlotPhase::Complete), "task");
         return format!("job {} is complete: {tasks} succeeded", service.spec.name);
     }
-    let running = count(views, SlotPhase::Running);
-    let complete = match count(views, SlotPhase::Complete) {
-        0 => String::new(),
-        complete => format!(", {complete} complete"),
-    };
-    format!(
-        "service {} converged: {} running{complete}",
-        service.spec.name,
-        counted(running, "task")
-    )
+    let [running, complete] =
+        [SlotPhase::Running, SlotPhase::Complete].map(|phase| count(views, phase));
+    service_converged(&service.spec.name, running, complete)
+}
+
+#[must_use]
+pub fn service_converged(name: &str, running: usize, complete: usize) -> String {
+    let running = counted(running, "task");
+    match complete {
+        0 => format!("service {name} converged: {running} running"),
+        _ => format!("service {name} converged: {running} running, {complete} complete"),
+    }
 }
 
 /// Adds a reminder to any outcome: the rollout that was paused before the change still needs an

@@ -386,7 +386,7 @@ impl StepFailure {
             FailureReason::Rejected => format!("the change of {name} was rejected"),
             FailureReason::Removed => format!("service {name} was removed meanwhile"),
             FailureReason::RolloutFailed => format!("the update of service {name} failed"),
-            FailureReason::RolloutPaused => format!("the update of service {name} is paused"),
+            FailureReason::RolloutPaused => format!("the update of service {name} has stopped"),
             FailureReason::Interrupted => {
                 "the cluster was recovered or restored meanwhile".to_owned()
             }

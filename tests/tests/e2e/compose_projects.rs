@@ -158,6 +158,19 @@ fn a_service_that_fails_after_its_start_fails_the_deployment() {
     assert!(said.contains("exit code 3"), "{said}");
 }
 
+#[muster_lab::test(gate)]
+fn a_service_that_has_exited_is_not_reported_as_running() {
+    require!(muster_lab::hosts::present());
+    let laptop = Laptop::new(binary(), &Engine::Sim, 1);
+    laptop.write(
+        "compose.yml",
+        "services: {once: {image: 'app:1', environment: {MUSTER_SIM_EXIT: 0@100}}}",
+    );
+    let said = laptop.ok("admin up -p shop 2>&1");
+    let line = "service shop_once converged: 0 tasks running, 1 complete";
+    assert!(said.contains(line), "{said}");
+}
+
 #[muster_lab::test(full(embedded), lease = 15)]
 fn a_token_gets_no_hint_at_another_stack_and_no_success_for_it() {
     require!(busybox::present());

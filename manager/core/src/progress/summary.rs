@@ -14,6 +14,8 @@ pub struct ServiceSummary<'a> {
     pub slots: usize,
     /// Slots in which a task of the present template is ready, or has completed.
     pub ready: usize,
+    /// The ready slots whose task has completed.
+    pub complete: usize,
     /// Only another update would start the missing tasks soon: a slot is given up, or none is ready and they
     /// keep failing.
     pub has_given_up: bool,
@@ -44,6 +46,7 @@ pub fn summary<'a>(state: &'a State, service: &Service, down: &Down) -> ServiceS
     ServiceSummary {
         slots: slots.len(),
         ready,
+        complete: slots::count(&slots, SlotPhase::Complete),
         has_given_up: is_stuck || slots::count(&slots, SlotPhase::GivenUp) > 0,
         obstacle: open()
             .filter_map(|slot| slot.task)

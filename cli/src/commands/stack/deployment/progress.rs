@@ -95,7 +95,11 @@ impl StepProgress {
 }
 
 fn counts(step: &v1::StackStep) -> String {
-    let goal = if step.is_job { "complete" } else { "running" };
+    let goal = match (step.is_job, step.complete) {
+        (true, _) => "complete",
+        (false, 0) => "running",
+        (false, _) => "running or complete",
+    };
     let reason = [&step.rollout, &step.obstacle]
         .into_iter()
         .find(|reason| !reason.is_empty());
@@ -110,7 +114,8 @@ fn counts(step: &v1::StackStep) -> String {
 
 fn line(step: &v1::StackStep) -> Option<String> {
     let (name, noun) = (&step.name, plan::noun(step.kind()));
-    let tasks = counted(usize::try_from(step.ready).unwrap_or(usize::MAX), "task");
+    let [ready, complete] =
+        [step.ready, step.complete].map(|count| usize::try_from(count).unwrap_or(usize::MAX));
     Some(match (step.state(), step.action()) {
         (State::Pending | State::Unspecified, _)
         | (State::Done, Action::Wait | Action::Restore) => return None,
@@ -118,12 +123,17 @@ fn line(step: &v1::StackStep) -> Option<String> {
         (State::Running, _) => format!("{name}: {}", counts(step)),
         (State::Done, Action::Remove) => format!("removed {noun} {name}"),
         (State::Done, _) if step.is_scheduled => format!("job {name} runs on its schedule"),
-        (State::Done, _) if step.is_job => format!("job {name} is complete: {tasks} succeeded"),
+        (State::Done, _) if step.is_job => {
+            let tasks = counted(ready, "task");
+            format!("job {name} is complete: {tasks} succeeded")
+        }
         (State::Done, _) if !step.rollout.is_empty() => {
             format!("service {name}: {}", one_line(&step.rollout))
         }
         (State::Done, _) if step.ready < step.slots => format!("service {name}: {}", counts(step)),
-        (State::Done, _) => format!("service {name} converged: {tasks} running"),
+        (State::Done, _) => {
+            report::service_converged(name, ready.saturating_sub(complete), complete)
+        }
         (State::Failed, Action::Remove) => format!(
             "warning: {noun} {name} stays: {}",
             step.failure.as_ref()?.summary

@@ -235,6 +235,7 @@ fn step(state: &State, down: &Down, step: &DeploymentStep) -> v1::StackStep {
             count(summary.ready),
             service.run.is_some(),
         );
+        shown.complete = count(summary.complete);
         shown.is_scheduled = service.schedule().is_some();
         shown.before_update_id = runs::present_hook(state, service)
             .filter(|_| action == Action::Change && step_state == WireState::Running)
