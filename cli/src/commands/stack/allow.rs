@@ -56,7 +56,7 @@ pub struct Args {
     backup_store: Vec<String>,
     /// One of host-network, host-dns, volume-driver, log-driver, priority, sysctls, new-privileges,
     /// device-files, subnets, aliases, traefik-labels, generic-resources, privileged, security-opt,
-    /// pid, ipc and foreign-backups
+    /// pid, ipc, forward-auth and foreign-backups
     #[arg(long, value_name = "SETTING")]
     setting: Vec<String>,
 
