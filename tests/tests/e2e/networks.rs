@@ -86,6 +86,9 @@ pub(crate) fn failures(responses: &BTreeMap<String, u32>) -> Vec<(&String, &u32)
     failed.collect()
 }
 
+/// For tasks that start during [`call_during`]. Without a check they get connections before they listen.
+pub(crate) const HEALTH_CHECK: &str = "--health-http=8000/healthz";
+
 /// Makes the published service call another one until the change is done, and at least `least` times.
 /// No request may fail. Returns the number of requests.
 pub(crate) fn call_during(web: SocketAddr, name: &str, least: u32, change: impl FnOnce()) -> u32 {
@@ -138,7 +141,7 @@ fn changes_of_tasks(site: &HostCluster) {
     }
 
     call_during(published(site), "db", MANY, || {
-        cluster[0].ok(&["service", "update", "--force", "db"]);
+        cluster[0].ok(&["service", "update", "--force", HEALTH_CHECK, "db"]);
     });
     call_during(published(site), "db", MANY, || {
         let node = cluster[2].node_id();

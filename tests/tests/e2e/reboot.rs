@@ -11,7 +11,7 @@ use muster_tests::{
     site::{self, HostCluster},
 };
 
-use crate::networks::call_during;
+use crate::networks::{HEALTH_CHECK, call_during};
 
 const HOSTS: usize = 3;
 const PUBLISHED: u16 = 8080;
@@ -67,7 +67,11 @@ fn a_reboot_of_each_host_in_turn_drops_no_request() {
         ("web", "--replicas=2 --publish=8080:8000", 2),
     ];
     for (name, flags, _) in services {
-        let common = ["--network=app", "--restart-condition=on-failure"];
+        let common = [
+            "--network=app",
+            "--restart-condition=on-failure",
+            HEALTH_CHECK,
+        ];
         let flags: Vec<&str> = flags.split(' ').chain(common).collect();
         site.create(name, &flags);
     }
