@@ -176,9 +176,14 @@ fn all_well(checked: &v1::ObjectCounts) -> String {
         0 => String::new(),
         drained => format!(" ({drained} drained)"),
     };
-    let held = match checked.held_services {
-        0 => String::new(),
-        held => format!(" ({held} waiting for `muster import switch`)"),
+    let pending = [
+        (checked.unready_services, "not ready yet"),
+        (checked.held_services, "waiting for `muster import switch`"),
+    ];
+    let pending = pending.iter().filter(|(count, _)| *count > 0);
+    let pending = match Vec::from_iter(pending.map(|(count, state)| format!("{count} {state}"))) {
+        none if none.is_empty() => String::new(),
+        states => format!(" ({})", states.join(", ")),
     };
     let unmeasured = match checked.unmeasured_nodes {
         0 => String::new(),
@@ -198,7 +203,7 @@ fn all_well(checked: &v1::ObjectCounts) -> String {
         ),
     };
     format!(
-        "{verdict}: {}{drained}, {}, {}{held}, {}{unmeasured}{exposed}",
+        "{verdict}: {}{drained}, {}, {}{pending}, {}{unmeasured}{exposed}",
         counted(checked.nodes, "node"),
         counted(checked.stacks, "stack"),
         counted(checked.services, "service"),

@@ -38,7 +38,7 @@ use crate::{
 };
 
 pub use observed::unprobed;
-pub use services::START_MAX;
+pub use services::{START_MAX, unready};
 
 /// Time after the start of a task in which its node reports the marker of its volume.
 const MARKER_REPORT_MAX: Duration = Duration::from_mins(2);
@@ -263,7 +263,7 @@ fn of_tokens(state: &State, now: Timestamp) -> impl Iterator<Item = Problem> {
     })
 }
 
-/// A task does not start beside such a container, but the container may have started later.
+/// A task waits for such a container, or runs beside one that has started later.
 fn of_foreign_writers(state: &State, facts: &LeaderFacts<'_>) -> Vec<Problem> {
     let all = facts
         .foreign_writers
@@ -275,7 +275,7 @@ fn of_foreign_writers(state: &State, facts: &LeaderFacts<'_>) -> Vec<Problem> {
             .get(name)
             .filter(|volume| volume.node == Some(node))?;
         state.tasks_of_node(node).find(|task| {
-            task.status.state == muster_types::task_state::TaskState::Running
+            !task.status.state.is_final()
                 && volumes::of_task(state, task)
                     .any(|one| one.name == *name && one.mount.is_exclusive())
         })?;

@@ -26,6 +26,7 @@ fn with(problems: &[Problem]) -> DaemonState {
                 stacks: 1,
                 services: 2,
                 held_services: 0,
+                unready_services: 1,
                 unmeasured_nodes: 2,
                 exposed_credentials: 0,
                 volumes: 0,
@@ -50,7 +51,7 @@ fn crash_loop() -> Problem {
 #[test]
 fn all_is_well() {
     expect![[r#"
-        all is well: 3 nodes (1 drained), 1 stack, 2 services, 0 volumes; memory, disks and paths are unknown on 2 nodes of an older version
+        all is well: 3 nodes (1 drained), 1 stack, 2 services (1 not ready yet), 0 volumes; memory, disks and paths are unknown on 2 nodes of an older version
         exit code 0
     "#]]
     .assert_eq(&shown(&run(with(&[]), "status")));

@@ -82,6 +82,20 @@ pub(super) fn problems(state: &State, facts: &LeaderFacts<'_>, down: &Down) -> V
     state.services().flat_map(of_service).collect()
 }
 
+/// Counts the services with a replica that is not ready, whether or not that is a problem yet.
+#[must_use]
+pub fn unready(state: &State, down: &Down) -> usize {
+    let lacks_replica = |service: &&Service| {
+        let tasks: Vec<&Task> = state.tasks_of_service(service.id).collect();
+        let slots = slots::of(service, &tasks, down, VersionFilter::Any);
+        slots.iter().any(|slot| {
+            !matches!(slot.phase, SlotPhase::Running | SlotPhase::Complete) && !is_periodic(slot)
+        })
+    };
+    let services = state.services().filter(|service| service.run.is_none());
+    services.filter(lacks_replica).count()
+}
+
 /// Returns one finding for each fault, with the detail of its newest task. Slots without a node have
 /// one for each of the planner's reasons.
 fn of_slots(service: &Service, slots: &[SlotTasks<'_>], now: Timestamp) -> Vec<Finding> {

@@ -33,6 +33,7 @@ pub(crate) struct TestCluster {
     voters: BTreeMap<NodeId, ManagerHealth>,
     closed_ports: BTreeMap<NodeId, Vec<ClosedPort>>,
     probers: Vec<NodeId>,
+    foreign_writers: BTreeMap<NodeId, BTreeMap<String, String>>,
 }
 
 impl TestCluster {
@@ -42,6 +43,7 @@ impl TestCluster {
             voters: BTreeMap::new(),
             closed_ports: BTreeMap::new(),
             probers: Vec::new(),
+            foreign_writers: BTreeMap::new(),
         };
         cluster
             .play("cluster nodes=3; image bad exit=1 after=1s")
@@ -73,7 +75,7 @@ impl TestCluster {
             nodes_without_routes: &[],
             dead_ports: &Default::default(),
             probers: &self.probers,
-            foreign_writers: &Default::default(),
+            foreign_writers: &self.foreign_writers,
             now: world.now,
             liveness: world.liveness(),
             voters: &self.voters,
@@ -152,6 +154,39 @@ fn work_in_progress_is_no_problem() {
     ] {
         cluster.play(script).keeps(&[], 40);
     }
+}
+
+#[test]
+fn services_count_as_unready_until_each_replica_is_ready() {
+    let mut cluster =
+        TestCluster::after("image slow start=20s; image done exit=0 after=1s; image long start=5m");
+    for (script, expected) in [
+        ("service create web replicas=2 image=slow; run 1s", 1),
+        ("run 30s", 0),
+        (
+            "service scale web 3; service create db image=slow; run 1s",
+            2,
+        ),
+        ("run 30s; service create batch job=1 image=long; run 1s", 0),
+        (
+            "service create cron image=done restart-delay=1m; run 20s",
+            0,
+        ),
+    ] {
+        let state = &cluster.play(script).has(&[]).world().state;
+        assert_eq!(problems::unready(state, &[].into()), expected, "{script}");
+    }
+}
+
+#[test]
+fn a_foreign_writer_is_a_problem_while_a_task_waits_or_runs() {
+    let mut cluster = TestCluster::after(
+        "image slow start=20s; volume on data n2; service create db pinned=data image=slow; run 2s",
+    );
+    let writers = [("data".to_owned(), "shop-db-1".to_owned())];
+    cluster.foreign_writers.insert(node_id(2), writers.into());
+    cluster.keeps(&["volume-foreign-writer data"], 30);
+    cluster.play("service scale db 0; run 20s").has(&[]);
 }
 
 #[test]

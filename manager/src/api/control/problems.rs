@@ -37,6 +37,7 @@ impl Control {
         // The check visits every task, so it reads a copy and does not delay the log.
         let state = self.state_with_probed_nodes().await?;
         let of_losses = self.loss_problems(&state).await?;
+        self.refresh_foreign_writers().await;
         Ok(Response::new(v1::ListProblemsResponse {
             problems: self
                 .handle
@@ -160,6 +161,7 @@ fn counts(state: &State, control: &Control) -> v1::ObjectCounts {
         .filter(|service| service.spec.role == ServiceRole::Held);
     v1::ObjectCounts {
         held_services: count(held.count()),
+        unready_services: count(problems::unready(state, &control.handle.leases.down_now())),
         nodes: count(state.nodes().count()),
         drained_nodes: count(drained.count()),
         unmeasured_nodes: control.handle.unmeasured_nodes(),

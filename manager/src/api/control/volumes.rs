@@ -14,7 +14,10 @@ mod stores;
 mod verification;
 
 use muster_core::formats::VOLUMES;
-use std::time::Duration;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use futures_util::future::join_all;
 use muster_core::{
@@ -283,6 +286,18 @@ impl Control {
         self.begin_volumes().await?;
         self.survey(&[name.to_owned()], false, SURVEY_WAIT).await;
         Ok(())
+    }
+
+    /// A container may have stopped since the last survey, as in a takeover from Compose.
+    pub(super) async fn refresh_foreign_writers(&self) {
+        let by_node = self.handle.sessions.foreign_writers().into_values();
+        let mut names = BTreeSet::from_iter(by_node.flat_map(BTreeMap::into_keys));
+        self.handle
+            .replica
+            .read(|state| names.retain(|name| state.volumes().get(name).is_some()));
+        if !names.is_empty() {
+            self.survey(&Vec::from_iter(names), false, LIST_WAIT).await;
+        }
     }
 
     /// Surveys that take longer than `wait` go on, and the next request gets their results.

@@ -334,7 +334,7 @@ impl Problem {
             Cause::VolumeForeignWriter { node, detail } => (
                 format!(
                     "container {detail}, which node {node} does not manage, writes to it there \
-                     beside a task"
+                     while a task needs it"
                 ),
                 format!(
                     "remove that container there with `docker rm --force {detail}`, or mount the \
