@@ -15,6 +15,7 @@ mod survey;
 #[cfg(test)]
 mod tests;
 mod transfer;
+mod writers;
 
 use std::{io, path::PathBuf, sync::Arc};
 
@@ -28,7 +29,7 @@ use muster_types::{
     mount::{MountSource, VolumeOptions},
     volume::{Claim, ExpectedContent, Marker},
 };
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, OwnedMutexGuard};
 
 use self::{
     directory::{VolumeDirectory, VolumeRejection},
@@ -40,10 +41,7 @@ pub(crate) use self::{
 };
 pub use self::{process::run_job as run_volume_job, transfer::VolumeData};
 use crate::{
-    executor::{
-        Executor, ExecutorError, Result,
-        volumes::{ForeignMount, VolumeStore},
-    },
+    executor::{Executor, ExecutorError, Result, volumes::VolumeStore},
     task::context::ContainerDirectory,
 };
 
@@ -116,10 +114,27 @@ impl Volumes {
                 Err(rejected(claim, VolumeRejection::Missing))
             };
         };
+        self.claim_directory(claiming, VolumeDirectory::new(data), claim, is_new)
+            .await
+    }
+
+    async fn claim_directory(
+        &self,
+        claiming: OwnedMutexGuard<()>,
+        directory: VolumeDirectory,
+        claim: &Claim,
+        is_new: bool,
+    ) -> Result<()> {
+        let (present, wanted) = (directory.clone(), claim.clone());
+        // A container follows its directory to the former data, which is deleted some day.
+        if blocking(move || present.is_replaced_by(&wanted)).await? {
+            self.check_writers(&[(claim.name.clone(), claim.storage.clone())])
+                .await?;
+        }
         let wanted = claim.clone();
         let claimed = blocking(move || {
             let _claiming = claiming;
-            VolumeDirectory::new(data).claim(&wanted, is_new)
+            directory.claim(&wanted, is_new)
         });
         claimed
             .await?
@@ -149,27 +164,18 @@ impl Volumes {
                 )));
             }
         }
-        let replaces = matches!(
-            claim.content,
-            ExpectedContent::Reset | ExpectedContent::Imported(_)
-        );
         let directory = match self.open_on_host(store, &claim.name, storage).await {
             Ok(directory) => directory,
-            Err(error) if replaces => return Err(error),
+            Err(error) if claim.content.replaces_data() => return Err(error),
             // The task needs no access of the daemon.
             Err(_) => match self.find_on_host(&claim.name, storage).await? {
                 Some(directory) => directory,
                 None => return Ok(()),
             },
         };
-        let (claiming, wanted) = (Arc::clone(&self.claiming).lock_owned().await, claim.clone());
-        let claimed = blocking(move || {
-            let _claiming = claiming;
-            directory.claim(&wanted, false)
-        });
-        claimed
-            .await?
-            .map_err(|rejection| rejected(claim, rejection))
+        let claiming = Arc::clone(&self.claiming).lock_owned().await;
+        self.claim_directory(claiming, directory, claim, false)
+            .await
     }
 
     async fn find_on_host(
@@ -304,38 +310,6 @@ impl Volumes {
         }
     }
 
-    /// Fails while a container that is no task of this node writes to one of the volumes.
-    pub(crate) async fn check_writers(
-        &self,
-        volumes: &[(String, Option<HostStorage>)],
-    ) -> std::result::Result<(), String> {
-        let Some(store) = self.executor.volumes() else {
-            return Ok(());
-        };
-        let foreign = store
-            .foreign_mounts()
-            .await
-            .map_err(|error| error.to_string())?;
-        for (name, storage) in volumes {
-            if let Some(ForeignMount { container, .. }) = foreign
-                .iter()
-                .find(|mount| mount.is_of(name, storage.as_ref()))
-            {
-                let next = match store.docker_socket() {
-                    Some(_) => format!(
-                        "stop it on this node with `docker stop {container}`, or mount the volume \
-                         read-only there"
-                    ),
-                    None => "it is left from an earlier membership, so restart the host".to_owned(),
-                };
-                return Err(format!(
-                    "container {container}, which this node does not manage, writes to volume {name}; {next}"
-                ));
-            }
-        }
-        Ok(())
-    }
-
     async fn expire(&self, Expire { remove, marker }: Expire) -> Result<()> {
         let (Some(store), Some(remove), Some(Ok(marker))) = (
             self.executor.volumes(),
@@ -352,6 +326,11 @@ impl Volumes {
             return Ok(());
         };
         let (directory, claiming) = (VolumeDirectory::new(data), Arc::clone(&self.claiming));
+        let walked = directory.clone();
+        if blocking(move || walked.has_late_writes(marker)).await? {
+            return Ok(());
+        }
+        self.check_writers(&[(remove.name.clone(), None)]).await?;
         let delete = move || {
             let expired = {
                 let _claiming = claiming.blocking_lock();
@@ -383,6 +362,7 @@ impl Volumes {
             let Some(directory) = self.open(store, &name).await? else {
                 return Ok(());
             };
+            self.check_former(&name, &directory).await?;
             return blocking(move || directory.remove_former())
                 .await?
                 .map_err(|error| of_disk(&error));
@@ -390,6 +370,7 @@ impl Volumes {
         if let Some(storage) = self.on_host.storage(&name)
             && let Some(directory) = self.find_on_host(&name, &storage).await?
         {
+            self.check_former(&name, &directory).await?;
             blocking(move || {
                 if keeps_marker {
                     directory.remove_former()

@@ -26,14 +26,6 @@ pub struct ForeignMount {
     pub source: PathBuf,
 }
 
-impl ForeignMount {
-    #[must_use]
-    pub fn is_of(&self, name: &str, storage: Option<&HostStorage>) -> bool {
-        self.volume.as_deref() == Some(name)
-            || storage.is_some_and(|storage| self.source == Path::new(storage.path()))
-    }
-}
-
 /// Returns whether this is a name that Docker Engine gives to a volume without one.
 #[must_use]
 pub fn is_unnamed(name: &str) -> bool {

@@ -314,6 +314,11 @@ impl VolumeDirectory {
         }
         let last = self.as_last_claimed();
         let has_predecessor = last.as_ref().is_some_and(Self::has_predecessor);
+        // Former data without a marker does not expire.
+        let former = found.filter(|found| {
+            *found != claim.marker
+                && !(claim.content.replaces_data() && self.has_late_writes(*found))
+        });
         if found != Some(claim.marker) {
             let is_of_host = !matches!(self.kind, Kind::Engine);
             if is_of_host && claim.content == ExpectedContent::Reset {
@@ -358,7 +363,7 @@ impl VolumeDirectory {
             self.write_marker(&file)?;
             self.record_claim()?;
         }
-        self.swap(&next, found.filter(|found| *found != claim.marker))?;
+        self.swap(&next, former)?;
         if !self.is_intact() {
             return Err(VolumeRejection::Missing);
         }

@@ -17,10 +17,11 @@ use super::{
     directory::VolumeDirectory,
     host_volumes::{self, HostVolumes},
     of_disk,
+    writers::{ForeignWriters, Reach},
 };
 use crate::executor::{
     ContainerState, Result,
-    volumes::{NamedVolume, VolumeStore},
+    volumes::{ForeignMount, NamedVolume, VolumeStore},
 };
 
 /// A volume, and its files if they can be measured.
@@ -79,8 +80,17 @@ impl Volumes {
             of_engine.extend(store.find(name).await?);
         }
         let host = self.on_host.clone();
-        let mut found = blocking(move || find_all(&host, of_engine, on_host)).await?;
-        self.add_foreign_writers(store, &mut found).await;
+        let foreign = if of_engine.is_empty() && on_host.is_empty() {
+            Vec::new()
+        } else {
+            store.foreign_mounts().await.unwrap_or_default()
+        };
+        let found = blocking(move || {
+            let mut found = find_all(&host, of_engine, on_host);
+            add_foreign_writers(&host, foreign, &mut found);
+            found
+        });
+        let found = found.await?;
         if !with_sizes {
             return Ok(found.into_iter().map(|(volume, _)| volume).collect());
         }
@@ -114,24 +124,6 @@ impl Volumes {
             .collect()
     }
 
-    async fn add_foreign_writers(&self, store: &dyn VolumeStore, found: &mut [Found]) {
-        let volumes = found.iter_mut().map(|(volume, _)| volume);
-        let used = Vec::from_iter(
-            volumes.filter(|volume| volume.marker.is_some() || volume.is_unreadable),
-        );
-        if used.is_empty() {
-            return;
-        }
-        let foreign = store.foreign_mounts().await.unwrap_or_default();
-        for volume in used {
-            let storage = self.on_host.storage(&volume.name);
-            let mount = foreign
-                .iter()
-                .find(|mount| mount.is_of(&volume.name, storage.as_ref()));
-            volume.foreign_writer = mount.map(|mount| mount.container.clone());
-        }
-    }
-
     async fn supersede(
         &self,
         store: &dyn VolumeStore,
@@ -154,6 +146,19 @@ impl Volumes {
             directory.supersede(marker, successor)
         });
         written.await?.map_err(|error| of_disk(&error))
+    }
+}
+
+fn add_foreign_writers(host: &HostVolumes, foreign: Vec<ForeignMount>, found: &mut [Found]) {
+    if foreign.is_empty() {
+        return;
+    }
+    let writers = ForeignWriters::new(foreign);
+    for (volume, directory) in found {
+        let data = directory.as_ref().map(VolumeDirectory::data);
+        let place = writers.place(host.storage(&volume.name).as_ref(), data);
+        [volume.foreign_writer, volume.foreign_writer_of_part] = [Reach::Whole, Reach::AnyPart]
+            .map(|reach| writers.find(&volume.name, place.as_deref(), reach));
     }
 }
 

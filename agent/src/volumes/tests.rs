@@ -1,6 +1,10 @@
 //! Claims against the files of a volume, also after a crash in the middle of one.
 
-use std::{fs, path::PathBuf};
+use std::{
+    fs,
+    path::PathBuf,
+    time::{Duration, SystemTime},
+};
 
 use muster_types::{
     id::{UploadId, VolumeId},
@@ -195,6 +199,46 @@ fn only_the_generation_that_a_move_has_left_behind_expires() {
     assert!(!directory.is_unused());
     directory.remove_former().expect("removed");
     assert!(directory.is_unused());
+}
+
+#[test]
+fn a_copy_that_has_changed_since_it_was_superseded_does_not_expire() {
+    let (_scratch, data, directory) = used();
+    let marker = claim(1, ExpectedContent::Marked).marker;
+    let write_later = |seconds| {
+        let rows = fs::File::open(data.join("rows")).expect("there");
+        rows.set_modified(SystemTime::now() + Duration::from_secs(seconds))
+            .expect("a time");
+    };
+    write_later(60);
+    assert!(!directory.has_late_writes(marker), "it is the current data");
+    write_later(0);
+    directory
+        .supersede(marker, "host2".to_owned())
+        .expect("recorded");
+    assert!(!directory.has_late_writes(marker));
+    write_later(60);
+    assert!(directory.has_late_writes(marker));
+    directory
+        .claim(&claim(3, ExpectedContent::Reset), false)
+        .expect("claimed");
+    assert_eq!(former_rows(&directory), ["first"]);
+    assert!(directory.expire(marker).expect("no change").is_empty());
+}
+
+#[test]
+fn only_a_pending_reset_or_import_replaces_the_data() {
+    let (_scratch, _, directory) = used();
+    for (generation, content, expected) in [
+        (1, ExpectedContent::Marked, false),
+        (1, ExpectedContent::Reset, false),
+        (2, ExpectedContent::Existing, false),
+        (2, ExpectedContent::Reset, true),
+        (2, ExpectedContent::Imported(UPLOAD), true),
+    ] {
+        let claim = claim(generation, content);
+        assert_eq!(directory.is_replaced_by(&claim), expected, "{claim:?}");
+    }
 }
 
 #[test]

@@ -115,7 +115,7 @@ impl VolumeData {
         self.volumes
             .check_writers(&written)
             .await
-            .map_err(Status::failed_precondition)?;
+            .map_err(|error| rejected(&error))?;
         let existed = self
             .volumes
             .open(store, &name)
@@ -149,11 +149,12 @@ impl VolumeData {
             () = forwarded => unpacked.await,
         };
         let Err(error) = unpacked.map_err(|error| rejected(&error))? else {
-            if let Err(error) = self
-                .volumes
-                .check_swap(&name, &directory, Some(directory.upload(id)))
-                .await
-            {
+            let checks = async {
+                self.volumes.check_writers(&written).await?;
+                let copy = Some(directory.upload(id));
+                self.volumes.check_swap(&name, &directory, copy).await
+            };
+            if let Err(error) = checks.await {
                 let _ = blocking(move || fs::remove_dir_all(directory.upload(id))).await;
                 return Err(rejected(&error));
             }

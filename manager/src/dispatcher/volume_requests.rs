@@ -86,19 +86,27 @@ pub(crate) struct LatestSurvey {
     pub(crate) details: BTreeMap<String, v1::NodeVolume>,
     /// Names of containers, by volume.
     pub(crate) foreign_writers: BTreeMap<String, String>,
+    /// The same with those that mount only a part of the volume.
+    pub(crate) writers_of_parts: BTreeMap<String, String>,
     /// The latest finished operation of the node that it knows to be finished.
     pub(crate) settled: Option<muster_types::id::OperationId>,
 }
 
 impl LatestSurvey {
     fn note_writers(&mut self, names: &[String], found: &[v1::NodeVolume]) {
-        let writers = found
-            .iter()
-            .filter_map(|volume| Some((volume.name.clone(), volume.foreign_writer.clone()?)));
-        self.foreign_writers
-            .retain(|name, _| !names.is_empty() && !names.contains(name));
-        self.foreign_writers
-            .extend(writers.filter(|(_, container)| validate::volume_or_path(container).is_ok()));
+        let note = |known: &mut BTreeMap<_, _>, writer: fn(&v1::NodeVolume) -> &Option<String>| {
+            let writers = found
+                .iter()
+                .filter_map(|volume| Some((volume.name.clone(), writer(volume).clone()?)));
+            known.retain(|name, _| !names.is_empty() && !names.contains(name));
+            known.extend(
+                writers.filter(|(_, container)| validate::volume_or_path(container).is_ok()),
+            );
+        };
+        note(&mut self.foreign_writers, |volume| &volume.foreign_writer);
+        note(&mut self.writers_of_parts, |volume| {
+            &volume.foreign_writer_of_part
+        });
     }
 }
 

@@ -224,6 +224,12 @@ pub enum ExpectedContent {
 }
 
 impl ExpectedContent {
+    /// Returns whether the node sets its present data aside.
+    #[must_use]
+    pub fn replaces_data(self) -> bool {
+        matches!(self, Self::Reset | Self::Imported(_))
+    }
+
     /// Returns whether the loss of the node would be a loss of data.
     #[must_use]
     pub fn has_data(self) -> bool {

@@ -1,9 +1,10 @@
 //! Writers that an operation cannot simply stop and start again: single runs, tasks that do not
 //! stop, and containers that the node does not manage.
 
-use std::process::Stdio;
+use std::{path::Path, process::Stdio};
 
 use bollard::{
+    Docker,
     models::{ContainerCreateBody, HostConfig},
     query_parameters::{CreateContainerOptionsBuilder, KillContainerOptions},
 };
@@ -96,44 +97,53 @@ fn a_backup_with_stop_waits_for_a_run_and_names_a_task_that_it_had_to_kill() {
     ]);
 }
 
+fn client(lab: &BusyboxCluster) -> Docker {
+    block_on(image::connect(&lab.engines[0].socket())).expect("a client")
+}
+
+/// Starts a container that is no task on the first host.
+fn start(lab: &BusyboxCluster, name: &str, bind: &str) {
+    let body = ContainerCreateBody {
+        image: Some(lab.image.clone()),
+        host_config: Some(HostConfig {
+            binds: Some(vec![bind.to_owned()]),
+            ..HostConfig::default()
+        }),
+        ..ContainerCreateBody::default()
+    };
+    let (docker, options) = (
+        client(lab),
+        CreateContainerOptionsBuilder::new().name(name).build(),
+    );
+    block_on(async {
+        docker
+            .create_container(Some(options), body)
+            .await
+            .expect("a container");
+        docker.start_container(name, None).await.expect("it starts");
+    });
+}
+
+fn kill(lab: &BusyboxCluster, name: &str) {
+    block_on(client(lab).kill_container(name, None::<KillContainerOptions>)).expect("it stops");
+}
+
 #[muster_lab::test(full(docker))]
 fn a_task_waits_while_a_container_of_compose_writes_to_its_volume() {
     require!(busybox::present());
     let lab = BusyboxCluster::make(binary(), 2);
-    let client = || block_on(image::connect(&lab.engines[0].socket())).expect("a client");
-    let start = |name: &str, bind: &str| {
-        let body = ContainerCreateBody {
-            image: Some(lab.image.clone()),
-            host_config: Some(HostConfig {
-                binds: Some(vec![bind.to_owned()]),
-                ..HostConfig::default()
-            }),
-            ..ContainerCreateBody::default()
-        };
-        let (docker, options) = (
-            client(),
-            CreateContainerOptionsBuilder::new().name(name).build(),
-        );
-        block_on(async {
-            docker
-                .create_container(Some(options), body)
-                .await
-                .expect("a container");
-            docker.start_container(name, None).await.expect("it starts");
-        });
-    };
-    start("shop-db-1", "db:/v");
-    start("reader", "db:/v:ro");
+    start(&lab, "shop-db-1", "db:/v");
+    start(&lab, "reader", "db:/v:ro");
     lab.create("db", "--detach --mount source=db,target=/v IMAGE");
     lab.until_shown(
         "service ps --no-trunc db",
         "container shop-db-1, which this node does not manage",
     );
     assert!(!lab.try_shell("db", "true").status.success());
-    block_on(client().kill_container("shop-db-1", None::<KillContainerOptions>)).expect("it stops");
+    kill(&lab, "shop-db-1");
     lab.until_shell("db", "true");
 
-    start("late", "db:/v");
+    start(&lab, "late", "db:/v");
     fails(
         &lab,
         &format!("volume move db --to {}", lab.cluster[1].node_id()),
@@ -143,7 +153,7 @@ fn a_task_waits_while_a_container_of_compose_writes_to_its_volume() {
 
     let path = lab.hosts.dir().join("data");
     std::fs::create_dir(&path).expect("a directory");
-    start("shop-files-1", &format!("{}:/v", path.display()));
+    start(&lab, "shop-files-1", &format!("{}:/v", path.display()));
     lab.create(
         "files",
         &format!(
@@ -153,9 +163,65 @@ fn a_task_waits_while_a_container_of_compose_writes_to_its_volume() {
     );
     lab.until_shown("service ps --no-trunc files", "container shop-files-1");
     for name in ["late", "shop-files-1"] {
-        block_on(client().kill_container(name, None::<KillContainerOptions>)).expect("it stops");
+        kill(&lab, name);
     }
     lab.until_shown("status", "all is well");
+}
+
+#[muster_lab::test(full(docker))]
+fn no_data_is_set_aside_frozen_or_pruned_under_a_container_of_compose() {
+    require!(busybox::present());
+    let lab = with_volume(1, 0);
+    add_directory(&lab);
+    start(&lab, "late", "db:/v");
+    fails(&lab, "volume backup db", "container late");
+    lab.muster("volume backup --method live db");
+    lab.muster("service scale app=0");
+    fails(&lab, "volume reset db", "container late");
+    kill(&lab, "late");
+
+    // A reset without a node takes effect with the next task, which may only read.
+    lab.muster("volume reset db");
+    start(&lab, "later", "db:/v");
+    lab.muster("service rm app");
+    lab.create(
+        "reader",
+        "--detach --mount source=db,target=/v,readonly IMAGE",
+    );
+    lab.until_shown("service ps --no-trunc reader", "container later");
+    let data = client(&lab);
+    let data = block_on(data.inspect_volume("db"))
+        .expect("a volume")
+        .mountpoint;
+    assert!(Path::new(&data).join("rows").exists());
+    kill(&lab, "later");
+    assert_eq!(lab.until_shell("reader", "ls /v"), "");
+
+    start(&lab, "last", "db:/v");
+    fails(&lab, "volume prune --force", "container last");
+    lab.until_shown("volume inspect --pretty db", "former-");
+    kill(&lab, "last");
+    lab.muster("volume prune --force");
+    assert!(!lab.muster("volume inspect --pretty db").contains("former-"));
+}
+
+#[muster_lab::test(full(docker))]
+fn a_path_is_not_set_aside_while_a_container_writes_below_it() {
+    require!(busybox::present());
+    let lab = BusyboxCluster::make(binary(), 1);
+    let path = lab.hosts.dir().join("data");
+    std::fs::create_dir_all(path.join("part")).expect("a directory");
+    start(&lab, "part", &format!("{}/part:/v", path.display()));
+    let mount = format!("--mount type=bind,source={},target=/v", path.display());
+    lab.create("files", &format!("{mount} --stop-grace-period 1s IMAGE"));
+    lab.muster("service scale files=0");
+    let reset = format!("volume reset {}", path.display());
+    fails(&lab, &reset, "container part");
+    assert!(path.join("part").exists());
+    kill(&lab, "part");
+    lab.muster(&reset);
+    lab.muster("service scale files=1");
+    assert_eq!(lab.until_shell("files", "ls /v"), "");
 }
 
 #[muster_lab::test(full(embedded, docker))]
@@ -177,13 +243,13 @@ fn a_task_waits_while_a_container_of_an_earlier_membership_writes_to_its_volume(
     let reason = format!("container {container}, which this node does not manage");
     lab.until_shown("service ps --no-trunc db", &reason);
     assert!(!lab.try_shell("db", "true").status.success());
+    lab.until_shown("status", &format!("container {container}"));
+    fails(&lab, "volume reset db", &format!("container {container}"));
 
     if engine::real() == Engine::Embedded {
         lab.cluster[0].kill_containers();
     } else {
-        let docker = block_on(image::connect(&lab.engines[0].socket())).expect("a client");
-        block_on(docker.kill_container(&container, None::<KillContainerOptions>))
-            .expect("it stops");
+        kill(&lab, &container);
     }
     assert_eq!(lab.until_shell("db", "cat /v/row"), "kept");
 }

@@ -66,10 +66,10 @@ impl Actor {
             let checked = tokio::select! {
                 biased;
                 () = stop.given() => return false,
-                checked = volumes.check_writers(&names) => checked,
+                checked = volumes.check_rivals(&names) => checked,
             };
             let Err(why) = checked else { break };
-            self.reporter.hindered(why);
+            self.reporter.hindered(why.to_string());
             is_hindered = true;
             tokio::select! {
                 () = stop.given() => return false,

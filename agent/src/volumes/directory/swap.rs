@@ -9,7 +9,7 @@ use std::{
 };
 
 use muster_proto::volume_process::SINGLE_FILE_MODE;
-use muster_types::volume::Marker;
+use muster_types::volume::{Claim, Marker};
 use rustix::fs::{Access, Mode, OFlags, XattrFlags};
 
 use super::{FORMER, Kind, MARKER, VolumeDirectory, create_directory, suffix};
@@ -42,6 +42,20 @@ impl VolumeDirectory {
                 && (file.successor.is_none() || !self.has_changed_since_marker())
         });
         Ok(!matches!(self.kind, Kind::Engine) && !is_own && !host_files::is_empty(&self.data)?)
+    }
+
+    /// Returns whether the claim would set the present data aside.
+    pub(in crate::volumes) fn is_replaced_by(&self, claim: &Claim) -> bool {
+        claim.content.replaces_data()
+            && self.marker().is_ok_and(|found| found != Some(claim.marker))
+            || self.next(claim.marker).is_dir()
+    }
+
+    /// Returns whether the data has this marker, and has changed after it was superseded.
+    pub(in crate::volumes) fn has_late_writes(&self, marker: Marker) -> bool {
+        let file = self.marker_file().ok().flatten();
+        file.is_some_and(|file| file.marker() == marker && file.successor.is_some())
+            && self.has_changed_since_marker()
     }
 
     fn has_changed_since_marker(&self) -> bool {

@@ -22,7 +22,7 @@ use crate::{
     dial::Stream,
     executor::{ContainerId, volumes::VolumeStore},
     volumes::{
-        blocking,
+        Volumes, blocking,
         directory::VolumeDirectory,
         of_disk, options_of,
         process::{VolumeProcess, failed, is_final},
@@ -121,16 +121,9 @@ impl Job {
             });
         };
         let writes = matches!(action, Action::Receive | Action::Restore | Action::Verify);
-        let storage = |name: &String| {
-            (
-                name.clone(),
-                spec.storages.get(name).cloned().map(Into::into),
-            )
-        };
-        let written = Vec::from_iter(spec.volumes.iter().map(storage));
-        // Stopping the tasks does not stop other containers.
-        if writes || first_step.is_some() {
-            self.host.volumes.check_writers(&written).await?;
+        // Stopping or freezing the tasks does not affect other containers.
+        if !matches!(action, Action::BackUpLive | Action::BackUpInput) {
+            check_writers(&self.host.volumes, &spec).await?;
         }
         let directories = self.prepare(store, &mut spec, writes).await?;
         if writes
@@ -149,8 +142,10 @@ impl Job {
             self.connection = Some(peer::connect(&*self.host.dial, self.id, &spec).await?);
         }
         let last = self.supervise(&spec).await?;
-        if matches!(action, Action::Send | Action::Restore) && last.state() == State::Done {
-            self.host.volumes.check_writers(&written).await?;
+        if matches!(action, Action::Send | Action::Receive | Action::Restore)
+            && last.state() == State::Done
+        {
+            check_writers(&self.host.volumes, &spec).await?;
         }
         if writes && last.state() == State::Done {
             let (id, attempt) = (self.id, self.attempt);
@@ -285,6 +280,7 @@ impl Job {
                         return Ok(status);
                     }
                     if status.state() == State::Ready && action == Action::BackUpFrozen && !is_released {
+                        check_writers(&host.volumes, spec).await?;
                         let prepared = host.volumes.freezes.prepare(executor, containers(), &host.agent_dir).await;
                         let prepared = prepared.map_err(|error| format!(
                             "a container cannot be frozen ({error}); use the method stop or command"
@@ -303,6 +299,9 @@ impl Job {
                 true = orders
                     .wait_for(|order| order.step() == Step::FinalCopy)
                     .map(|order| order.is_ok()), if !is_released => {
+                    if action == Action::BackUpStopped {
+                        check_writers(&host.volumes, spec).await?;
+                    }
                     process.release(Vec::new()).await;
                     is_released = true;
                 }
@@ -316,6 +315,16 @@ impl Job {
             }
         }
     }
+}
+
+async fn check_writers(volumes: &Volumes, spec: &v1::VolumeJob) -> Result<(), String> {
+    let with_storage = |name: &String| {
+        let storage = spec.storages.get(name).cloned().map(Into::into);
+        (name.clone(), storage)
+    };
+    let all = Vec::from_iter(spec.volumes.iter().map(with_storage));
+    let checked = volumes.check_writers(&all).await;
+    checked.map_err(|error| error.to_string())
 }
 
 /// Fails if this host lacks a path that the task mounts.

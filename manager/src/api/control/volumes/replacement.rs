@@ -1,6 +1,6 @@
 //! The next generation of a volume: an empty one, a copy that a node has, or an archive. No data is removed.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use muster_core::{
     command::{Command, VolumeCommand},
@@ -32,6 +32,8 @@ use crate::{
 struct Replacement<'a> {
     state: &'a State,
     down: &'a BTreeSet<NodeId>,
+    /// Names of containers that write to the volume and are no tasks.
+    foreign_writers: &'a BTreeMap<NodeId, String>,
     request: &'a v1::ReplaceVolumeRequest,
     name: &'a str,
     users: VolumeUsers<'a>,
@@ -67,6 +69,11 @@ impl Control {
         };
         self.refresh(name).await?;
         let down = self.handle.leases.down_now();
+        let sessions = self.handle.sessions.volumes().into_values().flatten();
+        let foreign_writers = BTreeMap::from_iter(sessions.filter_map(|session| {
+            let container = session.latest().writers_of_parts.get(name)?.clone();
+            Some((session.node, container))
+        }));
         let inspect = |state: &State| {
             let users = volumes::users(state)
                 .remove(name.as_str())
@@ -74,6 +81,7 @@ impl Control {
             let replacement = Replacement {
                 state,
                 down: &down,
+                foreign_writers: &foreign_writers,
                 request: &request,
                 name,
                 users,
@@ -138,6 +146,9 @@ impl Replacement<'_> {
                 self.node_for_reset(named)?
             }
         };
+        if self.request.source() != Source::Copy {
+            self.check_foreign_writers(node)?;
+        }
         if let Some(node) = node {
             if state.volumes().has_earlier_agent(node)
                 && volumes::host_storage::of(state, name).is_some()
@@ -343,6 +354,23 @@ impl Replacement<'_> {
         ));
         RejectionReason::TasksStopping.mark(&mut rejection);
         Err(rejection)
+    }
+
+    /// `next` is the node of the next generation. It checks this again before it sets data aside.
+    fn check_foreign_writers(&self, next: Option<NodeId>) -> Result<(), Status> {
+        let name = self.name;
+        let nodes = next.into_iter().chain(self.own_node());
+        let writer = nodes
+            .filter(|node| !self.down.contains(node))
+            .find_map(|node| Some((node, self.foreign_writers.get(&node)?)));
+        writer.map_or(Ok(()), |(node, container)| {
+            Err(Status::failed_precondition(format!(
+                "container {container}, which node {} does not manage, writes to volume {name}; \
+                 stop it there with `docker stop {container}`; without Docker Engine, restart \
+                 that host",
+                node_name(self.state, node)
+            )))
+        })
     }
 
     /// The tasks of a service that was scaled to zero stay active until the next plan is applied.
