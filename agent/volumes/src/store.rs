@@ -18,7 +18,7 @@ use std::{
 use bytes::Bytes;
 use muster_proto::v1::{self, volume_job::Action};
 use muster_types::{
-    backup::{STATE_REPOSITORY, StoreLocation},
+    backup::{STATE_REPOSITORY, StoreLocation, VOLUMES_DIRECTORY},
     lock::MutexExt,
 };
 use rustic_core::{
@@ -150,6 +150,14 @@ impl Store {
     pub(crate) fn check_present(&self) -> Result<()> {
         if self.has_repository(STATE_REPOSITORY)? || self.has_repository(&self.path)? {
             return Ok(());
+        }
+        let directories = self.objects.directories(VOLUMES_DIRECTORY)?;
+        if directories.iter().any(|name| name == VOLUMES_DIRECTORY) {
+            return Err(JobError::Other(format!(
+                "the store at {} is incomplete: it has neither the cluster's state nor this volume; \
+                 use a complete copy, or begin a new store there with `muster backup-store update`",
+                self.location.for_restic("")
+            )));
         }
         let next = match self.location {
             StoreLocation::Directory(_) => "mount the store's directory on every node",

@@ -332,12 +332,19 @@ fn a_copy_with_only_volumes_takes_only_its_own_password() {
         "admin backup-store add --password-file wrong old $PWD/copy",
         "has backups with another password",
     );
+    for part in ["cluster", "volumes/", "volumes/data/index"] {
+        laptop.fails(
+            &format!("admin backup-store add --password-file right part $PWD/store/{part}"),
+            "is a part of the store at",
+        );
+    }
     laptop.ok(
         "[ ! -e copy/cluster ]; admin backup-store add --read-only --password-file right old $PWD/copy
         admin volume restore --store old --as copy data
         admin service create -q --name reader --mount source=copy,target=/data app:1",
     );
     laptop.until("admin exec reader cat /data/row | grep -x kept");
+    laptop.fails("admin volume backups --store old other", "is incomplete");
 }
 
 #[muster_lab::test(full(embedded), minutes = 10)]

@@ -122,6 +122,9 @@ pub(crate) fn with_newest(
 ) -> Result<()> {
     let own = job.repository.clone().unwrap_or_default();
     let ((newest, is_behind), is_dump) = (newest(job)?, job.action() == Action::Dump);
+    if newest.is_empty() && own.path == STATE_REPOSITORY {
+        check_outermost(&moved(job, ""))?;
+    }
     let gap = is_behind.then_some(LaterKeys::WithoutState);
     if is_dump && is_behind && !opens(&moved(job, &newest))? && !opens(job)? {
         return Err(JobError::Other(format!(
@@ -144,6 +147,35 @@ pub(crate) fn with_newest(
     }
     control.report(|status| (status.newer_keys, status.uses_newer_keys) = (newest, is_used));
     Ok(())
+}
+
+/// Rejects the URL of a directory that belongs to another store, unless it is a store already.
+fn check_outermost(job: &v1::VolumeJob) -> Result<()> {
+    let own = job.repository.clone().unwrap_or_default();
+    let url = own.url.trim_end_matches('/');
+    let is_store = |url: &str| {
+        let at = v1::VolumeJob {
+            repository: Some(v1::BackupRepository {
+                url: url.to_owned(),
+                ..own.clone()
+            }),
+            ..job.clone()
+        };
+        Store::open(&at)?.has_repository(STATE_REPOSITORY)
+    };
+    let mut outer = url.match_indices('/').filter_map(|(at, _)| {
+        let part = url[at + 1..].split('/').next()?;
+        let is_of_store =
+            [STATE_REPOSITORY, VOLUMES_DIRECTORY].contains(&part) || key_generation(part).is_some();
+        is_of_store.then(|| &url[..at])
+    });
+    // The credentials may not reach above the URL.
+    match outer.find(|outer| is_store(outer).unwrap_or(false)) {
+        Some(outer) if !is_store(url)? => Err(JobError::Other(format!(
+            "{url} is a part of the store at {outer}; give that URL, or choose an empty place"
+        ))),
+        Some(_) | None => Ok(()),
+    }
 }
 
 /// Checks the password against a volume if the state's repository is missing. A new one would otherwise be created with
