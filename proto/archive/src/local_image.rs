@@ -24,8 +24,6 @@ use crate::{
 const DOCUMENTS_MAX: usize = 256;
 /// Containerd notes under this prefix the registries that an image was pulled from or pushed to.
 const SOURCE_ANNOTATION: &str = "containerd.io/distribution.source.";
-/// Level 1 of zlib-rs makes data that is compressed already larger.
-const COMPRESSION: flate2::Compression = flate2::Compression::new(2);
 
 /// A file of an archive. All of them share one offset, so only one is read at a time.
 #[derive(Clone, Debug)]
@@ -66,14 +64,6 @@ impl ArchivedFile {
         file.seek(SeekFrom::Start(self.position))?;
         Ok(file.take(self.size))
     }
-}
-
-/// Returns a file of an archive as a blob of the cluster, whatever its compression was.
-pub fn as_blob<'a>(input: impl Read + 'a) -> io::Result<impl Read + 'a> {
-    Ok(flate2::read::GzEncoder::new(
-        decompressed(input)?,
-        COMPRESSION,
-    ))
 }
 
 fn decompressed<'a>(input: impl Read + 'a) -> io::Result<Box<dyn Read + 'a>> {
@@ -283,20 +273,5 @@ mod tests {
                 assert_eq!(&digest_of(&content), digest, "{tool}");
             }
         }
-    }
-
-    /// `zstd:chunked` and `pzstd` write a layer as many frames.
-    #[test]
-    fn a_blob_has_all_frames_of_its_layer() {
-        let level = ruzstd::encoding::CompressionLevel::Fastest;
-        let frames =
-            [b"one ", b"two."].map(|part| ruzstd::encoding::compress_to_vec(&part[..], level));
-        let (layer, mut content) = (frames.concat(), String::new());
-        let blob = as_blob(layer.as_slice()).unwrap();
-        decompressed(blob)
-            .unwrap()
-            .read_to_string(&mut content)
-            .unwrap();
-        assert_eq!(content, "one two.");
     }
 }
