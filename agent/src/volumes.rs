@@ -330,7 +330,7 @@ impl Volumes {
         if blocking(move || walked.has_late_writes(marker)).await? {
             return Ok(());
         }
-        self.check_writers(&[(remove.name.clone(), None)]).await?;
+        self.check_removal(&remove.name, directory.data()).await?;
         let delete = move || {
             let expired = {
                 let _claiming = claiming.blocking_lock();
@@ -383,6 +383,9 @@ impl Volumes {
         }
         if is_path(&name) {
             return Ok(());
+        }
+        if let Some(data) = store.find(&name).await?.and_then(|volume| volume.data) {
+            self.check_removal(&name, &data).await?;
         }
         let tasks = task_ids.iter().filter_map(|task| task.parse().ok());
         for container in tasks

@@ -17,7 +17,7 @@ use super::{
     directory::VolumeDirectory,
     host_volumes::{self, HostVolumes},
     of_disk,
-    writers::{ForeignWriters, Reach},
+    writers::{ForeignWriters, Reach, follow_options},
 };
 use crate::executor::{
     ContainerState, Result,
@@ -80,11 +80,14 @@ impl Volumes {
             of_engine.extend(store.find(name).await?);
         }
         let host = self.on_host.clone();
-        let foreign = if of_engine.is_empty() && on_host.is_empty() {
+        let mut foreign = if of_engine.is_empty() && on_host.is_empty() {
             Vec::new()
         } else {
             store.foreign_mounts().await.unwrap_or_default()
         };
+        if !on_host.is_empty() {
+            follow_options(store, &mut foreign).await;
+        }
         let found = blocking(move || {
             let mut found = find_all(&host, of_engine, on_host);
             add_foreign_writers(&host, foreign, &mut found);

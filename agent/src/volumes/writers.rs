@@ -9,7 +9,10 @@ use super::{
     directory::VolumeDirectory,
     host_files::{self, Mounts},
 };
-use crate::executor::{ExecutorError, Result, volumes::ForeignMount};
+use crate::executor::{
+    ExecutorError, Result,
+    volumes::{ForeignMount, VolumeStore},
+};
 
 /// How much of a volume a container has to mount.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -21,7 +24,7 @@ pub(super) enum Reach {
 
 /// Everything here blocks.
 pub(super) struct ForeignWriters {
-    /// The sources of bind mounts have no links.
+    /// Their sources have no links.
     writers: Vec<ForeignMount>,
     mounts: Mounts,
 }
@@ -29,8 +32,8 @@ pub(super) struct ForeignWriters {
 impl ForeignWriters {
     pub(super) fn new(mut writers: Vec<ForeignMount>) -> Self {
         let mounts = Mounts::read();
-        for bind in writers.iter_mut().filter(|one| one.volume.is_none()) {
-            bind.source = without_links(&mounts, &bind.source);
+        for writer in &mut writers {
+            writer.source = without_links(&mounts, &writer.source);
         }
         Self { writers, mounts }
     }
@@ -62,6 +65,19 @@ impl ForeignWriters {
     }
 }
 
+/// Gives a volume whose options name a path or a device that as its source. The failing plugin of an unrelated
+/// volume must not stop a task.
+pub(super) async fn follow_options(store: &dyn VolumeStore, mounts: &mut [ForeignMount]) {
+    for mount in mounts {
+        if let Some(name) = &mount.volume
+            && let Ok(Some(volume)) = store.find(name).await
+            && let Some(storage) = volume.storage
+        {
+            mount.source = storage.path().into();
+        }
+    }
+}
+
 /// The server of a shared file system may hang.
 fn without_links(mounts: &Mounts, path: &Path) -> PathBuf {
     if mounts.is_shared(path) {
@@ -77,7 +93,7 @@ impl Volumes {
         &self,
         volumes: &[(String, Option<HostStorage>)],
     ) -> Result<()> {
-        self.check(volumes, Reach::AnyPart).await
+        self.check(volumes, Vec::new(), Reach::AnyPart).await
     }
 
     /// The same for the start of a task, which may mount a directory above the data of other containers.
@@ -85,26 +101,44 @@ impl Volumes {
         &self,
         volumes: &[(String, Option<HostStorage>)],
     ) -> Result<()> {
-        self.check(volumes, Reach::Whole).await
+        self.check(volumes, Vec::new(), Reach::Whole).await
     }
 
     /// The same before former data is deleted. The engine does not say which generation a container has.
     pub(super) async fn check_former(&self, name: &str, directory: &VolumeDirectory) -> Result<()> {
         let directory = directory.clone();
-        if blocking(move || directory.former().is_empty()).await? {
+        let former = blocking(move || directory.former()).await?;
+        if former.is_empty() {
             return Ok(());
         }
-        self.check_writers(&[(name.to_owned(), self.on_host.storage(name))])
+        let volume = (name.to_owned(), self.on_host.storage(name));
+        self.check(&[volume], former, Reach::AnyPart).await
+    }
+
+    /// The same before a plain volume is deleted with all that is beside its `data`. The engine only knows of
+    /// containers that mount it by its name.
+    pub(super) async fn check_removal(&self, name: &str, data: &Path) -> Result<()> {
+        let whole = Vec::from_iter(data.parent().map(Path::to_owned));
+        self.check(&[(name.to_owned(), None)], whole, Reach::AnyPart)
             .await
     }
 
-    async fn check(&self, volumes: &[(String, Option<HostStorage>)], reach: Reach) -> Result<()> {
+    /// `beside` are further directories of the volumes.
+    async fn check(
+        &self,
+        volumes: &[(String, Option<HostStorage>)],
+        beside: Vec<PathBuf>,
+        reach: Reach,
+    ) -> Result<()> {
         let Some(store) = self.executor.volumes() else {
             return Ok(());
         };
-        let mounts = store.foreign_mounts().await?;
+        let mut mounts = store.foreign_mounts().await?;
         if mounts.is_empty() {
             return Ok(());
+        }
+        if volumes.iter().any(|(_, storage)| storage.is_some()) {
+            follow_options(store, &mut mounts).await;
         }
         let mut all = Vec::new();
         for (name, storage) in volumes.iter().cloned() {
@@ -118,7 +152,14 @@ impl Volumes {
             let writers = ForeignWriters::new(mounts);
             all.into_iter().find_map(|(name, storage, data)| {
                 let place = writers.place(storage.as_ref(), data.as_deref());
-                Some((writers.find(&name, place.as_deref(), reach)?, name))
+                let mut places = beside
+                    .iter()
+                    .map(|path| Some(path.as_path()))
+                    .chain([place.as_deref()]);
+                Some((
+                    places.find_map(|place| writers.find(&name, place, reach))?,
+                    name,
+                ))
             })
         });
         let Some((container, name)) = found.await? else {

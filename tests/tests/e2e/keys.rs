@@ -332,9 +332,15 @@ fn a_copy_with_only_volumes_takes_only_its_own_password() {
         "admin backup-store add --password-file wrong old $PWD/copy",
         "has backups with another password",
     );
-    for part in ["cluster", "volumes/", "volumes/data/index"] {
+    laptop.ok("ln -s store/volumes link");
+    for part in [
+        "store/cluster",
+        "store/volumes/",
+        "store/volumes/data/index",
+        "link/new",
+    ] {
         laptop.fails(
-            &format!("admin backup-store add --password-file right part $PWD/store/{part}"),
+            &format!("admin backup-store add --password-file right part $PWD/{part}"),
             "is a part of the store at",
         );
     }

@@ -5,7 +5,7 @@ use std::{path::Path, process::Stdio};
 
 use bollard::{
     Docker,
-    models::{ContainerCreateBody, HostConfig},
+    models::{ContainerCreateBody, HostConfig, VolumeCreateRequest},
     query_parameters::{CreateContainerOptionsBuilder, KillContainerOptions},
 };
 use muster::demo::image;
@@ -203,10 +203,16 @@ fn no_data_is_set_aside_frozen_or_pruned_under_a_container_of_compose() {
     kill(&lab, "last");
     lab.muster("volume prune --force");
     assert!(!lab.muster("volume inspect --pretty db").contains("former-"));
+
+    // The engine only protects a volume that a container mounts by its name.
+    lab.muster("service rm reader");
+    start(&lab, "by-path", &format!("{data}:/v"));
+    fails(&lab, "volume rm db", "container by-path");
+    assert!(Path::new(&data).exists());
 }
 
 #[muster_lab::test(full(docker))]
-fn a_path_is_not_set_aside_while_a_container_writes_below_it() {
+fn a_path_is_not_set_aside_or_pruned_while_a_container_reaches_it() {
     require!(busybox::present());
     let lab = BusyboxCluster::make(binary(), 1);
     let path = lab.hosts.dir().join("data");
@@ -219,9 +225,40 @@ fn a_path_is_not_set_aside_while_a_container_writes_below_it() {
     fails(&lab, &reset, "container part");
     assert!(path.join("part").exists());
     kill(&lab, "part");
+
+    let options = [
+        ("type", "none"),
+        ("o", "bind"),
+        ("device", path.to_str().expect("text")),
+    ];
+    let alias = VolumeCreateRequest {
+        name: Some("alias".to_owned()),
+        driver_opts: Some(
+            options
+                .map(|(key, value)| (key.to_owned(), value.to_owned()))
+                .into(),
+        ),
+        ..VolumeCreateRequest::default()
+    };
+    block_on(client(&lab).create_volume(alias)).expect("a volume");
+    start(&lab, "by-options", "alias:/v");
+    fails(&lab, &reset, "container by-options");
+    kill(&lab, "by-options");
+
     lab.muster(&reset);
     lab.muster("service scale files=1");
     assert_eq!(lab.until_shell("files", "ls /v"), "");
+    let beside = std::fs::read_dir(lab.hosts.dir())
+        .expect("a directory")
+        .flatten();
+    let mut names = beside.map(|entry| entry.path().display().to_string());
+    let former = names.find(|name| name.contains(".data.muster-former-"));
+    start(
+        &lab,
+        "rescue",
+        &format!("{}:/v", former.expect("former data")),
+    );
+    fails(&lab, "volume prune --force", "container rescue");
 }
 
 #[muster_lab::test(full(embedded, docker))]

@@ -1,10 +1,10 @@
 //! Finds the newest repositories of a store whose keys were rotated. So the store keeps its URL, and a former password
 //! does not silently lead to outdated backups.
 
-use std::{cmp::Ordering, collections::BTreeSet, sync::Arc};
+use std::{cmp::Ordering, collections::BTreeSet, path::Path, sync::Arc};
 
 use muster_proto::v1::{self, volume_job::Action};
-use muster_types::backup::{STATE_REPOSITORY, VOLUMES_DIRECTORY, key_generation};
+use muster_types::backup::{STATE_REPOSITORY, StoreLocation, VOLUMES_DIRECTORY, key_generation};
 use rustic_core::Id;
 
 use super::Store;
@@ -152,7 +152,8 @@ pub(crate) fn with_newest(
 /// Rejects the URL of a directory that belongs to another store, unless it is a store already.
 fn check_outermost(job: &v1::VolumeJob) -> Result<()> {
     let own = job.repository.clone().unwrap_or_default();
-    let url = own.url.trim_end_matches('/');
+    let url = without_links(&own.url).unwrap_or_else(|| own.url.clone());
+    let url = url.trim_end_matches('/');
     let is_store = |url: &str| {
         let at = v1::VolumeJob {
             repository: Some(v1::BackupRepository {
@@ -176,6 +177,26 @@ fn check_outermost(job: &v1::VolumeJob) -> Result<()> {
         ))),
         Some(_) | None => Ok(()),
     }
+}
+
+/// Returns `None` unless the store is a directory. It need not exist.
+fn without_links(url: &str) -> Option<String> {
+    let StoreLocation::Directory(path) = StoreLocation::parse(url).ok()? else {
+        return None;
+    };
+    let path = Path::new(&path);
+    let resolve = |above: &Path| {
+        Some(
+            above
+                .canonicalize()
+                .ok()?
+                .join(path.strip_prefix(above).ok()?),
+        )
+    };
+    path.ancestors()
+        .find_map(resolve)?
+        .to_str()
+        .map(str::to_owned)
 }
 
 /// Checks the password against a volume if the state's repository is missing. A new one would otherwise be created with
