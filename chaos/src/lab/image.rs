@@ -46,7 +46,7 @@ impl Registry {
         )
         .context("cannot build the image")?;
         until(50, || http.get(&format!("http://{address}/v2/")))?;
-        registry.layer = registry.upload("layer.v1.tar", fs::read(dir.join("layer.tar"))?)?;
+        registry.layer = registry.upload("image.rootfs.diff.tar", fs::read(dir.join("layer.tar"))?)?;
         Ok(registry)
     }
 
@@ -56,7 +56,8 @@ impl Registry {
 
     /// Stores the image with this value of `$VERSION`, and returns its digest.
     pub(crate) fn push(&self, version: u32) -> Result<String> {
-        const MANIFEST: &str = "application/vnd.oci.image.manifest.v1+json";
+        // Docker Engine 20.10 does not name the platform of an OCI manifest, and `cluster check` needs it.
+        const MANIFEST: &str = "application/vnd.docker.distribution.manifest.v2+json";
         let architecture = if cfg!(target_arch = "aarch64") {
             "arm64"
         } else {
@@ -65,7 +66,7 @@ impl Registry {
         let config = json!({"architecture": architecture, "os": "linux",
             "config": {"Env": ["PATH=/bin", format!("VERSION={version}")]},
             "rootfs": {"type": "layers", "diff_ids": [self.layer["digest"]]}});
-        let config = self.upload("config.v1+json", config.to_string().into())?;
+        let config = self.upload("container.image.v1+json", config.to_string().into())?;
         let manifest = json!({"schemaVersion": 2, "mediaType": MANIFEST, "config": config, "layers": [self.layer]});
         let request = self
             .http
@@ -96,7 +97,7 @@ impl Registry {
                 .body(content),
         )?;
         Ok(
-            json!({"mediaType": format!("application/vnd.oci.image.{kind}"), "digest": id, "size": size}),
+            json!({"mediaType": format!("application/vnd.docker.{kind}"), "digest": id, "size": size}),
         )
     }
 }
