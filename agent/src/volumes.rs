@@ -384,9 +384,6 @@ impl Volumes {
         if is_path(&name) {
             return Ok(());
         }
-        if let Some(data) = store.find(&name).await?.and_then(|volume| volume.data) {
-            self.check_removal(&name, &data).await?;
-        }
         let tasks = task_ids.iter().filter_map(|task| task.parse().ok());
         for container in tasks
             .filter_map(|task| self.containers.get(task))
@@ -397,6 +394,9 @@ impl Volumes {
                 .finish(&*self.executor, &container)
                 .await;
             self.executor.remove(&container).await?;
+        }
+        if let Some(data) = store.find(&name).await?.and_then(|volume| volume.data) {
+            self.check_removal(&name, &data).await?;
         }
         store.remove(&name).await
     }

@@ -24,6 +24,8 @@ pub struct ForeignMount {
     pub container: String,
     pub volume: Option<String>,
     pub source: PathBuf,
+    /// The volume has another driver than `local`.
+    pub has_plugin: bool,
 }
 
 /// Returns whether this is a name that Docker Engine gives to a volume without one.

@@ -1,6 +1,10 @@
 //! Reports the volumes of this node, after it has written the markers that are due.
 
-use std::{collections::BTreeMap, path::PathBuf, sync::Arc};
+use std::{
+    collections::BTreeMap,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
 
 use muster_proto::v1::{
     self,
@@ -85,9 +89,7 @@ impl Volumes {
         } else {
             store.foreign_mounts().await.unwrap_or_default()
         };
-        if !on_host.is_empty() {
-            follow_options(store, &mut foreign).await;
-        }
+        follow_options(store, &mut foreign).await;
         let found = blocking(move || {
             let mut found = find_all(&host, of_engine, on_host);
             add_foreign_writers(&host, foreign, &mut found);
@@ -159,9 +161,10 @@ fn add_foreign_writers(host: &HostVolumes, foreign: Vec<ForeignMount>, found: &m
     let writers = ForeignWriters::new(foreign);
     for (volume, directory) in found {
         let data = directory.as_ref().map(VolumeDirectory::data);
-        let place = writers.place(host.storage(&volume.name).as_ref(), data);
-        [volume.foreign_writer, volume.foreign_writer_of_part] = [Reach::Whole, Reach::AnyPart]
-            .map(|reach| writers.find(&volume.name, place.as_deref(), reach));
+        let storage = host.storage(&volume.name);
+        let place = storage.as_ref().map(|own| Path::new(own.path())).or(data);
+        [volume.foreign_writer, volume.foreign_writer_of_part] =
+            [Reach::Whole, Reach::AnyPart].map(|reach| writers.find(&volume.name, place, reach));
     }
 }
 

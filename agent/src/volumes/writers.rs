@@ -1,6 +1,10 @@
 //! Guards against containers that write to a volume and are no tasks of this node. The managers cannot stop them.
 
-use std::path::{Path, PathBuf};
+use std::{
+    fs::Metadata,
+    os::unix::fs::{FileTypeExt, MetadataExt},
+    path::{Path, PathBuf},
+};
 
 use muster_types::host_storage::HostStorage;
 
@@ -38,37 +42,35 @@ impl ForeignWriters {
         Self { writers, mounts }
     }
 
-    /// Returns where the files of a volume are. `data` is its directory in the engine.
-    pub(super) fn place(
-        &self,
-        storage: Option<&HostStorage>,
-        data: Option<&Path>,
-    ) -> Option<PathBuf> {
-        match storage {
-            Some(storage) => Some(Path::new(storage.path()))
-                .filter(|path| path.is_absolute())
-                .map(|path| without_links(&self.mounts, path)),
-            None => data.map(Path::to_owned),
-        }
-    }
-
-    /// Returns the name of a container.
-    pub(super) fn find(&self, name: &str, place: Option<&Path>, reach: Reach) -> Option<String> {
+    /// Returns the name of a container. `path` is the volume's directory, file or device.
+    pub(super) fn find(&self, name: &str, path: Option<&Path>, reach: Reach) -> Option<String> {
+        // A dataset of ZFS has no path.
+        let path = path.filter(|path| path.is_absolute());
+        let place = path.map(|path| without_links(&self.mounts, path));
+        let device = place.as_deref().and_then(|place| self.metadata(place));
+        let device = device.filter(|found| found.file_type().is_block_device());
+        let is_on_device = |source| {
+            let on = |device: &Metadata| Some(self.metadata(source)?.dev() == device.rdev());
+            device.as_ref().and_then(on) == Some(true)
+        };
         let found = self.writers.iter().find(|one| {
             one.volume.as_deref() == Some(name)
-                || place.is_some_and(|place| match reach {
-                    Reach::Whole => one.source == place,
-                    Reach::AnyPart => one.source.starts_with(place),
+                || place.as_ref().is_some_and(|place| match reach {
+                    Reach::Whole => one.source == *place,
+                    Reach::AnyPart => one.source.starts_with(place) || is_on_device(&one.source),
                 })
         });
         found.map(|one| one.container.clone())
     }
+
+    fn metadata(&self, path: &Path) -> Option<Metadata> {
+        (!self.mounts.is_shared(path)).then(|| path.metadata().ok())?
+    }
 }
 
-/// Gives a volume whose options name a path or a device that as its source. The failing plugin of an unrelated
-/// volume must not stop a task.
+/// Gives a volume whose options name a path or a device that as its source. It asks no plugin, which may hang.
 pub(super) async fn follow_options(store: &dyn VolumeStore, mounts: &mut [ForeignMount]) {
-    for mount in mounts {
+    for mount in mounts.iter_mut().filter(|mount| !mount.has_plugin) {
         if let Some(name) = &mount.volume
             && let Ok(Some(volume)) = store.find(name).await
             && let Some(storage) = volume.storage
@@ -123,11 +125,11 @@ impl Volumes {
             .await
     }
 
-    /// `beside` are further directories of the volumes.
+    /// `doomed` are directories of the volumes that are to be deleted.
     async fn check(
         &self,
         volumes: &[(String, Option<HostStorage>)],
-        beside: Vec<PathBuf>,
+        doomed: Vec<PathBuf>,
         reach: Reach,
     ) -> Result<()> {
         let Some(store) = self.executor.volumes() else {
@@ -137,35 +139,28 @@ impl Volumes {
         if mounts.is_empty() {
             return Ok(());
         }
-        if volumes.iter().any(|(_, storage)| storage.is_some()) {
-            follow_options(store, &mut mounts).await;
-        }
-        let mut all = Vec::new();
-        for (name, storage) in volumes.iter().cloned() {
-            let data = match storage {
-                Some(_) => None,
-                None => store.find(&name).await?.and_then(|volume| volume.data),
+        follow_options(store, &mut mounts).await;
+        let (deletes, mut places) = (!doomed.is_empty(), Vec::new());
+        for (name, storage) in volumes {
+            let own = match storage {
+                Some(storage) => Some(storage.path().into()),
+                None => store.find(name).await?.and_then(|volume| volume.data),
             };
-            all.push((name, storage, data));
+            places.push((name.clone(), own));
+            places.extend(doomed.iter().map(|path| (name.clone(), Some(path.clone()))));
         }
         let found = blocking(move || {
             let writers = ForeignWriters::new(mounts);
-            all.into_iter().find_map(|(name, storage, data)| {
-                let place = writers.place(storage.as_ref(), data.as_deref());
-                let mut places = beside
-                    .iter()
-                    .map(|path| Some(path.as_path()))
-                    .chain([place.as_deref()]);
-                Some((
-                    places.find_map(|place| writers.find(&name, place, reach))?,
-                    name,
-                ))
-            })
+            let find = |(name, path): (String, Option<PathBuf>)| {
+                Some((writers.find(&name, path.as_deref(), reach)?, name))
+            };
+            places.into_iter().find_map(find)
         });
         let Some((container, name)) = found.await? else {
             return Ok(());
         };
         let next = match store.docker_socket() {
+            Some(_) if deletes => format!("stop it on this node with `docker stop {container}`"),
             Some(_) => format!(
                 "stop it on this node with `docker stop {container}`, or mount the volume \
                  read-only there"
@@ -203,15 +198,11 @@ mod tests {
                 container: "shop-db-1".to_owned(),
                 volume: volume.map(str::to_owned),
                 source: root.join(source),
+                has_plugin: false,
             }]);
-            let bind = |path| HostStorage::Bind(root.join(path).display().to_string());
-            for place in [
-                writers.place(Some(&bind("data")), None),
-                writers.place(Some(&bind("link")), None),
-                writers.place(None, Some(&root.join("data"))),
-            ] {
+            for place in ["data", "link"].map(|path| root.join(path)) {
                 let found = [Reach::Whole, Reach::AnyPart]
-                    .map(|reach| writers.find("db", place.as_deref(), reach).is_some());
+                    .map(|reach| writers.find("db", Some(&place), reach).is_some());
                 assert_eq!(found, [whole, any_part], "{volume:?} {source}");
             }
         }

@@ -354,7 +354,15 @@ fn a_restore_stops_nothing_if_a_disk_is_mounted_on_the_volume() {
     assert_eq!(lab.muster("service ps --quiet app"), task);
 }
 
-struct LoopDevice(String);
+pub(crate) struct LoopDevice(pub(crate) String);
+
+impl LoopDevice {
+    pub(crate) fn formatted(dir: &Path) -> Self {
+        let script = "truncate -s 400M disk && mkfs.ext4 -q disk && losetup --find --show disk";
+        let name = output(Command::new("sh").args(["-ec", script]).current_dir(dir));
+        Self(name.trim().to_owned())
+    }
+}
 
 impl Drop for LoopDevice {
     fn drop(&mut self) {
@@ -367,16 +375,7 @@ fn a_volume_on_a_device_is_restored_also_after_it_was_formatted_again() {
     require!(busybox::present().and_then(|()| small_disk::present()));
     let lab = BusyboxCluster::make(binary(), 1);
     add_directory(&lab);
-    let script = "truncate -s 400M disk && mkfs.ext4 -q disk && losetup --find --show disk";
-    let device = LoopDevice(
-        output(
-            Command::new("sh")
-                .args(["-ec", script])
-                .current_dir(lab.hosts.dir()),
-        )
-        .trim()
-        .to_owned(),
-    );
+    let device = LoopDevice::formatted(lab.hosts.dir());
     lab.create(
         "db",
         &format!(

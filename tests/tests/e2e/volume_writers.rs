@@ -15,11 +15,13 @@ use muster_tests::{
     busybox::{self, BusyboxCluster},
     daemon::Engine,
     engine::{self, block_on},
+    small_disk,
 };
 
 use crate::{
-    backup_faults::{fails, with_volume},
+    backup_faults::{fails, shell, with_volume},
     backup_stores::add_directory,
+    host_paths::LoopDevice,
 };
 
 #[muster_lab::test(full(embedded))]
@@ -124,6 +126,18 @@ fn start(lab: &BusyboxCluster, name: &str, bind: &str) {
     });
 }
 
+/// Creates the volume `alias`, whose options bind the path.
+fn create_alias(lab: &BusyboxCluster, path: &str) {
+    let options = [("type", "none"), ("o", "bind"), ("device", path)];
+    let options = options.map(|(key, value)| (key.to_owned(), value.to_owned()));
+    let alias = VolumeCreateRequest {
+        name: Some("alias".to_owned()),
+        driver_opts: Some(options.into()),
+        ..VolumeCreateRequest::default()
+    };
+    block_on(client(lab).create_volume(alias)).expect("a volume");
+}
+
 fn kill(lab: &BusyboxCluster, name: &str) {
     block_on(client(lab).kill_container(name, None::<KillContainerOptions>)).expect("it stops");
 }
@@ -208,7 +222,30 @@ fn no_data_is_set_aside_frozen_or_pruned_under_a_container_of_compose() {
     lab.muster("service rm reader");
     start(&lab, "by-path", &format!("{data}:/v"));
     fails(&lab, "volume rm db", "container by-path");
+    kill(&lab, "by-path");
+    create_alias(&lab, &data);
+    start(&lab, "by-options", "alias:/v");
+    fails(&lab, "volume rm db", "container by-options");
     assert!(Path::new(&data).exists());
+}
+
+#[muster_lab::test(full(docker))]
+fn a_container_reaches_a_device_through_its_mount_on_the_host() {
+    require!(busybox::present().and_then(|()| small_disk::present()));
+    let lab = BusyboxCluster::make(binary(), 1);
+    let (dir, device) = (lab.hosts.dir(), LoopDevice::formatted(lab.hosts.dir()));
+    let options = format!("volume-opt=type=ext4,volume-opt=device={}", device.0);
+    lab.create(
+        "db",
+        &format!("--mount source=db,target=/v,{options} --stop-grace-period 1s IMAGE"),
+    );
+    lab.muster("service scale db=0");
+    shell(dir, &format!("mkdir mounted; mount {} mounted", device.0));
+    start(&lab, "on-disk", &format!("{}/mounted:/v", dir.display()));
+    fails(&lab, "volume reset db", "container on-disk");
+    kill(&lab, "on-disk");
+    shell(dir, "umount mounted");
+    lab.muster("volume reset db");
 }
 
 #[muster_lab::test(full(docker))]
@@ -226,21 +263,7 @@ fn a_path_is_not_set_aside_or_pruned_while_a_container_reaches_it() {
     assert!(path.join("part").exists());
     kill(&lab, "part");
 
-    let options = [
-        ("type", "none"),
-        ("o", "bind"),
-        ("device", path.to_str().expect("text")),
-    ];
-    let alias = VolumeCreateRequest {
-        name: Some("alias".to_owned()),
-        driver_opts: Some(
-            options
-                .map(|(key, value)| (key.to_owned(), value.to_owned()))
-                .into(),
-        ),
-        ..VolumeCreateRequest::default()
-    };
-    block_on(client(&lab).create_volume(alias)).expect("a volume");
+    create_alias(&lab, path.to_str().expect("text"));
     start(&lab, "by-options", "alias:/v");
     fails(&lab, &reset, "container by-options");
     kill(&lab, "by-options");

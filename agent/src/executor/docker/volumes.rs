@@ -89,6 +89,7 @@ impl VolumeStore for Docker {
             found.extend(written.map(|mount| ForeignMount {
                 container: name.to_owned(),
                 volume: mount.name.clone(),
+                has_plugin: mount.driver.as_ref().is_some_and(|name| name != "local"),
                 source: mount.source.clone().unwrap_or_default().into(),
             }));
         }

@@ -209,6 +209,7 @@ impl Inner {
                 ForeignMount {
                     container: labels::name_in(&definition.labels),
                     volume: Some(name).filter(|name| !name.is_empty()),
+                    has_plugin: false,
                     source,
                 }
             }));
