@@ -46,7 +46,8 @@ impl Registry {
         )
         .context("cannot build the image")?;
         until(50, || http.get(&format!("http://{address}/v2/")))?;
-        registry.layer = registry.upload("image.rootfs.diff.tar", fs::read(dir.join("layer.tar"))?)?;
+        registry.layer =
+            registry.upload("image.rootfs.diff.tar", fs::read(dir.join("layer.tar"))?)?;
         Ok(registry)
     }
 
