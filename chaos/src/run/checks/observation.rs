@@ -10,6 +10,8 @@ use crate::run::{
 
 /// Seconds of failed requests after which `status` has to show a problem.
 pub(in crate::run) const FAILING_MAX: f64 = 15.0;
+/// Seconds by which a host can be back in the cluster before the run has seen its daemon, and has closed the span.
+const RETURN_MAX: f64 = 5.0;
 
 pub(super) fn check(record: &Record) -> Vec<String> {
     let mut clients = BTreeMap::<_, Vec<&Request>>::new();
@@ -39,15 +41,16 @@ pub(super) fn check(record: &Record) -> Vec<String> {
     violations.collect()
 }
 
-/// A host is not meant to serve while it is no member, nor at a host port while it is drained. The time begins anew
-/// when it returns from a fault or an operation.
+/// A host is not meant to serve while it reboots or is no member, nor at a host port while it is drained. The time
+/// begins anew when it returns from a fault or an operation.
 fn is_excused(record: &Record, client: &Request, from: f64, to: f64) -> bool {
     let mut spans = record
         .spans
         .iter()
         .filter(|span| span.host == Some(client.host) && span.overlaps(from, to));
     spans.any(|span| {
-        span.ended <= to
+        span.ended <= to + RETURN_MAX
+            || span.name == operations::REBOOT.name
             || span.name == faults::wiped_node::FAULT.name
             || span.name == operations::DRAIN.name && client.entry == Entry::HostPort
     })
@@ -56,6 +59,39 @@ fn is_excused(record: &Record, client: &Request, from: f64, to: f64) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::run::record::{Span, SpanKind};
+
+    #[test]
+    fn a_host_is_excused_while_it_reboots_and_as_it_returns() {
+        let client = Request {
+            entry: Entry::HostPort,
+            host: 0,
+            began: 0.0,
+            seconds: 0.1,
+            error: None,
+        };
+        for (kind, name, ended, expected) in [
+            (SpanKind::Planned, operations::REBOOT.name, 40.0, true),
+            (SpanKind::Fault, faults::power_loss::FAULT.name, 21.0, true),
+            (SpanKind::Fault, faults::power_loss::FAULT.name, 40.0, false),
+        ] {
+            let record = Record {
+                spans: vec![Span {
+                    kind,
+                    name,
+                    host: Some(0),
+                    began: 0.0,
+                    ended,
+                }],
+                ..Record::default()
+            };
+            assert_eq!(
+                is_excused(&record, &client, 5.0, 20.0),
+                expected,
+                "{name} {ended}"
+            );
+        }
+    }
 
     #[test]
     fn all_is_not_well_from_the_fifteenth_second_of_failures_to_the_last() {
