@@ -1,6 +1,6 @@
 //! Compresses the layers of images for the cluster.
 //!
-//! A blob is one gzip member. Its parts are compressed independently and end at a byte, so that several threads can
+//! A blob is one gzip member. Its parts are compressed independently and end at a byte, so several threads can
 //! share the work, and a part that is compressed already can be stored as it is.
 
 use std::{
