@@ -126,11 +126,15 @@ impl Auditor {
                 current_call::scope(call.clone(), token.clone(), inner.oneshot(request)).await;
             // The status is among the headers only if the call has failed.
             if let Some(failure) = Status::from_header_map(response.headers()) {
+                if right.effect == CallEffect::Direct {
+                    // The log would take the id of the first record for a repetition.
+                    call.id = self.handle.new_call("", right.action).id;
+                }
                 // The client repeats a call that has found no leader, or that waits for tasks. A message can quote a
                 // value.
                 if failure.code() == Code::PermissionDenied && token.is_some() {
                     self.deny(call, failure.message()).await;
-                } else if has_token
+                } else if (has_token || right.effect == CallEffect::Direct)
                     && right.effect != CallEffect::Read
                     && !has_proposed
                     && failure.code() != Code::Unavailable
