@@ -8,6 +8,8 @@ mod host_files;
 mod host_volumes;
 mod jobs;
 mod missing;
+mod mounts;
+mod open_files;
 mod parts;
 mod process;
 mod sizes;
@@ -15,6 +17,7 @@ mod survey;
 #[cfg(test)]
 mod tests;
 mod transfer;
+mod writer_checks;
 mod writers;
 
 use std::{io, path::PathBuf, sync::Arc};
@@ -35,6 +38,7 @@ use self::{
     directory::{VolumeDirectory, VolumeRejection},
     host_volumes::HostVolumes,
     sizes::Sizes,
+    writers::Purpose,
 };
 pub(crate) use self::{
     freeze::Freezes, jobs::VolumeJobs, missing::MissingPaths, parts::Moment, sizes::measure,
@@ -128,8 +132,8 @@ impl Volumes {
         let (present, wanted) = (directory.clone(), claim.clone());
         // A container follows its directory to the former data, which is deleted some day.
         if blocking(move || present.is_replaced_by(&wanted)).await? {
-            self.check_writers(&[(claim.name.clone(), claim.storage.clone())])
-                .await?;
+            let volume = [(claim.name.clone(), claim.storage.clone())];
+            self.check_writers(&volume, Purpose::Replacement).await?;
         }
         let wanted = claim.clone();
         let claimed = blocking(move || {
@@ -327,10 +331,11 @@ impl Volumes {
         };
         let (directory, claiming) = (VolumeDirectory::new(data), Arc::clone(&self.claiming));
         let walked = directory.clone();
-        if blocking(move || walked.has_late_writes(marker)).await? {
+        let expiring = move || (!walked.has_late_writes(marker)).then(|| walked.expiring(marker));
+        let Some(expiring) = blocking(expiring).await? else {
             return Ok(());
-        }
-        self.check_removal(&remove.name, directory.data()).await?;
+        };
+        self.check_deletion(&remove.name, expiring).await?;
         let delete = move || {
             let expired = {
                 let _claiming = claiming.blocking_lock();

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use async_trait::async_trait;
 use muster_types::{host_storage::HostStorage, mount::VolumeOptions};
 
-use super::Result;
+use super::{ContainerId, Result};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NamedVolume {
@@ -21,6 +21,7 @@ pub struct NamedVolume {
 
 #[derive(Clone, Debug)]
 pub struct ForeignMount {
+    pub container_id: ContainerId,
     pub container: String,
     pub volume: Option<String>,
     pub source: PathBuf,

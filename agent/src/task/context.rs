@@ -73,6 +73,13 @@ impl ContainerDirectory {
         self.matching(|_| true)
     }
 
+    /// Includes the containers that are about to start.
+    pub(crate) fn any(&self, is_wanted: impl Fn(&ContainerId) -> bool) -> bool {
+        self.locked()
+            .values()
+            .any(|entry| is_wanted(&entry.container))
+    }
+
     fn matching(
         &self,
         is_wanted: fn(&&DirectoryEntry) -> bool,

@@ -26,7 +26,7 @@ use muster_types::{
 };
 use ring::digest::{SHA256, digest};
 
-use super::{Volumes, blocking, directory::VolumeDirectory, host_files::Mounts};
+use super::{Volumes, blocking, directory::VolumeDirectory, mounts::Mounts};
 use crate::executor::{
     ExecutorError, Result,
     docker::{Docker, compose},

@@ -74,6 +74,9 @@ struct MarkerFile {
     /// These files have superseded others as an earlier volume.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     has_predecessor: bool,
+    /// Start of the last pass of a move, in milliseconds since the Unix epoch. The copy has no later change.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    copied_at: Option<u64>,
     /// Of the data at a path of the host.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     identity: Option<Identity>,
@@ -89,6 +92,7 @@ impl MarkerFile {
             generation,
             successor: None,
             has_predecessor: false,
+            copied_at: None,
             identity: None,
             file_system: None,
         }
@@ -282,6 +286,17 @@ impl VolumeDirectory {
         Ok(())
     }
 
+    /// Records that the last pass of a move begins. The next claim undoes this.
+    pub(super) fn record_last_pass(&self) -> io::Result<()> {
+        let now = UNIX_EPOCH.elapsed().unwrap_or_default();
+        self.marker_file()?.map_or(Ok(()), |file| {
+            self.write_marker(&MarkerFile {
+                copied_at: u64::try_from(now.as_millis()).ok(),
+                ..file
+            })
+        })
+    }
+
     /// Makes sure that the data is that of the claim. `is_new` is true if the engine has just created the volume.
     pub(super) fn claim(&self, claim: &Claim, is_new: bool) -> Result<(), VolumeRejection> {
         match self.claim_with_marker(claim, is_new) {
@@ -370,8 +385,10 @@ impl VolumeDirectory {
         if let Some(file) = self.marker_file()? {
             let identity = self.identity().or(file.identity);
             let file_system = self.file_system().or(file.file_system.as_ref()).cloned();
-            if (identity, &file_system) != (file.identity, &file.file_system) {
+            if (identity, &file_system, None) != (file.identity, &file.file_system, file.copied_at)
+            {
                 self.write_marker(&MarkerFile {
+                    copied_at: None,
                     identity,
                     file_system,
                     ..file
@@ -447,7 +464,16 @@ impl VolumeDirectory {
             self.set_aside(Some(marker))?;
             create_directory(&self.data)?;
         }
-        Ok(self.entries(|name| name.starts_with(FORMER) && name.ends_with(&suffix(marker))))
+        Ok(self.expiring(marker))
+    }
+
+    /// Returns the directories with the data of this generation.
+    pub(super) fn expiring(&self, marker: Marker) -> Vec<PathBuf> {
+        let mut all =
+            self.entries(|name| name.starts_with(FORMER) && name.ends_with(&suffix(marker)));
+        let is_present = self.marker().is_ok_and(|found| found == Some(marker));
+        all.extend(is_present.then(|| self.data.clone()));
+        all
     }
 
     /// Returns the directories with data of earlier generations, and those of abandoned uploads.

@@ -11,97 +11,14 @@ use ring::digest::{Context, SHA256};
 use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statx};
 use serde::{Deserialize, Serialize};
 
+use super::mounts::Mounts;
+
 /// Start of the names that Muster creates inside of a mount point.
 pub(super) const INSIDE: &str = ".muster-";
-
-/// Types of file systems that several hosts mount at once.
-const SHARED: [&str; 19] = [
-    "afs",
-    "beegfs",
-    "ceph",
-    "cifs",
-    "gfs2",
-    "gpfs",
-    "lustre",
-    "nfs",
-    "nfs4",
-    "ocfs2",
-    "smb3",
-    "fuse.ceph-fuse",
-    "fuse.glusterfs",
-    "fuse.juicefs",
-    "fuse.mfs",
-    "fuse.rclone",
-    "fuse.s3fs",
-    "fuse.seaweedfs",
-    "fuse.sshfs",
-];
 
 /// Limits of the files that are compared.
 const COMPARED_ENTRIES_MAX: usize = 5_000;
 const COMPARED_BYTES_MAX: u64 = 32 << 20;
-
-/// The file systems that this process sees.
-#[derive(Debug)]
-pub(super) struct Mounts(Vec<MountLine>);
-
-#[derive(Debug)]
-struct MountLine {
-    point: PathBuf,
-    kind: String,
-    /// systemd shows the daemon another directory here than the engine has.
-    is_private: bool,
-}
-
-impl Mounts {
-    pub(super) fn read() -> Self {
-        let text = fs::read("/proc/self/mountinfo").unwrap_or_default();
-        Self::parse(&String::from_utf8_lossy(&text))
-    }
-
-    fn parse(text: &str) -> Self {
-        let line = |line: &str| {
-            let (own, general) = line.split_once(" - ")?;
-            let mut fields = own.split(' ').skip(3);
-            let (root, point) = (fields.next()?, fields.next()?);
-            let escapes = [
-                ("\\040", " "),
-                ("\\011", "\t"),
-                ("\\012", "\n"),
-                ("\\134", "\\"),
-            ];
-            let point = escapes
-                .iter()
-                .fold(point.to_owned(), |text, (from, to)| text.replace(from, to));
-            Some(MountLine {
-                point: point.into(),
-                kind: general.split(' ').next()?.to_owned(),
-                is_private: root.contains("/systemd-private-"),
-            })
-        };
-        Self(text.lines().filter_map(line).collect())
-    }
-
-    fn of(&self, path: &Path) -> Option<&MountLine> {
-        let above = self.0.iter().filter(|mount| path.starts_with(&mount.point));
-        above.max_by_key(|mount| mount.point.as_os_str().len())
-    }
-
-    /// It does not touch the path, whose server may hang.
-    pub(super) fn is_shared(&self, path: &Path) -> bool {
-        self.of(path)
-            .is_some_and(|mount| SHARED.contains(&mount.kind.as_str()))
-    }
-
-    pub(super) fn is_private(&self, path: &Path) -> bool {
-        self.of(path).is_some_and(|mount| mount.is_private)
-    }
-
-    pub(super) fn below(&self, path: &Path) -> Option<&Path> {
-        let mut points = self.0.iter().map(|mount| mount.point.as_path());
-        points.find(|point| point.starts_with(path) && *point != path)
-    }
-}
 
 /// Follows links, also to a place that does not exist at the moment.
 pub(super) fn resolve(path: &Path) -> PathBuf {
@@ -282,34 +199,6 @@ pub(super) fn remove(path: impl AsRef<Path>) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn the_innermost_mount_decides_about_a_path() {
-        let mounts = Mounts::parse(
-            "1 0 8:1 / / rw - ext4 /dev/sda1 rw\n\
-             2 1 0:9 / /mnt/my\\040nas rw shared:1 - autofs systemd-1 rw\n\
-             3 2 0:10 / /mnt/my\\040nas rw - nfs4 nas:/ rw\n\
-             4 3 8:2 / /mnt/my\\040nas/cache rw - xfs /dev/sdb rw\n\
-             5 1 8:1 /tmp/systemd-private-1-muster.service-a/tmp /tmp rw - ext4 /dev/sda1 rw\n",
-        );
-        for (path, is_shared, is_private) in [
-            ("/srv/data", false, false),
-            ("/mnt/my nas/db", true, false),
-            ("/mnt/my nas2", false, false),
-            ("/mnt/my nas/cache/db", false, false),
-            ("/tmp/data", false, true),
-        ] {
-            let found = (
-                mounts.is_shared(path.as_ref()),
-                mounts.is_private(path.as_ref()),
-            );
-            assert_eq!(found, (is_shared, is_private), "{path}");
-        }
-        assert_eq!(
-            mounts.below("/mnt/my nas".as_ref()),
-            Some("/mnt/my nas/cache".as_ref())
-        );
-    }
 
     #[test]
     fn clones_have_one_digest_until_a_byte_differs() {

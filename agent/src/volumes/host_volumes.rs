@@ -16,10 +16,7 @@ use muster_types::{host_storage::HostStorage, lock::MutexExt, mount::plain_path}
 use ring::digest::{SHA256, digest};
 use rustix::mount::{MountFlags, UnmountFlags, mount, unmount};
 
-use super::{
-    directory::VolumeDirectory,
-    host_files::{self, Mounts},
-};
+use super::{directory::VolumeDirectory, host_files, mounts::Mounts};
 
 /// udev keeps a link to each device here, named after its file system.
 const BY_UUID: &str = "/dev/disk/by-uuid";

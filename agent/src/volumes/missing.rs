@@ -9,7 +9,7 @@ use muster_types::{
 };
 use tokio::{sync::watch, time::Instant};
 
-use super::{Volumes, blocking, host_files::Mounts};
+use super::{Volumes, blocking, mounts::Mounts};
 
 /// Limits the size of the description. The oldest path goes first.
 const PATHS_MAX: usize = 64;

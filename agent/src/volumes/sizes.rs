@@ -33,6 +33,8 @@ pub(crate) struct Size {
     pub(crate) allocated_bytes: u64,
     /// The latest change of any entry, in milliseconds since the Unix epoch.
     pub(crate) modified_ms: u64,
+    /// The same by `ctime`, which `cp -p` and `rsync -a` cannot set back.
+    pub(crate) changed_ms: u64,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -118,7 +120,7 @@ pub(crate) fn measure(root: &Path, entries_max: usize) -> Option<Size> {
     }
     let (mut bytes, mut modified) = (if stat.is_file() { stat.len() } else { 0 }, stat.mtime());
     let (mut directories, mut linked, mut entries) = (vec![root.to_owned()], HashSet::new(), 0);
-    let mut allocated_bytes = stat.blocks() * 512;
+    let (mut allocated_bytes, mut changed) = (stat.blocks() * 512, changed_ms(&stat));
     while let Some(directory) = directories.pop() {
         for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
             entries += 1;
@@ -129,6 +131,7 @@ pub(crate) fn measure(root: &Path, entries_max: usize) -> Option<Size> {
                 continue;
             };
             modified = modified.max(found.mtime());
+            changed = changed.max(changed_ms(&found));
             if found.is_dir() {
                 directories.push(entry.path());
             } else if found.nlink() == 1 || linked.insert(found.ino()) {
@@ -140,8 +143,14 @@ pub(crate) fn measure(root: &Path, entries_max: usize) -> Option<Size> {
     Some(Size {
         bytes,
         allocated_bytes,
+        changed_ms: changed,
         modified_ms: u64::try_from(modified)
             .unwrap_or_default()
             .saturating_mul(1_000),
     })
+}
+
+pub(super) fn changed_ms(stat: &fs::Metadata) -> u64 {
+    let millis = stat.ctime().saturating_mul(1_000);
+    u64::try_from(millis.saturating_add(stat.ctime_nsec() / 1_000_000)).unwrap_or_default()
 }

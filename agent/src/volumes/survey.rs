@@ -1,10 +1,6 @@
 //! Reports the volumes of this node, after it has written the markers that are due.
 
-use std::{
-    collections::BTreeMap,
-    path::{Path, PathBuf},
-    sync::Arc,
-};
+use std::{collections::BTreeMap, path::PathBuf, sync::Arc};
 
 use muster_proto::v1::{
     self,
@@ -21,11 +17,12 @@ use super::{
     directory::VolumeDirectory,
     host_volumes::{self, HostVolumes},
     of_disk,
-    writers::{ForeignWriters, Reach, follow_options},
+    writer_checks::OwnTasks,
+    writers::{Place, Purpose, Writer, Writers},
 };
 use crate::executor::{
     ContainerState, Result,
-    volumes::{ForeignMount, NamedVolume, VolumeStore},
+    volumes::{NamedVolume, VolumeStore},
 };
 
 /// A volume, and its files if they can be measured.
@@ -84,15 +81,16 @@ impl Volumes {
             of_engine.extend(store.find(name).await?);
         }
         let host = self.on_host.clone();
-        let mut foreign = if of_engine.is_empty() && on_host.is_empty() {
-            Vec::new()
+        let writers = if of_engine.is_empty() && on_host.is_empty() {
+            None
         } else {
-            store.foreign_mounts().await.unwrap_or_default()
+            self.writers(store, OwnTasks::Ignored).await.ok()
         };
-        follow_options(store, &mut foreign).await;
         let found = blocking(move || {
             let mut found = find_all(&host, of_engine, on_host);
-            add_foreign_writers(&host, foreign, &mut found);
+            if let Some(writers) = writers {
+                add_foreign_writers(&host, &writers, &mut found);
+            }
             found
         });
         let found = found.await?;
@@ -154,17 +152,20 @@ impl Volumes {
     }
 }
 
-fn add_foreign_writers(host: &HostVolumes, foreign: Vec<ForeignMount>, found: &mut [Found]) {
-    if foreign.is_empty() {
-        return;
-    }
-    let writers = ForeignWriters::new(foreign);
+fn add_foreign_writers(host: &HostVolumes, writers: &Writers, found: &mut [Found]) {
     for (volume, directory) in found {
-        let data = directory.as_ref().map(VolumeDirectory::data);
-        let storage = host.storage(&volume.name);
-        let place = storage.as_ref().map(|own| Path::new(own.path())).or(data);
-        [volume.foreign_writer, volume.foreign_writer_of_part] =
-            [Reach::Whole, Reach::AnyPart].map(|reach| writers.find(&volume.name, place, reach));
+        let of_engine = || Some(Place::OfEngine(directory.as_ref()?.data().to_owned()));
+        let place = host
+            .storage(&volume.name)
+            .map(Place::OnHost)
+            .or_else(of_engine);
+        let find = |purpose| match writers.find(&volume.name, place.as_ref(), purpose)? {
+            Writer::Foreign(writer) => Some(writer.into()),
+            Writer::Task(_) => None,
+        };
+        let any = find(Purpose::Replacement);
+        volume.foreign_writer = any.as_ref().and_then(|_| find(Purpose::Task));
+        volume.any_foreign_writer = any;
     }
 }
 

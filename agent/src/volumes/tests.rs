@@ -2,8 +2,8 @@
 
 use std::{
     fs,
-    path::PathBuf,
-    time::{Duration, SystemTime},
+    path::{Path, PathBuf},
+    time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
 use muster_types::{
@@ -15,6 +15,7 @@ use tempfile::TempDir;
 use super::{
     directory::{VolumeDirectory, VolumeRejection},
     measure,
+    sizes::changed_ms,
 };
 
 const UPLOAD: UploadId = UploadId::from_bits(7);
@@ -201,23 +202,46 @@ fn only_the_generation_that_a_move_has_left_behind_expires() {
     assert!(directory.is_unused());
 }
 
+/// Changes the file until its `ctime` is after this moment. Like `rsync -a`, it sets an old `mtime`.
+fn change_later(path: &Path) {
+    let (file, now) = (fs::File::open(path).expect("there"), SystemTime::now());
+    let changed =
+        || UNIX_EPOCH + Duration::from_millis(changed_ms(&file.metadata().expect("there")));
+    let is_later = |_| {
+        file.set_modified(UNIX_EPOCH).expect("a time");
+        changed() > now
+    };
+    assert!((0..10_000_000).any(is_later));
+}
+
+#[test]
+fn a_write_between_the_last_pass_and_the_end_of_a_move_keeps_the_source() {
+    for has_run_again in [false, true] {
+        let (_scratch, data, directory) = used();
+        let claim = claim(1, ExpectedContent::Marked);
+        directory.record_last_pass().expect("recorded");
+        change_later(&data.join("rows"));
+        if has_run_again {
+            directory.claim(&claim, false).expect("the move has failed");
+        }
+        directory
+            .supersede(claim.marker, "host2".to_owned())
+            .expect("recorded");
+        assert_eq!(directory.has_late_writes(claim.marker), !has_run_again);
+    }
+}
+
 #[test]
 fn a_copy_that_has_changed_since_it_was_superseded_does_not_expire() {
     let (_scratch, data, directory) = used();
     let marker = claim(1, ExpectedContent::Marked).marker;
-    let write_later = |seconds| {
-        let rows = fs::File::open(data.join("rows")).expect("there");
-        rows.set_modified(SystemTime::now() + Duration::from_secs(seconds))
-            .expect("a time");
-    };
-    write_later(60);
+    change_later(&data.join("rows"));
     assert!(!directory.has_late_writes(marker), "it is the current data");
-    write_later(0);
     directory
         .supersede(marker, "host2".to_owned())
         .expect("recorded");
     assert!(!directory.has_late_writes(marker));
-    write_later(60);
+    change_later(&data.join("rows"));
     assert!(directory.has_late_writes(marker));
     directory
         .claim(&claim(3, ExpectedContent::Reset), false)
@@ -399,10 +423,7 @@ fn files_that_were_written_to_a_superseded_path_are_not_the_volumes() {
     directory
         .check_swap("data", Some(&upload))
         .expect("an earlier generation");
-    let later = std::time::SystemTime::now() + std::time::Duration::from_mins(1);
-    fs::File::open(rows)
-        .and_then(|file| file.set_modified(later))
-        .expect("changed");
+    change_later(&rows);
     directory
         .check_swap("data", Some(&upload))
         .expect_err("somebody else's files");

@@ -21,7 +21,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::{Volumes, blocking, of_disk};
+use super::{Volumes, blocking, of_disk, writers::Purpose};
 use crate::{
     containers::{Containers, rejected},
     executor::volumes::VolumeStore,
@@ -113,7 +113,7 @@ impl VolumeData {
         let store = self.store(&name)?;
         let written = [(name.clone(), self.volumes.on_host.storage(&name))];
         self.volumes
-            .check_writers(&written)
+            .check_writers(&written, Purpose::Replacement)
             .await
             .map_err(|error| rejected(&error))?;
         let existed = self
@@ -150,7 +150,9 @@ impl VolumeData {
         };
         let Err(error) = unpacked.map_err(|error| rejected(&error))? else {
             let checks = async {
-                self.volumes.check_writers(&written).await?;
+                self.volumes
+                    .check_writers(&written, Purpose::Replacement)
+                    .await?;
                 let copy = Some(directory.upload(id));
                 self.volumes.check_swap(&name, &directory, copy).await
             };

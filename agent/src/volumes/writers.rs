@@ -1,210 +1,169 @@
-//! Guards against containers that write to a volume and are no tasks of this node. The managers cannot stop them.
+//! Finds the containers and processes that write to a volume. The managers cannot stop them, so
+//! [tasks and commands](super::writer_checks) wait or fail beside them. Everything here blocks.
 
 use std::{
-    fs::Metadata,
-    os::unix::fs::{FileTypeExt, MetadataExt},
+    collections::{BTreeMap, BTreeSet},
     path::{Path, PathBuf},
 };
 
-use muster_types::host_storage::HostStorage;
+use muster_types::{host_storage::HostStorage, volume::ForeignWriter};
 
 use super::{
-    Volumes, blocking,
-    directory::VolumeDirectory,
-    host_files::{self, Mounts},
+    mounts::{Location, Mounts},
+    open_files::{OpenMode, Process},
 };
-use crate::executor::{
-    ExecutorError, Result,
-    volumes::{ForeignMount, VolumeStore},
-};
+use crate::executor::volumes::ForeignMount;
 
-/// How much of a volume a container has to mount.
+/// The host and the engines always write here. A task that mounts one of these, or a directory above it, is there to
+/// reach the files of others, as a log shipper or Portainer is.
+const PATHS_OF_OTHERS: [&str; 3] = ["/var/log", "/var/lib/docker/volumes", "/var/lib/muster"];
+
+/// What is to be done with the files. It decides which writers count.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Reach {
-    Whole,
-    /// Also a file or a directory in it.
-    AnyPart,
+pub(super) enum Purpose {
+    Task,
+    /// The last pass also fails if it finds a change.
+    Backup,
+    /// They are moved, set aside or deleted.
+    Replacement,
+    /// Former data beside them is deleted. A container that has mounted them earlier may have followed that.
+    Pruning,
 }
 
-/// Everything here blocks.
-pub(super) struct ForeignWriters {
-    /// Their sources have no links.
-    writers: Vec<ForeignMount>,
+/// A directory or a file, or the storage of the host that has the files.
+#[derive(Clone, Debug)]
+pub(super) enum Place {
+    OfEngine(PathBuf),
+    OnHost(HostStorage),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Writer {
+    Foreign(ForeignWriter),
+    /// Has the name of its service.
+    Task(String),
+}
+
+/// How a writer reaches a file or a directory. In order, the plainest evidence is first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Access {
+    Mount,
+    OpenInContainer,
+    OpenOnHost(OpenMode),
+}
+
+#[derive(Debug)]
+pub(super) struct Writers {
     mounts: Mounts,
+    all: Vec<Writer>,
+    /// These two have indexes into `all`.
+    by_volume: BTreeMap<String, usize>,
+    by_location: BTreeMap<Location, BTreeSet<(Access, usize)>>,
 }
 
-impl ForeignWriters {
-    pub(super) fn new(mut writers: Vec<ForeignMount>) -> Self {
-        let mounts = Mounts::read();
-        for writer in &mut writers {
-            writer.source = without_links(&mounts, &writer.source);
+impl Writers {
+    pub(super) fn new(foreign: &[ForeignMount], processes: Vec<Process>) -> Self {
+        let mut writers = Self {
+            mounts: Mounts::read(),
+            all: Vec::new(),
+            by_volume: BTreeMap::new(),
+            by_location: BTreeMap::new(),
+        };
+        let container =
+            |mount: &ForeignMount| Writer::Foreign(ForeignWriter::new(&mount.container, None));
+        for mount in foreign {
+            let named = mount.volume.clone().map(|name| (name, writers.all.len()));
+            writers.by_volume.extend(named);
+            writers.add_mount(container(mount), &mount.source);
         }
-        Self { writers, mounts }
+        for process in processes {
+            let is_inside = |mount: &&ForeignMount| process.cgroups.contains(&mount.container_id.0);
+            let inside = foreign.iter().find(is_inside);
+            let files = process.files.into_iter().filter_map(|(file, mode)| {
+                let access = match (inside, mode) {
+                    // Redis has no file open between two saves.
+                    (Some(_), _) => Access::OpenInContainer,
+                    // Any shell has one.
+                    (None, OpenMode::WorkingDirectory) => return None,
+                    (None, _) if is_swap_file(&file) => Access::OpenOnHost(OpenMode::WriteOnly),
+                    (None, _) => Access::OpenOnHost(mode),
+                };
+                Some((file, access))
+            });
+            let own = || Writer::Foreign(ForeignWriter::new(&process.name, Some(process.id)));
+            writers.add(inside.map_or_else(own, container), files);
+        }
+        writers
     }
 
-    /// Returns the name of a container. `path` is the volume's directory, file or device.
-    pub(super) fn find(&self, name: &str, path: Option<&Path>, reach: Reach) -> Option<String> {
-        // A dataset of ZFS has no path.
-        let path = path.filter(|path| path.is_absolute());
-        let place = path.map(|path| without_links(&self.mounts, path));
-        let device = place.as_deref().and_then(|place| self.metadata(place));
-        let device = device.filter(|found| found.file_type().is_block_device());
-        let is_on_device = |source| {
-            let on = |device: &Metadata| Some(self.metadata(source)?.dev() == device.rdev());
-            device.as_ref().and_then(on) == Some(true)
+    pub(super) fn add_mount(&mut self, writer: Writer, source: &Path) {
+        let location = self.mounts.locate(&self.mounts.resolve(source));
+        self.add(writer, [(location, Access::Mount)]);
+    }
+
+    fn add(&mut self, writer: Writer, files: impl IntoIterator<Item = (Location, Access)>) {
+        for (file, access) in files {
+            let known = self.by_location.entry(file).or_default();
+            known.insert((access, self.all.len()));
+        }
+        self.all.push(writer);
+    }
+
+    pub(super) fn find(
+        &self,
+        name: &str,
+        place: Option<&Place>,
+        purpose: Purpose,
+    ) -> Option<&Writer> {
+        let by_name = self.by_volume.get(name).copied();
+        self.all
+            .get(by_name.or_else(|| self.find_at(place?, purpose))?)
+    }
+
+    fn find_at(&self, place: &Place, purpose: Purpose) -> Option<usize> {
+        let (path, storage) = match place {
+            Place::OfEngine(path) => (path.as_path(), None),
+            Place::OnHost(storage) => (Path::new(storage.path()), Some(storage)),
         };
-        let found = self.writers.iter().find(|one| {
-            one.volume.as_deref() == Some(name)
-                || place.as_ref().is_some_and(|place| match reach {
-                    Reach::Whole => one.source == *place,
-                    Reach::AnyPart => one.source.starts_with(place) || is_on_device(&one.source),
-                })
+        let mut trees = self.mounts.locate_tree(&self.mounts.resolve(path));
+        let device = storage.and_then(HostStorage::file_system);
+        if let Some((_, options)) = device {
+            trees.extend(self.mounts.locate_device(path, options));
+        }
+        let host_path = (storage.is_some() && device.is_none()).then_some(path);
+        let is_above = |path: &Path| {
+            PATHS_OF_OTHERS
+                .iter()
+                .any(|it| Path::new(it).starts_with(path))
+        };
+        let is_of_others = host_path.is_some_and(is_above);
+        let counts = |file: &Location, (access, index): &(Access, usize)| match purpose {
+            Purpose::Task if is_of_others => {
+                *access == Access::Mount && trees.first() == Some(file)
+            }
+            // A path is also there to take the logs and the files that programs of the host deliver.
+            Purpose::Task | Purpose::Backup => {
+                host_path.is_none() || *access != Access::OpenOnHost(OpenMode::WriteOnly)
+            }
+            Purpose::Replacement => true,
+            Purpose::Pruning => {
+                *access == Access::Mount && matches!(self.all.get(*index), Some(Writer::Foreign(_)))
+            }
+        };
+        let inside = trees.iter().flat_map(|tree| {
+            let following = self.by_location.range(tree..);
+            following.take_while(|(file, _)| tree.contains(file))
         });
-        found.map(|one| one.container.clone())
-    }
-
-    fn metadata(&self, path: &Path) -> Option<Metadata> {
-        (!self.mounts.is_shared(path)).then(|| path.metadata().ok())?
+        let found = inside.filter_map(|(file, all)| all.iter().find(|one| counts(file, one)));
+        found.min().map(|(_, index)| *index)
     }
 }
 
-/// Gives a volume whose options name a path or a device that as its source. It asks no plugin, which may hang.
-pub(super) async fn follow_options(store: &dyn VolumeStore, mounts: &mut [ForeignMount]) {
-    for mount in mounts.iter_mut().filter(|mount| !mount.has_plugin) {
-        if let Some(name) = &mount.volume
-            && let Ok(Some(volume)) = store.find(name).await
-            && let Some(storage) = volume.storage
-        {
-            mount.source = storage.path().into();
-        }
-    }
-}
-
-/// The server of a shared file system may hang.
-fn without_links(mounts: &Mounts, path: &Path) -> PathBuf {
-    if mounts.is_shared(path) {
-        path.to_owned()
-    } else {
-        host_files::resolve(path)
-    }
-}
-
-impl Volumes {
-    /// Fails while such a container writes to one of the volumes, or to a part of one.
-    pub(super) async fn check_writers(
-        &self,
-        volumes: &[(String, Option<HostStorage>)],
-    ) -> Result<()> {
-        self.check(volumes, Vec::new(), Reach::AnyPart).await
-    }
-
-    /// The same for the start of a task, which may mount a directory above the data of other containers.
-    pub(crate) async fn check_rivals(
-        &self,
-        volumes: &[(String, Option<HostStorage>)],
-    ) -> Result<()> {
-        self.check(volumes, Vec::new(), Reach::Whole).await
-    }
-
-    /// The same before former data is deleted. The engine does not say which generation a container has.
-    pub(super) async fn check_former(&self, name: &str, directory: &VolumeDirectory) -> Result<()> {
-        let directory = directory.clone();
-        let former = blocking(move || directory.former()).await?;
-        if former.is_empty() {
-            return Ok(());
-        }
-        let volume = (name.to_owned(), self.on_host.storage(name));
-        self.check(&[volume], former, Reach::AnyPart).await
-    }
-
-    /// The same before a plain volume is deleted with all that is beside its `data`. The engine only knows of
-    /// containers that mount it by its name.
-    pub(super) async fn check_removal(&self, name: &str, data: &Path) -> Result<()> {
-        let whole = Vec::from_iter(data.parent().map(Path::to_owned));
-        self.check(&[(name.to_owned(), None)], whole, Reach::AnyPart)
-            .await
-    }
-
-    /// `doomed` are directories of the volumes that are to be deleted.
-    async fn check(
-        &self,
-        volumes: &[(String, Option<HostStorage>)],
-        doomed: Vec<PathBuf>,
-        reach: Reach,
-    ) -> Result<()> {
-        let Some(store) = self.executor.volumes() else {
-            return Ok(());
-        };
-        let mut mounts = store.foreign_mounts().await?;
-        if mounts.is_empty() {
-            return Ok(());
-        }
-        follow_options(store, &mut mounts).await;
-        let (deletes, mut places) = (!doomed.is_empty(), Vec::new());
-        for (name, storage) in volumes {
-            let own = match storage {
-                Some(storage) => Some(storage.path().into()),
-                None => store.find(name).await?.and_then(|volume| volume.data),
-            };
-            places.push((name.clone(), own));
-            places.extend(doomed.iter().map(|path| (name.clone(), Some(path.clone()))));
-        }
-        let found = blocking(move || {
-            let writers = ForeignWriters::new(mounts);
-            let find = |(name, path): (String, Option<PathBuf>)| {
-                Some((writers.find(&name, path.as_deref(), reach)?, name))
-            };
-            places.into_iter().find_map(find)
-        });
-        let Some((container, name)) = found.await? else {
-            return Ok(());
-        };
-        let next = match store.docker_socket() {
-            Some(_) if deletes => format!("stop it on this node with `docker stop {container}`"),
-            Some(_) => format!(
-                "stop it on this node with `docker stop {container}`, or mount the volume \
-                 read-only there"
-            ),
-            None => "it is left from an earlier membership, so restart the host".to_owned(),
-        };
-        Err(ExecutorError::Rejected(format!(
-            "container {container}, which this node does not manage, writes to volume {name}; {next}"
-        )))
-    }
+/// Vim keeps such a file open beside the one that it edits. That is no reason to keep a service down.
+fn is_swap_file(file: &Location) -> bool {
+    let name = file.file_name().as_encoded_bytes();
+    matches!(name, [b'.', .., b'.', b's', b'w', b'a'..=b'p'])
 }
 
 #[cfg(test)]
-mod tests {
-    use std::{fs, os::unix::fs::symlink};
-
-    use super::*;
-
-    #[test]
-    fn a_writer_is_found_by_name_path_link_and_part() {
-        let scratch = tempfile::tempdir().expect("a directory");
-        let root = scratch.path().canonicalize().expect("a path");
-        fs::create_dir_all(root.join("data/part")).expect("a directory");
-        symlink("data", root.join("link")).expect("a link");
-        for (volume, source, whole, any_part) in [
-            (Some("db"), "elsewhere", true, true),
-            (Some("other"), "elsewhere", false, false),
-            (None, "data", true, true),
-            (None, "link", true, true),
-            (None, "link/part", false, true),
-            (None, "database", false, false),
-            (None, "", false, false),
-        ] {
-            let writers = ForeignWriters::new(vec![ForeignMount {
-                container: "shop-db-1".to_owned(),
-                volume: volume.map(str::to_owned),
-                source: root.join(source),
-                has_plugin: false,
-            }]);
-            for place in ["data", "link"].map(|path| root.join(path)) {
-                let found = [Reach::Whole, Reach::AnyPart]
-                    .map(|reach| writers.find("db", Some(&place), reach).is_some());
-                assert_eq!(found, [whole, any_part], "{volume:?} {source}");
-            }
-        }
-    }
-}
+mod tests;

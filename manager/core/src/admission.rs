@@ -200,10 +200,6 @@ fn check_data(
     before: Option<&ServiceSpec>,
     after: &ServiceSpec,
 ) -> Result<(), Denial> {
-    let shares = |spec: &ServiceSpec| {
-        let value = spec.labels.get(SHARES_DATA_LABEL);
-        value.is_some_and(|value| value == "true")
-    };
     // Swarm has run these beside each other.
     let is_imported = after.role == ServiceRole::Held || after.runs.origin().is_some();
     // A service that has run several replicas on the data gains nothing with one.
@@ -216,13 +212,13 @@ fn check_data(
     });
     let mut gained = second_server::served(after);
     gained.retain(|volume| !had.contains(volume));
-    if gained.is_empty() || shares(after) || is_imported && before.is_none() {
+    if gained.is_empty() || after.shares_data() || is_imported && before.is_none() {
         return Ok(());
     }
     let mut others = state.services().filter(|other| {
         owner(&other.spec.labels) != owner(&after.labels)
             && other.spec.name != after.name
-            && !shares(&other.spec)
+            && !other.spec.shares_data()
     });
     let found = others.find_map(|holder| {
         let mut volumes = second_server::served(&holder.spec).into_iter();

@@ -25,7 +25,7 @@ use muster_types::{
     stack::{RevisionStatus, Stack},
     task::Task,
     time::Timestamp,
-    volume::VolumeCopy,
+    volume::{ForeignWriter, VolumeCopy},
     waiting::VolumeObstacle,
 };
 
@@ -59,8 +59,8 @@ pub struct LeaderFacts<'a> {
     pub dead_ports: &'a std::collections::BTreeSet<(TaskId, DeadPort)>,
     /// The nodes with a session whose version probes and measures.
     pub probers: &'a [NodeId],
-    /// Names of containers that are no tasks, by the node and the volume that they write to.
-    pub foreign_writers: &'a BTreeMap<NodeId, BTreeMap<String, String>>,
+    /// By the node and the volume that they write to.
+    pub foreign_writers: &'a BTreeMap<NodeId, BTreeMap<String, ForeignWriter>>,
     /// The name by which commands find each node of the state.
     pub node_names: &'a BTreeMap<NodeId, String>,
 }
@@ -263,25 +263,27 @@ fn of_tokens(state: &State, now: Timestamp) -> impl Iterator<Item = Problem> {
     })
 }
 
-/// A task waits for such a container, or runs beside one that has started later.
+/// A task waits for such a writer, or runs beside one that has started later.
 fn of_foreign_writers(state: &State, facts: &LeaderFacts<'_>) -> Vec<Problem> {
     let all = facts
         .foreign_writers
         .iter()
         .flat_map(|(node, writers)| writers.iter().map(move |one| (*node, one)));
-    let problems = all.filter_map(|(node, (name, container))| {
+    let problems = all.filter_map(|(node, (name, writer))| {
         let volume = state
             .volumes()
             .get(name)
             .filter(|volume| volume.node == Some(node))?;
         state.tasks_of_node(node).find(|task| {
             !task.status.state.is_final()
+                && !volumes::are_shared(state, task)
                 && volumes::of_task(state, task)
                     .any(|one| one.name == *name && one.mount.is_exclusive())
         })?;
         let cause = ProblemCause::VolumeForeignWriter {
             node: facts.node_name(node),
-            detail: container.clone(),
+            detail: writer.name().to_owned(),
+            process_id: writer.process_id(),
         };
         Some(Problem {
             stack: volume.labels.get(STACK_LABEL).cloned(),

@@ -242,6 +242,12 @@ pub(crate) fn are_in_doubt(state: &State, task: &Task) -> bool {
     })
 }
 
+/// Returns whether the task may use its volumes beside foreign writers.
+pub(crate) fn are_shared(state: &State, task: &Task) -> bool {
+    let service = state.service(task.service_id);
+    service.is_some_and(|service| service.spec.shares_data())
+}
+
 /// Returns whether the task must stop, because an operation holds one of its volumes or a drain keeps it.
 pub(crate) fn must_release(state: &State, task: &Task) -> bool {
     let operations = state.operations();

@@ -10,6 +10,7 @@ use std::{
 use muster_types::{
     endpoint::ClosedPort, id::NodeId, id::TaskId, lock::MutexExt, network::Networking,
     route::report::DeadPort, route::report::RouteReport, task::SettingsLevel,
+    volume::ForeignWriter,
 };
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
@@ -122,8 +123,8 @@ impl Sessions {
         Some((seat.settings?, seat.volumes.clone()))
     }
 
-    /// Returns the containers that are no tasks and write to a volume, by node and volume.
-    pub(crate) fn foreign_writers(&self) -> BTreeMap<NodeId, BTreeMap<String, String>> {
+    /// Returns the writers for which a task would wait, by node and volume.
+    pub(crate) fn foreign_writers(&self) -> BTreeMap<NodeId, BTreeMap<String, ForeignWriter>> {
         let sessions = self.volumes().into_values().flatten();
         sessions
             .map(|session| (session.node, session.latest().foreign_writers.clone()))

@@ -22,7 +22,7 @@ use muster_types::{
     id::{NodeId, TaskId},
     lock::MutexExt,
     validate,
-    volume::{Claim, Marker, Volume, VolumeCopy},
+    volume::{Claim, ForeignWriter, Marker, Volume, VolumeCopy},
 };
 use tokio::{
     sync::{mpsc, oneshot},
@@ -84,29 +84,26 @@ pub(crate) struct LatestSurvey {
     /// Storage that a spec will pin, and the time of its admission.
     pub(crate) admitted: BTreeMap<String, (HostStorage, Instant)>,
     pub(crate) details: BTreeMap<String, v1::NodeVolume>,
-    /// Names of containers, by volume.
-    pub(crate) foreign_writers: BTreeMap<String, String>,
-    /// The same with those that mount only a part of the volume.
-    pub(crate) writers_of_parts: BTreeMap<String, String>,
+    /// Writers for which a task waits, by volume.
+    pub(crate) foreign_writers: BTreeMap<String, ForeignWriter>,
+    /// Writers beside which the data is not replaced.
+    pub(crate) any_foreign_writers: BTreeMap<String, ForeignWriter>,
     /// The latest finished operation of the node that it knows to be finished.
     pub(crate) settled: Option<muster_types::id::OperationId>,
 }
 
 impl LatestSurvey {
     fn note_writers(&mut self, names: &[String], found: &[v1::NodeVolume]) {
-        let note = |known: &mut BTreeMap<_, _>, writer: fn(&v1::NodeVolume) -> &Option<String>| {
-            let writers = found
-                .iter()
-                .filter_map(|volume| Some((volume.name.clone(), writer(volume).clone()?)));
+        for known in [&mut self.foreign_writers, &mut self.any_foreign_writers] {
             known.retain(|name, _| !names.is_empty() && !names.contains(name));
-            known.extend(
-                writers.filter(|(_, container)| validate::volume_or_path(container).is_ok()),
-            );
-        };
-        note(&mut self.foreign_writers, |volume| &volume.foreign_writer);
-        note(&mut self.writers_of_parts, |volume| {
-            &volume.foreign_writer_of_part
-        });
+        }
+        for volume in found {
+            let entry = |writer: &v1::ForeignWriter| (volume.name.clone(), writer.into());
+            self.foreign_writers
+                .extend(volume.foreign_writer.as_ref().map(entry));
+            self.any_foreign_writers
+                .extend(volume.any_foreign_writer.as_ref().map(entry));
+        }
     }
 }
 

@@ -114,7 +114,7 @@ causes! {
     VerificationFailed { store, detail }
     VolumeSuperseded { node }
     VolumeInaccessible { node }
-    VolumeForeignWriter { node, detail }
+    VolumeForeignWriter { node, detail, process_id }
     RouteClosed { route, detail }
     RouteExposed { route, detail }
     RouteRefused { route, detail }

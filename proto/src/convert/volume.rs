@@ -2,7 +2,7 @@
 
 use muster_types::{
     host_storage::HostStorage,
-    volume::{Claim, ExpectedContent, Marker, VolumeCopy},
+    volume::{Claim, ExpectedContent, ForeignWriter, Marker, VolumeCopy},
 };
 
 use super::{ConvertError, Result, field};
@@ -25,6 +25,21 @@ impl TryFrom<v1::VolumeMarker> for Marker {
             id: field::id("id", &wire.id)?,
             generation: wire.generation,
         })
+    }
+}
+
+impl From<&ForeignWriter> for v1::ForeignWriter {
+    fn from(domain: &ForeignWriter) -> Self {
+        Self {
+            name: domain.name().to_owned(),
+            process_id: domain.process_id(),
+        }
+    }
+}
+
+impl From<&v1::ForeignWriter> for ForeignWriter {
+    fn from(wire: &v1::ForeignWriter) -> Self {
+        Self::new(&wire.name, wire.process_id)
     }
 }
 

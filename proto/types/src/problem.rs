@@ -220,10 +220,11 @@ pub enum ProblemCause {
     VolumeInaccessible {
         node: String,
     },
-    /// A container that the node does not manage writes to the volume beside a task. `detail` is its name.
+    /// A container or a process that the node does not manage writes to the volume beside a task. `detail` is its name.
     VolumeForeignWriter {
         node: String,
         detail: String,
+        process_id: Option<u32>,
     },
     /// Several nodes have data under the volume's name.
     VolumeConflict {

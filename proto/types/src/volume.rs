@@ -2,6 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    fmt,
     ops::Range,
 };
 
@@ -27,8 +28,8 @@ pub const SCOPE_NODE: &str = "node";
 pub const SCOPE_SHARED: &str = "shared";
 pub const SCOPES: [&str; 3] = [SCOPE_CLUSTER, SCOPE_NODE, SCOPE_SHARED];
 
-/// Label of a service whose program may run in another stack on the same data. As a label, it also passes through
-/// `docker stack deploy`.
+/// Label of a service whose program may use its data beside another stack or a [`ForeignWriter`]. As a label, it also
+/// passes through `docker stack deploy`.
 pub const SHARES_DATA_LABEL: &str = "muster.shares_data";
 
 /// Returns the label of a service that chooses the scope of a bind mount, which has no labels of its own.
@@ -86,6 +87,66 @@ impl ServiceSpec {
     #[must_use]
     pub fn pinning(&self, mount: &Mount) -> Option<Pinning> {
         Pinning::of(mount, self.mode, &self.labels)
+    }
+
+    #[must_use]
+    pub fn shares_data(&self) -> bool {
+        let value = self.labels.get(SHARES_DATA_LABEL);
+        value.is_some_and(|value| value == "true")
+    }
+}
+
+/// A container or a process that writes to a volume, and is no task of its node.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ForeignWriter {
+    name: String,
+    /// `None` for a container.
+    process_id: Option<u32>,
+}
+
+impl ForeignWriter {
+    /// A process chooses its own name, so this replaces what is not safe in a terminal or a command.
+    #[must_use]
+    pub fn new(name: &str, process_id: Option<u32>) -> Self {
+        let is_plain = |letter: char| letter.is_alphanumeric() || "._-:".contains(letter);
+        let letters = name.chars().take(255);
+        Self {
+            name: letters
+                .map(|letter| if is_plain(letter) { letter } else { '_' })
+                .collect(),
+            process_id,
+        }
+    }
+
+    #[must_use]
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
+    #[must_use]
+    pub fn process_id(&self) -> Option<u32> {
+        self.process_id
+    }
+
+    /// Returns the next step for somebody who is not on its node.
+    #[must_use]
+    pub fn how_to_stop(&self) -> String {
+        match self.process_id {
+            Some(_) => "stop that program there".to_owned(),
+            None => format!(
+                "stop it there with `docker stop {}`, or without Docker Engine restart that host",
+                self.name
+            ),
+        }
+    }
+}
+
+impl fmt::Display for ForeignWriter {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.process_id {
+            Some(id) => write!(f, "process {id} ({})", self.name),
+            None => write!(f, "container {}", self.name),
+        }
     }
 }
 

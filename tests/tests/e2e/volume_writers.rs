@@ -1,7 +1,11 @@
 //! Writers that an operation cannot simply stop and start again: single runs, tasks that do not
-//! stop, and containers that the node does not manage.
+//! stop, and containers and processes that the node does not manage.
 
-use std::{path::Path, process::Stdio};
+use std::{
+    io::{BufRead, BufReader},
+    path::Path,
+    process::{Child, Command, Stdio},
+};
 
 use bollard::{
     Docker,
@@ -9,7 +13,7 @@ use bollard::{
     query_parameters::{CreateContainerOptionsBuilder, KillContainerOptions},
 };
 use muster::demo::image;
-use muster_lab::require;
+use muster_lab::{require, wait};
 use muster_tests::{
     binary,
     busybox::{self, BusyboxCluster},
@@ -22,6 +26,7 @@ use crate::{
     backup_faults::{fails, shell, with_volume},
     backup_stores::add_directory,
     host_paths::LoopDevice,
+    volumes::directory,
 };
 
 #[muster_lab::test(full(embedded))]
@@ -105,7 +110,14 @@ fn client(lab: &BusyboxCluster) -> Docker {
 
 /// Starts a container that is no task on the first host.
 fn start(lab: &BusyboxCluster, name: &str, bind: &str) {
+    start_with(lab, name, bind, "true");
+}
+
+/// The same, and the container keeps what the script opens.
+fn start_with(lab: &BusyboxCluster, name: &str, bind: &str, script: &str) {
+    let command = ["sh", "-ec", &format!("{script}; exec serve")];
     let body = ContainerCreateBody {
+        cmd: Some(command.map(str::to_owned).into()),
         image: Some(lab.image.clone()),
         host_config: Some(HostConfig {
             binds: Some(vec![bind.to_owned()]),
@@ -163,7 +175,7 @@ fn a_task_waits_while_a_container_of_compose_writes_to_its_volume() {
         &format!("volume move db --to {}", lab.cluster[1].node_id()),
         "container late",
     );
-    lab.until_shown("status", "docker rm --force late");
+    lab.until_shown("status", "docker stop late");
 
     let path = lab.hosts.dir().join("data");
     std::fs::create_dir(&path).expect("a directory");
@@ -254,10 +266,10 @@ fn a_path_is_not_set_aside_or_pruned_while_a_container_reaches_it() {
     let lab = BusyboxCluster::make(binary(), 1);
     let path = lab.hosts.dir().join("data");
     std::fs::create_dir_all(path.join("part")).expect("a directory");
-    start(&lab, "part", &format!("{}/part:/v", path.display()));
     let mount = format!("--mount type=bind,source={},target=/v", path.display());
     lab.create("files", &format!("{mount} --stop-grace-period 1s IMAGE"));
     lab.muster("service scale files=0");
+    start(&lab, "part", &format!("{}/part:/v", path.display()));
     let reset = format!("volume reset {}", path.display());
     fails(&lab, &reset, "container part");
     assert!(path.join("part").exists());
@@ -312,4 +324,145 @@ fn a_task_waits_while_a_container_of_an_earlier_membership_writes_to_its_volume(
         kill(&lab, &container);
     }
     assert_eq!(lab.until_shell("db", "cat /v/row"), "kept");
+}
+
+#[muster_lab::test(full(docker))]
+fn a_task_waits_for_a_container_that_has_a_part_of_its_path_or_writes_from_above() {
+    require!(busybox::present());
+    let lab = BusyboxCluster::make(binary(), 1);
+    add_directory(&lab);
+    let above = lab.hosts.dir().join("shop");
+    std::fs::create_dir_all(above.join("data/part")).expect("a directory");
+    let (above, path) = (above.display(), format!("{}/data", above.display()));
+    start(&lab, "monitor", &format!("{above}:/v"));
+    start_with(&lab, "reader", &format!("{above}:/v:ro"), "cd /v/data");
+    start(&lab, "part", &format!("{path}/part:/v"));
+    let mount = format!("--mount type=bind,source={path},target=/v");
+    lab.create("db", &format!("--detach {mount} IMAGE"));
+    lab.until_shown("service ps --no-trunc db", "container part,");
+    assert!(!lab.try_shell("db", "true").status.success());
+    kill(&lab, "part");
+    lab.until_shell("db", "true");
+    lab.muster(&format!("volume backup {path}"));
+
+    for (name, script) in [("log", "exec 3>>/v/data/log"), ("redis", "cd /v/data")] {
+        start_with(&lab, name, &format!("{above}:/v"), script);
+        let writer = format!("container {name},");
+        lab.until_shown("status", &writer);
+        fails(&lab, &format!("volume backup {path}"), &writer);
+        kill(&lab, name);
+    }
+    lab.muster(&format!("volume backup {path}"));
+    lab.until_shown("status", "all is well");
+}
+
+/// A program of the host. It keeps what its script opens until it is dropped.
+struct HostProgram(Child);
+
+impl HostProgram {
+    fn start(directory: impl AsRef<Path>, script: &str) -> Self {
+        let mut shell = Command::new("sh");
+        shell.args(["-ec", &format!("{script}; echo; read line")]);
+        let shell = shell.stdin(Stdio::piped()).stdout(Stdio::piped());
+        let mut program = Self(shell.current_dir(directory).spawn().expect("a shell"));
+        let mut output = BufReader::new(program.0.stdout.take().expect("a pipe"));
+        assert_eq!(output.read_line(&mut String::new()).ok(), Some(1));
+        program
+    }
+
+    fn shown(&self) -> String {
+        format!("process {} (sh)", self.0.id())
+    }
+}
+
+impl Drop for HostProgram {
+    fn drop(&mut self) {
+        // This closes its input.
+        let _ = self.0.wait();
+    }
+}
+
+#[muster_lab::test(full(embedded, docker))]
+fn nothing_replaces_or_deletes_a_volume_that_a_program_of_the_host_writes_to() {
+    require!(busybox::present());
+    let lab = with_volume(2, 0);
+    add_directory(&lab);
+    let own = "--mount source=db,target=/v --stop-grace-period 1s IMAGE sh -c";
+    lab.create_with("own", own, &["exec serve 3<>/v/own"]);
+    let data = directory(&lab, "db", 0);
+    let _reader = HostProgram::start(&data, "exec 3<rows");
+    lab.muster("volume backup db");
+    lab.muster("service rm own");
+
+    let writer = HostProgram::start(&data, "exec 3>>rows");
+    let other = lab.cluster[1].node_id();
+    for command in [
+        "volume backup db",
+        "volume backup --method stop db",
+        "volume restore --from latest db",
+        &format!("volume move db --to {other}"),
+    ] {
+        fails(&lab, command, &writer.shown());
+    }
+    lab.until_shown("status", &writer.shown());
+    lab.muster("service scale app=0");
+    fails(&lab, "volume reset db", &writer.shown());
+    drop(writer);
+
+    lab.muster(&format!(
+        "volume reset --node {} db",
+        lab.cluster[0].node_id()
+    ));
+    lab.muster("service scale app=1");
+    assert_eq!(lab.until_shell("app", "ls /v"), "");
+    lab.muster("service rm app");
+    let beside = Path::new(&data).parent().expect("a parent");
+    let writer = HostProgram::start(beside, "cd former-*; exec 3>>rows");
+    for command in ["volume prune --force", "volume rm db"] {
+        fails(&lab, command, &writer.shown());
+    }
+    shell(beside, "grep first former-*/rows");
+    lab.until_shown("audit --filter result=failed", "volume rm");
+    drop(writer);
+
+    let bind = format!("--mount type=bind,source={data},target=/v");
+    lab.create(
+        "by-path",
+        &format!("HOST0 {bind} --stop-grace-period 1s IMAGE"),
+    );
+    fails(&lab, "volume rm db", "service by-path");
+    lab.muster("service scale by-path=0");
+    wait::until("the removal", || {
+        let printed = lab.cluster[0].run(&["volume", "rm", "db"]);
+        printed.status.success().then_some(()).ok_or(printed)
+    });
+    assert!(!beside.exists());
+}
+
+#[muster_lab::test(full(embedded, docker))]
+fn a_task_waits_for_a_database_of_the_host_unless_its_service_shares_the_data() {
+    require!(busybox::present());
+    let lab = BusyboxCluster::make(binary(), 1);
+    let path = lab.hosts.dir().join("data");
+    std::fs::create_dir(&path).expect("a directory");
+    let _log = HostProgram::start(&path, "exec 3>>log 4<>.notes.swp");
+    let database = HostProgram::start(&path, "exec 3<>rows");
+    let mount = format!("--mount type=bind,source={},target=/v", path.display());
+    lab.create(
+        "db",
+        &format!("--detach {mount} --stop-grace-period 1s IMAGE"),
+    );
+    lab.until_shown("service ps --no-trunc db", &database.shown());
+    lab.until_shown("status", &database.shown());
+    assert!(!lab.try_shell("db", "true").status.success());
+
+    lab.muster("service update --detach --label-add muster.shares_data=true db");
+    lab.until_shell("db", "true");
+    lab.until_shown("status", "all is well");
+    lab.muster("service run db -- true");
+    lab.muster("service update --label-rm muster.shares_data db");
+    lab.until_shown("status", &database.shown());
+    drop(database);
+    lab.muster("service update --force db");
+    lab.until_shown("status", "all is well");
 }

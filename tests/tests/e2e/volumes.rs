@@ -23,7 +23,7 @@ fn field(lab: &BusyboxCluster, volume: &str, template: &str) -> String {
 }
 
 /// Returns the directory of a volume on one host.
-fn directory(lab: &BusyboxCluster, volume: &str, host: usize) -> String {
+pub(crate) fn directory(lab: &BusyboxCluster, volume: &str, host: usize) -> String {
     let shown: serde_json::Value =
         serde_json::from_str(&lab.muster(&format!("volume inspect {volume}"))).expect("JSON");
     let mut copies = shown[0]["Copies"].as_array().into_iter().flatten();

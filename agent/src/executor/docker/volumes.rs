@@ -87,6 +87,7 @@ impl VolumeStore for Docker {
                 .flatten()
                 .filter(|mount| mount.rw == Some(true));
             found.extend(written.map(|mount| ForeignMount {
+                container_id: crate::executor::ContainerId(id.clone()),
                 container: name.to_owned(),
                 volume: mount.name.clone(),
                 has_plugin: mount.driver.as_ref().is_some_and(|name| name != "local"),

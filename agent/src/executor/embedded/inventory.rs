@@ -207,6 +207,7 @@ impl Inner {
             found.extend(written.map(|mount| {
                 let MountDetails { name, source, .. } = self.mount(mount);
                 ForeignMount {
+                    container_id: ContainerId(id.to_string()),
                     container: labels::name_in(&definition.labels),
                     volume: Some(name).filter(|name| !name.is_empty()),
                     has_plugin: false,

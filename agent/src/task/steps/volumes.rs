@@ -10,7 +10,7 @@ use muster_types::{
 
 use crate::task::actor::Actor;
 
-/// Interval between two checks for a container that is no task.
+/// Interval between two checks for a writer that is no task.
 const WRITER_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Actor {
@@ -62,11 +62,11 @@ impl Actor {
             return true;
         }
         let (mut stop, mut is_hindered) = (self.stop_signal(), false);
-        loop {
+        while !self.assignment().shares_data {
             let checked = tokio::select! {
                 biased;
                 () = stop.given() => return false,
-                checked = volumes.check_rivals(&names) => checked,
+                checked = volumes.check_for_task(&names) => checked,
             };
             let Err(why) = checked else { break };
             self.reporter.hindered(why.to_string());

@@ -12,10 +12,12 @@ use muster_proto::volume_process::SINGLE_FILE_MODE;
 use muster_types::volume::{Claim, Marker};
 use rustix::fs::{Access, Mode, OFlags, XattrFlags};
 
-use super::{FORMER, Kind, MARKER, VolumeDirectory, create_directory, suffix};
+use super::{FORMER, Kind, MARKER, MarkerFile, VolumeDirectory, create_directory, suffix};
 use crate::volumes::{
-    host_files::{self, Identity, Mounts},
+    host_files::{self, Identity},
     measure,
+    mounts::Mounts,
+    sizes::changed_ms,
 };
 
 /// Inside of a mount point, has the entries that are yet to move up.
@@ -39,7 +41,7 @@ impl VolumeDirectory {
         let is_own = self.marker_file()?.is_some_and(|file| {
             file.identity
                 .is_none_or(|own| Some(own) == Identity::of(&self.data))
-                && (file.successor.is_none() || !self.has_changed_since_marker())
+                && (file.successor.is_none() || !self.has_changed_since(&file))
         });
         Ok(!matches!(self.kind, Kind::Engine) && !is_own && !host_files::is_empty(&self.data)?)
     }
@@ -51,19 +53,19 @@ impl VolumeDirectory {
             || self.next(claim.marker).is_dir()
     }
 
-    /// Returns whether the data has this marker, and has changed after it was superseded.
+    /// Returns whether the data has this marker, and is superseded and has changed since.
     pub(in crate::volumes) fn has_late_writes(&self, marker: Marker) -> bool {
         let file = self.marker_file().ok().flatten();
-        file.is_some_and(|file| file.marker() == marker && file.successor.is_some())
-            && self.has_changed_since_marker()
+        file.is_some_and(|file| {
+            file.marker() == marker && file.successor.is_some() && self.has_changed_since(&file)
+        })
     }
 
-    fn has_changed_since_marker(&self) -> bool {
-        let written = fs::metadata(self.records.join(MARKER))
-            .ok()
-            .and_then(|file| u64::try_from(file.mtime()).ok());
-        let changed = measure(&self.data, usize::MAX).map(|size| size.modified_ms / 1_000);
-        changed.is_none() || changed > written
+    /// Compares with the last pass of a move, or else with the last write of the marker.
+    fn has_changed_since(&self, file: &MarkerFile) -> bool {
+        let written = || Some(changed_ms(&fs::metadata(self.records.join(MARKER)).ok()?));
+        let changed = measure(&self.data, usize::MAX).map(|size| size.changed_ms);
+        changed.is_none() || changed > file.copied_at.or_else(written)
     }
 
     /// Returns why the data cannot be replaced, with the next step. `copy` is the new data, once it

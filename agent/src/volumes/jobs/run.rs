@@ -26,6 +26,7 @@ use crate::{
         directory::VolumeDirectory,
         of_disk, options_of,
         process::{VolumeProcess, failed, is_final},
+        writers::Purpose,
     },
 };
 
@@ -121,7 +122,7 @@ impl Job {
             });
         };
         let writes = matches!(action, Action::Receive | Action::Restore | Action::Verify);
-        // Stopping or freezing the tasks does not affect other containers.
+        // Stopping or freezing the tasks does not affect other writers.
         if !matches!(action, Action::BackUpLive | Action::BackUpInput) {
             check_writers(&self.host.volumes, &spec).await?;
         }
@@ -141,7 +142,7 @@ impl Job {
         } else if action == Action::Send {
             self.connection = Some(peer::connect(&*self.host.dial, self.id, &spec).await?);
         }
-        let last = self.supervise(&spec).await?;
+        let last = self.supervise(&spec, &directories).await?;
         if matches!(action, Action::Send | Action::Receive | Action::Restore)
             && last.state() == State::Done
         {
@@ -243,7 +244,11 @@ impl Job {
     }
 
     /// Runs the process, feeds it, and releases it when its time has come.
-    async fn supervise(&mut self, spec: &v1::VolumeJob) -> Result<v1::VolumeJobStatus, String> {
+    async fn supervise(
+        &mut self,
+        spec: &v1::VolumeJob,
+        directories: &[VolumeDirectory],
+    ) -> Result<v1::VolumeJobStatus, String> {
         let (host, action, mut orders) = (&self.host, spec.action(), self.orders.clone());
         let containers = || -> Vec<ContainerId> {
             self.orders
@@ -301,6 +306,10 @@ impl Job {
                     .map(|order| order.is_ok()), if !is_released => {
                     if action == Action::BackUpStopped {
                         check_writers(&host.volumes, spec).await?;
+                    } else if action == Action::Send {
+                        let (sources, claiming) = (directories.to_vec(), host.volumes.claiming.lock().await);
+                        on_disk(move || sources.iter().try_for_each(VolumeDirectory::record_last_pass)).await?;
+                        drop(claiming);
                     }
                     process.release(Vec::new()).await;
                     is_released = true;
@@ -323,7 +332,11 @@ async fn check_writers(volumes: &Volumes, spec: &v1::VolumeJob) -> Result<(), St
         (name.clone(), storage)
     };
     let all = Vec::from_iter(spec.volumes.iter().map(with_storage));
-    let checked = volumes.check_writers(&all).await;
+    let purpose = match spec.action() {
+        Action::BackUpFrozen | Action::BackUpStopped => Purpose::Backup,
+        _ => Purpose::Replacement,
+    };
+    let checked = volumes.check_writers(&all, purpose).await;
     checked.map_err(|error| error.to_string())
 }
 

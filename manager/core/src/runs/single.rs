@@ -8,7 +8,7 @@ use muster_types::{
     restart::{RestartCondition, RestartPolicy},
     runs::{BeforeUpdate, IDLE_PATH, RunKind, ServiceRole},
     service::{Mode, Service, ServiceSpec},
-    volume::{Pinning, SCOPE_LABEL, SCOPE_NODE, scope_label},
+    volume::{Pinning, SCOPE_LABEL, SCOPE_NODE, SHARES_DATA_LABEL, scope_label},
 };
 
 use crate::state::State;
@@ -88,9 +88,10 @@ pub(crate) fn spec(state: &State, of: &Service, id: ServiceId, kind: RunKind) ->
     }
     for labels in [&mut spec.labels, &mut container.labels] {
         labels.retain(|key, _| {
-            !["muster.", "traefik.", "caddy"]
-                .iter()
-                .any(|prefix| key.starts_with(prefix))
+            key == SHARES_DATA_LABEL
+                || !["muster.", "traefik.", "caddy"]
+                    .iter()
+                    .any(|prefix| key.starts_with(prefix))
         });
     }
     spec.labels.extend(scopes);

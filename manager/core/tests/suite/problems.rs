@@ -19,7 +19,7 @@ use muster_types::{
     task::{Evidence, SettingsLevel, TaskStatus},
     task_state::TaskState,
     trust::Digest,
-    volume::VolumeCopy,
+    volume::{ForeignWriter, VolumeCopy},
 };
 
 use crate::{
@@ -33,7 +33,7 @@ pub(crate) struct TestCluster {
     voters: BTreeMap<NodeId, ManagerHealth>,
     closed_ports: BTreeMap<NodeId, Vec<ClosedPort>>,
     probers: Vec<NodeId>,
-    foreign_writers: BTreeMap<NodeId, BTreeMap<String, String>>,
+    foreign_writers: BTreeMap<NodeId, BTreeMap<String, ForeignWriter>>,
 }
 
 impl TestCluster {
@@ -183,9 +183,14 @@ fn a_foreign_writer_is_a_problem_while_a_task_waits_or_runs() {
     let mut cluster = TestCluster::after(
         "image slow start=20s; volume on data n2; service create db pinned=data image=slow; run 2s",
     );
-    let writers = [("data".to_owned(), "shop-db-1".to_owned())];
+    let writers = [("data".to_owned(), ForeignWriter::new("shop-db-1", None))];
     cluster.foreign_writers.insert(node_id(2), writers.into());
     cluster.keeps(&["volume-foreign-writer data"], 30);
+    cluster.says("container shop-db-1, which node n2 does not manage");
+    let process = ForeignWriter::new("db `x`\u{1b}", Some(7));
+    let writers = [("data".to_owned(), process)];
+    cluster.foreign_writers.insert(node_id(2), writers.into());
+    cluster.says("process 7 (db__x__), which node n2");
     cluster.play("service scale db 0; run 20s").has(&[]);
 }
 

@@ -288,7 +288,7 @@ impl Control {
         Ok(())
     }
 
-    /// A container may have stopped since the last survey, as in a takeover from Compose.
+    /// A writer may have stopped since the last survey, as in a takeover from Compose.
     pub(super) async fn refresh_foreign_writers(&self) {
         let by_node = self.handle.sessions.foreign_writers().into_values();
         let mut names = BTreeSet::from_iter(by_node.flat_map(BTreeMap::into_keys));

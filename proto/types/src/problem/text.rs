@@ -3,6 +3,7 @@
 use std::fmt;
 
 use super::{LastBackup, Problem, ProblemCause as Cause, ProblemSubject};
+use crate::volume::{ForeignWriter, SHARES_DATA_LABEL};
 use crate::waiting::VolumeObstacle;
 use crate::{endpoint::ClosedReason, show};
 
@@ -331,16 +332,24 @@ impl Problem {
                  or give the volume the scope node"
                     .to_owned(),
             ),
-            Cause::VolumeForeignWriter { node, detail } => (
-                format!(
-                    "container {detail}, which node {node} does not manage, writes to it there \
-                     while a task needs it"
-                ),
-                format!(
-                    "remove that container there with `docker rm --force {detail}`, or mount the \
-                     volume read-only in it; without Docker Engine, restart that host"
-                ),
-            ),
+            Cause::VolumeForeignWriter {
+                node,
+                detail,
+                process_id,
+            } => {
+                let writer = ForeignWriter::new(detail, *process_id);
+                (
+                    format!(
+                        "{writer}, which node {node} does not manage, writes to it there while a \
+                         task needs it"
+                    ),
+                    format!(
+                        "{}; if both can use the data at once, give the service the label \
+                         {SHARES_DATA_LABEL}=true",
+                        writer.how_to_stop()
+                    ),
+                )
+            }
             Cause::VolumeConflict { .. } => (
                 format!("it has data on several nodes: {affected}"),
                 format!(

@@ -154,6 +154,7 @@ impl DockerHarness {
             no_new_privileges: false,
             volumes: Vec::new(),
             awaits_volumes: false,
+            shares_data: false,
             skips_image_check: false,
         }
     }

@@ -18,7 +18,7 @@ use muster_types::{
     task::{Slot, Task},
     task_state::TaskState,
     validate,
-    volume::{ExpectedContent, Pinning, VolumeCopy},
+    volume::{ExpectedContent, ForeignWriter, Pinning, VolumeCopy},
 };
 use tonic::Status;
 
@@ -32,8 +32,7 @@ use crate::{
 struct Replacement<'a> {
     state: &'a State,
     down: &'a BTreeSet<NodeId>,
-    /// Names of containers that write to the volume and are no tasks.
-    foreign_writers: &'a BTreeMap<NodeId, String>,
+    foreign_writers: &'a BTreeMap<NodeId, ForeignWriter>,
     request: &'a v1::ReplaceVolumeRequest,
     name: &'a str,
     users: VolumeUsers<'a>,
@@ -71,8 +70,8 @@ impl Control {
         let down = self.handle.leases.down_now();
         let sessions = self.handle.sessions.volumes().into_values().flatten();
         let foreign_writers = BTreeMap::from_iter(sessions.filter_map(|session| {
-            let container = session.latest().writers_of_parts.get(name)?.clone();
-            Some((session.node, container))
+            let writer = session.latest().any_foreign_writers.get(name)?.clone();
+            Some((session.node, writer))
         }));
         let inspect = |state: &State| {
             let users = volumes::users(state)
@@ -363,12 +362,11 @@ impl Replacement<'_> {
         let writer = nodes
             .filter(|node| !self.down.contains(node))
             .find_map(|node| Some((node, self.foreign_writers.get(&node)?)));
-        writer.map_or(Ok(()), |(node, container)| {
+        writer.map_or(Ok(()), |(node, writer)| {
             Err(Status::failed_precondition(format!(
-                "container {container}, which node {} does not manage, writes to volume {name}; \
-                 stop it there with `docker stop {container}`; without Docker Engine, restart \
-                 that host",
-                node_name(self.state, node)
+                "{writer}, which node {} does not manage, writes to volume {name}; {}",
+                node_name(self.state, node),
+                writer.how_to_stop()
             )))
         })
     }

@@ -1,0 +1,168 @@
+//! Keeps tasks and commands away from a volume that [something else writes to](super::writers).
+
+use std::path::{Path, PathBuf};
+
+use muster_types::{host_storage::HostStorage, mount::MountSource, volume::SHARES_DATA_LABEL};
+
+use super::{
+    Volumes, blocking,
+    directory::VolumeDirectory,
+    open_files,
+    writers::{Place, Purpose, Writer, Writers},
+};
+use crate::executor::{ExecutorError, Result, volumes::VolumeStore};
+
+/// Whether the tasks of this node are among the writers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum OwnTasks {
+    /// The managers stop or freeze them.
+    Ignored,
+    /// The managers know only the tasks that mount a volume by its name.
+    Counted,
+}
+
+impl Volumes {
+    /// Fails while the start of a task that writes to the volumes has to wait.
+    pub(crate) async fn check_for_task(
+        &self,
+        volumes: &[(String, Option<HostStorage>)],
+    ) -> Result<()> {
+        self.check_writers(volumes, Purpose::Task).await
+    }
+
+    /// Fails while a container or a process that is no task writes to one of the volumes.
+    pub(super) async fn check_writers(
+        &self,
+        volumes: &[(String, Option<HostStorage>)],
+        purpose: Purpose,
+    ) -> Result<()> {
+        let mut places = Vec::new();
+        for (name, storage) in volumes {
+            let place = self.place(name, storage.clone()).await?;
+            places.push((name.clone(), place, purpose));
+        }
+        self.check(places, OwnTasks::Ignored).await
+    }
+
+    /// The same before former data is deleted.
+    pub(super) async fn check_former(&self, name: &str, directory: &VolumeDirectory) -> Result<()> {
+        let directory = directory.clone();
+        let former = blocking(move || directory.former()).await?;
+        self.check_deletion(name, former).await
+    }
+
+    /// The same before a plain volume is deleted with all that is beside its `data`. The engine only knows of
+    /// containers that mount it by its name.
+    pub(super) async fn check_removal(&self, name: &str, data: &Path) -> Result<()> {
+        let whole = Vec::from_iter(data.parent().map(Path::to_owned));
+        self.check_deletion(name, whole).await
+    }
+
+    /// The same before these directories of a volume are deleted.
+    pub(super) async fn check_deletion(&self, name: &str, deleted: Vec<PathBuf>) -> Result<()> {
+        if deleted.is_empty() {
+            return Ok(());
+        }
+        let current = self.place(name, self.on_host.storage(name)).await?;
+        let deleted = deleted
+            .into_iter()
+            .map(|path| (Some(Place::OfEngine(path)), Purpose::Replacement));
+        let all = deleted.chain([(current, Purpose::Pruning)]);
+        let places = all.map(|(place, purpose)| (name.to_owned(), place, purpose));
+        self.check(places.collect(), OwnTasks::Counted).await
+    }
+
+    async fn place(&self, name: &str, storage: Option<HostStorage>) -> Result<Option<Place>> {
+        Ok(match (storage, self.executor.volumes()) {
+            (Some(storage), _) => Some(Place::OnHost(storage)),
+            (None, Some(store)) => {
+                let found = store.find(name).await?;
+                found.and_then(|volume| volume.data).map(Place::OfEngine)
+            }
+            (None, None) => None,
+        })
+    }
+
+    pub(super) async fn writers(&self, store: &dyn VolumeStore, own: OwnTasks) -> Result<Writers> {
+        let mut foreign = store.foreign_mounts().await?;
+        // The options of a volume may name a path or a device. A plugin may hang, so it gets no request.
+        for mount in foreign.iter_mut().filter(|mount| !mount.has_plugin) {
+            if let Some(name) = &mount.volume
+                && let Ok(Some(volume)) = store.find(name).await
+                && let Some(storage) = volume.storage
+            {
+                mount.source = storage.path().into();
+            }
+        }
+        let containers = self.containers.clone();
+        blocking(move || {
+            let is_ignored = |cgroups: &str| {
+                own == OwnTasks::Ignored && containers.any(|id| cgroups.contains(&id.0))
+            };
+            let mut writers = Writers::new(&foreign, open_files::scan(is_ignored));
+            if own == OwnTasks::Counted {
+                for (task, _) in containers.running() {
+                    for mount in &task.template.spec.container.mounts {
+                        if let MountSource::Bind { path, .. } = &mount.source
+                            && !mount.read_only
+                        {
+                            let writer = Writer::Task(task.service_name.clone());
+                            writers.add_mount(writer, path.as_ref());
+                        }
+                    }
+                }
+            }
+            writers
+        })
+        .await
+    }
+
+    async fn check(
+        &self,
+        places: Vec<(String, Option<Place>, Purpose)>,
+        own: OwnTasks,
+    ) -> Result<()> {
+        let Some(store) = self.executor.volumes() else {
+            return Ok(());
+        };
+        let writers = self.writers(store, own).await?;
+        let found = blocking(move || {
+            places.into_iter().find_map(|(name, place, purpose)| {
+                let writer = writers.find(&name, place.as_ref(), purpose)?.clone();
+                Some((writer, name, purpose))
+            })
+        });
+        let Some((writer, name, purpose)) = found.await? else {
+            return Ok(());
+        };
+        let writer = match writer {
+            Writer::Foreign(writer) => writer,
+            Writer::Task(service) => {
+                return Err(ExecutorError::Rejected(format!(
+                    "service {service} writes to the files of volume {name} through a bind mount; \
+                     remove that mount first"
+                )));
+            }
+        };
+        let next = match (writer.process_id(), store.docker_socket()) {
+            (Some(_), _) => "stop that program on this node".to_owned(),
+            (None, Some(_)) => format!("stop it on this node with `docker stop {}`", writer.name()),
+            (None, None) => "it is left from an earlier membership, so restart the host".to_owned(),
+        };
+        let other = match purpose {
+            Purpose::Task => format!(
+                "; if both can use the data at once, give the service the label \
+                 {SHARES_DATA_LABEL}=true"
+            ),
+            Purpose::Backup => ", or use the method command or live".to_owned(),
+            Purpose::Replacement | Purpose::Pruning => String::new(),
+        };
+        let whose = match (own, writer.process_id()) {
+            (OwnTasks::Counted, Some(_)) => "",
+            (_, _) => ", which this node does not manage,",
+        };
+        Err(ExecutorError::Rejected(format!(
+            "{writer}{whose} writes to volume {name}; {next}{other}"
+        )))
+    }
+}
