@@ -86,11 +86,13 @@ pub(crate) struct RosterPanic(#[source] JoinError);
 
 /// Returns whether `new` says anything beyond `known`. Within a fence, the desired state only moves
 /// forward. Older fences are outdated. The template may change within a fence too, in settings that
-/// the container does not depend on.
+/// the container does not depend on. So may the conditions for its start.
 fn accepts(known: &Assignment, new: &Assignment) -> bool {
+    let conditions = |of: &Assignment| (of.awaits_volumes, of.shares_data);
     let is_newer = || {
         new.desired > known.desired
-            || new.desired == known.desired && new.template != known.template
+            || new.desired == known.desired
+                && (new.template != known.template || conditions(new) != conditions(known))
     };
     new.fence > known.fence || new.fence == known.fence && is_newer()
 }
@@ -395,6 +397,24 @@ mod tests {
         executor::{Identity, sim::Sim},
         task::fixture,
     };
+
+    #[test]
+    fn a_task_learns_that_it_need_not_wait_for_its_volumes_any_more() {
+        let known = Assignment {
+            awaits_volumes: true,
+            ..Assignment::clone(&fixture::assignment(1))
+        };
+        let confirmed = Assignment {
+            awaits_volumes: false,
+            ..known.clone()
+        };
+        let shared = Assignment {
+            shares_data: true,
+            ..known.clone()
+        };
+        let accepted = [&known, &confirmed, &shared].map(|new| accepts(&known, new));
+        assert_eq!(accepted, [false, true, true]);
+    }
 
     #[tokio::test(start_paused = true)]
     async fn a_container_that_appears_late_is_seen_too() {
