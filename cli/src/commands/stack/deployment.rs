@@ -151,7 +151,7 @@ impl Deployment {
             }
             context.out.note(format_args!(
                 "waiting for another deployment of stack {stack}; `muster stack rollback {stack}` \
-                 cancels that one"
+                 cancels that one, or `muster stack rm {stack}` if it is the first"
             ));
             watch(stack, 0, None, context, |_, _| false).await?;
         }
