@@ -88,7 +88,7 @@ pub(crate) struct RosterPanic(#[source] JoinError);
 /// forward. Older fences are outdated. The template may change within a fence too, in settings that
 /// the container does not depend on. So may the conditions for its start.
 fn accepts(known: &Assignment, new: &Assignment) -> bool {
-    let conditions = |of: &Assignment| (of.awaits_volumes, of.shares_data);
+    let conditions = |of: &Assignment| (of.awaits_volumes, of.awaits_writers);
     let is_newer = || {
         new.desired > known.desired
             || new.desired == known.desired
@@ -409,7 +409,7 @@ mod tests {
             ..known.clone()
         };
         let shared = Assignment {
-            shares_data: true,
+            awaits_writers: true,
             ..known.clone()
         };
         let accepted = [&known, &confirmed, &shared].map(|new| accepts(&known, new));

@@ -56,6 +56,8 @@ pub(crate) struct Volumes {
     /// Held during a claim.
     claiming: Arc<Mutex<()>>,
     sizes: Sizes,
+    /// Held during a scan for other writers.
+    latest_scan: Arc<Mutex<Option<writer_checks::Scan>>>,
     on_host: HostVolumes,
     compose: compose::ComposeRecord,
     pub(crate) missing: MissingPaths,
@@ -74,6 +76,7 @@ impl Volumes {
             containers,
             claiming: Arc::default(),
             sizes: Sizes::default(),
+            latest_scan: Arc::default(),
             compose: compose::ComposeRecord::new(&host_volumes_dir),
             missing: MissingPaths::default(),
             on_host: HostVolumes::new(host_volumes_dir),

@@ -48,7 +48,7 @@ pub(crate) fn assignment(number: u128) -> Arc<Assignment> {
         no_new_privileges: false,
         volumes: Vec::new(),
         awaits_volumes: false,
-        shares_data: false,
+        awaits_writers: false,
         skips_image_check: false,
     })
 }

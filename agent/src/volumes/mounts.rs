@@ -2,7 +2,6 @@
 
 use std::{
     collections::BTreeMap,
-    ffi::OsStr,
     fs,
     os::unix::fs::{FileTypeExt, MetadataExt},
     path::{Path, PathBuf},
@@ -35,6 +34,9 @@ const SHARED: [&str; 19] = [
     "fuse.sshfs",
 ];
 
+/// Part of the path that `PrivateTmp=` mounts.
+const PRIVATE: &str = "/systemd-private-";
+
 /// A file, whichever mount or namespace leads to it. In order, the files below a directory follow it.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Location {
@@ -45,13 +47,16 @@ pub(super) struct Location {
 }
 
 impl Location {
-    pub(super) fn file_name(&self) -> &OsStr {
-        self.path.file_name().unwrap_or_default()
-    }
-
     pub(super) fn contains(&self, other: &Self) -> bool {
         self.device == other.device && other.path.starts_with(&self.path)
     }
+}
+
+/// A mount, and the directory that has its mount point.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Attachment {
+    parent: Location,
+    pub(super) mounted: Location,
 }
 
 /// The mounts by their mount points. Of several at one point, it has the topmost.
@@ -97,6 +102,16 @@ impl Mounts {
         mounts
     }
 
+    /// The same without the directories that systemd has made private, so with the files that all others see there.
+    pub(super) fn of_host() -> Self {
+        let text = fs::read("/proc/self/mountinfo").unwrap_or_default();
+        let (text, mut mounts) = (String::from_utf8_lossy(&text), Self::default());
+        for line in text.lines().filter(|line| !line.contains(PRIVATE)) {
+            mounts.parse(line, Path::new("/"));
+        }
+        mounts
+    }
+
     /// Adds the mounts of a process. The kernel lists only those below its `root`, and relative to that. Returns
     /// false if it has exited.
     pub(super) fn add(&mut self, process: &Path, root: &Path) -> bool {
@@ -139,7 +154,7 @@ impl Mounts {
     /// Returns whether systemd shows the daemon another directory here than the engine has.
     pub(super) fn is_private(&self, path: &Path) -> bool {
         self.of(path)
-            .is_some_and(|(mount, _)| mount.root.to_string_lossy().contains("/systemd-private-"))
+            .is_some_and(|(mount, _)| mount.root.to_string_lossy().contains(PRIVATE))
     }
 
     pub(super) fn is_writable(&self, path: &Path) -> bool {
@@ -165,6 +180,22 @@ impl Mounts {
         };
         self.of(path)
             .map_or_else(outside, |(mount, below)| mount.location(below))
+    }
+
+    pub(super) fn attachments(&self) -> impl Iterator<Item = Attachment> {
+        self.0.keys().filter_map(|point| self.attachment(point))
+    }
+
+    pub(super) fn writable_attachments(&self) -> impl Iterator<Item = Attachment> {
+        let writable = self.0.iter().filter(|(_, mount)| mount.is_writable);
+        writable.filter_map(|(point, _)| self.attachment(point))
+    }
+
+    fn attachment(&self, point: &Path) -> Option<Attachment> {
+        Some(Attachment {
+            parent: self.locate(point.parent()?),
+            mounted: self.locate(point),
+        })
     }
 
     /// Follows links, except on a shared file system, whose server may hang.
@@ -289,6 +320,24 @@ mod tests {
                 (is_inside, is_writable),
                 "{path:?}"
             );
+        }
+    }
+
+    #[test]
+    fn a_mount_that_comes_with_a_directory_above_it_is_attached_as_on_the_host() {
+        let host = parsed(
+            "1 0 8:1 / / rw - ext4 /dev/sda1 rw\n2 1 8:2 / /mnt/db rw - xfs /dev/sdb rw\n",
+            "/",
+        );
+        for (point, is_inherited) in [("/host/mnt/db", true), ("/host/db", false), ("/db", false)] {
+            let text = format!(
+                "7 6 0:50 / / rw - overlay overlay rw\n\
+                 8 7 8:1 / /host ro - ext4 /dev/sda1 rw\n\
+                 9 8 8:2 / {point} rw - xfs /dev/sdb rw\n"
+            );
+            let writable = Vec::from_iter(parsed(&text, "/").writable_attachments());
+            assert_eq!(writable.len(), 1);
+            assert_eq!(host.attachments().eq(writable), is_inherited, "{point}");
         }
     }
 

@@ -1,5 +1,5 @@
-//! Finds the files that the processes of this host write to, as `fuser` does. It only reads `/proc` and touches no
-//! file, so the server of a shared file system cannot hold it up. Everything here blocks.
+//! Finds the files that the processes of this host write to, as `fuser` does. It reads only `/proc`, and touches no
+//! file. Everything here blocks.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -7,14 +7,20 @@ use std::{
     fs,
     os::unix::{ffi::OsStrExt, fs::MetadataExt},
     path::{Path, PathBuf},
+    sync::Mutex,
 };
 
+use muster_types::lock::MutexExt;
 use rustix::fs::Mode;
 
-use super::mounts::{Location, Mounts};
+use super::mounts::{Attachment, Location, Mounts};
 
 /// The kernel appends this to the path of a file that has no name any more.
 const DELETED: &str = " (deleted)";
+
+/// The processes whose `maps` a scan is reading. That hangs while one waits for a dead file server in `mmap` or
+/// `exec`, so later scans leave their mappings out.
+static READING: Mutex<BTreeSet<PathBuf>> = Mutex::new(BTreeSet::new());
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum OpenMode {
@@ -24,6 +30,8 @@ pub(super) enum OpenMode {
     ReadWrite,
     /// The working directory, on a writable mount.
     WorkingDirectory,
+    /// A writable mount of a process whose namespace has a root of its own. It follows a directory that is renamed.
+    Mount,
 }
 
 #[derive(Debug)]
@@ -32,53 +40,89 @@ pub(super) struct Process {
     pub(super) name: String,
     /// Has the id of its container.
     pub(super) cgroups: String,
+    /// It has a root and process ids of its own, whichever engine has started it. A snap has only the root.
+    pub(super) is_in_container: bool,
     pub(super) files: BTreeSet<(Location, OpenMode)>,
 }
 
-/// Leaves out Muster's own processes, and those whose cgroups `is_ignored` accepts. A daemon without root sees only
-/// the files of its own user.
+#[derive(Debug, Default)]
+struct MountNamespace {
+    mounts: Mounts,
+    /// The roots of the processes whose mounts it has. After `chroot`, only others list the mount with the root.
+    roots: BTreeSet<PathBuf>,
+    has_ignored_process: bool,
+    /// Each with the paths of its files.
+    processes: Vec<(Process, BTreeSet<(PathBuf, OpenMode)>)>,
+}
+
+/// Leaves out Muster's own processes, and the containers whose cgroups `is_ignored` accepts. A daemon without root sees
+/// only the processes of its own user.
 pub(super) fn scan(is_ignored: impl Fn(&str) -> bool) -> Vec<Process> {
-    let own_binary = binary(Path::new("/proc/self"));
-    let (mut namespaces, mut roots) = (BTreeMap::<_, Mounts>::new(), BTreeSet::new());
-    // The process may exit at any step.
-    let inspect = |entry: fs::DirEntry| {
+    let own = Path::new("/proc/self");
+    let (own_binary, own_ids) = (binary(own), fs::read_link(own.join("ns/pid")).ok());
+    let mut namespaces = BTreeMap::<_, MountNamespace>::new();
+    let mut inspect = |entry: fs::DirEntry| {
         let (id, dir) = (entry.file_name().to_str()?.parse().ok()?, entry.path());
-        let binary = binary(&dir)?;
-        let cgroups = text(&dir.join("cgroup"))?;
-        if Some(binary) == own_binary || is_ignored(&cgroups) {
-            return None;
+        let (binary, cgroups) = (binary(&dir)?, text(&dir.join("cgroup"))?);
+        let (namespace, root) = (dir.join("ns/mnt"), fs::read_link(dir.join("root")).ok()?);
+        let namespace = namespaces
+            .entry(fs::read_link(namespace).ok()?)
+            .or_default();
+        if !namespace.roots.contains(&root) && namespace.mounts.add(&dir, &root) {
+            namespace.roots.insert(root);
         }
-        let namespace = fs::read_link(dir.join("ns/mnt")).ok()?;
-        let root = fs::read_link(dir.join("root")).ok()?;
-        // After `chroot`, only other processes list the mount that has the root.
-        let mounts = namespaces.entry(namespace.clone()).or_default();
-        let view = (namespace.clone(), root);
-        if !roots.contains(&view) && mounts.add(&dir, &view.1) {
-            roots.insert(view);
+        if is_ignored(&cgroups) {
+            namespace.has_ignored_process = true;
+        } else if Some(binary) != own_binary {
+            let paths = paths(&dir);
+            let process = Process {
+                id,
+                name: text(&dir.join("comm"))?.trim_end().to_owned(),
+                cgroups,
+                is_in_container: Some(fs::read_link(dir.join("ns/pid")).ok()?) != own_ids,
+                files: BTreeSet::new(),
+            };
+            namespace.processes.push((process, paths));
         }
-        let paths = paths(&dir);
-        let name = text(&dir.join("comm"))?;
-        Some((id, name, cgroups, namespace, paths))
+        Some(())
     };
-    let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
-    let found = Vec::from_iter(entries.filter_map(inspect));
-    let located = found
-        .into_iter()
-        .filter_map(|(id, name, cgroups, namespace, paths)| {
-            let mounts = namespaces.get(&namespace)?;
+    for entry in fs::read_dir("/proc").into_iter().flatten().flatten() {
+        // The process may exit at any step.
+        let _exited = inspect(entry);
+    }
+    let host = Mounts::of_host();
+    let (root, inherited) = (host.locate(Path::new("/")), host.attachments().collect());
+    let all = namespaces.into_values();
+    all.flat_map(|namespace| namespace.locate(&root, &inherited))
+        .collect()
+}
+
+impl MountNamespace {
+    /// A container that mounts a directory of the host inherits the mounts below it. Those do not count.
+    fn locate(self, host_root: &Location, inherited: &BTreeSet<Attachment>) -> Vec<Process> {
+        let mounts = &self.mounts;
+        let has_own_root = mounts.locate(Path::new("/")) != *host_root;
+        // The process of an `exec` enters the namespace before the cgroup.
+        if has_own_root && self.has_ignored_process {
+            return Vec::new();
+        }
+        let own = mounts
+            .writable_attachments()
+            .filter(|one| has_own_root && !inherited.contains(one));
+        let own = Vec::from_iter(own.map(|one| (one.mounted, OpenMode::Mount)));
+        let located = self.processes.into_iter().map(|(process, paths)| {
             let written = paths.into_iter().filter(|(path, mode)| {
                 *mode != OpenMode::WorkingDirectory || mounts.is_writable(path)
             });
-            Some(Process {
-                id,
-                name: name.trim_end().to_owned(),
-                cgroups,
-                files: written
-                    .map(|(path, mode)| (mounts.locate(&path), mode))
-                    .collect(),
-            })
+            let files = written.map(|(path, mode)| (mounts.locate(&path), mode));
+            Process {
+                is_in_container: process.is_in_container && has_own_root,
+                files: files.chain(own.iter().cloned()).collect(),
+                ..process
+            }
         });
-    located.collect()
+        located.collect()
+    }
 }
 
 fn text(file: &Path) -> Option<String> {
@@ -106,12 +150,15 @@ fn paths(process: &Path) -> BTreeSet<(PathBuf, OpenMode)> {
         };
         rights.contains(Mode::WUSR).then_some((path, mode))
     }));
-    let maps = fs::read(process.join("maps")).unwrap_or_default();
+    let mut maps = Vec::new();
+    if READING.locked().insert(process.to_owned()) {
+        maps = fs::read(process.join("maps")).unwrap_or_default();
+        READING.locked().remove(process);
+    }
     let mapped = maps.split(|byte| *byte == b'\n').filter_map(mapped_file);
     found.extend(mapped.map(|path| (path.to_owned(), OpenMode::ReadWrite)));
     let directory = fs::read_link(process.join("cwd"));
     found.extend(directory.map(|path| (path, OpenMode::WorkingDirectory)));
-    found.retain(|(path, _)| !path.as_os_str().as_bytes().ends_with(DELETED.as_bytes()));
     found
 }
 

@@ -1,16 +1,32 @@
 //! Keeps tasks and commands away from a volume that [something else writes to](super::writers).
 
-use std::path::{Path, PathBuf};
+use std::{
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
-use muster_types::{host_storage::HostStorage, mount::MountSource, volume::SHARES_DATA_LABEL};
+use muster_types::{host_storage::HostStorage, volume::SHARES_DATA_LABEL};
+use tokio::time::timeout;
 
 use super::{
     Volumes, blocking,
     directory::VolumeDirectory,
-    open_files,
+    open_files::{self, Process},
     writers::{Place, Purpose, Writer, Writers},
 };
 use crate::executor::{ExecutorError, Result, volumes::VolumeStore};
+
+/// A scan can hang at a process. The next one gets past that.
+const SCAN_TIMEOUT: Duration = Duration::from_secs(5);
+const SCANS_MAX: usize = 3;
+
+#[derive(Debug)]
+pub(super) struct Scan {
+    began: Instant,
+    own: OwnTasks,
+    writers: Arc<Writers>,
+}
 
 /// Whether the tasks of this node are among the writers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -83,7 +99,21 @@ impl Volumes {
         })
     }
 
-    pub(super) async fn writers(&self, store: &dyn VolumeStore, own: OwnTasks) -> Result<Writers> {
+    /// Callers that arrive during a scan share the next one.
+    pub(super) async fn writers(
+        &self,
+        store: &dyn VolumeStore,
+        own: OwnTasks,
+    ) -> Result<Arc<Writers>> {
+        let called = Instant::now();
+        let mut latest = self.latest_scan.lock().await;
+        if let Some(scan) = latest
+            .as_ref()
+            .filter(|scan| scan.own == own && scan.began > called)
+        {
+            return Ok(scan.writers.clone());
+        }
+        let began = Instant::now();
         let mut foreign = store.foreign_mounts().await?;
         // The options of a volume may name a path or a device. A plugin may hang, so it gets no request.
         for mount in foreign.iter_mut().filter(|mount| !mount.has_plugin) {
@@ -94,27 +124,39 @@ impl Volumes {
                 mount.source = storage.path().into();
             }
         }
-        let containers = self.containers.clone();
-        blocking(move || {
-            let is_ignored = |cgroups: &str| {
+        let tasks = match own {
+            OwnTasks::Ignored => Vec::new(),
+            OwnTasks::Counted => self.containers.all(),
+        };
+        let named = tasks
+            .into_iter()
+            .map(|(task, id)| (id, task.service_name.clone()));
+        let (tasks, processes) = (Vec::from_iter(named), self.processes(own).await?);
+        let writers = Arc::new(blocking(move || Writers::new(&foreign, &tasks, processes)).await?);
+        *latest = Some(Scan {
+            began,
+            own,
+            writers: writers.clone(),
+        });
+        Ok(writers)
+    }
+
+    async fn processes(&self, own: OwnTasks) -> Result<Vec<Process>> {
+        for _ in 0..SCANS_MAX {
+            let containers = self.containers.clone();
+            let is_ignored = move |cgroups: &str| {
                 own == OwnTasks::Ignored && containers.any(|id| cgroups.contains(&id.0))
             };
-            let mut writers = Writers::new(&foreign, open_files::scan(is_ignored));
-            if own == OwnTasks::Counted {
-                for (task, _) in containers.running() {
-                    for mount in &task.template.spec.container.mounts {
-                        if let MountSource::Bind { path, .. } = &mount.source
-                            && !mount.read_only
-                        {
-                            let writer = Writer::Task(task.service_name.clone());
-                            writers.add_mount(writer, path.as_ref());
-                        }
-                    }
-                }
+            let scanned = blocking(move || open_files::scan(is_ignored));
+            if let Ok(processes) = timeout(SCAN_TIMEOUT, scanned).await {
+                return processes;
             }
-            writers
-        })
-        .await
+        }
+        Err(ExecutorError::Failed(
+            "this node cannot list the open files of its processes in time; check the host for a \
+             file system that hangs"
+                .to_owned(),
+        ))
     }
 
     async fn check(
@@ -139,8 +181,8 @@ impl Volumes {
             Writer::Foreign(writer) => writer,
             Writer::Task(service) => {
                 return Err(ExecutorError::Rejected(format!(
-                    "service {service} writes to the files of volume {name} through a bind mount; \
-                     remove that mount first"
+                    "a task of service {service} writes to the files of volume {name}; remove its \
+                     mount, or try again once it has stopped"
                 )));
             }
         };
@@ -152,17 +194,13 @@ impl Volumes {
         let other = match purpose {
             Purpose::Task => format!(
                 "; if both can use the data at once, give the service the label \
-                 {SHARES_DATA_LABEL}=true"
+                 {SHARES_DATA_LABEL}=true, in a Compose file under deploy.labels"
             ),
             Purpose::Backup => ", or use the method command or live".to_owned(),
             Purpose::Replacement | Purpose::Pruning => String::new(),
         };
-        let whose = match (own, writer.process_id()) {
-            (OwnTasks::Counted, Some(_)) => "",
-            (_, _) => ", which this node does not manage,",
-        };
         Err(ExecutorError::Rejected(format!(
-            "{writer}{whose} writes to volume {name}; {next}{other}"
+            "{writer}, which this node does not manage, writes to volume {name}; {next}{other}"
         )))
     }
 }

@@ -12,11 +12,15 @@ use super::{
     mounts::{Location, Mounts},
     open_files::{OpenMode, Process},
 };
-use crate::executor::volumes::ForeignMount;
+use crate::executor::{ContainerId, volumes::ForeignMount};
 
 /// The host and the engines always write here. A task that mounts one of these, or a directory above it, is there to
 /// reach the files of others, as a log shipper or Portainer is.
-const PATHS_OF_OTHERS: [&str; 3] = ["/var/log", "/var/lib/docker/volumes", "/var/lib/muster"];
+const PATHS_OF_OTHERS: [&str; 3] = [
+    "/var/log/journal",
+    "/var/lib/docker/volumes",
+    "/var/lib/muster",
+];
 
 /// What is to be done with the files. It decides which writers count.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,9 +51,27 @@ pub(super) enum Writer {
 /// How a writer reaches a file or a directory. In order, the plainest evidence is first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Access {
+    /// The engine lists this source. The container may have what was there before.
     Mount,
-    OpenInContainer,
-    OpenOnHost(OpenMode),
+    /// By an open file, the working directory or a mount.
+    InContainer,
+    /// A program of the host keeps its state there.
+    State,
+    /// A program of the host writes a log or a file that it does not read.
+    Output,
+}
+
+impl Access {
+    fn on_host(program: &str, mode: OpenMode) -> Option<Self> {
+        match (program, mode) {
+            // These have no file open between two saves.
+            ("redis-server" | "valkey-server", OpenMode::WorkingDirectory) => Some(Self::State),
+            (_, OpenMode::WorkingDirectory | OpenMode::Mount) => None,
+            // Their temporary files are no reason to keep a service down.
+            ("rsync" | "vi" | "vim", _) | (_, OpenMode::WriteOnly) => Some(Self::Output),
+            (_, OpenMode::ReadWrite) => Some(Self::State),
+        }
+    }
 }
 
 #[derive(Debug)]
@@ -62,43 +84,43 @@ pub(super) struct Writers {
 }
 
 impl Writers {
-    pub(super) fn new(foreign: &[ForeignMount], processes: Vec<Process>) -> Self {
+    /// `tasks` has the containers of this node that count, with the names of their services.
+    pub(super) fn new(
+        foreign: &[ForeignMount],
+        tasks: &[(ContainerId, String)],
+        processes: Vec<Process>,
+    ) -> Self {
         let mut writers = Self {
-            mounts: Mounts::read(),
+            mounts: Mounts::of_host(),
             all: Vec::new(),
             by_volume: BTreeMap::new(),
             by_location: BTreeMap::new(),
         };
-        let container =
-            |mount: &ForeignMount| Writer::Foreign(ForeignWriter::new(&mount.container, None));
+        let tasks = tasks.iter().cloned();
+        let mut containers = BTreeMap::from_iter(tasks.map(|(id, name)| (id, Writer::Task(name))));
         for mount in foreign {
+            let writer = Writer::Foreign(ForeignWriter::new(&mount.container, None));
+            containers.insert(mount.container_id.clone(), writer.clone());
             let named = mount.volume.clone().map(|name| (name, writers.all.len()));
             writers.by_volume.extend(named);
-            writers.add_mount(container(mount), &mount.source);
+            let source = writers.mounts.resolve(&mount.source);
+            writers.add(writer, [(writers.mounts.locate(&source), Access::Mount)]);
         }
         for process in processes {
-            let is_inside = |mount: &&ForeignMount| process.cgroups.contains(&mount.container_id.0);
-            let inside = foreign.iter().find(is_inside);
+            let mut known = containers.iter();
+            let container = known.find(|(id, _)| process.cgroups.contains(&id.0));
             let files = process.files.into_iter().filter_map(|(file, mode)| {
-                let access = match (inside, mode) {
-                    // Redis has no file open between two saves.
-                    (Some(_), _) => Access::OpenInContainer,
-                    // Any shell has one.
-                    (None, OpenMode::WorkingDirectory) => return None,
-                    (None, _) if is_swap_file(&file) => Access::OpenOnHost(OpenMode::WriteOnly),
-                    (None, _) => Access::OpenOnHost(mode),
+                let access = if container.is_some() || process.is_in_container {
+                    Access::InContainer
+                } else {
+                    Access::on_host(&process.name, mode)?
                 };
                 Some((file, access))
             });
             let own = || Writer::Foreign(ForeignWriter::new(&process.name, Some(process.id)));
-            writers.add(inside.map_or_else(own, container), files);
+            writers.add(container.map_or_else(own, |(_, it)| it.clone()), files);
         }
         writers
-    }
-
-    pub(super) fn add_mount(&mut self, writer: Writer, source: &Path) {
-        let location = self.mounts.locate(&self.mounts.resolve(source));
-        self.add(writer, [(location, Access::Mount)]);
     }
 
     fn add(&mut self, writer: Writer, files: impl IntoIterator<Item = (Location, Access)>) {
@@ -137,18 +159,14 @@ impl Writers {
                 .any(|it| Path::new(it).starts_with(path))
         };
         let is_of_others = host_path.is_some_and(is_above);
-        let counts = |file: &Location, (access, index): &(Access, usize)| match purpose {
+        let counts = |file: &Location, (access, _): &(Access, usize)| match purpose {
             Purpose::Task if is_of_others => {
                 *access == Access::Mount && trees.first() == Some(file)
             }
             // A path is also there to take the logs and the files that programs of the host deliver.
-            Purpose::Task | Purpose::Backup => {
-                host_path.is_none() || *access != Access::OpenOnHost(OpenMode::WriteOnly)
-            }
+            Purpose::Task | Purpose::Backup => host_path.is_none() || *access != Access::Output,
             Purpose::Replacement => true,
-            Purpose::Pruning => {
-                *access == Access::Mount && matches!(self.all.get(*index), Some(Writer::Foreign(_)))
-            }
+            Purpose::Pruning => *access == Access::Mount,
         };
         let inside = trees.iter().flat_map(|tree| {
             let following = self.by_location.range(tree..);
@@ -157,12 +175,6 @@ impl Writers {
         let found = inside.filter_map(|(file, all)| all.iter().find(|one| counts(file, one)));
         found.min().map(|(_, index)| *index)
     }
-}
-
-/// Vim keeps such a file open beside the one that it edits. That is no reason to keep a service down.
-fn is_swap_file(file: &Location) -> bool {
-    let name = file.file_name().as_encoded_bytes();
-    matches!(name, [b'.', .., b'.', b's', b'w', b'a'..=b'p'])
 }
 
 #[cfg(test)]

@@ -230,7 +230,8 @@ pub fn assignment(state: &State, cluster: &ClusterSpec, task: &Task) -> Assignme
             .map(|(volume, _)| volume.claim())
             .collect(),
         awaits_volumes: volumes::are_in_doubt(state, task),
-        shares_data: volumes::are_shared(state, task),
+        awaits_writers: volumes::pinned_at(state, task).next().is_some()
+            && !volumes::are_shared(state, task),
         skips_image_check: skips_image_check(state, task),
         no_new_privileges: (task.template.spec.container.no_new_privileges)
             .unwrap_or(cluster.no_new_privileges),

@@ -157,7 +157,7 @@ mod tests {
             no_new_privileges: false,
             volumes: Vec::new(),
             awaits_volumes: false,
-            shares_data: false,
+            awaits_writers: false,
             skips_image_check: false,
         }
     }

@@ -41,7 +41,7 @@ impl From<&Assignment> for v1::Assignment {
                 .map(Into::into)
                 .collect(),
             awaits_volumes: domain.awaits_volumes,
-            shares_data: domain.shares_data,
+            awaits_writers: domain.awaits_writers,
             skips_image_check: domain.skips_image_check,
         }
     }
@@ -67,7 +67,7 @@ impl TryFrom<v1::Assignment> for Assignment {
             no_new_privileges: !wire.allows_new_privileges,
             volumes: field::list("volumes", [wire.volumes, wire.host_volumes].concat())?,
             awaits_volumes: wire.awaits_volumes,
-            shares_data: wire.shares_data,
+            awaits_writers: wire.awaits_writers,
             skips_image_check: wire.skips_image_check,
         })
     }

@@ -51,9 +51,9 @@ pub struct Assignment {
     /// The task must not start yet, because a node may have a newer generation of its volumes.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub awaits_volumes: bool,
-    /// The task does not wait for other writers of its volumes.
+    /// The task does not start beside a foreign writer of its volumes.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub shares_data: bool,
+    pub awaits_writers: bool,
     /// The health check of the image does not apply.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub skips_image_check: bool,

@@ -13,7 +13,7 @@ use bollard::{
     query_parameters::{CreateContainerOptionsBuilder, KillContainerOptions},
 };
 use muster::demo::image;
-use muster_lab::{require, wait};
+use muster_lab::require;
 use muster_tests::{
     binary,
     busybox::{self, BusyboxCluster},
@@ -424,19 +424,50 @@ fn nothing_replaces_or_deletes_a_volume_that_a_program_of_the_host_writes_to() {
     shell(beside, "grep first former-*/rows");
     lab.until_shown("audit --filter result=failed", "volume rm");
     drop(writer);
-
-    let bind = format!("--mount type=bind,source={data},target=/v");
-    lab.create(
-        "by-path",
-        &format!("HOST0 {bind} --stop-grace-period 1s IMAGE"),
-    );
-    fails(&lab, "volume rm db", "service by-path");
-    lab.muster("service scale by-path=0");
-    wait::until("the removal", || {
-        let printed = lab.cluster[0].run(&["volume", "rm", "db"]);
-        printed.status.success().then_some(()).ok_or(printed)
-    });
+    lab.muster("volume rm db");
     assert!(!beside.exists());
+}
+
+#[muster_lab::test(full(embedded, docker))]
+fn no_data_is_deleted_under_a_task_that_mounts_it_by_its_path() {
+    require!(busybox::present());
+    let lab = with_volume(1, 0);
+    let bind = format!(
+        "--mount type=bind,source={},target=/v",
+        directory(&lab, "db", 0)
+    );
+    lab.create("by-path", &format!("{bind} --stop-grace-period 1s IMAGE"));
+    lab.muster("service scale app=0");
+    lab.muster("volume reset db");
+    lab.muster("service scale app=1");
+    fails(&lab, "volume prune --force", "service by-path");
+    lab.muster("service rm app");
+    fails(&lab, "volume rm db", "service by-path");
+    assert_eq!(lab.until_shell("by-path", "cat /v/rows"), "first");
+}
+
+#[muster_lab::test(full(embedded))]
+fn a_task_waits_for_a_container_of_another_engine() {
+    require!(busybox::present());
+    let lab = BusyboxCluster::make(binary(), 1);
+    let dir = lab.hosts.dir();
+    shell(
+        dir,
+        "mkdir -p data root/v root/old; cp /bin/busybox root/sh",
+    );
+    let other = HostProgram::start(
+        dir,
+        "exec unshare --mount --pid --fork sh -ec 'mount --bind root root; mount --bind data \
+         root/v; cd root; pivot_root . old; exec /sh -c \"echo; read line\"'",
+    );
+    let mount = format!("--mount type=bind,source={}/data,target=/v", dir.display());
+    lab.create("db", &format!("--detach {mount} IMAGE"));
+    lab.until_shown(
+        "service ps --no-trunc db",
+        "(sh), which this node does not manage",
+    );
+    drop(other);
+    lab.until_shell("db", "true");
 }
 
 #[muster_lab::test(full(embedded, docker))]
@@ -445,7 +476,7 @@ fn a_task_waits_for_a_database_of_the_host_unless_its_service_shares_the_data() 
     let lab = BusyboxCluster::make(binary(), 1);
     let path = lab.hosts.dir().join("data");
     std::fs::create_dir(&path).expect("a directory");
-    let _log = HostProgram::start(&path, "exec 3>>log 4<>.notes.swp");
+    let _log = HostProgram::start(&path, "exec 3>>log");
     let database = HostProgram::start(&path, "exec 3<>rows");
     let mount = format!("--mount type=bind,source={},target=/v", path.display());
     lab.create(

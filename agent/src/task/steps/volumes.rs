@@ -7,16 +7,24 @@ use muster_types::{
     mount::{MountSource, plain_path},
     volume::Claim,
 };
+use tokio::time::Instant;
 
 use crate::task::actor::Actor;
 
 /// Interval between two checks for a writer that is no task.
 const WRITER_INTERVAL: Duration = Duration::from_secs(1);
+/// The interval grows by this many times the duration of a check.
+const REST_FACTOR: u32 = 4;
 
 impl Actor {
     /// Returns false if the task is cancelled meanwhile.
     pub(super) async fn may_use_volumes(&mut self) -> bool {
-        self.are_volumes_confirmed().await && self.is_only_writer().await
+        while self.are_volumes_confirmed().await && self.is_only_writer().await {
+            if !self.assignment().awaits_volumes {
+                return true;
+            }
+        }
+        false
     }
 
     async fn are_volumes_confirmed(&mut self) -> bool {
@@ -62,7 +70,8 @@ impl Actor {
             return true;
         }
         let (mut stop, mut is_hindered) = (self.stop_signal(), false);
-        while !self.assignment().shares_data {
+        while self.assignment().awaits_writers {
+            let began = Instant::now();
             let checked = tokio::select! {
                 biased;
                 () = stop.given() => return false,
@@ -73,7 +82,7 @@ impl Actor {
             is_hindered = true;
             tokio::select! {
                 () = stop.given() => return false,
-                () = tokio::time::sleep(WRITER_INTERVAL) => {}
+                () = tokio::time::sleep(WRITER_INTERVAL + began.elapsed() * REST_FACTOR) => {}
             }
         }
         if is_hindered {

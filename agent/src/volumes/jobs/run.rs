@@ -307,9 +307,7 @@ impl Job {
                     if action == Action::BackUpStopped {
                         check_writers(&host.volumes, spec).await?;
                     } else if action == Action::Send {
-                        let (sources, claiming) = (directories.to_vec(), host.volumes.claiming.lock().await);
-                        on_disk(move || sources.iter().try_for_each(VolumeDirectory::record_last_pass)).await?;
-                        drop(claiming);
+                        record_last_pass(&host.volumes, directories.to_vec()).await;
                     }
                     process.release(Vec::new()).await;
                     is_released = true;
@@ -322,6 +320,16 @@ impl Job {
                     is_permitted = true;
                 }
             }
+        }
+    }
+}
+
+/// A volume must be able to leave a disk that is full or read-only.
+async fn record_last_pass(volumes: &Volumes, sources: Vec<VolumeDirectory>) {
+    let _claiming = volumes.claiming.lock().await;
+    for source in sources {
+        if let Err(error) = on_disk(move || source.record_last_pass()).await {
+            tracing::warn!(error, "cannot record the last pass of a move");
         }
     }
 }

@@ -10,7 +10,7 @@ use std::{
 use tempfile::TempDir;
 
 use super::*;
-use crate::{executor::ContainerId, volumes::open_files};
+use crate::volumes::open_files;
 
 const PURPOSES: [(Purpose, char); 4] = [
     (Purpose::Task, 't'),
@@ -40,11 +40,13 @@ fn mount(volume: Option<&str>, source: PathBuf) -> ForeignMount {
     }
 }
 
-fn process(cgroups: &str, file: &Path, mode: OpenMode) -> Process {
+/// The name also stands for its cgroup.
+fn process(name: &str, file: &Path, mode: OpenMode) -> Process {
     Process {
         id: 7,
-        name: "postgres".to_owned(),
-        cgroups: cgroups.to_owned(),
+        name: name.to_owned(),
+        cgroups: format!("0::/{name}"),
+        is_in_container: name == "podman",
         files: [(Mounts::read().locate(file), mode)].into(),
     }
 }
@@ -73,7 +75,7 @@ fn a_container_is_found_by_name_path_link_and_part() {
         (None, "database", ""),
         (None, "", ""),
     ] {
-        let writers = Writers::new(&[mount(volume, root.join(source))], Vec::new());
+        let writers = Writers::new(&[mount(volume, root.join(source))], &[], Vec::new());
         for place in [
             Place::OfEngine(root.join("data")),
             on_host(&root.join("link")),
@@ -85,26 +87,30 @@ fn a_container_is_found_by_name_path_link_and_part() {
 
 #[test]
 fn an_open_file_counts_by_its_mode_its_process_and_its_place() {
-    use OpenMode::{ReadWrite, WorkingDirectory, WriteOnly};
+    use OpenMode::{Mount, ReadWrite, WorkingDirectory, WriteOnly};
     let (_scratch, root) = scratch();
-    let (host, container) = ("0::/system.slice/db.service", "0::/docker/c0ffee");
-    for (cgroups, file, mode, of_engine, of_path) in [
-        (host, "data/part/rows", ReadWrite, "tbr", "tbr"),
-        (host, "data/log", WriteOnly, "tbr", "r"),
-        (host, "data/.app.yaml.swp", ReadWrite, "tbr", "r"),
-        (host, "data/rows.swp", ReadWrite, "tbr", "tbr"),
-        (host, "data", WorkingDirectory, "", ""),
-        (host, "database/rows", ReadWrite, "", ""),
-        (container, "data/log", WriteOnly, "tbr", "tbr"),
-        (container, "data", WorkingDirectory, "tbr", "tbr"),
-        (container, "", WorkingDirectory, "", ""),
+    let tasks = [(ContainerId("beef".to_owned()), "files".to_owned())];
+    for (name, file, mode, of_engine, of_path) in [
+        ("postgres", "data/part/rows", ReadWrite, "tbr", "tbr"),
+        ("postgres", "database/rows", ReadWrite, "", ""),
+        ("nginx", "data/log", WriteOnly, "tbr", "r"),
+        ("vim", "data/.app.yaml.swp", ReadWrite, "tbr", "r"),
+        ("rsync", "data/.rows.UMMJQS", ReadWrite, "tbr", "r"),
+        ("bash", "data", WorkingDirectory, "", ""),
+        ("redis-server", "data", WorkingDirectory, "tbr", "tbr"),
+        ("dockerd", "data", Mount, "", ""),
+        ("podman", "data/part", Mount, "tbr", "tbr"),
+        ("beef", "data", Mount, "tbr", "tbr"),
+        ("c0ffee", "data/log", WriteOnly, "tbr", "tbr"),
+        ("c0ffee", "data", WorkingDirectory, "tbr", "tbr"),
+        ("c0ffee", "", WorkingDirectory, "", ""),
     ] {
-        let processes = vec![process(cgroups, &root.join(file), mode)];
-        let writers = Writers::new(&[mount(None, root.clone())], processes);
+        let processes = vec![process(name, &root.join(file), mode)];
+        let writers = Writers::new(&[mount(None, root.clone())], &tasks, processes);
         let data = root.join("data");
         let found =
             [Place::OfEngine(data.clone()), on_host(&data)].map(|it| blocked(&writers, &it));
-        assert_eq!(found, [of_engine, of_path], "{cgroups} {file}");
+        assert_eq!(found, [of_engine, of_path], "{name} {file}");
     }
 }
 
@@ -113,11 +119,12 @@ fn a_task_that_reaches_the_files_of_others_waits_only_for_the_same_mount() {
     let (volumes, log) = (Path::new("/var/lib/docker/volumes"), Path::new("/var/log"));
     let journal = process("", &log.join("journal/system"), OpenMode::ReadWrite);
     let other = mount(Some("other"), volumes.join("other/_data"));
-    let writers = Writers::new(&[other], vec![journal]);
+    let writers = Writers::new(&[other], &[], vec![journal]);
     assert_eq!(blocked(&writers, &on_host(log)), "br");
+    assert_eq!(blocked(&writers, &on_host(&log.join("journal"))), "br");
     assert_eq!(blocked(&writers, &on_host(volumes)), "brp");
     assert_eq!(blocked(&writers, &on_host(&volumes.join("other"))), "tbrp");
-    let writers = Writers::new(&[mount(None, log.to_owned())], Vec::new());
+    let writers = Writers::new(&[mount(None, log.to_owned())], &[], Vec::new());
     assert_eq!(blocked(&writers, &on_host(log)), "tbrp");
 }
 
@@ -131,7 +138,7 @@ fn a_real_process_is_found_while_it_has_a_file_open_for_writing() {
         ("exec 3>>data/part/log", "r"),
         ("exec 3<>\"data/$(printf '\\377 x')\"", "tbr"),
         ("exec 3<data/rows", ""),
-        ("exec 3<>data/gone; rm data/gone", ""),
+        ("exec 3<>'data/a (deleted)'", "tbr"),
         ("exec 3<>database/rows; cd data", ""),
     ] {
         let mut child = Command::new("sh")
@@ -143,8 +150,8 @@ fn a_real_process_is_found_while_it_has_a_file_open_for_writing() {
             .expect("a shell");
         let mut output = BufReader::new(child.stdout.take().expect("a pipe"));
         output.read_line(&mut String::new()).expect("it is ready");
-        let writers = Writers::new(&[], open_files::scan(|_| false));
-        let ignored = Writers::new(&[], open_files::scan(|_| true));
+        let writers = Writers::new(&[], &[], open_files::scan(|_| false));
+        let ignored = Writers::new(&[], &[], open_files::scan(|_| true));
         let shell = Writer::Foreign(ForeignWriter::new("sh", Some(child.id())));
         child.wait().expect("it exits with its input");
 

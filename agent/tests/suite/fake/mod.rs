@@ -586,7 +586,7 @@ pub(crate) fn assignment(number: u128, env: &[&str]) -> Assignment {
         no_new_privileges: false,
         volumes: Vec::new(),
         awaits_volumes: false,
-        shares_data: false,
+        awaits_writers: false,
         skips_image_check: false,
     }
 }

@@ -54,7 +54,7 @@ pub(crate) fn assignment() -> impl Strategy<Value = Assignment> {
                 no_new_privileges: false,
                 volumes: Vec::new(),
                 awaits_volumes: false,
-                shares_data: false,
+                awaits_writers: false,
                 skips_image_check: false,
             }
         })

@@ -154,7 +154,7 @@ impl DockerHarness {
             no_new_privileges: false,
             volumes: Vec::new(),
             awaits_volumes: false,
-            shares_data: false,
+            awaits_writers: false,
             skips_image_check: false,
         }
     }
