@@ -55,7 +55,8 @@ pub(super) fn none_reserved(field: &str, labels: &BTreeMap<String, String>) -> R
                 QuotedInput(key)
             ),
             format!(
-                "use a name that does not start with {}",
+                "put a setting of Muster on the service, in a Compose file under deploy.labels, or \
+                 use a name that does not start with {}",
                 ContainerSpec::RESERVED_LABELS
             ),
         )),
