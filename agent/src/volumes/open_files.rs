@@ -11,7 +11,10 @@ use std::{
 };
 
 use muster_types::lock::MutexExt;
-use rustix::fs::Mode;
+use rustix::{
+    fs::Mode,
+    thread::{CapabilitySet, capabilities},
+};
 
 use super::mounts::{Attachment, Location, Mounts};
 
@@ -55,8 +58,12 @@ struct MountNamespace {
     processes: Vec<(Process, BTreeSet<(PathBuf, OpenMode)>)>,
 }
 
-/// Leaves out Muster's own processes, and the containers whose cgroups `is_ignored` accepts. A daemon without root sees
-/// only the processes of its own user.
+/// Without `CAP_SYS_PTRACE`, a scan misses the processes of other users, and those with more capabilities.
+pub(super) fn sees_all_processes() -> bool {
+    capabilities(None).is_ok_and(|own| own.effective.contains(CapabilitySet::SYS_PTRACE))
+}
+
+/// Leaves out Muster's own processes, and the containers whose cgroups `is_ignored` accepts.
 pub(super) fn scan(is_ignored: impl Fn(&str) -> bool) -> Vec<Process> {
     let own = Path::new("/proc/self");
     let (own_binary, own_ids) = (binary(own), fs::read_link(own.join("ns/pid")).ok());

@@ -167,6 +167,15 @@ impl Volumes {
         let Some(store) = self.executor.volumes() else {
             return Ok(());
         };
+        if let Some((name, _, purpose)) = places.first()
+            && !open_files::sees_all_processes()
+        {
+            return Err(ExecutorError::Rejected(format!(
+                "this node cannot check whether other programs write to volume {name}, because its \
+                 daemon lacks CAP_SYS_PTRACE; run it as root, with the systemd unit of its version{}",
+                alternative(*purpose)
+            )));
+        }
         let writers = self.writers(store, own).await?;
         let found = blocking(move || {
             places.into_iter().find_map(|(name, place, purpose)| {
@@ -191,16 +200,21 @@ impl Volumes {
             (None, Some(_)) => format!("stop it on this node with `docker stop {}`", writer.name()),
             (None, None) => "it is left from an earlier membership, so restart the host".to_owned(),
         };
-        let other = match purpose {
-            Purpose::Task => format!(
-                "; if both can use the data at once, give the service the label \
-                 {SHARES_DATA_LABEL}=true, in a Compose file under deploy.labels"
-            ),
-            Purpose::Backup => ", or use the method command or live".to_owned(),
-            Purpose::Replacement | Purpose::Pruning => String::new(),
-        };
         Err(ExecutorError::Rejected(format!(
-            "{writer}, which this node does not manage, writes to volume {name}; {next}{other}"
+            "{writer}, which this node does not manage, writes to volume {name}; {next}{}",
+            alternative(purpose)
         )))
+    }
+}
+
+/// Returns the end of a message, with the way that needs no check.
+fn alternative(purpose: Purpose) -> String {
+    match purpose {
+        Purpose::Task => format!(
+            "; if the service can share the data, give it the label {SHARES_DATA_LABEL}=true, in a \
+             Compose file under deploy.labels"
+        ),
+        Purpose::Backup => ", or use the method command or live".to_owned(),
+        Purpose::Replacement | Purpose::Pruning => String::new(),
     }
 }

@@ -497,3 +497,37 @@ fn a_task_waits_for_a_database_of_the_host_unless_its_service_shares_the_data() 
     lab.muster("service update --force db");
     lab.until_shown("status", "all is well");
 }
+
+#[muster_lab::test(full(docker))]
+fn a_daemon_that_cannot_see_other_processes_assumes_a_writer() {
+    require!(busybox::present());
+    let mut lab = with_volume(1, 0);
+    add_directory(&lab);
+    let data = directory(&lab, "db", 0);
+    let _database = HostProgram::start(&data, "exec 3<>rows");
+    let restricted = lab.hosts.dir().join("restricted");
+    shell(
+        lab.hosts.dir(),
+        &format!(
+            "printf '#!/bin/sh\\nexec setpriv --bounding-set -sys_ptrace {} \"$@\"' >restricted; \
+             chmod +x restricted",
+            binary()
+        ),
+    );
+    let node = &mut lab.cluster[0];
+    node.stop();
+    node.install(&restricted);
+    node.restart();
+
+    let reason = "its daemon lacks CAP_SYS_PTRACE";
+    lab.until_shown("volume backup db", reason);
+    lab.muster("volume backup --method live db");
+    lab.muster("service update --detach --force app");
+    lab.until_shown("service ps --no-trunc app", reason);
+    lab.until_shown("status", reason);
+    lab.muster("service update --detach --label-add muster.shares_data=true app");
+    lab.until_shell("app", "true");
+    lab.muster("service rm app");
+    fails(&lab, "volume rm db", reason);
+    assert!(Path::new(&data).join("rows").exists());
+}
