@@ -334,7 +334,8 @@ impl Volumes {
         };
         let (directory, claiming) = (VolumeDirectory::new(data), Arc::clone(&self.claiming));
         let walked = directory.clone();
-        let expiring = move || (!walked.has_late_writes(marker)).then(|| walked.expiring(marker));
+        let expiring =
+            move || (!walked.may_have_late_writes(marker)).then(|| walked.expiring(marker));
         let Some(expiring) = blocking(expiring).await? else {
             return Ok(());
         };

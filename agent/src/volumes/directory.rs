@@ -7,7 +7,7 @@
 //! | `upload-ID` | an archive that is being unpacked or has been, or the complete copy of a move or a restore |
 //! | `upload-ID.ATTEMPT` | the staging directory of a job |
 //! | `next-ID-GENERATION` | data that takes the place of the present data once the marker names it |
-//! | `former-TIME[-ID-GENERATION]` | data that was set aside, and its marker if that is known |
+//! | `former-TIME[-ID-GENERATION]` | data that was set aside, and its marker if it may expire |
 //!
 //! The data of a [path of the host](super::host_volumes) has its marker elsewhere, and the other names begin with
 //! `.NAME.muster-`. A mount point cannot be renamed, so it has them inside, where they begin with `.muster-`.
@@ -332,7 +332,7 @@ impl VolumeDirectory {
         // Former data without a marker does not expire.
         let former = found.filter(|found| {
             *found != claim.marker
-                && !(claim.content.replaces_data() && self.has_late_writes(*found))
+                && !(claim.content.replaces_data() && self.may_have_late_writes(*found))
         });
         if found != Some(claim.marker) {
             let is_of_host = !matches!(self.kind, Kind::Engine);

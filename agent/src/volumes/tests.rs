@@ -177,6 +177,7 @@ fn a_file_with_two_names_counts_once_and_links_are_not_followed() {
 fn only_the_generation_that_a_move_has_left_behind_expires() {
     let (_scratch, data, directory) = used();
     let marker = |generation| claim(generation, ExpectedContent::Marked).marker;
+    directory.record_last_pass().expect("recorded");
     fs::create_dir(directory.staging(UPLOAD, 1)).expect("a directory");
     fs::write(directory.staging(UPLOAD, 1).join("rows"), "third").expect("written");
     let returned = claim(3, ExpectedContent::Imported(UPLOAD));
@@ -215,34 +216,45 @@ fn change_later(path: &Path) {
 }
 
 #[test]
-fn a_write_between_the_last_pass_and_the_end_of_a_move_keeps_the_source() {
-    for has_run_again in [false, true] {
+fn the_source_of_a_move_expires_only_if_it_is_known_to_be_unchanged() {
+    let claim = claim(1, ExpectedContent::Marked);
+    // A full disk takes no record. A claim after the last pass means that the move has failed.
+    for (steps, expires) in [
+        ("pass supersede", true),
+        ("pass", true),
+        ("write pass supersede", true),
+        ("pass write supersede", false),
+        ("pass supersede write", false),
+        ("pass write", false),
+        ("write supersede", false),
+        ("write", false),
+        ("pass claim supersede", false),
+    ] {
         let (_scratch, data, directory) = used();
-        let claim = claim(1, ExpectedContent::Marked);
-        directory.record_last_pass().expect("recorded");
-        change_later(&data.join("rows"));
-        if has_run_again {
-            directory.claim(&claim, false).expect("the move has failed");
+        for step in steps.split(' ') {
+            match step {
+                "pass" => directory.record_last_pass().expect("recorded"),
+                "write" => change_later(&data.join("rows")),
+                "claim" => directory.claim(&claim, false).expect("claimed"),
+                _ => directory
+                    .supersede(claim.marker, "host2".to_owned())
+                    .expect("recorded"),
+            }
         }
-        directory
-            .supersede(claim.marker, "host2".to_owned())
-            .expect("recorded");
-        assert_eq!(directory.has_late_writes(claim.marker), !has_run_again);
+        assert_eq!(
+            directory.may_have_late_writes(claim.marker),
+            !expires,
+            "{steps}"
+        );
     }
 }
 
 #[test]
-fn a_copy_that_has_changed_since_it_was_superseded_does_not_expire() {
+fn a_changed_copy_does_not_expire_after_it_was_set_aside() {
     let (_scratch, data, directory) = used();
     let marker = claim(1, ExpectedContent::Marked).marker;
+    directory.record_last_pass().expect("recorded");
     change_later(&data.join("rows"));
-    assert!(!directory.has_late_writes(marker), "it is the current data");
-    directory
-        .supersede(marker, "host2".to_owned())
-        .expect("recorded");
-    assert!(!directory.has_late_writes(marker));
-    change_later(&data.join("rows"));
-    assert!(directory.has_late_writes(marker));
     directory
         .claim(&claim(3, ExpectedContent::Reset), false)
         .expect("claimed");

@@ -53,11 +53,12 @@ impl VolumeDirectory {
             || self.next(claim.marker).is_dir()
     }
 
-    /// Returns whether the data has this marker, and is superseded and has changed since.
-    pub(in crate::volumes) fn has_late_writes(&self, marker: Marker) -> bool {
+    /// Returns whether the data has this marker, and may have writes that no move has copied. A full disk may have
+    /// taken no record of the last pass, or of the successor.
+    pub(in crate::volumes) fn may_have_late_writes(&self, marker: Marker) -> bool {
         let file = self.marker_file().ok().flatten();
         file.is_some_and(|file| {
-            file.marker() == marker && file.successor.is_some() && self.has_changed_since(&file)
+            file.marker() == marker && (file.copied_at.is_none() || self.has_changed_since(&file))
         })
     }
 
