@@ -6,6 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use futures_util::{StreamExt, stream::FuturesUnordered};
 use muster_types::{host_storage::HostStorage, volume::SHARES_DATA_LABEL};
 use tokio::time::timeout;
 
@@ -17,9 +18,8 @@ use super::{
 };
 use crate::executor::{ExecutorError, Result, volumes::VolumeStore};
 
-/// A scan can hang at a process. The next one gets past that.
-const SCAN_TIMEOUT: Duration = Duration::from_secs(5);
-const SCANS_MAX: usize = 3;
+/// A scan can hang at a process, and the next one gets past that. It can also be slow, so it goes on meanwhile.
+const SCAN_TIMEOUTS_SECONDS: [u64; 3] = [5, 5, 50];
 
 #[derive(Debug)]
 pub(super) struct Scan {
@@ -142,21 +142,14 @@ impl Volumes {
     }
 
     async fn processes(&self, own: OwnTasks) -> Result<Vec<Process>> {
-        for _ in 0..SCANS_MAX {
+        first_result(|| {
             let containers = self.containers.clone();
             let is_ignored = move |cgroups: &str| {
                 own == OwnTasks::Ignored && containers.any(|id| cgroups.contains(&id.0))
             };
-            let scanned = blocking(move || open_files::scan(is_ignored));
-            if let Ok(processes) = timeout(SCAN_TIMEOUT, scanned).await {
-                return processes;
-            }
-        }
-        Err(ExecutorError::Failed(
-            "this node cannot list the open files of its processes in time; check the host for a \
-             file system that hangs"
-                .to_owned(),
-        ))
+            blocking(move || open_files::scan(is_ignored))
+        })
+        .await
     }
 
     async fn check(
@@ -207,6 +200,21 @@ impl Volumes {
     }
 }
 
+async fn first_result<T, F: Future<Output = Result<T>>>(mut scan: impl FnMut() -> F) -> Result<T> {
+    let mut running = FuturesUnordered::new();
+    for limit in SCAN_TIMEOUTS_SECONDS.map(Duration::from_secs) {
+        running.push(scan());
+        if let Ok(Some(result)) = timeout(limit, running.next()).await {
+            return result;
+        }
+    }
+    Err(ExecutorError::Failed(
+        "this node cannot list the open files of its processes in time; check the host for a file \
+         system that hangs"
+            .to_owned(),
+    ))
+}
+
 /// Returns the end of a message, with the way that needs no check.
 fn alternative(purpose: Purpose) -> String {
     match purpose {
@@ -216,5 +224,32 @@ fn alternative(purpose: Purpose) -> String {
         ),
         Purpose::Backup => ", or use the method command or live".to_owned(),
         Purpose::Replacement | Purpose::Pruning => String::new(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_scan_that_hangs_is_overtaken_and_a_slow_one_still_counts() {
+        const HANGS: u64 = 1_000_000;
+        for (seconds, wanted) in [
+            ([1, 1, 1], Some(0)),
+            ([HANGS, 1, 1], Some(1)),
+            ([HANGS, HANGS, 1], Some(2)),
+            ([30, 30, 30], Some(0)),
+            ([HANGS, HANGS, HANGS], None),
+        ] {
+            let mut scans = seconds.into_iter().enumerate();
+            let found = first_result(|| {
+                let (index, seconds) = scans.next().expect("at most three scans");
+                async move {
+                    tokio::time::sleep(Duration::from_secs(seconds)).await;
+                    Ok(index)
+                }
+            });
+            assert_eq!(found.await.ok(), wanted, "{seconds:?}");
+        }
     }
 }
