@@ -93,12 +93,15 @@ pub(super) fn scan(is_ignored: impl Fn(&str) -> bool) -> Vec<Process> {
         }
         Some(())
     };
+    // The host may gain or lose a mount during the scan.
+    let mut inherited = BTreeSet::from_iter(Mounts::of_host().attachments());
     for entry in fs::read_dir("/proc").into_iter().flatten().flatten() {
         // The process may exit at any step.
         let _exited = inspect(entry);
     }
     let host = Mounts::of_host();
-    let (root, inherited) = (host.locate(Path::new("/")), host.attachments().collect());
+    inherited.extend(host.attachments());
+    let root = host.locate(Path::new("/"));
     let all = namespaces.into_values();
     all.flat_map(|namespace| namespace.locate(&root, &inherited))
         .collect()

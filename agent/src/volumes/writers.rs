@@ -16,10 +16,24 @@ use crate::executor::{ContainerId, volumes::ForeignMount};
 
 /// The host and the engines always write here. A task that mounts one of these, or a directory above it, is there to
 /// reach the files of others, as a log shipper or Portainer is.
-const PATHS_OF_OTHERS: [&str; 3] = [
+const PATHS_OF_OTHERS: [&str; 4] = [
     "/var/log/journal",
+    "/var/lib/docker/containers",
     "/var/lib/docker/volumes",
     "/var/lib/muster",
+];
+
+/// Their temporary files are no reason to keep a service down. A process has the name by which it was started.
+const RSYNC_AND_VIM: [&str; 9] = [
+    "rsync",
+    "vi",
+    "vim",
+    "vim.basic",
+    "vim.nox",
+    "vim.tiny",
+    "vimdiff",
+    "view",
+    "editor",
 ];
 
 /// What is to be done with the files. It decides which writers count.
@@ -67,9 +81,8 @@ impl Access {
             // These have no file open between two saves.
             ("redis-server" | "valkey-server", OpenMode::WorkingDirectory) => Some(Self::State),
             (_, OpenMode::WorkingDirectory | OpenMode::Mount) => None,
-            // Their temporary files are no reason to keep a service down.
-            ("rsync" | "vi" | "vim", _) | (_, OpenMode::WriteOnly) => Some(Self::Output),
-            (_, OpenMode::ReadWrite) => Some(Self::State),
+            (_, OpenMode::ReadWrite) if !RSYNC_AND_VIM.contains(&program) => Some(Self::State),
+            (_, OpenMode::ReadWrite | OpenMode::WriteOnly) => Some(Self::Output),
         }
     }
 }

@@ -95,6 +95,7 @@ fn an_open_file_counts_by_its_mode_its_process_and_its_place() {
         ("postgres", "database/rows", ReadWrite, "", ""),
         ("nginx", "data/log", WriteOnly, "tbr", "r"),
         ("vim", "data/.app.yaml.swp", ReadWrite, "tbr", "r"),
+        ("editor", "data/.app.yaml.swp", ReadWrite, "tbr", "r"),
         ("rsync", "data/.rows.UMMJQS", ReadWrite, "tbr", "r"),
         ("bash", "data", WorkingDirectory, "", ""),
         ("redis-server", "data", WorkingDirectory, "tbr", "tbr"),
@@ -119,7 +120,10 @@ fn a_task_that_reaches_the_files_of_others_waits_only_for_the_same_mount() {
     let (volumes, log) = (Path::new("/var/lib/docker/volumes"), Path::new("/var/log"));
     let journal = process("", &log.join("journal/system"), OpenMode::ReadWrite);
     let other = mount(Some("other"), volumes.join("other/_data"));
-    let writers = Writers::new(&[other], &[], vec![journal]);
+    let containers = Path::new("/var/lib/docker/containers");
+    let hosts = process("podman", &containers.join("beef/hosts"), OpenMode::Mount);
+    let writers = Writers::new(&[other], &[], vec![journal, hosts]);
+    assert_eq!(blocked(&writers, &on_host(containers)), "br");
     assert_eq!(blocked(&writers, &on_host(log)), "br");
     assert_eq!(blocked(&writers, &on_host(&log.join("journal"))), "br");
     assert_eq!(blocked(&writers, &on_host(volumes)), "brp");
