@@ -524,9 +524,9 @@ fn a_daemon_that_cannot_see_other_processes_assumes_a_writer() {
     lab.muster("volume backup --method live db");
     lab.muster("service update --detach --force app");
     lab.until_shown("service ps --no-trunc app", reason);
-    lab.until_shown("status", reason);
-    lab.muster("service update --detach --label-add muster.shares_data=true app");
-    lab.until_shell("app", "true");
+    // The former task runs until its successor may start.
+    assert_eq!(lab.shell("app", "cat /v/rows").trim(), "first");
+    lab.muster("service update --label-add muster.shares_data=true app");
     lab.muster("service rm app");
     fails(&lab, "volume rm db", reason);
     assert!(Path::new(&data).join("rows").exists());
