@@ -103,7 +103,7 @@ pub fn apply_with_events(
                 backup_settings::follow_labels(state);
                 owners::follow_mounts(state);
             }
-            touched.nodes_of_scopes(state, stamp.version());
+            touched.nodes_with_data(state, stamp.version());
             before.compare(state, emitted);
             emitted.append(&mut touched.events);
             outcome

@@ -79,27 +79,23 @@ impl TouchedObjects {
             != after.and_then(networks::service_network_part);
     }
 
-    /// The labels of a service decide which bind mounts its running tasks claim. `version` is that of the change.
-    pub(super) fn nodes_of_scopes(
+    /// The labels of a service decide which bind mounts its tasks claim, and whether they wait for other writers.
+    /// `version` is that of the change.
+    pub(super) fn nodes_with_data(
         &mut self,
         state: &State,
         version: muster_types::version::Version,
     ) {
+        let has_data = |task: &&Task| {
+            let mut mounts = task.template.spec.container.mounts.iter();
+            mounts.any(|mount| mount.data_source().is_some())
+        };
         let changed = self.services.iter().filter_map(|id| state.service(*id));
-        for service in changed.filter(|service| service.version == version) {
-            let mut mounts = service.spec.task.container.mounts.iter();
-            if mounts.any(|mount| {
-                mount
-                    .data_source()
-                    .is_some_and(muster_types::host_storage::is_path)
-            }) {
-                self.nodes.extend(
-                    state
-                        .tasks_of_service(service.id)
-                        .filter_map(|task| task.node_id),
-                );
-            }
-        }
+        let tasks = changed
+            .filter(|service| service.version == version)
+            .flat_map(|service| state.tasks_of_service(service.id));
+        self.nodes
+            .extend(tasks.filter(has_data).filter_map(|task| task.node_id));
     }
 
     /// `services` must be complete.

@@ -173,6 +173,10 @@ pub(crate) fn set(spec: &mut ServiceSpec, word: &str) {
         "label" => {
             spec.labels.insert(value.to_owned(), String::new());
         }
+        "shares-data" => {
+            let key = muster_types::volume::SHARES_DATA_LABEL.to_owned();
+            spec.labels.insert(key, "true".to_owned());
+        }
         "unpinned" => {
             spec.labels.insert(
                 muster_types::volume::scope_label(value),

@@ -421,3 +421,21 @@ fn a_service_that_scales_up_does_not_hand_its_path_over() {
         ],
     );
 }
+
+/// The world checks that each change of an assignment touches its node.
+#[test]
+fn the_label_that_shares_data_reaches_the_node_of_a_task() {
+    for mount in ["bind=/data", "pinned=data"] {
+        let mut world = with_copies([None; 3]);
+        deploy(&mut world, &[&format!("db {mount}")]);
+        let awaits_writers = |world: &StackWorld| {
+            let state = &world.world.state;
+            let nodes = state.nodes();
+            let mut all = nodes.flat_map(|node| muster_core::assign::assignments(state, node.id));
+            all.any(|(_, assignment)| assignment.awaits_writers)
+        };
+        assert!(awaits_writers(&world), "{mount}");
+        world.update_by_hand("db", "shares-data");
+        assert!(!awaits_writers(&world), "{mount}");
+    }
+}
