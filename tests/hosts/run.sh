@@ -498,6 +498,13 @@ check_rows() {
     acknowledged=$(sort "$scratch/rows")
     expect "$1: all $(wc -l <<<"$acknowledged") acknowledged rows" '' "$(comm -23 - <(sql 'select * from orders' | sort) <<<"$acknowledged")"
 }
+# check_writer HOST: from inside its unit, the daemon sees a sandboxed service of another user that writes to the volume.
+check_writer() {
+    run "$1" 'for data in /var/lib/{docker/volumes/db/_data,muster/engine/volumes/db/files}; do [ ! -d $data ] ||' \
+        'systemd-run --unit writer -p Type=exec -p DynamicUser=yes -p StandardOutput=append:$data/foreign.log sleep 1h; done'
+    rejected 1 '(sleep), which this node does not manage' muster volume backup -q db
+    run "$1" systemctl stop writer
+}
 load_postgres() { vm ssh "$1" muster image load - <"$repository/target/shop/postgres.tar"; }
 
 step_volumes() {
@@ -531,6 +538,7 @@ step_volumes() {
         sql 'delete from orders'
         run 1 muster volume restore -q --node "host$host" db
         check_rows "a restore on host$host"
+        check_writer "$host"
     done
     run 1 'muster service rm db && muster volume rm db && muster backup-store rm offsite && muster secret rm s3'
 }
