@@ -58,6 +58,8 @@ pub(crate) struct Volumes {
     sizes: Sizes,
     /// Held during a scan for other writers.
     latest_scan: Arc<Mutex<Option<writer_checks::Scan>>>,
+    /// Of the latest scan for a survey.
+    surveyed_writers: Arc<std::sync::Mutex<Option<Arc<writers::Writers>>>>,
     on_host: HostVolumes,
     compose: compose::ComposeRecord,
     pub(crate) missing: MissingPaths,
@@ -77,6 +79,7 @@ impl Volumes {
             claiming: Arc::default(),
             sizes: Sizes::default(),
             latest_scan: Arc::default(),
+            surveyed_writers: Arc::default(),
             compose: compose::ComposeRecord::new(&host_volumes_dir),
             missing: MissingPaths::default(),
             on_host: HostVolumes::new(host_volumes_dir),

@@ -17,7 +17,6 @@ use super::{
     directory::VolumeDirectory,
     host_volumes::{self, HostVolumes},
     of_disk,
-    writer_checks::OwnTasks,
     writers::{Place, Purpose, Writer, Writers},
 };
 use crate::executor::{
@@ -84,7 +83,7 @@ impl Volumes {
         let writers = if of_engine.is_empty() && on_host.is_empty() {
             None
         } else {
-            self.writers(store, OwnTasks::Ignored).await.ok()
+            self.recent_writers().await
         };
         let found = blocking(move || {
             let mut found = find_all(&host, of_engine, on_host);

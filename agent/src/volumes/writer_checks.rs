@@ -7,7 +7,7 @@ use std::{
 };
 
 use futures_util::{StreamExt, stream::FuturesUnordered};
-use muster_types::{host_storage::HostStorage, volume::SHARES_DATA_LABEL};
+use muster_types::{host_storage::HostStorage, lock::MutexExt, volume::SHARES_DATA_LABEL};
 use tokio::time::timeout;
 
 use super::{
@@ -20,6 +20,8 @@ use crate::executor::{ExecutorError, Result, volumes::VolumeStore};
 
 /// A scan can hang at a process, and the next one gets past that. It can also be slow, so it goes on meanwhile.
 const SCAN_TIMEOUTS_SECONDS: [u64; 3] = [5, 5, 50];
+/// The managers wait only 10 s for some surveys.
+const SURVEY_WAIT_MAX: Duration = Duration::from_secs(8);
 
 #[derive(Debug)]
 pub(super) struct Scan {
@@ -30,7 +32,7 @@ pub(super) struct Scan {
 
 /// Whether the tasks of this node are among the writers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum OwnTasks {
+enum OwnTasks {
     /// The managers stop or freeze them.
     Ignored,
     /// The managers know only the tasks that mount a volume by its name.
@@ -99,12 +101,22 @@ impl Volumes {
         })
     }
 
+    /// Returns the writers for a survey. The result of a slow scan goes to a later one.
+    pub(super) async fn recent_writers(&self) -> Option<Arc<Writers>> {
+        let this = self.clone();
+        let scan = tokio::spawn(async move {
+            if let Some(store) = this.executor.volumes()
+                && let Ok(writers) = this.writers(store, OwnTasks::Ignored).await
+            {
+                *this.surveyed_writers.locked() = Some(writers);
+            }
+        });
+        let _late = timeout(SURVEY_WAIT_MAX, scan).await;
+        self.surveyed_writers.locked().clone()
+    }
+
     /// Callers that arrive during a scan share the next one.
-    pub(super) async fn writers(
-        &self,
-        store: &dyn VolumeStore,
-        own: OwnTasks,
-    ) -> Result<Arc<Writers>> {
+    async fn writers(&self, store: &dyn VolumeStore, own: OwnTasks) -> Result<Arc<Writers>> {
         let called = Instant::now();
         let mut latest = self.latest_scan.lock().await;
         if let Some(scan) = latest
