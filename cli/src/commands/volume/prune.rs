@@ -65,7 +65,10 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
         return Ok(());
     }
     if removals.iter().any(|(request, _)| !request.node.is_empty()) {
-        context.out.note("outdated and former data has the writes that a restore, import, adopt or reset gave up");
+        context.out.note(
+            "outdated and former data has the writes that a restore, import, adopt or reset gave \
+             up, and those to the source of a move after its last pass",
+        );
     }
     if !args.force {
         let listed = removals
