@@ -260,7 +260,7 @@ fn problem(name: &str, view: &SlotTasks<'_>) -> Option<TaskProblem> {
     let is_held_up = |task: &Task| {
         task.waiting_reason == Some(WaitingReason::Budget)
             || (task.spec.container.checks.ready.is_some()
-                || task.status.state == muster_types::task_state::TaskState::Starting
+                || (TaskState::Preparing..=TaskState::Starting).contains(&task.status.state)
                     && view.last_failure.is_none())
                 && task.status.error.is_some()
     };
