@@ -18,7 +18,9 @@ use muster_types::{
     parse::QuotedInput,
     service::{Mode, Service, ServiceSpec},
     stack::owner,
-    volume::{ExpectedContent, Pinning, SCOPE_CLUSTER, SCOPE_LABEL, scope_label},
+    volume::{
+        ExpectedContent, Pinning, SCOPE_CLUSTER, SCOPE_LABEL, SHARES_DATA_LABEL, scope_label,
+    },
     waiting::{VolumeObstacle, WaitingOn},
 };
 use tonic::Status;
@@ -46,7 +48,7 @@ impl Control {
         }
         let (mounts, mut warnings) = (
             &spec.task.container.mounts,
-            Vec::from_iter(unused_scope(spec)),
+            Vec::from_iter(unused_scope(spec).into_iter().chain(unused_sharing(spec))),
         );
         if mounts.iter().all(|mount| spec.pinning(mount).is_none()) {
             return Ok(warnings);
@@ -164,6 +166,17 @@ fn unused_scope(spec: &ServiceSpec) -> Option<String> {
          remove it",
         QuotedInput(key)
     ))
+}
+
+fn unused_sharing(spec: &ServiceSpec) -> Option<String> {
+    let value = spec.labels.get(SHARES_DATA_LABEL)?;
+    (!spec.shares_data() && value != "false").then(|| {
+        format!(
+            "the label {SHARES_DATA_LABEL} has no effect with the value {}; set it to true, or \
+             remove it",
+            QuotedInput(value)
+        )
+    })
 }
 
 /// Warns of a node that may have data of a new volume. A node that is down has reported its named
