@@ -6,9 +6,11 @@ mod directory;
 mod freeze;
 mod host_files;
 mod host_volumes;
+mod idle;
 mod jobs;
 mod missing;
 mod mounts;
+mod nfs_server;
 mod open_files;
 mod parts;
 mod process;
@@ -228,7 +230,15 @@ impl Volumes {
         }
     }
 
-    /// The same, to write other data beside them. It creates a plain volume.
+    /// The same, but it mounts no device, and passes over storage of the host that it cannot use.
+    async fn find(&self, store: &dyn VolumeStore, name: &str) -> Result<Option<VolumeDirectory>> {
+        match self.on_host.storage(name) {
+            Some(storage) => self.find_on_host(name, &storage).await,
+            None => self.open(store, name).await,
+        }
+    }
+
+    /// The same as [`Self::open`], to write other data beside them. It creates a plain volume.
     async fn open_to_replace(
         &self,
         store: &dyn VolumeStore,
@@ -348,7 +358,7 @@ impl Volumes {
                 let _claiming = claiming.blocking_lock();
                 directory.expire(marker)?
             };
-            expired.iter().try_for_each(std::fs::remove_dir_all)?;
+            expired.iter().try_for_each(|path| directory.delete(path))?;
             // No move may begin to write beside the data until the volume is removed.
             Ok(Some(claiming.blocking_lock_owned()).filter(|_| directory.is_unused()))
         };
@@ -365,11 +375,15 @@ impl Volumes {
             only_former,
             task_ids,
             keeps_marker,
+            only_unchanged,
         }: Remove,
     ) -> Result<()> {
         let Some(store) = self.executor.volumes() else {
             return Ok(());
         };
+        if only_unchanged {
+            self.check_unchanged(store, &name, only_former).await?;
+        }
         if only_former {
             let Some(directory) = self.open(store, &name).await? else {
                 return Ok(());

@@ -4,6 +4,7 @@
 //! | Name | Content |
 //! |---|---|
 //! | `muster.json` | the marker, and whether a later generation has superseded it |
+//! | `idle-NAME` | nothing; its time of modification is when a task or the node [last used](idle) the directory `NAME` |
 //! | `upload-ID` | an archive that is being unpacked or has been, or the complete copy of a move or a restore |
 //! | `upload-ID.ATTEMPT` | the staging directory of a job |
 //! | `next-ID-GENERATION` | data that takes the place of the present data once the marker names it |
@@ -15,6 +16,7 @@
 //! The write of the marker commits a replacement. Every claim completes the renames that follow it, so a crash
 //! at any step loses nothing. Everything here blocks.
 
+mod idle;
 mod swap;
 
 use std::{
@@ -330,10 +332,11 @@ impl VolumeDirectory {
         let last = self.as_last_claimed();
         let has_predecessor = last.as_ref().is_some_and(Self::has_predecessor);
         // Former data without a marker does not expire.
-        let former = found.filter(|found| {
-            *found != claim.marker
-                && !(claim.content.replaces_data() && self.may_have_late_writes(*found))
-        });
+        let other = found.filter(|found| *found != claim.marker);
+        let former = other
+            .filter(|found| !(claim.content.replaces_data() && self.may_have_late_writes(*found)));
+        let is_source = self.marker_file()?.is_some_and(|it| it.copied_at.is_some());
+        let has_late_writes = is_source && former != other;
         if found != Some(claim.marker) {
             let is_of_host = !matches!(self.kind, Kind::Engine);
             if is_of_host && claim.content == ExpectedContent::Reset {
@@ -378,7 +381,14 @@ impl VolumeDirectory {
             self.write_marker(&file)?;
             self.record_claim()?;
         }
+        let is_other_data = found != Some(claim.marker) || next.is_dir();
         self.swap(&next, former)?;
+        if has_late_writes {
+            self.keep_latest_former();
+        }
+        if is_other_data {
+            self.record_use();
+        }
         if !self.is_intact() {
             return Err(VolumeRejection::Missing);
         }
@@ -512,7 +522,7 @@ impl VolumeDirectory {
     }
 
     pub(super) fn remove_former(&self) -> io::Result<()> {
-        self.former().iter().try_for_each(host_files::remove)
+        self.former().iter().try_for_each(|path| self.delete(path))
     }
 
     /// Removes what Muster has added to storage of the host.

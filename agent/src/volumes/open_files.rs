@@ -21,6 +21,9 @@ use super::mounts::{Attachment, Location, Mounts};
 /// The kernel appends this to the path of a file that has no name any more.
 const DELETED: &str = " (deleted)";
 
+/// Part of the cgroup of a snap's program. Those mount `/home`, `/mnt` and more, whether they use them or not.
+const SNAP_CGROUP: &str = "/snap.";
+
 /// The processes whose `maps` a scan is reading. That hangs while one waits for a dead file server in `mmap` or
 /// `exec`, so later scans leave their mappings out.
 static READING: Mutex<BTreeSet<PathBuf>> = Mutex::new(BTreeSet::new());
@@ -43,7 +46,7 @@ pub(super) struct Process {
     pub(super) name: String,
     /// Has the id of its container.
     pub(super) cgroups: String,
-    /// It has a root and process ids of its own, whichever engine has started it. A snap has only the root.
+    /// It has a root of its own, whichever engine has started it, and is no program of a snap.
     pub(super) is_in_container: bool,
     pub(super) files: BTreeSet<(Location, OpenMode)>,
 }
@@ -82,11 +85,12 @@ pub(super) fn scan(is_ignored: impl Fn(&str) -> bool) -> Vec<Process> {
             namespace.has_ignored_process = true;
         } else if Some(binary) != own_binary {
             let paths = paths(&dir);
+            let has_own_ids = Some(fs::read_link(dir.join("ns/pid")).ok()?) != own_ids;
             let process = Process {
                 id,
                 name: text(&dir.join("comm"))?.trim_end().to_owned(),
+                is_in_container: has_own_ids || !cgroups.contains(SNAP_CGROUP),
                 cgroups,
-                is_in_container: Some(fs::read_link(dir.join("ns/pid")).ok()?) != own_ids,
                 files: BTreeSet::new(),
             };
             namespace.processes.push((process, paths));
@@ -105,6 +109,17 @@ pub(super) fn scan(is_ignored: impl Fn(&str) -> bool) -> Vec<Process> {
     let all = namespaces.into_values();
     all.flat_map(|namespace| namespace.locate(&root, &inherited))
         .collect()
+}
+
+/// Returns the writable loop devices with their files. `root` is that of the host.
+pub(super) fn loop_devices(root: &Path) -> impl Iterator<Item = (String, PathBuf)> {
+    let devices = fs::read_dir(root.join("sys/block")).into_iter().flatten();
+    devices.flatten().filter_map(|device| {
+        let file = fs::read(device.path().join("loop/backing_file")).ok()?;
+        let file = OsStr::from_bytes(file.strip_suffix(b"\n")?).into();
+        let is_writable = text(&device.path().join("ro"))?.trim_end() == "0";
+        is_writable.then_some((device.file_name().into_string().ok()?, file))
+    })
 }
 
 impl MountNamespace {
@@ -135,7 +150,7 @@ impl MountNamespace {
     }
 }
 
-fn text(file: &Path) -> Option<String> {
+pub(super) fn text(file: &Path) -> Option<String> {
     Some(String::from_utf8_lossy(&fs::read(file).ok()?).into_owned())
 }
 

@@ -145,10 +145,13 @@ fn prepare(
     Ok((warnings, source.transpose()?))
 }
 
+/// Start of the names that [`link_file`] creates.
+pub(super) const MOUNTED: &str = "mounted-";
+
 /// Returns a hard link beside the data. A container that mounts the whole volume could replace the file itself with
 /// a symbolic link, which the engine would follow on the host.
 fn link_file(data: &Path, path: &str, file: &File) -> io::Result<PathBuf> {
-    let link = data.with_file_name(format!("mounted-{}", word(path, usize::MAX)));
+    let link = data.with_file_name(format!("{MOUNTED}{}", word(path, usize::MAX)));
     let temporary = link.with_extension("new");
     let _ = fs::remove_file(&temporary);
     linkat(CWD, path_of(file), CWD, &temporary, AtFlags::SYMLINK_FOLLOW)?;

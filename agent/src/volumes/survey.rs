@@ -9,14 +9,14 @@ use muster_proto::v1::{
 use muster_types::{
     host_storage::{HostStorage, is_path},
     mount::VolumeOptions,
-    volume::{Claim, Marker, VolumeCopy},
+    volume::{Claim, ForeignWriter, Marker, VolumeCopy},
 };
 
 use super::{
     Volumes, blocking,
     directory::VolumeDirectory,
     host_volumes::{self, HostVolumes},
-    of_disk,
+    of_disk, open_files,
     writers::{Place, Purpose, Writer, Writers},
 };
 use crate::executor::{
@@ -87,8 +87,14 @@ impl Volumes {
         };
         let found = blocking(move || {
             let mut found = find_all(&host, of_engine, on_host);
-            if let Some(writers) = writers {
-                add_foreign_writers(&host, &writers, &mut found);
+            add_foreign_writers(&host, writers.as_deref(), &mut found);
+            // A request by name may be for a copy that `adopt` is about to make outdated.
+            for (volume, directory) in &found {
+                if let Some(directory) = directory
+                    && (volume.marker.is_some() || !is_complete)
+                {
+                    directory.record_first_sight();
+                }
             }
             found
         });
@@ -136,10 +142,7 @@ impl Volumes {
         }: Supersession,
     ) -> Result<()> {
         let claiming = Arc::clone(&self.claiming).lock_owned().await;
-        let directory = match self.on_host.storage(&name) {
-            Some(storage) => self.find_on_host(&name, &storage).await?,
-            None => self.open(store, &name).await?,
-        };
+        let directory = self.find(store, &name).await?;
         let (Some(directory), Some(Ok(marker))) = (directory, marker.map(Marker::try_from)) else {
             return Ok(());
         };
@@ -151,19 +154,23 @@ impl Volumes {
     }
 }
 
-fn add_foreign_writers(host: &HostVolumes, writers: &Writers, found: &mut [Found]) {
+/// `writers` is `None` if the latest scan has failed, or none has finished.
+fn add_foreign_writers(host: &HostVolumes, writers: Option<&Writers>, found: &mut [Found]) {
+    let is_partial = writers.is_none() || !open_files::sees_all_processes();
+    let unknown = || is_partial.then(|| (&ForeignWriter::Unknown).into());
     for (volume, directory) in found {
         let of_engine = || Some(Place::OfEngine(directory.as_ref()?.data().to_owned()));
         let place = host
             .storage(&volume.name)
             .map(Place::OnHost)
             .or_else(of_engine);
-        let find = |purpose| match writers.find(&volume.name, place.as_ref(), purpose)? {
+        let find = |purpose| match writers?.find(&volume.name, place.as_ref(), purpose)? {
             Writer::Foreign(writer) => Some(writer.into()),
             Writer::Task(_) => None,
         };
         let any = find(Purpose::Replacement);
-        volume.foreign_writer = any.as_ref().and_then(|_| find(Purpose::Task));
+        let for_task = any.as_ref().and_then(|_| find(Purpose::Task));
+        volume.foreign_writer = for_task.or_else(unknown);
         volume.any_foreign_writer = any;
     }
 }

@@ -250,6 +250,64 @@ fn the_source_of_a_move_expires_only_if_it_is_known_to_be_unchanged() {
 }
 
 #[test]
+fn a_change_after_the_last_use_is_somebody_elses() {
+    // The results are for the whole volume, and for its former data alone.
+    for (steps, wanted) in [
+        ("", (true, false)),
+        ("finish", (false, false)),
+        ("finish write", (true, false)),
+        ("finish write finish", (false, false)),
+        ("finish write claim survey", (true, false)),
+        ("finish write adopt", (false, false)),
+        ("finish write empty", (false, false)),
+        ("finish write pass supersede", (false, false)),
+        ("finish pass write supersede", (true, false)),
+        ("downgrade write finish", (false, false)),
+        ("downgrade write survey", (false, false)),
+        ("downgrade survey write", (true, false)),
+        ("write reset", (false, false)),
+        ("pass reset", (false, false)),
+        ("pass write reset", (true, true)),
+        ("link reset link-again finish", (false, false)),
+        ("reset write-former finish", (true, true)),
+        ("reset write-former prune", (false, false)),
+    ] {
+        let (scratch, data, directory) = used();
+        change_later(&data.join("rows"));
+        let own = claim(1, ExpectedContent::Marked);
+        let link = data.with_file_name("mounted-rows");
+        let next = |content| directory.claim(&claim(2, content), false).expect("claimed");
+        for step in steps.split_whitespace() {
+            match step {
+                "finish" => directory.renew_use(),
+                "survey" => directory.record_first_sight(),
+                "write" => change_later(&data.join("rows")),
+                "write-former" => change_later(&directory.former()[0].join("rows")),
+                "link" => fs::hard_link(data.join("rows"), &link).expect("a link"),
+                "link-again" => {
+                    fs::write(&link, "").expect("a file");
+                    change_later(&link);
+                }
+                "empty" => fs::remove_file(data.join("rows")).expect("removed"),
+                "claim" => directory.claim(&own, false).expect("claimed"),
+                "adopt" => next(ExpectedContent::Existing),
+                "reset" => next(ExpectedContent::Reset),
+                "pass" => directory.record_last_pass().expect("recorded"),
+                "prune" => directory.remove_former().expect("removed"),
+                "downgrade" => {
+                    fs::remove_file(scratch.path().join("db/idle-files")).expect("removed");
+                }
+                _ => directory
+                    .supersede(own.marker, "host2".to_owned())
+                    .expect("recorded"),
+            }
+        }
+        let has_changed = |only_former| directory.changed_by_others(only_former).is_some();
+        assert_eq!((has_changed(false), has_changed(true)), wanted, "{steps}");
+    }
+}
+
+#[test]
 fn a_changed_copy_does_not_expire_after_it_was_set_aside() {
     let (_scratch, data, directory) = used();
     let marker = claim(1, ExpectedContent::Marked).marker;

@@ -7,7 +7,11 @@ use std::{
 };
 
 use futures_util::{StreamExt, stream::FuturesUnordered};
-use muster_types::{host_storage::HostStorage, lock::MutexExt, volume::SHARES_DATA_LABEL};
+use muster_types::{
+    host_storage::HostStorage,
+    lock::MutexExt,
+    volume::{ForeignWriter, SHARES_DATA_LABEL},
+};
 use tokio::time::timeout;
 
 use super::{
@@ -20,6 +24,8 @@ use crate::executor::{ExecutorError, Result, volumes::VolumeStore};
 
 /// A scan can hang at a process, and the next one gets past that. It can also be slow, so it goes on meanwhile.
 const SCAN_TIMEOUTS_SECONDS: [u64; 3] = [5, 5, 50];
+/// The systemd unit gives the daemon a `/proc` of its own, which may lack the mounts below it.
+const HOST_ROOT: &str = "/proc/1/root";
 /// The managers wait only 10 s for some surveys.
 const SURVEY_WAIT_MAX: Duration = Duration::from_secs(8);
 
@@ -48,7 +54,7 @@ impl Volumes {
         self.check_writers(volumes, Purpose::Task).await
     }
 
-    /// Fails while a container or a process that is no task writes to one of the volumes.
+    /// Fails while something that is no task writes to one of the volumes.
     pub(super) async fn check_writers(
         &self,
         volumes: &[(String, Option<HostStorage>)],
@@ -105,10 +111,9 @@ impl Volumes {
     pub(super) async fn recent_writers(&self) -> Option<Arc<Writers>> {
         let this = self.clone();
         let scan = tokio::spawn(async move {
-            if let Some(store) = this.executor.volumes()
-                && let Ok(writers) = this.writers(store, OwnTasks::Ignored).await
-            {
-                *this.surveyed_writers.locked() = Some(writers);
+            if let Some(store) = this.executor.volumes() {
+                let writers = this.writers(store, OwnTasks::Ignored).await;
+                *this.surveyed_writers.locked() = writers.ok();
             }
         });
         let _late = timeout(SURVEY_WAIT_MAX, scan).await;
@@ -144,7 +149,12 @@ impl Volumes {
             .into_iter()
             .map(|(task, id)| (id, task.service_name.clone()));
         let (tasks, processes) = (Vec::from_iter(named), self.processes(own).await?);
-        let writers = Arc::new(blocking(move || Writers::new(&foreign, &tasks, processes)).await?);
+        let writers = Arc::new(
+            blocking(move || {
+                Writers::new(&foreign, &tasks, processes).with_kernel(HOST_ROOT.as_ref())
+            })
+            .await?,
+        );
         *latest = Some(Scan {
             began,
             own,
@@ -172,15 +182,6 @@ impl Volumes {
         let Some(store) = self.executor.volumes() else {
             return Ok(());
         };
-        if let Some((name, _, purpose)) = places.first()
-            && !open_files::sees_all_processes()
-        {
-            return Err(ExecutorError::Rejected(format!(
-                "this node cannot check whether other programs write to volume {name}, because its \
-                 daemon lacks CAP_SYS_PTRACE; run it as root, with the systemd unit of its version{}",
-                alternative(*purpose)
-            )));
-        }
         let writers = self.writers(store, own).await?;
         let found = blocking(move || {
             places.into_iter().find_map(|(name, place, purpose)| {
@@ -200,10 +201,18 @@ impl Volumes {
                 )));
             }
         };
-        let next = match (writer.process_id(), store.docker_socket()) {
-            (Some(_), _) => "stop that program on this node".to_owned(),
-            (None, Some(_)) => format!("stop it on this node with `docker stop {}`", writer.name()),
-            (None, None) => "it is left from an earlier membership, so restart the host".to_owned(),
+        let next = match (&writer, store.docker_socket()) {
+            (ForeignWriter::Container(name), Some(_)) => {
+                format!("stop it on this node with `docker stop {name}`")
+            }
+            (ForeignWriter::Container(_), None) => {
+                "it is left from an earlier membership, so restart the host".to_owned()
+            }
+            (ForeignWriter::Process(..), _) => "stop that program on this node".to_owned(),
+            (
+                ForeignWriter::NfsServer | ForeignWriter::LoopDevice(_) | ForeignWriter::Unknown,
+                _,
+            ) => writer.how_to_stop(),
         };
         Err(ExecutorError::Rejected(format!(
             "{writer}, which this node does not manage, writes to volume {name}; {next}{}",

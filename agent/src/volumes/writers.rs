@@ -1,4 +1,4 @@
-//! Finds the containers and processes that write to a volume. The managers cannot stop them, so
+//! Finds what writes to a volume: containers, processes and the kernel. The managers cannot stop them, so
 //! [tasks and commands](super::writer_checks) wait or fail beside them. Everything here blocks.
 
 use std::{
@@ -10,7 +10,8 @@ use muster_types::{host_storage::HostStorage, volume::ForeignWriter};
 
 use super::{
     mounts::{Location, Mounts},
-    open_files::{OpenMode, Process},
+    nfs_server::NfsServer,
+    open_files::{self, OpenMode, Process},
 };
 use crate::executor::{ContainerId, volumes::ForeignMount};
 
@@ -94,6 +95,7 @@ pub(super) struct Writers {
     /// These two have indexes into `all`.
     by_volume: BTreeMap<String, usize>,
     by_location: BTreeMap<Location, BTreeSet<(Access, usize)>>,
+    nfs_server: NfsServer,
 }
 
 impl Writers {
@@ -108,6 +110,7 @@ impl Writers {
             all: Vec::new(),
             by_volume: BTreeMap::new(),
             by_location: BTreeMap::new(),
+            nfs_server: NfsServer::default(),
         };
         let tasks = tasks.iter().cloned();
         let mut containers = BTreeMap::from_iter(tasks.map(|(id, name)| (id, Writer::Task(name))));
@@ -136,6 +139,16 @@ impl Writers {
         writers
     }
 
+    /// Adds the files that the kernel writes to for others. `root` is that of the host.
+    pub(super) fn with_kernel(mut self, root: &Path) -> Self {
+        for (name, file) in open_files::loop_devices(root) {
+            let writer = Writer::Foreign(ForeignWriter::LoopDevice(name));
+            self.add(writer, [(self.mounts.locate(&file), Access::State)]);
+        }
+        self.nfs_server = NfsServer::read(root, &self.mounts);
+        self
+    }
+
     fn add(&mut self, writer: Writer, files: impl IntoIterator<Item = (Location, Access)>) {
         for (file, access) in files {
             let known = self.by_location.entry(file).or_default();
@@ -150,17 +163,17 @@ impl Writers {
         place: Option<&Place>,
         purpose: Purpose,
     ) -> Option<&Writer> {
-        let by_name = self.by_volume.get(name).copied();
-        self.all
-            .get(by_name.or_else(|| self.find_at(place?, purpose))?)
+        let by_name = self.by_volume.get(name).and_then(|at| self.all.get(*at));
+        by_name.or_else(|| self.find_at(place?, purpose))
     }
 
-    fn find_at(&self, place: &Place, purpose: Purpose) -> Option<usize> {
+    fn find_at(&self, place: &Place, purpose: Purpose) -> Option<&Writer> {
         let (path, storage) = match place {
             Place::OfEngine(path) => (path.as_path(), None),
             Place::OnHost(storage) => (Path::new(storage.path()), Some(storage)),
         };
-        let mut trees = self.mounts.locate_tree(&self.mounts.resolve(path));
+        let resolved = self.mounts.resolve(path);
+        let mut trees = self.mounts.locate_tree(&resolved);
         let device = storage.and_then(HostStorage::file_system);
         if let Some((_, options)) = device {
             trees.extend(self.mounts.locate_device(path, options));
@@ -172,21 +185,27 @@ impl Writers {
                 .any(|it| Path::new(it).starts_with(path))
         };
         let is_of_others = host_path.is_some_and(is_above);
-        let counts = |file: &Location, (access, _): &(Access, usize)| match purpose {
-            Purpose::Task if is_of_others => {
-                *access == Access::Mount && trees.first() == Some(file)
-            }
+        let counts = |access: Access, is_root: bool| match purpose {
+            Purpose::Task if is_of_others => access == Access::Mount && is_root,
             // A path is also there to take the logs and the files that programs of the host deliver.
-            Purpose::Task | Purpose::Backup => host_path.is_none() || *access != Access::Output,
+            Purpose::Task | Purpose::Backup => host_path.is_none() || access != Access::Output,
             Purpose::Replacement => true,
-            Purpose::Pruning => *access == Access::Mount,
+            Purpose::Pruning => access == Access::Mount,
         };
         let inside = trees.iter().flat_map(|tree| {
             let following = self.by_location.range(tree..);
             following.take_while(|(file, _)| tree.contains(file))
         });
-        let found = inside.filter_map(|(file, all)| all.iter().find(|one| counts(file, one)));
-        found.min().map(|(_, index)| *index)
+        let found = inside.filter_map(|(file, all)| {
+            let is_root = trees.first() == Some(file);
+            all.iter().find(|(access, _)| counts(*access, is_root))
+        });
+        if let Some((_, index)) = found.min() {
+            return self.all.get(*index);
+        }
+        let is_wanted = |mode| Access::on_host("", mode).is_some_and(|it| counts(it, false));
+        let is_served = self.nfs_server.writes_to(&resolved, &trees, is_wanted);
+        is_served.then_some(&Writer::Foreign(ForeignWriter::NfsServer))
     }
 }
 

@@ -280,10 +280,15 @@ fn of_foreign_writers(state: &State, facts: &LeaderFacts<'_>) -> Vec<Problem> {
                 && volumes::of_task(state, task)
                     .any(|one| one.name == *name && one.mount.is_exclusive())
         })?;
-        let cause = ProblemCause::VolumeForeignWriter {
-            node: facts.node_name(node),
-            detail: writer.name().to_owned(),
-            process_id: writer.process_id(),
+        let node = facts.node_name(node);
+        let cause = if *writer == ForeignWriter::Unknown {
+            ProblemCause::VolumeWritersUnknown { node }
+        } else {
+            ProblemCause::VolumeForeignWriter {
+                node,
+                detail: writer.name().to_owned(),
+                process_id: writer.process_id(),
+            }
         };
         Some(Problem {
             stack: volume.labels.get(STACK_LABEL).cloned(),

@@ -114,6 +114,7 @@ causes! {
     VerificationFailed { store, detail }
     VolumeSuperseded { node }
     VolumeInaccessible { node }
+    VolumeWritersUnknown { node }
     VolumeForeignWriter { node, detail, process_id }
     RouteClosed { route, detail }
     RouteExposed { route, detail }

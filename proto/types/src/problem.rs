@@ -220,7 +220,11 @@ pub enum ProblemCause {
     VolumeInaccessible {
         node: String,
     },
-    /// A container or a process that the node does not manage writes to the volume beside a task. `detail` is its name.
+    /// The node cannot check which other programs write to the volume beside a task.
+    VolumeWritersUnknown {
+        node: String,
+    },
+    /// Something that the node does not manage writes to the volume beside a task. `detail` is its name.
     VolumeForeignWriter {
         node: String,
         detail: String,
@@ -416,6 +420,7 @@ impl ProblemCause {
             Self::VolumeInaccessible { .. } => "volume-inaccessible",
             Self::VolumeUnconfirmed { .. } => "volume-unconfirmed",
             Self::VolumeConflict { .. } => "volume-conflict",
+            Self::VolumeWritersUnknown { .. } => "volume-writers-unknown",
             Self::VolumeForeignWriter { .. } => "volume-foreign-writer",
             Self::BackupFailed { .. } => "backup-failed",
             Self::BackupOverdue { .. } => "backup-overdue",
@@ -473,6 +478,7 @@ impl ProblemCause {
             | Self::VolumeNodeRemoved { node, .. }
             | Self::VolumeSuperseded { node }
             | Self::VolumeInaccessible { node }
+            | Self::VolumeWritersUnknown { node }
             | Self::VolumeForeignWriter { node, .. }
             | Self::VolumeMissing { node } => std::slice::from_ref(node),
             Self::NoLeader { .. }

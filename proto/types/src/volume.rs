@@ -96,56 +96,82 @@ impl ServiceSpec {
     }
 }
 
-/// A container or a process that writes to a volume, and is no task of its node.
+/// Something that writes to a volume, and is no task of its node.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ForeignWriter {
-    name: String,
-    /// `None` for a container.
-    process_id: Option<u32>,
+pub enum ForeignWriter {
+    Container(String),
+    Process(String, u32),
+    NfsServer,
+    /// A file of the volume is attached to it.
+    LoopDevice(String),
+    /// The node has found none, but could not inspect all processes.
+    Unknown,
 }
 
 impl ForeignWriter {
-    /// A process chooses its own name, so this replaces what is not safe in a terminal or a command.
+    const KERNEL: u32 = 0;
+    const NFS_SERVER: &str = "nfsd";
+
+    /// The inverse of [`Self::name`] and [`Self::process_id`]. A process chooses its own name, so this replaces what
+    /// is not safe in a terminal or a command.
     #[must_use]
     pub fn new(name: &str, process_id: Option<u32>) -> Self {
         let is_plain = |letter: char| letter.is_alphanumeric() || "._-:".contains(letter);
         let letters = name.chars().take(255);
-        Self {
-            name: letters
-                .map(|letter| if is_plain(letter) { letter } else { '_' })
-                .collect(),
-            process_id,
+        let plain = letters.map(|letter| if is_plain(letter) { letter } else { '_' });
+        match (name, process_id) {
+            (_, None) => Self::Container(plain.collect()),
+            ("", Some(Self::KERNEL)) => Self::Unknown,
+            (Self::NFS_SERVER, Some(Self::KERNEL)) => Self::NfsServer,
+            (_, Some(Self::KERNEL)) => Self::LoopDevice(plain.collect()),
+            (_, Some(id)) => Self::Process(plain.collect(), id),
         }
     }
 
     #[must_use]
     pub fn name(&self) -> &str {
-        &self.name
+        match self {
+            Self::Container(name) | Self::Process(name, _) | Self::LoopDevice(name) => name,
+            Self::NfsServer => Self::NFS_SERVER,
+            Self::Unknown => "",
+        }
     }
 
     #[must_use]
     pub fn process_id(&self) -> Option<u32> {
-        self.process_id
+        match self {
+            Self::Container(_) => None,
+            Self::Process(_, id) => Some(*id),
+            Self::NfsServer | Self::LoopDevice(_) | Self::Unknown => Some(Self::KERNEL),
+        }
     }
 
     /// Returns the next step for somebody who is not on its node.
     #[must_use]
     pub fn how_to_stop(&self) -> String {
-        match self.process_id {
-            Some(_) => "stop that program there".to_owned(),
-            None => format!(
-                "stop it there with `docker stop {}`, or without Docker Engine restart that host",
-                self.name
+        match self {
+            Self::Container(name) => format!(
+                "stop it there with `docker stop {name}`, or without Docker Engine restart that host"
             ),
+            Self::Process(..) | Self::Unknown => "stop that program there".to_owned(),
+            Self::NfsServer => {
+                "unmount the directory on the NFS clients, or export it read-only".to_owned()
+            }
+            Self::LoopDevice(name) => {
+                format!("unmount it there, and detach it with `losetup -d /dev/{name}`")
+            }
         }
     }
 }
 
 impl fmt::Display for ForeignWriter {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.process_id {
-            Some(id) => write!(f, "process {id} ({})", self.name),
-            None => write!(f, "container {}", self.name),
+        match self {
+            Self::Container(name) => write!(f, "container {name}"),
+            Self::Process(name, id) => write!(f, "process {id} ({name})"),
+            Self::NfsServer => f.write_str("the host's NFS server"),
+            Self::LoopDevice(name) => write!(f, "loop device {name}"),
+            Self::Unknown => f.write_str("an unknown program"),
         }
     }
 }

@@ -455,19 +455,73 @@ fn a_task_waits_for_a_container_of_another_engine() {
         dir,
         "mkdir -p data root/v root/old; cp /bin/busybox root/sh",
     );
-    let other = HostProgram::start(
-        dir,
-        "exec unshare --mount --pid --fork sh -ec 'mount --bind root root; mount --bind data \
-         root/v; cd root; pivot_root . old; exec /sh -c \"echo; read line\"'",
-    );
     let mount = format!("--mount type=bind,source={}/data,target=/v", dir.display());
-    lab.create("db", &format!("--detach {mount} IMAGE"));
-    lab.until_shown(
-        "service ps --no-trunc db",
-        "(sh), which this node does not manage",
-    );
-    drop(other);
-    lab.until_shell("db", "true");
+    for (name, process_ids) in [("own", "--pid"), ("hosts", "")] {
+        let other = HostProgram::start(
+            dir,
+            &format!(
+                "exec unshare --mount {process_ids} --fork sh -ec 'mount --bind root root; mount \
+                 --bind data root/v; cd root; pivot_root . old; exec /sh -c \"echo; read line\"'"
+            ),
+        );
+        lab.create(name, &format!("--detach {mount} IMAGE"));
+        lab.until_shown(
+            &format!("service ps --no-trunc {name}"),
+            "), which this node does not manage",
+        );
+        drop(other);
+        lab.until_shell(name, "true");
+    }
+}
+
+#[muster_lab::test(full(embedded))]
+fn a_task_waits_for_a_loop_device_with_a_file_of_its_volume() {
+    require!(busybox::present().and_then(|()| small_disk::present()));
+    let lab = BusyboxCluster::make(binary(), 1);
+    let path = lab.hosts.dir().join("data");
+    std::fs::create_dir(&path).expect("a directory");
+    let device = LoopDevice::formatted(&path);
+    let mount = format!("type=bind,source={},target=/v", path.display());
+    let words = [
+        "service", "create", "--name", "db", "--mount", &mount, &lab.image,
+    ];
+    let mut create = lab.cluster[0].muster(&words);
+    let mut create = create.stderr(Stdio::piped()).spawn().expect("muster runs");
+    let advice = format!("losetup -d {}", device.0);
+    lab.until_shown("status", &advice);
+    assert!(!lab.try_shell("db", "true").status.success());
+    let progress = BufReader::new(create.stderr.take().expect("a pipe"));
+    let mut lines = progress.lines().map_while(Result::ok);
+    assert!(lines.any(|line| line.contains(&advice)));
+    drop(device);
+    assert!(create.wait().expect("it exits").success());
+}
+
+#[muster_lab::test(full(embedded, docker))]
+fn prune_keeps_data_that_has_changed_since_its_last_task() {
+    require!(busybox::present());
+    let lab = with_volume(2, 0);
+    let (source, changed) = (directory(&lab, "db", 0), "has changed since its last task");
+    lab.muster(&format!("volume move db --to {}", lab.cluster[1].node_id()));
+    shell(Path::new(&source), "echo late >>rows");
+    fails(&lab, "volume prune --force", changed);
+    shell(Path::new(&source), "grep late rows");
+    lab.muster(&format!("volume rm --node {} db", lab.cluster[0].node_id()));
+
+    // The task's last write is at its stop.
+    let script =
+        "trap 'echo last >/v/rows; exit' TERM; touch /v/begun; while sleep 0.1; do :; done";
+    lab.create_with("own", "--mount source=own,target=/v IMAGE sh -c", &[script]);
+    lab.until_shell("own", "test -e /v/begun");
+    let data = directory(&lab, "db", 1);
+    lab.muster("service scale app=0");
+    lab.muster("service rm app own");
+    shell(Path::new(&data), "echo nightly >>rows");
+    fails(&lab, "volume prune --force", changed);
+    assert_eq!(lab.muster("volume ls --format {{.Name}}"), "db");
+    shell(Path::new(&data), "grep nightly rows");
+    lab.muster("volume prune --force --all");
+    assert!(!Path::new(&data).exists());
 }
 
 #[muster_lab::test(full(embedded, docker))]
@@ -487,6 +541,9 @@ fn a_task_waits_for_a_database_of_the_host_unless_its_service_shares_the_data() 
     lab.until_shown("status", &database.shown());
     assert!(!lab.try_shell("db", "true").status.success());
 
+    let update = "service update --detach --label-add muster.shares_data=yes db";
+    let printed = lab.cluster[0].run(&Vec::from_iter(update.split(' ')));
+    assert!(printed.stderr.contains("has no effect"), "{printed:?}");
     lab.muster("service update --detach --label-add muster.shares_data=true db");
     lab.until_shell("db", "true");
     lab.until_shown("status", "all is well");
@@ -499,7 +556,7 @@ fn a_task_waits_for_a_database_of_the_host_unless_its_service_shares_the_data() 
 }
 
 #[muster_lab::test(full(docker))]
-fn a_daemon_that_cannot_see_other_processes_assumes_a_writer() {
+fn a_daemon_that_cannot_see_other_processes_says_so_and_prunes_none_of_their_writes() {
     require!(busybox::present());
     let mut lab = with_volume(1, 0);
     add_directory(&lab);
@@ -519,15 +576,23 @@ fn a_daemon_that_cannot_see_other_processes_assumes_a_writer() {
     node.install(&restricted);
     node.restart();
 
-    let reason = "its daemon lacks CAP_SYS_PTRACE";
-    lab.until_shown("volume backup db", reason);
-    lab.muster("volume backup --method live db");
-    lab.muster("service update --detach --force app");
-    lab.until_shown("service ps --no-trunc app", reason);
-    // The former task runs until its successor may start.
-    assert_eq!(lab.shell("app", "cat /v/rows").trim(), "first");
+    lab.until_shown("status --format {{.Kind}}", "volume-writers-unknown");
+    lab.muster("service update --force app");
+    lab.muster("volume backup db");
+    start(&lab, "late", "db:/v");
+    fails(&lab, "volume backup db", "container late");
+    kill(&lab, "late");
+    block_on(client(&lab).remove_container("late", None)).expect("it is removed");
     lab.muster("service update --label-add muster.shares_data=true app");
+    lab.until_shown("status", "all is well");
+
+    lab.muster("service scale app=0");
     lab.muster("service rm app");
-    fails(&lab, "volume rm db", reason);
-    assert!(Path::new(&data).join("rows").exists());
+    shell(Path::new(&data), "echo unseen >>rows");
+    fails(
+        &lab,
+        "volume prune --force",
+        "has changed since its last task",
+    );
+    lab.muster("volume rm db");
 }

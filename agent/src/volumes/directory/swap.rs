@@ -17,6 +17,7 @@ use crate::volumes::{
     host_files::{self, Identity},
     measure,
     mounts::Mounts,
+    parts::MOUNTED,
     sizes::changed_ms,
 };
 
@@ -231,8 +232,21 @@ impl VolumeDirectory {
                 create_directory(&former)?;
                 fs::rename(entry.path(), former.join(entry.file_name()))?;
             }
-            return Ok(());
+        } else {
+            self.rename_unless_empty(&former)?;
         }
+        // The next task would replace these links, which changes the `ctime` of the former files.
+        let links = self.entries(|name| name.starts_with(MOUNTED));
+        for link in links.iter().filter(|_| matches!(self.kind, Kind::Engine)) {
+            fs::remove_file(link)?;
+        }
+        if former.exists() {
+            self.record_use_of(&former);
+        }
+        Ok(())
+    }
+
+    fn rename_unless_empty(&self, former: &Path) -> io::Result<()> {
         match fs::remove_dir(&self.data) {
             Err(error)
                 if matches!(

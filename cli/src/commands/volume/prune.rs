@@ -16,14 +16,15 @@ use crate::{
 ///
 /// This includes the volumes of removed stacks. Outdated data is what `volume adopt`, `reset` and
 /// `import` have left behind. It is removed only if the node with the current data confirms that at the
-/// same moment. A volume with a problem keeps all its copies.
+/// same moment. A volume with a problem keeps all its copies. Data that something else has changed
+/// since its last task stays, and the command names it.
 #[derive(clap::Args, Clone, Debug)]
 #[command(after_help = "Examples:
   muster volume prune
   muster volume prune --force --filter label=com.docker.stack.namespace=test")]
 pub struct Args {
-    /// Also remove the volumes of slots that were scaled away, those that a rollback needs, and
-    /// named volumes that are not pinned, even if Muster has not created them
+    /// Also remove the volumes of slots that were scaled away, those that a rollback needs, data
+    /// that has changed since its last task, and named volumes that are not pinned, even if Muster has not created them
     #[arg(short, long)]
     pub all: bool,
     /// Do not prompt for confirmation
@@ -49,7 +50,7 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     let removals: Vec<Removal> = volumes
         .iter()
         .filter(|volume| args.all || is_pinned(volume) && !volume.is_spare)
-        .flat_map(removals)
+        .flat_map(|volume| removals(volume, !args.all))
         .collect();
     for volume in volumes
         .iter()
@@ -94,7 +95,7 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     each.outcome()
 }
 
-fn removals(volume: &v1::Volume) -> Vec<Removal> {
+fn removals(volume: &v1::Volume, only_unchanged: bool) -> Vec<Removal> {
     let name = &volume.name;
     let request = |node: &str, only_former| v1::DeleteVolumeRequest {
         name: name.clone(),
@@ -102,6 +103,7 @@ fn removals(volume: &v1::Volume) -> Vec<Removal> {
         only_former,
         force: false,
         only_outdated: !node.is_empty() && !only_former,
+        only_unchanged,
     };
     match volume.state() {
         State::New | State::Unused if volume.services.is_empty() => {

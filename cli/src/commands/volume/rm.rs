@@ -41,6 +41,7 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
             only_former: false,
             force: args.force,
             only_outdated: false,
+            only_unchanged: false,
         };
         let outcome = match remove(&daemon, &request, context.out).await {
             Ok(()) => context.out.line(name),

@@ -187,10 +187,26 @@ fn a_foreign_writer_is_a_problem_while_a_task_waits_or_runs() {
     cluster.foreign_writers.insert(node_id(2), writers.into());
     cluster.keeps(&["volume-foreign-writer data"], 30);
     cluster.says("container shop-db-1, which node n2 does not manage");
-    let process = ForeignWriter::new("db `x`\u{1b}", Some(7));
-    let writers = [("data".to_owned(), process)];
-    cluster.foreign_writers.insert(node_id(2), writers.into());
-    cluster.says("process 7 (db__x__), which node n2");
+    for (writer, text) in [
+        (
+            ForeignWriter::new("db `x`\u{1b}", Some(7)),
+            "process 7 (db__x__), which node n2",
+        ),
+        (ForeignWriter::new("nfsd", Some(7)), "process 7 (nfsd)"),
+        (ForeignWriter::NfsServer, "the host's NFS server, which"),
+        (
+            ForeignWriter::LoopDevice("loop3".to_owned()),
+            "loop device loop3, which",
+        ),
+        (ForeignWriter::Unknown, "node n2 cannot check whether"),
+    ] {
+        let decoded = ForeignWriter::new(writer.name(), writer.process_id());
+        assert_eq!(decoded, writer);
+        let writers = [("data".to_owned(), writer)];
+        cluster.foreign_writers.insert(node_id(2), writers.into());
+        cluster.says(text);
+    }
+    cluster.has(&["volume-writers-unknown data"]);
     cluster.play("service scale db 0; run 20s").has(&[]);
 }
 

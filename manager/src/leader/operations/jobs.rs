@@ -320,6 +320,7 @@ pub(super) fn expiry(state: &State, copy: &LeftCopy) -> Request {
         name: copy.name.clone(),
         only_former: false,
         keeps_marker: false,
+        only_unchanged: false,
         task_ids: finished.map(|task| task.id.to_string()).collect(),
     };
     Request::Expire(Expire {

@@ -332,6 +332,14 @@ impl Problem {
                  or give the volume the scope node"
                     .to_owned(),
             ),
+            Cause::VolumeWritersUnknown { node } => (
+                format!("node {node} cannot check whether other programs write to it"),
+                format!(
+                    "run the daemon as root with the systemd unit of its version, and check the \
+                     host for a file system that hangs; or give the service the label \
+                     {SHARES_DATA_LABEL}=true"
+                ),
+            ),
             Cause::VolumeForeignWriter {
                 node,
                 detail,

@@ -70,10 +70,10 @@ impl Control {
             ))
         })?;
         let (mut reachable, mut warnings) = (Vec::new(), Vec::new());
-        let storage = self
-            .handle
-            .replica
-            .read(|state| volumes::host_storage::of(state, name));
+        let (storage, own) = self.handle.replica.read(|state| {
+            let own = state.volumes().get(name).and_then(|volume| volume.node);
+            (volumes::host_storage::of(state, name), own)
+        });
         for target in targets {
             let node = &target.node_name;
             if let Some(storage) = storage.as_ref().filter(|_| !request.only_former) {
@@ -107,14 +107,11 @@ impl Control {
                 "the data of volume {name} stays on node {node}, which {why}"
             ));
         }
-        for (
-            session,
-            RemovalTarget {
-                node_name, request, ..
-            },
-        ) in reachable
-        {
-            let removed = session.call(Request::Remove(request)).await;
+        // Any node may reject the removal, and the current data must not be gone by then.
+        reachable.sort_by_key(|(_, target)| Some(target.node) == own);
+        for (session, target) in reachable {
+            let node_name = target.node_name;
+            let removed = session.call(Request::Remove(target.request)).await;
             let _ = session
                 .survey(&self.handle.replica, vec![name.clone()], false)
                 .await;
@@ -252,6 +249,7 @@ fn targets(
         let request = Remove {
             name: name.clone(),
             only_former: request.only_former,
+            only_unchanged: request.only_unchanged,
             task_ids: finished.collect(),
             keeps_marker: request.node.is_empty() && has_superseded_copy(state, name),
         };

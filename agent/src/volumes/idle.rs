@@ -1,0 +1,62 @@
+//! Keeps `volume prune` from deleting data that something else has changed since its last task.
+
+use std::time::Duration;
+
+use muster_types::{assignment::Assignment, mount::MountSource};
+use tokio::time::timeout;
+
+use super::{Volumes, blocking, directory::VolumeDirectory};
+use crate::executor::{ExecutorError, Result, volumes::VolumeStore};
+
+/// An engine that hangs must not hold up the report that a task has finished.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
+
+impl Volumes {
+    /// Records that a task has finished with its named volumes. If that fails, `prune` keeps them.
+    pub(crate) async fn release(&self, assignment: &Assignment) {
+        let Some(store) = self.executor.volumes() else {
+            return;
+        };
+        let release_all = async {
+            for mount in &assignment.template.spec.container.mounts {
+                if let MountSource::Volume { name, options } = &mount.source
+                    && options.is_local()
+                    && let Ok(Some(volume)) = store.find(name).await
+                    && let Some(data) = volume.data
+                {
+                    let _ = blocking(move || VolumeDirectory::new(data).renew_use()).await;
+                }
+            }
+        };
+        let _late = timeout(RELEASE_TIMEOUT, release_all).await;
+    }
+
+    pub(super) async fn check_unchanged(
+        &self,
+        store: &dyn VolumeStore,
+        name: &str,
+        only_former: bool,
+    ) -> Result<()> {
+        let directory = if only_former {
+            self.open(store, name).await?
+        } else {
+            self.find(store, name).await?
+        };
+        let changed = blocking(move || directory?.changed_by_others(only_former));
+        let Some(changed) = changed.await? else {
+            return Ok(());
+        };
+        let next = if only_former {
+            "delete that directory on the node".to_owned()
+        } else {
+            format!(
+                "remove the volume with `muster volume rm {name}`, or only this copy with --node"
+            )
+        };
+        Err(ExecutorError::Rejected(format!(
+            "{} has changed since its last task, so another program may use it; if you do not need \
+             those files, {next}",
+            changed.display()
+        )))
+    }
+}
