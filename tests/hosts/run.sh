@@ -3,7 +3,7 @@
 # shellcheck disable=SC2016 # The hosts expand the variables in their commands.
 set -euo pipefail
 
-all_steps=(install upgrade limits memory reload ufw doctor apparmor reboot power routes project volumes package swarm)
+all_steps=(install upgrade limits memory reload ufw doctor apparmor reboot power routes project volumes nfs package swarm)
 
 usage() {
     cat <<TEXT
@@ -541,6 +541,35 @@ step_volumes() {
         check_writer "$host"
     done
     run 1 'muster service rm db && muster volume rm db && muster backup-store rm offsite && muster secret rm s3'
+}
+
+waits_for_nfs() { on 1 muster service ps --no-trunc db | grep 'NFS server, which this node does not manage'; }
+
+# check_nfs SERVER VERSION
+check_nfs() {
+    local client=$((3 - $1)) top=/srv/nas/$1-$2 create="muster service create -q --constraint node.hostname==host$1 --stop-grace-period 1s"
+    run "$1" "mkdir -p $top/{db,other}"
+    run "$client" "mount -t nfs -o vers=$2,nolock host$1:$top /mnt &&" \
+        "systemd-run --unit writer sh -c 'exec 3<>/mnt/db/rows; echo row >&3; sync /mnt/db/rows; exec sleep 1h'"
+    await "host$client has written" on "$1" test -s "$top/db/rows"
+    run 1 "$create -d --name db --mount type=bind,source=$top/db,target=/data box:1"
+    await "the task waits for a client of NFSv$2" waits_for_nfs
+    # Only NFSv4 names the file.
+    [ "$2" = 3 ] || run 1 "$create --name other --mount type=bind,source=$top/other,target=/data box:1 && muster service rm other"
+    run "$client" 'systemctl stop writer && umount /mnt'
+    await "the task runs" on 1 muster exec db cat /data/rows
+    run 1 "muster service rm db && muster volume rm --force $top/{db,other}"
+}
+
+step_nfs() {
+    local host
+    for host in 1 2; do
+        run "$host" "mkdir -p /srv/nas && echo '/srv/nas 10.0.0.0/24(rw,no_root_squash,no_subtree_check)' >/etc/exports &&" \
+            'systemctl start nfs-server'
+        check_nfs "$host" 4
+        check_nfs "$host" 3
+        run "$host" 'systemctl stop nfs-server && rm /etc/exports'
+    done
 }
 
 # variant NAME SED_SCRIPT [BINARY]: the package with another control file, and with another binary or no files.
