@@ -50,7 +50,8 @@ impl Volumes {
             "delete that directory on the node".to_owned()
         } else {
             format!(
-                "remove the volume with `muster volume rm {name}`, or only this copy with --node"
+                "remove an outdated copy with `muster volume rm --node NODE {name}`, or an unused \
+                 volume with `muster volume rm {name}`"
             )
         };
         Err(ExecutorError::Rejected(format!(

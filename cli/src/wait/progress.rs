@@ -116,7 +116,14 @@ impl Progress {
             let Some(problem) = problem(name, view) else {
                 continue;
             };
-            let text = cut(&sentence(&problem), REASON_CHARS_MAX);
+            let mut text = sentence(&problem);
+            // The reason for a wait in the preparation ends with the next step.
+            if view
+                .task
+                .is_none_or(|task| task.status.state != TaskState::Preparing)
+            {
+                text = cut(&text, REASON_CHARS_MAX);
+            }
             if self.problems.get(&view.slot) != Some(&text) {
                 out.note(&text);
                 self.problems.insert(view.slot, text);

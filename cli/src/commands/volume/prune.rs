@@ -67,8 +67,8 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     }
     if removals.iter().any(|(request, _)| !request.node.is_empty()) {
         context.out.note(
-            "outdated and former data has the writes that a restore, import, adopt or reset gave \
-             up, and those to the source of a move after its last pass",
+            "outdated copies and former data may have the only copy of what was written before a \
+             restore, import, adopt or reset",
         );
     }
     if !args.force {

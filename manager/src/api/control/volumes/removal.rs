@@ -107,6 +107,11 @@ impl Control {
                 "the data of volume {name} stays on node {node}, which {why}"
             ));
         }
+        let part = match (request.only_former, request.only_outdated) {
+            (true, _) => "the former data of ",
+            (false, true) => "the outdated copy of ",
+            (false, false) => "",
+        };
         // Any node may reject the removal, and the current data must not be gone by then.
         reachable.sort_by_key(|(_, target)| Some(target.node) == own);
         for (session, target) in reachable {
@@ -117,7 +122,7 @@ impl Control {
                 .await;
             removed.map_err(|why| {
                 Status::failed_precondition(format!(
-                    "volume {name} was not removed from node {node_name}: {why}"
+                    "{part}volume {name} was not removed from node {node_name}: {why}"
                 ))
             })?;
         }
