@@ -13,7 +13,7 @@ use bollard::{
     query_parameters::{CreateContainerOptionsBuilder, KillContainerOptions},
 };
 use muster::demo::image;
-use muster_lab::require;
+use muster_lab::{require, wait};
 use muster_tests::{
     binary,
     busybox::{self, BusyboxCluster},
@@ -151,7 +151,22 @@ fn create_alias(lab: &BusyboxCluster, path: &str) {
 }
 
 fn kill(lab: &BusyboxCluster, name: &str) {
-    block_on(client(lab).kill_container(name, None::<KillContainerOptions>)).expect("it stops");
+    let docker = client(lab);
+    block_on(docker.kill_container(name, None::<KillContainerOptions>)).expect("it stops");
+    // The engine may respond before its list shows the exit.
+    wait::until("the container to leave the list", || {
+        let running = block_on(docker.list_containers(None)).expect("a list");
+        let mut names = running
+            .into_iter()
+            .flat_map(|it| it.names.unwrap_or_default());
+        names.find(|it| it[1..] == *name).map_or(Ok(()), Err)
+    });
+}
+
+/// Removes the service `app`. Unlike `service rm`, this returns only after its task with the volume has finished.
+fn remove_app(lab: &BusyboxCluster) {
+    lab.muster("service update --mount-rm /v --update-order stop-first app");
+    lab.muster("service rm app");
 }
 
 #[muster_lab::test(full(docker))]
@@ -485,14 +500,17 @@ fn a_task_waits_for_a_loop_device_with_a_file_of_its_volume() {
     let words = [
         "service", "create", "--name", "db", "--mount", &mount, &lab.image,
     ];
+    let progress = lab.hosts.dir().join("progress");
+    let file = std::fs::File::create(&progress).expect("a file");
     let mut create = lab.cluster[0].muster(&words);
-    let mut create = create.stderr(Stdio::piped()).spawn().expect("muster runs");
+    let mut create = create.stderr(file).spawn().expect("muster runs");
     let advice = format!("losetup -d {}", device.0);
     lab.until_shown("status", &advice);
     assert!(!lab.try_shell("db", "true").status.success());
-    let progress = BufReader::new(create.stderr.take().expect("a pipe"));
-    let mut lines = progress.lines().map_while(Result::ok);
-    assert!(lines.any(|line| line.contains(&advice)));
+    wait::until("the command to show the advice", || {
+        let shown = std::fs::read_to_string(&progress).expect("a file");
+        shown.contains(&advice).then_some(()).ok_or(shown)
+    });
     drop(device);
     assert!(create.wait().expect("it exits").success());
 }
@@ -514,8 +532,8 @@ fn prune_keeps_data_that_has_changed_since_its_last_task() {
     lab.create_with("own", "--mount source=own,target=/v IMAGE sh -c", &[script]);
     lab.until_shell("own", "test -e /v/begun");
     let data = directory(&lab, "db", 1);
-    lab.muster("service scale app=0");
-    lab.muster("service rm app own");
+    remove_app(&lab);
+    lab.muster("service rm own");
     shell(Path::new(&data), "echo nightly >>rows");
     fails(&lab, "volume prune --force", changed);
     assert_eq!(lab.muster("volume ls --format {{.Name}}"), "db");
@@ -578,16 +596,15 @@ fn a_daemon_that_cannot_see_other_processes_says_so_and_prunes_none_of_their_wri
 
     lab.until_shown("status --format {{.Kind}}", "volume-writers-unknown");
     lab.muster("service update --force app");
-    lab.muster("volume backup db");
     start(&lab, "late", "db:/v");
     fails(&lab, "volume backup db", "container late");
     kill(&lab, "late");
     block_on(client(&lab).remove_container("late", None)).expect("it is removed");
+    lab.muster("volume backup db");
     lab.muster("service update --label-add muster.shares_data=true app");
     lab.until_shown("status", "all is well");
 
-    lab.muster("service scale app=0");
-    lab.muster("service rm app");
+    remove_app(&lab);
     shell(Path::new(&data), "echo unseen >>rows");
     fails(
         &lab,
