@@ -568,7 +568,8 @@ step_nfs() {
             'systemctl start nfs-server'
         check_nfs "$host" 4
         check_nfs "$host" 3
-        run "$host" 'systemctl stop nfs-server && rm /etc/exports'
+        # Without the server, nfsdcld floods the journal.
+        run "$host" 'systemctl stop nfs-server nfsdcld && rm /etc/exports'
     done
 }
 
