@@ -25,7 +25,7 @@ fn on(laptop: &Laptop, host: usize, script: &str) {
 
 fn health(host: usize, words: &str) -> String {
     format!(
-        "curl -sm 2 -w '%{{http_code}}' http://$HOST{host}/.well-known/muster/health | xargs | grep '{words}'"
+        "curl -sSm 30 -w '%{{http_code}}' http://$HOST{host}/.well-known/muster/health | xargs | tee /dev/stderr | grep '{words}'"
     )
 }
 
