@@ -183,7 +183,9 @@ async fn connect(
     let (address, lease) = loop {
         changed.mark_unchanged();
         let target = (header.protocol, header.target);
-        let admission = shared.rotation().admit(header.task_id, target);
+        let admission = shared
+            .rotation()
+            .admit(header.task_id, target, Instant::now());
         match admission {
             Admission::Granted { address, lease } => break (address, lease),
             Admission::Rejected => return Err(HopResult::NotHere),

@@ -214,7 +214,7 @@ impl Proxy {
         let routes = self.shared.router.compile(&view.routes);
         let mut rotation = self.shared.rotation();
         if let Some(routes) = routes {
-            rotation.set_routed(routes.targets());
+            rotation.set_routed(routes.targets(), Instant::now());
             self.shared.router.install(routes);
         }
         // The next daemon may adopt a task that the last one had begun to drain.

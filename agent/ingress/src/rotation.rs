@@ -37,6 +37,9 @@ use super::{port::Port, view::LocalBackend};
 const AVOID_AFTER_FAILURE: Duration = Duration::from_secs(1);
 /// Time for which a task that has never accepted a connection counts as starting.
 const START_MAX: Duration = Duration::from_secs(30);
+/// Time for which other nodes still reach a port after its last route has left it. They may learn of that later, and
+/// have no other destination for their requests until then.
+const FORMER_ROUTE_MAX: Duration = Duration::from_secs(15);
 
 #[derive(Debug)]
 pub(super) struct Rotation {
@@ -46,6 +49,8 @@ pub(super) struct Rotation {
     routes: BTreeMap<Destination, Route>,
     /// The container ports that HTTP routes lead to.
     routed: BTreeSet<(ServiceId, u16)>,
+    /// Those that routes have left, and the time until which each is admitted.
+    former_routed: BTreeMap<(ServiceId, u16), Instant>,
     own: BTreeMap<TaskId, LocalBackend>,
     /// Listed nodes that did not respond, and the time until which each is avoided.
     suspects: BTreeMap<NodeId, Instant>,
@@ -122,10 +127,14 @@ impl Member {
     }
 
     fn lease(&mut self, route: &Route) -> BackendClaim {
-        self.service = Some(route.service_id);
+        self.lease_until(route.service_id, route.unpublished.clone())
+    }
+
+    fn lease_until(&mut self, service: ServiceId, unpublished: CancellationToken) -> BackendClaim {
+        self.service = Some(service);
         BackendClaim {
             leaving: self.leaving.clone(),
-            unpublished: route.unpublished.clone(),
+            unpublished,
             deposed: self.deposed.clone(),
             _connection: self.connections.token(),
             _substitution: None,
@@ -251,6 +260,7 @@ impl Rotation {
             members: BTreeMap::new(),
             routes: BTreeMap::new(),
             routed: BTreeSet::new(),
+            former_routed: BTreeMap::new(),
             own: BTreeMap::new(),
             suspects: BTreeMap::new(),
             localities: BTreeMap::new(),
@@ -258,7 +268,11 @@ impl Rotation {
     }
 
     /// Takes effect with the next list.
-    pub(super) fn set_routed(&mut self, routed: BTreeSet<(ServiceId, u16)>) {
+    pub(super) fn set_routed(&mut self, routed: BTreeSet<(ServiceId, u16)>, now: Instant) {
+        self.former_routed.retain(|_, until| now < *until);
+        let left = self.routed.difference(&routed);
+        self.former_routed
+            .extend(left.map(|target| (*target, now + FORMER_ROUTE_MAX)));
         self.routed = routed;
     }
 
@@ -408,8 +422,13 @@ impl Rotation {
     }
 
     /// Decides about a connection from another node. `target` must be a port that the task's
-    /// service publishes, or that one of its routes leads to.
-    pub(super) fn admit(&mut self, id: TaskId, (protocol, target): Port) -> Admission {
+    /// service publishes, or that one of its routes leads to or has just left.
+    pub(super) fn admit(
+        &mut self,
+        id: TaskId,
+        (protocol, target): Port,
+        now: Instant,
+    ) -> Admission {
         if self
             .members
             .get(&id)
@@ -428,8 +447,13 @@ impl Rotation {
             .routes
             .get_key_value(&Destination::Routed(own.service_id, target))
             .filter(|_| protocol == Protocol::Tcp);
-        let Some((_, route)) = routed.or_else(|| self.routes.iter().find(published)) else {
-            return Admission::NotPublished;
+        let former = self.former_routed.get(&(own.service_id, target));
+        let unpublished = match routed.or_else(|| self.routes.iter().find(published)) {
+            Some((_, route)) => route.unpublished.clone(),
+            None if protocol == Protocol::Tcp && former.is_some_and(|until| now < *until) => {
+                CancellationToken::new()
+            }
+            None => return Admission::NotPublished,
         };
         let member = self
             .members
@@ -437,7 +461,7 @@ impl Rotation {
             .or_insert_with(|| Member::new(Listing::Unlisted));
         Admission::Granted {
             address: SocketAddr::new(own.address, target),
-            lease: member.lease(route),
+            lease: member.lease_until(own.service_id, unpublished),
         }
     }
 
@@ -743,7 +767,9 @@ mod tests {
     #[test]
     fn other_nodes_get_in_until_the_task_drains() {
         let mut rotation = Rotation::new(HERE);
-        let admit = |rotation: &mut Rotation| rotation.admit(task(1), (Protocol::Tcp, 8080));
+        let admit = |rotation: &mut Rotation| {
+            rotation.admit(task(1), (Protocol::Tcp, 8080), Instant::now())
+        };
         assert!(matches!(admit(&mut rotation), Admission::NoSuchTask));
         offer(&mut rotation, 1);
         assert!(matches!(admit(&mut rotation), Admission::NotPublished));
@@ -753,7 +779,7 @@ mod tests {
         };
         assert_eq!(address, SocketAddr::from(([127, 0, 0, 1], 8080)));
         assert!(matches!(
-            rotation.admit(task(1), (Protocol::Tcp, 22)),
+            rotation.admit(task(1), (Protocol::Tcp, 22), Instant::now()),
             Admission::NotPublished
         ));
         let connections = rotation.drain(task(1));
@@ -766,6 +792,29 @@ mod tests {
         );
         drop(lease);
         assert!(connections.is_empty());
+    }
+
+    #[test]
+    fn other_nodes_get_in_for_a_while_after_a_route_has_moved() {
+        let (mut rotation, now) = (Rotation::new(HERE), Instant::now());
+        offer(&mut rotation, 1);
+        for routed in [&[(SERVICE, 8080)][..], &[], &[]] {
+            rotation.set_routed(routed.iter().copied().collect(), now);
+            rotation.set(Vec::new());
+        }
+        for (port, at, wanted) in [
+            ((Protocol::Tcp, 8080), now, true),
+            ((Protocol::Udp, 8080), now, false),
+            ((Protocol::Tcp, 22), now, false),
+            ((Protocol::Tcp, 8080), now + FORMER_ROUTE_MAX, false),
+        ] {
+            let admission = rotation.admit(task(1), port, at);
+            assert_eq!(
+                matches!(admission, Admission::Granted { .. }),
+                wanted,
+                "{port:?}"
+            );
+        }
     }
 
     #[test]

@@ -170,7 +170,7 @@ mod tests {
             let nodes = (0..rates.len()).map(|node| {
                 let node = NodeId::from_bits(node as u128);
                 let mut rotation = Rotation::new(node);
-                rotation.set_routed(BTreeSet::from([(SERVICE, TARGET)]));
+                rotation.set_routed(BTreeSet::from([(SERVICE, TARGET)]), Instant::now());
                 rotation.set(vec![IngressService {
                     service_id: SERVICE,
                     ports: Vec::new(),
@@ -218,7 +218,7 @@ mod tests {
                         local += 1;
                     } else {
                         let peer = &mut self.nodes[self.places[index]];
-                        peer.admit(task, (Protocol::Tcp, TARGET));
+                        peer.admit(task, (Protocol::Tcp, TARGET), self.now);
                         let clients = peer.own_clients(task, TARGET, true);
                         self.nodes[node].note_peer_clients(task, TARGET, true, clients, self.now);
                     }
