@@ -4,7 +4,7 @@
 //! | Name | Content |
 //! |---|---|
 //! | `muster.json` | the marker, and whether a later generation has superseded it |
-//! | `idle-NAME` | nothing; its time of modification is when a task or the node [last used](idle) the directory `NAME` |
+//! | `idle-NAME` | nothing; it has the time of the [last use](idle) of the directory `NAME` |
 //! | `upload-ID` | an archive that is being unpacked or has been, or the complete copy of a move or a restore |
 //! | `upload-ID.ATTEMPT` | the staging directory of a job |
 //! | `next-ID-GENERATION` | data that takes the place of the present data once the marker names it |

@@ -3,6 +3,7 @@
 //! The leader computes them (`muster_core::problems`), and clients display them. They are never
 //! stored. Work in progress, such as a rollout, is not a problem.
 
+mod display;
 mod incident;
 mod text;
 

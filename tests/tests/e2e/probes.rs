@@ -25,7 +25,8 @@ fn on(laptop: &Laptop, host: usize, script: &str) {
 
 fn health(host: usize, words: &str) -> String {
     format!(
-        "curl -sSm 30 -w '%{{http_code}}' http://$HOST{host}/.well-known/muster/health | xargs | tee /dev/stderr | grep '{words}'"
+        "curl -sSm 30 -w '%{{http_code}}' http://$HOST{host}/.well-known/muster/health | xargs | \
+         tee /dev/stderr | grep '{words}'"
     )
 }
 

@@ -1,7 +1,5 @@
 //! The reason and the next step of each problem, in words.
 
-use std::fmt;
-
 use super::{LastBackup, Problem, ProblemCause as Cause, ProblemSubject};
 use crate::volume::{ForeignWriter, SHARES_DATA_LABEL};
 use crate::waiting::VolumeObstacle;
@@ -585,22 +583,5 @@ fn with(reason: &str, detail: &str) -> String {
         reason.to_owned()
     } else {
         format!("{reason}: {detail}")
-    }
-}
-
-/// Formats the subject as `cluster` or `service web`.
-impl fmt::Display for ProblemSubject {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.name.as_str() {
-            "" => out.write_str(self.kind.as_str()),
-            name => write!(out, "{} {name}", self.kind.as_str()),
-        }
-    }
-}
-
-impl fmt::Display for Problem {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (reason, next_step) = self.reason_and_next_step();
-        write!(out, "{}: {reason}; {next_step}", self.subject)
     }
 }
