@@ -49,10 +49,12 @@ pub(super) struct Exchange {
     bytes: usize,
 }
 
-/// What a log needs of the request as it has arrived.
+/// The request as it has arrived, for a log and for a second search of its rule.
 pub(super) struct LoggedHead {
     pub(super) is_always_logged: bool,
     pub(super) client: Option<std::net::IpAddr>,
+    /// That of the client before a trusted proxy.
+    pub(super) scheme: super::Scheme,
     pub(super) method: hyper::Method,
     pub(super) uri: hyper::Uri,
     pub(super) host: Option<HeaderValue>,

@@ -29,6 +29,7 @@ use super::{
     headers,
     index::IndexedRule,
     own_response::text,
+    request::moved_rule,
     request_body::{self, RequestBody, TaskWait},
 };
 use crate::{
@@ -292,11 +293,18 @@ pub(super) async fn send(
     upgrade: Option<OnUpgrade>,
 ) -> Response<ResponseContent> {
     let shared = &*exchange.client.shared;
+    let (mut rule, mut moved) = (rule, None);
     let mut chooser = TaskChooser::new(&exchange.client, rule, request.headers());
     let expects_continue = request.headers().contains_key(header::EXPECT);
     let upload = request.body().state();
     loop {
         let Some(mut upstream) = chooser.connect().await else {
+            if let Some(next) = moved_rule(exchange, rule) {
+                exchange.rule = Some(next.clone());
+                rule = &**moved.insert(next);
+                chooser = TaskChooser::new(&exchange.client, rule, request.headers());
+                continue;
+            }
             exchange.cause = chooser.obstacle.locked().take();
             return text(
                 StatusCode::SERVICE_UNAVAILABLE,

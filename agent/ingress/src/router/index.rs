@@ -4,7 +4,7 @@
 use std::{
     borrow::Cow,
     cmp::Reverse,
-    collections::{BTreeSet, HashMap},
+    collections::{BTreeMap, BTreeSet, HashMap},
     sync::{Arc, OnceLock},
     time::SystemTime,
 };
@@ -78,6 +78,17 @@ impl IndexedRule {
             counters: Arc::default(),
             split_counters: None,
         }
+    }
+
+    /// Returns whether the other rule leads to another service or port, and otherwise treats requests alike.
+    pub(super) fn has_moved_to(&self, other: &Self) -> bool {
+        let without_target = |rule: &RouteRule| RouteRule {
+            port: 0,
+            task_ports: BTreeMap::new(),
+            ..rule.clone()
+        };
+        (self.service_id, self.port) != (other.service_id, other.port)
+            && without_target(self) == without_target(other)
     }
 
     pub(super) fn is_guarded(&self) -> bool {

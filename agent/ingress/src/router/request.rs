@@ -1,6 +1,6 @@
 //! Checks a request, finds its rule, and passes it through the rule's middlewares.
 
-use std::{borrow::Cow, net::IpAddr, sync::Arc};
+use std::{borrow::Cow, net::IpAddr, ptr, sync::Arc};
 
 use http_body_util::Either;
 use hyper::{
@@ -100,6 +100,7 @@ async fn admit(
     exchange.head = Some(LoggedHead {
         is_always_logged: settings.access_log,
         client: origin.address,
+        scheme: origin.scheme,
         method: request.method().clone(),
         uri: request.uri().clone(),
         host: authority.clone(),
@@ -138,7 +139,8 @@ async fn admit(
             &index,
             [client.scheme, origin.scheme],
             &host,
-            request,
+            request.method(),
+            request.uri().path(),
         )?)
         .clone();
     if rule.closed.is_some() {
@@ -160,6 +162,17 @@ async fn admit(
     .await?;
     address_task(request, rule.protocol).ok_or_else(|| bad_request("the host is invalid\n"))?;
     Ok(rule)
+}
+
+/// Returns the rule that the request matches now, if its own has moved meanwhile. A request to an authenticator has
+/// matched none.
+pub(super) fn moved_rule(exchange: &Exchange, rule: &IndexedRule) -> Option<Arc<IndexedRule>> {
+    let (client, head) = (&exchange.client, exchange.head.as_ref()?);
+    exchange.rule.as_deref().filter(|it| ptr::eq(*it, rule))?;
+    let (index, host) = (client.shared.router.index(), host_of(head.host.as_ref()?)?);
+    let schemes = [client.scheme, head.scheme];
+    let found = find(&index, schemes, &host, &head.method, head.uri.path());
+    found.ok().filter(|found| rule.has_moved_to(found))
 }
 
 fn authority(request: &Request<Incoming>) -> Option<HeaderValue> {
@@ -206,16 +219,16 @@ fn find(
     index: &RouteIndex,
     schemes: [Scheme; 2],
     host: &str,
-    request: &Request<Incoming>,
+    method: &Method,
+    path: &str,
 ) -> Result<Arc<IndexedRule>, OwnResponse> {
-    let path = request.uri().path();
     if let Some(token) = path.strip_prefix(CHALLENGE_PATH)
         && let Some(challenge) = index.table.challenges.get(host)
         && challenge.key_authorization.split('.').next() == Some(token)
     {
         return Err(text(StatusCode::OK, challenge.key_authorization.clone()).into());
     }
-    if request.method() == Method::CONNECT || !path.starts_with('/') {
+    if method == Method::CONNECT || !path.starts_with('/') {
         return Err(bad_request("the request needs a path\n"));
     }
     // The task gets the path as it is. However it decodes that, the same rule must apply.

@@ -342,3 +342,41 @@ async fn a_remembered_password_counts_only_for_its_user_and_hash() {
         .expect("GET /", "Authorization: Basic YTpj\n", " 429 ")
         .await;
 }
+
+#[tokio::test]
+async fn a_waiting_request_follows_its_route_unless_that_has_changed() {
+    const EMPTY: ServiceId = ServiceId::from_bits(2);
+    let move_routes = |table: &mut RouteTable, from, to| {
+        let routes = table.services.remove(&from).unwrap();
+        table.services.insert(to, routes);
+    };
+    // The index is that of the rule which gets a middleware, and the path that of the second rule.
+    for (changed, path, wanted) in [
+        (1, "/other", " 200 "),
+        (0, "/other", " 503 "),
+        (1, "/admin", " 503 "),
+    ] {
+        let router = TestRouter::start(&["a.test", "a.test/other"]).await;
+        router
+            .edit(|table| move_routes(table, SERVICE, EMPTY))
+            .await;
+        let permits = &router.proxy.shared.waiting_permits;
+        let all = permits.available_permits();
+        let moved = async {
+            while permits.available_permits() == all {
+                tokio::task::yield_now().await;
+            }
+            let change = |table: &mut RouteTable| {
+                move_routes(table, EMPTY, SERVICE);
+                let rules = &mut service(table).rules;
+                rules[changed].middlewares.push(Middleware::Compress);
+                path.clone_into(&mut rules[1].path);
+            };
+            router.edit(change).await;
+        };
+        tokio::join!(
+            router.expect("POST /admin/a", "Content-Length: 0\n", wanted),
+            moved
+        );
+    }
+}
