@@ -358,7 +358,7 @@ impl Volumes {
                 let _claiming = claiming.blocking_lock();
                 directory.expire(marker)?
             };
-            expired.iter().try_for_each(|path| directory.delete(path))?;
+            directory.delete_unchanged(&expired)?;
             // No move may begin to write beside the data until the volume is removed.
             Ok(Some(claiming.blocking_lock_owned()).filter(|_| directory.is_unused()))
         };
@@ -366,6 +366,26 @@ impl Volumes {
             Some(_claiming) => self.remove(remove).await,
             None => Ok(()),
         }
+    }
+
+    async fn remove_former(
+        &self,
+        store: &dyn VolumeStore,
+        name: &str,
+        only_unchanged: bool,
+    ) -> Result<()> {
+        let Some(directory) = self.open(store, name).await? else {
+            return Ok(());
+        };
+        // What a claim sets aside during the checks stays.
+        let listed = directory.clone();
+        let former = blocking(move || listed.former()).await?;
+        if only_unchanged {
+            idle::check_unchanged(name, Some(directory.clone()), true).await?;
+        }
+        self.check_deletion(name, former.clone()).await?;
+        let deleted = blocking(move || former.iter().try_for_each(|path| directory.delete(path)));
+        deleted.await?.map_err(|error| of_disk(&error))
     }
 
     async fn remove(
@@ -381,17 +401,12 @@ impl Volumes {
         let Some(store) = self.executor.volumes() else {
             return Ok(());
         };
-        if only_unchanged {
-            self.check_unchanged(store, &name, only_former).await?;
-        }
         if only_former {
-            let Some(directory) = self.open(store, &name).await? else {
-                return Ok(());
-            };
-            self.check_former(&name, &directory).await?;
-            return blocking(move || directory.remove_former())
-                .await?
-                .map_err(|error| of_disk(&error));
+            return self.remove_former(store, &name, only_unchanged).await;
+        }
+        if only_unchanged {
+            let directory = self.find(store, &name).await?;
+            idle::check_unchanged(&name, directory, false).await?;
         }
         if let Some(storage) = self.on_host.storage(&name)
             && let Some(directory) = self.find_on_host(&name, &storage).await?

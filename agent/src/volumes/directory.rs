@@ -9,6 +9,7 @@
 //! | `upload-ID.ATTEMPT` | the staging directory of a job |
 //! | `next-ID-GENERATION` | data that takes the place of the present data once the marker names it |
 //! | `former-TIME[-ID-GENERATION]` | data that was set aside, and its marker if it may expire |
+//! | `former-TIME-changed` | the same for an outdated copy that has writes of its own |
 //!
 //! The data of a [path of the host](super::host_volumes) has its marker elsewhere, and the other names begin with
 //! `.NAME.muster-`. A mount point cannot be renamed, so it has them inside, where they begin with `.muster-`.
@@ -79,6 +80,9 @@ struct MarkerFile {
     /// Start of the last pass of a move, in milliseconds since the Unix epoch. The copy has no later change.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     copied_at: Option<u64>,
+    /// If this generation sets an outdated copy aside: later changes of that are in no other copy.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    former_used_at: Option<u64>,
     /// Of the data at a path of the host.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     identity: Option<Identity>,
@@ -95,6 +99,7 @@ impl MarkerFile {
             successor: None,
             has_predecessor: false,
             copied_at: None,
+            former_used_at: None,
             identity: None,
             file_system: None,
         }
@@ -332,11 +337,8 @@ impl VolumeDirectory {
         let last = self.as_last_claimed();
         let has_predecessor = last.as_ref().is_some_and(Self::has_predecessor);
         // Former data without a marker does not expire.
-        let other = found.filter(|found| *found != claim.marker);
-        let former = other
-            .filter(|found| !(claim.content.replaces_data() && self.may_have_late_writes(*found)));
         let is_source = self.marker_file()?.is_some_and(|it| it.copied_at.is_some());
-        let has_late_writes = is_source && former != other;
+        let former = found.filter(|found| *found != claim.marker && is_source);
         if found != Some(claim.marker) {
             let is_of_host = !matches!(self.kind, Kind::Engine);
             if is_of_host && claim.content == ExpectedContent::Reset {
@@ -370,6 +372,7 @@ impl VolumeDirectory {
             self.record_claim()?;
             self.write_marker(&MarkerFile {
                 has_predecessor,
+                former_used_at: self.outdated_since(claim.marker),
                 ..MarkerFile::new(claim.marker)
             })?;
         } else if self.last_claim.is_some()
@@ -383,9 +386,6 @@ impl VolumeDirectory {
         }
         let is_other_data = found != Some(claim.marker) || next.is_dir();
         self.swap(&next, former)?;
-        if has_late_writes {
-            self.keep_latest_former();
-        }
         if is_other_data {
             self.record_use();
         }
@@ -471,7 +471,7 @@ impl VolumeDirectory {
     pub(super) fn expire(&self, marker: Marker) -> io::Result<Vec<PathBuf>> {
         if self.marker()? == Some(marker) {
             fs::remove_file(self.records.join(MARKER))?;
-            self.set_aside(Some(marker))?;
+            self.set_aside(&suffix(marker))?;
             create_directory(&self.data)?;
         }
         Ok(self.expiring(marker))

@@ -6,7 +6,7 @@ use muster_types::{assignment::Assignment, mount::MountSource};
 use tokio::time::timeout;
 
 use super::{Volumes, blocking, directory::VolumeDirectory};
-use crate::executor::{ExecutorError, Result, volumes::VolumeStore};
+use crate::executor::{ExecutorError, Result};
 
 /// An engine that hangs must not hold up the report that a task has finished.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -30,34 +30,28 @@ impl Volumes {
         };
         let _late = timeout(RELEASE_TIMEOUT, release_all).await;
     }
+}
 
-    pub(super) async fn check_unchanged(
-        &self,
-        store: &dyn VolumeStore,
-        name: &str,
-        only_former: bool,
-    ) -> Result<()> {
-        let directory = if only_former {
-            self.open(store, name).await?
-        } else {
-            self.find(store, name).await?
-        };
-        let changed = blocking(move || directory?.changed_by_others(only_former));
-        let Some(changed) = changed.await? else {
-            return Ok(());
-        };
-        let next = if only_former {
-            "delete that directory on the node".to_owned()
-        } else {
-            format!(
-                "remove an outdated copy with `muster volume rm --node NODE {name}`, or an unused \
+pub(super) async fn check_unchanged(
+    name: &str,
+    directory: Option<VolumeDirectory>,
+    only_former: bool,
+) -> Result<()> {
+    let changed = blocking(move || directory?.changed_by_others(only_former));
+    let Some(changed) = changed.await? else {
+        return Ok(());
+    };
+    let next = if only_former {
+        "delete that directory on the node".to_owned()
+    } else {
+        format!(
+            "remove an outdated copy with `muster volume rm --node NODE {name}`, or an unused \
                  volume with `muster volume rm {name}`"
-            )
-        };
-        Err(ExecutorError::Rejected(format!(
-            "{} has changed since its last task, so another program may use it; if you do not need \
+        )
+    };
+    Err(ExecutorError::Rejected(format!(
+        "{} has changed since its last task, so another program may use it; if you do not need \
              those files, {next}",
-            changed.display()
-        )))
-    }
+        changed.display()
+    )))
 }

@@ -262,12 +262,21 @@ fn a_change_after_the_last_use_is_somebody_elses() {
         ("finish write empty", (false, false)),
         ("finish write pass supersede", (false, false)),
         ("finish pass write supersede", (true, false)),
-        ("downgrade write finish", (false, false)),
+        ("downgrade write finish", (true, false)),
         ("downgrade write survey", (false, false)),
         ("downgrade survey write", (true, false)),
         ("write reset", (false, false)),
         ("pass reset", (false, false)),
         ("pass write reset", (true, true)),
+        ("finish supersede reset", (false, false)),
+        ("finish supersede write reset", (true, true)),
+        ("pass write crash reset", (true, true)),
+        ("pass crash write reset", (true, true)),
+        ("pass write crash return", (true, true)),
+        ("finish return", (false, false)),
+        ("finish write return", (true, true)),
+        ("finish unmark reset", (false, false)),
+        ("finish unmark write reset", (true, true)),
         ("link reset link-again finish", (false, false)),
         ("reset write-former finish", (true, true)),
         ("reset write-former prune", (false, false)),
@@ -293,6 +302,17 @@ fn a_change_after_the_last_use_is_somebody_elses() {
                 "adopt" => next(ExpectedContent::Existing),
                 "reset" => next(ExpectedContent::Reset),
                 "pass" => directory.record_last_pass().expect("recorded"),
+                "return" => directory
+                    .claim(&claim(3, ExpectedContent::Reset), false)
+                    .expect("claimed"),
+                "unmark" => fs::remove_file(data.with_file_name("muster.json")).expect("removed"),
+                "crash" => {
+                    // Undoing the renames leaves what a crash after the write of the marker does.
+                    next(ExpectedContent::Reset);
+                    let pending = format!("next-{}-2", own.marker.id);
+                    fs::rename(&data, data.with_file_name(pending)).expect("renamed");
+                    fs::rename(&directory.former()[0], &data).expect("renamed");
+                }
                 "prune" => directory.remove_former().expect("removed"),
                 "downgrade" => {
                     fs::remove_file(scratch.path().join("db/idle-files")).expect("removed");
@@ -308,6 +328,29 @@ fn a_change_after_the_last_use_is_somebody_elses() {
 }
 
 #[test]
+fn former_data_without_a_record_is_compared_with_the_time_in_its_name() {
+    for (age_ms, end, is_kept) in [(0, "", false), (0, "-a-1", false), (60_000, "-a-1", true)] {
+        for (_scratch, _, directory) in [used(), used_path(false)] {
+            let unnamed = directory.upload(UPLOAD);
+            fs::create_dir(&unnamed).expect("a directory");
+            fs::write(unnamed.join("rows"), "").expect("a file");
+            // The rename below is a change, too, however late it comes.
+            let time = UNIX_EPOCH.elapsed().expect("a time").as_millis() + 30_000 - age_ms;
+            let name = format!("former-{time}{end}");
+            let former = unnamed
+                .to_string_lossy()
+                .replace(&format!("upload-{UPLOAD}"), &name);
+            fs::rename(unnamed, former).expect("renamed");
+            assert_eq!(
+                directory.changed_by_others(true).is_some(),
+                is_kept,
+                "{name}"
+            );
+        }
+    }
+}
+
+#[test]
 fn a_changed_copy_does_not_expire_after_it_was_set_aside() {
     let (_scratch, data, directory) = used();
     let marker = claim(1, ExpectedContent::Marked).marker;
@@ -318,6 +361,24 @@ fn a_changed_copy_does_not_expire_after_it_was_set_aside() {
         .expect("claimed");
     assert_eq!(former_rows(&directory), ["first"]);
     assert!(directory.expire(marker).expect("no change").is_empty());
+}
+
+#[test]
+fn former_data_expires_only_if_it_has_not_changed_since() {
+    for is_changed in [false, true] {
+        let (_scratch, _, directory) = used();
+        directory.record_last_pass().expect("recorded");
+        let returned = claim(3, ExpectedContent::Reset);
+        directory.claim(&returned, false).expect("claimed");
+        let expired = directory
+            .expire(claim(1, ExpectedContent::Marked).marker)
+            .expect("listed");
+        if is_changed {
+            change_later(&expired[0].join("rows"));
+        }
+        directory.delete_unchanged(&expired).expect("deleted");
+        assert_eq!(expired[0].exists(), is_changed);
+    }
 }
 
 #[test]

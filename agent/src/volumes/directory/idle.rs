@@ -2,7 +2,7 @@
 //! Something else has made each later change, even if it has no file open now.
 //!
 //! A record is the time of modification of an empty file, so renewing it needs no room on the disk. If that fails, the
-//! data seems changed, which is safe.
+//! data seems changed, which is safe. Former data without a record has the time in its name.
 
 use std::{
     fs::{self, File},
@@ -11,10 +11,17 @@ use std::{
     time::{SystemTime, UNIX_EPOCH},
 };
 
+use muster_types::volume::Marker;
 use rustix::fs::{Mode, OFlags};
 
 use super::{FORMER, Kind, VolumeDirectory};
 use crate::volumes::{host_files, measure};
+
+/// End of the name of former data that had changed before it was set aside.
+pub(super) const CHANGED: &str = "-changed";
+
+/// The time in the name of former data is from before its rename, which counts as a change.
+const RENAME_MS: u64 = 1_000;
 
 impl VolumeDirectory {
     fn record_of(&self, directory: &Path) -> PathBuf {
@@ -23,23 +30,11 @@ impl VolumeDirectory {
     }
 
     pub(super) fn record_use_of(&self, directory: &Path) {
-        self.record(directory, SystemTime::now());
-    }
-
-    /// Makes the latest former data count as changed.
-    pub(super) fn keep_latest_former(&self) {
-        let all = self.entries(|name| name.starts_with(FORMER));
-        if let Some(latest) = all.iter().max() {
-            self.record(latest, UNIX_EPOCH);
-        }
-    }
-
-    fn record(&self, directory: &Path, time: SystemTime) {
         // A task may reach the directory of the records, and put a link or a FIFO there.
         let flags = OFlags::CREATE | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
         let touched = rustix::fs::open(self.record_of(directory), flags, Mode::RUSR | Mode::WUSR)
             .map_err(io::Error::from)
-            .and_then(|file| File::from(file).set_modified(time));
+            .and_then(|file| File::from(file).set_modified(SystemTime::now()));
         if let Err(error) = touched {
             tracing::debug!(directory = %directory.display(), %error, "cannot record the use of data");
         }
@@ -52,7 +47,7 @@ impl VolumeDirectory {
         }
     }
 
-    /// The same only if there is a record, so a volume that is not pinned gets no file.
+    /// The same only if there is a record, so a task adds no file to a volume that is not pinned.
     pub(in crate::volumes) fn renew_use(&self) {
         if self.record_of(&self.data).exists() {
             self.record_use();
@@ -68,23 +63,52 @@ impl VolumeDirectory {
 
     /// Returns a directory that a removal would delete, and that has changed since its last use.
     pub(in crate::volumes) fn changed_by_others(&self, only_former: bool) -> Option<PathBuf> {
-        let has_data = !only_former && matches!(self.kind, Kind::Engine);
-        let data = has_data.then(|| self.data.clone());
-        let copied_at = self
-            .marker_file()
-            .ok()
-            .flatten()
-            .and_then(|it| it.copied_at);
-        data.into_iter().chain(self.former()).find(|directory| {
-            // The target of a move has the changes up to its last pass.
-            let known_at = self
-                .used_at(directory)
-                .max(copied_at.filter(|_| *directory == self.data));
-            known_at.is_some_and(|known_at| {
-                !host_files::is_empty(directory).unwrap_or_default()
-                    && measure(directory, usize::MAX).is_none_or(|size| size.changed_ms > known_at)
-            })
-        })
+        if !only_former && has_changed(&self.data, self.data_used_at()) {
+            return Some(self.data.clone());
+        }
+        let mut former = self.former().into_iter();
+        former.find(|directory| self.has_changed_former(directory))
+    }
+
+    fn has_changed_former(&self, former: &Path) -> bool {
+        has_changed(former, self.set_aside_at(former))
+    }
+
+    /// Data with a marker and no record counts as changed.
+    fn data_used_at(&self) -> Option<u64> {
+        let file = self.marker_file().ok().flatten();
+        // The target of a move has the changes up to its last pass.
+        let copied_at = file.map(|file| file.copied_at.unwrap_or_default());
+        let used_at = self.used_at(&self.data).max(copied_at);
+        used_at.filter(|_| matches!(self.kind, Kind::Engine))
+    }
+
+    /// Returns the last use of the data, if that is an outdated copy when the generation `next` begins. A user has
+    /// given up the current data with all its changes.
+    pub(super) fn outdated_since(&self, next: Marker) -> Option<u64> {
+        let Some(file) = self.marker_file().ok().flatten() else {
+            return self.data_used_at();
+        };
+        let is_current = file.successor.is_none()
+            && (file.id, file.generation.saturating_add(1)) == (next.id, next.generation);
+        if self.next(file.marker()).is_dir() {
+            file.former_used_at
+        } else {
+            let used_at = || self.data_used_at().filter(|_| !is_current);
+            file.copied_at.or_else(used_at)
+        }
+    }
+
+    /// Returns `None` for an upload, which has never been the volume's data.
+    fn set_aside_at(&self, former: &Path) -> Option<u64> {
+        let name = former.file_name()?.to_string_lossy();
+        let rest = name.strip_prefix(&self.prefix)?.strip_prefix(FORMER)?;
+        if rest.ends_with(CHANGED) {
+            return Some(0);
+        }
+        let named = || rest.split('-').next()?.parse::<u64>().ok();
+        let renamed = || named().unwrap_or_default().saturating_add(RENAME_MS);
+        Some(self.used_at(former).unwrap_or_else(renamed))
     }
 
     fn used_at(&self, directory: &Path) -> Option<u64> {
@@ -93,10 +117,22 @@ impl VolumeDirectory {
         time.as_millis().try_into().ok()
     }
 
+    pub(in crate::volumes) fn delete_unchanged(&self, former: &[PathBuf]) -> io::Result<()> {
+        let mut unchanged = former.iter().filter(|it| !self.has_changed_former(it));
+        unchanged.try_for_each(|path| self.delete(path))
+    }
+
     /// Deletes former data with its record.
     pub(in crate::volumes) fn delete(&self, former: &Path) -> io::Result<()> {
         host_files::remove(former)?;
         let _none = fs::remove_file(self.record_of(former));
         Ok(())
     }
+}
+
+pub(super) fn has_changed(directory: &Path, since_ms: Option<u64>) -> bool {
+    since_ms.is_some_and(|since_ms| {
+        !host_files::is_empty(directory).unwrap_or_default()
+            && measure(directory, usize::MAX).is_none_or(|size| size.changed_ms > since_ms)
+    })
 }

@@ -12,7 +12,7 @@ use muster_proto::volume_process::SINGLE_FILE_MODE;
 use muster_types::volume::{Claim, Marker};
 use rustix::fs::{Access, Mode, OFlags, XattrFlags};
 
-use super::{FORMER, Kind, MARKER, MarkerFile, VolumeDirectory, create_directory, suffix};
+use super::{FORMER, Kind, MARKER, MarkerFile, VolumeDirectory, create_directory, idle, suffix};
 use crate::volumes::{
     host_files::{self, Identity},
     measure,
@@ -183,18 +183,24 @@ impl VolumeDirectory {
         let is_directory =
             |path: &Path| fs::symlink_metadata(path).is_ok_and(|found| found.is_dir());
         if is_directory(next) {
+            let used_at = self.marker_file()?.and_then(|file| file.former_used_at);
+            let end = if idle::has_changed(&self.data, used_at) {
+                idle::CHANGED.to_owned()
+            } else {
+                former.map(suffix).unwrap_or_default()
+            };
             match single_file(next)
                 .filter(|_| matches!(self.kind, Kind::Path) && !self.is_mount_point())
             {
                 Some(file) => {
                     if let Some(file) = file {
-                        self.set_aside(former)?;
+                        self.set_aside(&end)?;
                         fs::rename(file, &self.data)?;
                     }
                     fs::remove_dir(next)?;
                 }
                 None => {
-                    self.set_aside(former)?;
+                    self.set_aside(&end)?;
                     fs::rename(
                         next,
                         if self.is_mount_point() {
@@ -218,15 +224,12 @@ impl VolumeDirectory {
         Ok(())
     }
 
-    pub(super) fn set_aside(&self, marker: Option<Marker>) -> io::Result<()> {
+    /// `end` follows the time in the name of the former data.
+    pub(super) fn set_aside(&self, end: &str) -> io::Result<()> {
         let now = SystemTime::now()
             .duration_since(UNIX_EPOCH)
             .unwrap_or_default();
-        let former = self.entry(&format!(
-            "{FORMER}{}{}",
-            now.as_millis(),
-            marker.map(suffix).unwrap_or_default()
-        ));
+        let former = self.entry(&format!("{FORMER}{}{end}", now.as_millis()));
         if self.is_mount_point() {
             for entry in host_files::entries(&self.data)?.collect::<io::Result<Vec<_>>>()? {
                 create_directory(&former)?;
