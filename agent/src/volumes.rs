@@ -3,6 +3,7 @@
 mod compose;
 mod delivery;
 mod directory;
+mod disk_images;
 mod freeze;
 mod host_files;
 mod host_volumes;
@@ -15,6 +16,7 @@ mod open_files;
 mod parts;
 mod process;
 mod sizes;
+mod smb_server;
 mod survey;
 #[cfg(test)]
 mod tests;

@@ -3,7 +3,7 @@
 # shellcheck disable=SC2016 # The hosts expand the variables in their commands.
 set -euo pipefail
 
-all_steps=(install upgrade limits memory reload ufw doctor apparmor reboot power routes project volumes nfs package swarm)
+all_steps=(install upgrade limits memory reload ufw doctor apparmor reboot power routes project volumes nfs servers package swarm)
 
 usage() {
     cat <<TEXT
@@ -543,7 +543,7 @@ step_volumes() {
     run 1 'muster service rm db && muster volume rm db && muster backup-store rm offsite && muster secret rm s3'
 }
 
-waits_for_nfs() { on 1 muster service ps --no-trunc db | grep 'NFS server, which this node does not manage'; }
+waits_for() { on 1 muster service ps --no-trunc db | grep "$1, which this node does not manage"; }
 
 # check_nfs SERVER VERSION
 check_nfs() {
@@ -553,7 +553,7 @@ check_nfs() {
         "systemd-run --unit writer sh -c 'exec 3<>/mnt/db/rows; echo row >&3; sync /mnt/db/rows; exec sleep 1h'"
     await "host$client has written" on "$1" test -s "$top/db/rows"
     run 1 "$create -d --name db --mount type=bind,source=$top/db,target=/data box:1"
-    await "the task waits for a client of NFSv$2" waits_for_nfs
+    await "the task waits for a client of NFSv$2" waits_for 'NFS server'
     # Only NFSv4 names the file.
     [ "$2" = 3 ] || run 1 "$create --name other --mount type=bind,source=$top/other,target=/data box:1 && muster service rm other"
     run "$client" 'systemctl stop writer && umount /mnt'
@@ -570,6 +570,35 @@ step_nfs() {
         check_nfs "$host" 3
         # Without the server, nfsdcld floods the journal.
         run "$host" 'systemctl stop nfs-server nfsdcld && rm /etc/exports'
+    done
+}
+
+# check_server HOST NAME STOPPING_HOST COMMAND: a task waits for the server until the command has run.
+check_server() {
+    run 1 "muster service create -qd --constraint node.hostname==host$1 --stop-grace-period 1s --name db" \
+        '--mount type=bind,source=/srv/served/db,target=/data box:1'
+    await "the task waits for the $2" waits_for "$2"
+    run "$3" "$4"
+    await "the task runs" on 1 muster exec db ls /data/rows
+    run 1 'muster service rm db && muster volume rm --force /srv/served/db'
+}
+
+step_servers() {
+    local host file=/srv/served/db/rows backstore=/sys/kernel/config/target/core/fileio_0/db subsystem=/sys/kernel/config/nvmet/subsystems/db
+    for host in 1 2; do
+        run "$host" "mkdir -p /srv/served/db && truncate -s 1M $file && modprobe -a target_core_file nvmet ksmbd &&" \
+            "mkdir -p $backstore && echo fd_dev_name=$file,fd_dev_size=1048576 >$backstore/control && echo 1 >$backstore/enable"
+        check_server "$host" 'SCSI or NVMe target' "$host" "rmdir $backstore"
+        run "$host" "mkdir -p $subsystem/namespaces/1 && cd $subsystem/namespaces/1 && echo $file >device_path && echo 1 >enable"
+        check_server "$host" 'SCSI or NVMe target' "$host" "rmdir $subsystem/namespaces/1 $subsystem"
+        run "$host" "printf '[served]\npath = /srv/served\nread only = no\n' >/etc/ksmbd/ksmbd.conf &&" \
+            'ksmbd.adduser -a root -p not-a-secret && systemctl start ksmbd'
+        await "host$((3 - host)) mounts the share" on $((3 - host)) \
+            "mount -t cifs -o username=root,password=not-a-secret //10.0.0.$host/served /mnt"
+        run 1 "muster service create -q --constraint node.hostname==host$host --stop-grace-period 1s --name other" \
+            '--mount type=bind,source=/mnt,target=/data box:1 && muster service rm other && muster volume rm --force /mnt'
+        check_server "$host" 'SMB server' $((3 - host)) 'echo row >/mnt/db/rows && umount /mnt'
+        run "$host" 'systemctl stop ksmbd && rm -r /srv/served /etc/ksmbd/ksmbd.conf /etc/ksmbd/ksmbdpwd.db'
     done
 }
 

@@ -29,7 +29,7 @@ dir=${VM_DIR:-/var/tmp/muster-vm}
 net=${VM_NET:-muster-vm}
 suite=${VM_SUITE:-bookworm}
 packages=linux-image-amd64,systemd-sysv,systemd-resolved,libpam-systemd,dbus,udev,kmod,e2fsprogs,apparmor,nftables,iptables,ufw
-packages+=,docker.io,openssh-server,sudo,iproute2,procps,curl,ca-certificates,busybox-static,less,nfs-kernel-server${VM_PACKAGES:+,$VM_PACKAGES}
+packages+=,docker.io,openssh-server,sudo,iproute2,procps,curl,ca-certificates,busybox-static,less,nfs-kernel-server,ksmbd-tools${VM_PACKAGES:+,$VM_PACKAGES}
 
 fail() { echo "vm.sh: $*" >&2; exit 1; }
 inside() { nsenter --net="/run/netns/$net" "$@"; }
@@ -49,7 +49,8 @@ configure() {
     # Cheap to compute for an emulated CPU.
     echo 'KexAlgorithms curve25519-sha256' >/etc/ssh/sshd_config.d/fast.conf
     systemctl enable systemd-networkd systemd-resolved
-    systemctl disable docker.service docker.socket containerd.service nfs-server.service nfs-client.target rpcbind.service rpcbind.socket
+    systemctl disable docker.service docker.socket containerd.service nfs-server.service nfs-client.target rpcbind.service rpcbind.socket \
+        ksmbd.service
     systemctl mask apt-daily.timer apt-daily-upgrade.timer e2scrub_all.timer e2scrub_reap.service fstrim.timer
     ln -sf ../run/systemd/resolve/stub-resolv.conf /etc/resolv.conf
 }

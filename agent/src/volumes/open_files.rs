@@ -111,17 +111,6 @@ pub(super) fn scan(is_ignored: impl Fn(&str) -> bool) -> Vec<Process> {
         .collect()
 }
 
-/// Returns the writable loop devices with their files. `root` is that of the host.
-pub(super) fn loop_devices(root: &Path) -> impl Iterator<Item = (String, PathBuf)> {
-    let devices = fs::read_dir(root.join("sys/block")).into_iter().flatten();
-    devices.flatten().filter_map(|device| {
-        let file = fs::read(device.path().join("loop/backing_file")).ok()?;
-        let file = OsStr::from_bytes(file.strip_suffix(b"\n")?).into();
-        let is_writable = text(&device.path().join("ro"))?.trim_end() == "0";
-        is_writable.then_some((device.file_name().into_string().ok()?, file))
-    })
-}
-
 impl MountNamespace {
     /// A container that mounts a directory of the host inherits the mounts below it. Those do not count.
     fn locate(self, host_root: &Location, inherited: &BTreeSet<Attachment>) -> Vec<Process> {

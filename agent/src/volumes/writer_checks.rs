@@ -210,7 +210,11 @@ impl Volumes {
             }
             (ForeignWriter::Process(..), _) => "stop that program on this node".to_owned(),
             (
-                ForeignWriter::NfsServer | ForeignWriter::LoopDevice(_) | ForeignWriter::Unknown,
+                ForeignWriter::NfsServer
+                | ForeignWriter::SmbServer
+                | ForeignWriter::StorageTarget
+                | ForeignWriter::LoopDevice(_)
+                | ForeignWriter::Unknown,
                 _,
             ) => writer.how_to_stop(),
         };

@@ -9,9 +9,11 @@ use std::{
 use muster_types::{host_storage::HostStorage, volume::ForeignWriter};
 
 use super::{
+    disk_images,
     mounts::{Location, Mounts},
     nfs_server::NfsServer,
-    open_files::{self, OpenMode, Process},
+    open_files::{OpenMode, Process},
+    smb_server,
 };
 use crate::executor::{ContainerId, volumes::ForeignMount};
 
@@ -96,6 +98,7 @@ pub(super) struct Writers {
     by_volume: BTreeMap<String, usize>,
     by_location: BTreeMap<Location, BTreeSet<(Access, usize)>>,
     nfs_server: NfsServer,
+    smb_shares: Vec<Location>,
 }
 
 impl Writers {
@@ -111,6 +114,7 @@ impl Writers {
             by_volume: BTreeMap::new(),
             by_location: BTreeMap::new(),
             nfs_server: NfsServer::default(),
+            smb_shares: Vec::new(),
         };
         let tasks = tasks.iter().cloned();
         let mut containers = BTreeMap::from_iter(tasks.map(|(id, name)| (id, Writer::Task(name))));
@@ -141,9 +145,13 @@ impl Writers {
 
     /// Adds the files that the kernel writes to for others. `root` is that of the host.
     pub(super) fn with_kernel(mut self, root: &Path) -> Self {
-        for (name, file) in open_files::loop_devices(root) {
-            let writer = Writer::Foreign(ForeignWriter::LoopDevice(name));
-            self.add(writer, [(self.mounts.locate(&file), Access::State)]);
+        for (writer, file) in disk_images::in_use(root) {
+            let file = self.mounts.locate(&self.mounts.resolve(&file));
+            self.add(Writer::Foreign(writer), [(file, Access::State)]);
+        }
+        for share in smb_server::shares_in_use(root) {
+            let trees = self.mounts.locate_tree(&self.mounts.resolve(&share));
+            self.smb_shares.extend(trees);
         }
         self.nfs_server = NfsServer::read(root, &self.mounts);
         self
@@ -202,6 +210,10 @@ impl Writers {
         });
         if let Some((_, index)) = found.min() {
             return self.all.get(*index);
+        }
+        let is_shared = |tree| self.smb_shares.iter().any(|share| share.overlaps(tree));
+        if counts(Access::State, false) && trees.iter().any(is_shared) {
+            return Some(&Writer::Foreign(ForeignWriter::SmbServer));
         }
         let is_wanted = |mode| Access::on_host("", mode).is_some_and(|it| counts(it, false));
         let is_served = self.nfs_server.writes_to(&resolved, &trees, is_wanted);

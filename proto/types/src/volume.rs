@@ -102,6 +102,10 @@ pub enum ForeignWriter {
     Container(String),
     Process(String, u32),
     NfsServer,
+    /// That of the kernel, ksmbd.
+    SmbServer,
+    /// The kernel serves a file of the volume as a disk, by SCSI or NVMe.
+    StorageTarget,
     /// A file of the volume is attached to it.
     LoopDevice(String),
     /// The node has found none, but could not inspect all processes.
@@ -111,6 +115,8 @@ pub enum ForeignWriter {
 impl ForeignWriter {
     const KERNEL: u32 = 0;
     const NFS_SERVER: &str = "nfsd";
+    const SMB_SERVER: &str = "ksmbd";
+    const STORAGE_TARGET: &str = "target";
 
     /// The inverse of [`Self::name`] and [`Self::process_id`]. A process chooses its own name, so this replaces what
     /// is not safe in a terminal or a command.
@@ -123,6 +129,8 @@ impl ForeignWriter {
             (_, None) => Self::Container(plain.collect()),
             ("", Some(Self::KERNEL)) => Self::Unknown,
             (Self::NFS_SERVER, Some(Self::KERNEL)) => Self::NfsServer,
+            (Self::SMB_SERVER, Some(Self::KERNEL)) => Self::SmbServer,
+            (Self::STORAGE_TARGET, Some(Self::KERNEL)) => Self::StorageTarget,
             (_, Some(Self::KERNEL)) => Self::LoopDevice(plain.collect()),
             (_, Some(id)) => Self::Process(plain.collect(), id),
         }
@@ -133,6 +141,8 @@ impl ForeignWriter {
         match self {
             Self::Container(name) | Self::Process(name, _) | Self::LoopDevice(name) => name,
             Self::NfsServer => Self::NFS_SERVER,
+            Self::SmbServer => Self::SMB_SERVER,
+            Self::StorageTarget => Self::STORAGE_TARGET,
             Self::Unknown => "",
         }
     }
@@ -142,7 +152,11 @@ impl ForeignWriter {
         match self {
             Self::Container(_) => None,
             Self::Process(_, id) => Some(*id),
-            Self::NfsServer | Self::LoopDevice(_) | Self::Unknown => Some(Self::KERNEL),
+            Self::NfsServer
+            | Self::SmbServer
+            | Self::StorageTarget
+            | Self::LoopDevice(_)
+            | Self::Unknown => Some(Self::KERNEL),
         }
     }
 
@@ -157,6 +171,14 @@ impl ForeignWriter {
             Self::NfsServer => {
                 "unmount the directory on the NFS clients, or export it read-only".to_owned()
             }
+            Self::SmbServer => {
+                "disconnect the SMB clients, or make the share read-only and restart ksmbd"
+                    .to_owned()
+            }
+            Self::StorageTarget => {
+                "delete its backstore there with `targetcli`, or its namespace with `nvmetcli`"
+                    .to_owned()
+            }
             Self::LoopDevice(name) => {
                 format!("unmount it there, and detach it with `losetup -d /dev/{name}`")
             }
@@ -170,6 +192,8 @@ impl fmt::Display for ForeignWriter {
             Self::Container(name) => write!(f, "container {name}"),
             Self::Process(name, id) => write!(f, "process {id} ({name})"),
             Self::NfsServer => f.write_str("the host's NFS server"),
+            Self::SmbServer => f.write_str("the host's SMB server"),
+            Self::StorageTarget => f.write_str("the host's SCSI or NVMe target"),
             Self::LoopDevice(name) => write!(f, "loop device {name}"),
             Self::Unknown => f.write_str("an unknown program"),
         }

@@ -11,6 +11,7 @@ use rustix::fs::{major, minor};
 use tempfile::TempDir;
 
 use super::*;
+use crate::volumes::open_files;
 
 const PURPOSES: [(Purpose, char); 4] = [
     (Purpose::Task, 't'),
@@ -197,6 +198,55 @@ fn a_writable_loop_device_counts_by_its_file() {
         let files = [
             ("sys/block/loop3/loop/backing_file", file),
             ("sys/block/loop3/ro", format!("{read_only}\n")),
+        ];
+        assert_eq!(blocked_by_kernel(&root, &files), [wanted; 2], "{files:?}");
+    }
+}
+
+#[test]
+fn a_storage_target_counts_by_its_file() {
+    let (_scratch, root) = scratch();
+    let namespace = "sys/kernel/config/nvmet/subsystems/a/namespaces/1";
+    let [device_path, enable] = ["device_path", "enable"].map(|it| format!("{namespace}/{it}"));
+    for (file, wanted) in [("data/a  Size: 1", "tbr"), ("link/a", "tbr"), ("a", "")] {
+        let file = root.join(file).display().to_string();
+        let info = format!(
+            "Status: ACTIVATED\n        TCM FILEIO ID: 0        File: {file}  Size: 4096  Mode: O_DSYNC Async: 0\n"
+        );
+        let files = [("sys/kernel/config/target/core/fileio_0/a/info", info)];
+        assert_eq!(blocked_by_kernel(&root, &files), [wanted; 2], "{file}");
+        for (enabled, wanted) in [("1\n", wanted), ("0\n", "")] {
+            let files = [
+                (device_path.as_str(), format!("{file}\n")),
+                (enable.as_str(), enabled.to_owned()),
+            ];
+            assert_eq!(blocked_by_kernel(&root, &files), [wanted; 2], "{files:?}");
+        }
+    }
+}
+
+#[test]
+fn a_writable_share_of_ksmbd_counts_while_it_has_a_client() {
+    let (_scratch, root) = scratch();
+    for (shared, thread, command, wanted) in [
+        ("", "ksmbd:49152", "ksmbd.mountd", "tbr"),
+        ("link/part", "ksmbd:10.0.0.2", "ksmbd.mountd", "tbr"),
+        ("database", "ksmbd:49152", "ksmbd.mountd", ""),
+        ("data", "ksmbd-eth0", "ksmbd.mountd", ""),
+        // The shares are unknown.
+        ("database", "ksmbd:49152", "ksmbd.mountd\0-C/gone", "tbr"),
+        ("database", "ksmbd:49152", "ksmbd.adduser", "tbr"),
+    ] {
+        let path = root.join(shared).display().to_string();
+        let files = [
+            ("sys/module/ksmbd/refcnt", String::new()),
+            ("proc/7/comm", format!("{thread}\n")),
+            ("proc/8/comm", "ksmbd.mountd\n".to_owned()),
+            ("proc/8/cmdline", format!("{command}\0")),
+            (
+                "proc/8/root/etc/ksmbd/smb.conf",
+                format!("[a]\npath = {path}\nread only = no\n"),
+            ),
         ];
         assert_eq!(blocked_by_kernel(&root, &files), [wanted; 2], "{files:?}");
     }

@@ -194,6 +194,8 @@ fn a_foreign_writer_is_a_problem_while_a_task_waits_or_runs() {
         ),
         (ForeignWriter::new("nfsd", Some(7)), "process 7 (nfsd)"),
         (ForeignWriter::NfsServer, "the host's NFS server, which"),
+        (ForeignWriter::SmbServer, "the host's SMB server, which"),
+        (ForeignWriter::StorageTarget, "SCSI or NVMe target, which"),
         (
             ForeignWriter::LoopDevice("loop3".to_owned()),
             "loop device loop3, which",
