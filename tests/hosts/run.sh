@@ -593,11 +593,13 @@ step_servers() {
         check_server "$host" 'SCSI or NVMe target' "$host" "rmdir $subsystem/namespaces/1 $subsystem"
         run "$host" "printf '[served]\npath = /srv/served\nread only = no\n' >/etc/ksmbd/ksmbd.conf &&" \
             'ksmbd.adduser -a root -p not-a-secret && systemctl start ksmbd'
-        await "host$((3 - host)) mounts the share" on $((3 - host)) \
-            "mount -t cifs -o username=root,password=not-a-secret //10.0.0.$host/served /mnt"
+        # The client only connects, because Debian's kernel 6.1.0-61 crashes when ksmbd opens a file.
+        await "ksmbd listens" on $((3 - host)) "exec 3<>/dev/tcp/10.0.0.$host/445"
+        run $((3 - host)) "systemd-run --unit client bash -c 'exec 3<>/dev/tcp/10.0.0.$host/445; exec sleep 1h'"
+        await "ksmbd has a client" on "$host" "pgrep '^ksmbd:'"
         run 1 "muster service create -q --constraint node.hostname==host$host --stop-grace-period 1s --name other" \
             '--mount type=bind,source=/mnt,target=/data box:1 && muster service rm other && muster volume rm --force /mnt'
-        check_server "$host" 'SMB server' $((3 - host)) 'echo row >/mnt/db/rows && umount /mnt'
+        check_server "$host" 'SMB server' $((3 - host)) 'systemctl stop client'
         run "$host" 'systemctl stop ksmbd && rm -r /srv/served /etc/ksmbd/ksmbd.conf /etc/ksmbd/ksmbdpwd.db'
     done
 }
