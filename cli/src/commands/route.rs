@@ -15,6 +15,9 @@ pub enum Command {
     #[command(visible_alias = "list")]
     Ls(ListArgs),
     /// Give a route with its options to another service, in one step
+    ///
+    /// The command then waits until a task responds at the route's port. If none does, it fails, but does not
+    /// undo the move.
     #[command(after_help = "Examples:\n  muster route move shop.example.com/api api2")]
     Move {
         /// Port in the other service's containers, if it differs
@@ -87,6 +90,8 @@ pub async fn run(command: Command, context: &mut Context<'_>) -> Result<(), Erro
                 .move_route(request)
                 .await?;
             context.out.warn(&moved.get_ref().warnings);
+            let name = muster_types::parse::route_name(&route).unwrap_or_default();
+            crate::wait::routes::confirm_one(&context.host, &name).await?;
             context.out.line(route)
         }
     }

@@ -49,6 +49,20 @@ pub async fn confirm(host: &Host, specs: &[&ServiceSpec]) -> Result<(), Error> {
     if names.is_empty() {
         return Ok(());
     }
+    confirm_chosen(host, |route| names.contains(&*route.service), &owners).await
+}
+
+/// The same for the route with this host and path.
+pub async fn confirm_one(host: &Host, name: &str) -> Result<(), Error> {
+    let is_chosen = |route: &v1::RouteInfo| name.strip_prefix(&route.host) == Some(&route.path);
+    confirm_chosen(host, is_chosen, &BTreeSet::new()).await
+}
+
+async fn confirm_chosen(
+    host: &Host,
+    is_chosen: impl Fn(&v1::RouteInfo) -> bool,
+    owners: &BTreeSet<&str>,
+) -> Result<(), Error> {
     let (began, mut refused_since) = (Instant::now(), None);
     while began.elapsed() < CHECK_MAX || refused_since.is_some() {
         let listed = match Daemon::connect(host).await {
@@ -71,9 +85,7 @@ pub async fn confirm(host: &Host, specs: &[&ServiceSpec]) -> Result<(), Error> {
         };
         let may_be_stale = began.elapsed() < REPORT_DELAY
             && routes.iter().any(|route| owners.contains(&*route.service));
-        routes.retain(|route| {
-            names.contains(&*route.service) && (route.is_unchecked || route.refusal.is_some())
-        });
+        routes.retain(|route| is_chosen(route) && (route.is_unchecked || route.refusal.is_some()));
         if routes.is_empty() && !may_be_stale {
             return Ok(());
         }

@@ -103,6 +103,11 @@ fn no_request_fails_at_a_slow_start_or_a_move_and_a_closed_port_is_reported() {
     laptop.ok("! grep failed said");
     laptop.fails("admin service rollback web", "belongs to service next");
     laptop.fails(
+        "admin route move --port 81 A.test/ web",
+        "nothing listens at port 81",
+    );
+    laptop.ok("admin route move --port 80 a.test next");
+    laptop.fails(
         "admin service update -q --route-add b.test:80,protocol=https web",
         "nothing speaks HTTPS at port 80",
     );

@@ -59,19 +59,6 @@ pub(super) fn admit(
             with.name
         )));
     }
-    let is_known = route.port == 0
-        || request.port != 0
-        || with
-            .endpoint
-            .routes
-            .iter()
-            .any(|other| other.port == route.port);
-    let doubt = (!is_known).then(|| {
-        format!(
-            "service {} has to listen at port {}; `muster status` reports it if not",
-            with.name, route.port
-        )
-    });
     with.endpoint.routes.push(route);
     let (updates, mut change) = ([(from, without), (to, with)], Change::default());
     for (service, spec) in &updates {
@@ -82,10 +69,7 @@ pub(super) fn admit(
             .objects
             .extend(Change::of_service(Some(&service.spec), spec).objects);
     }
-    let warnings = changes::admit(state, &change)?
-        .into_iter()
-        .chain(doubt)
-        .collect();
+    let warnings = changes::admit(state, &change)?;
     let updates = updates.map(|(service, spec)| (service.id, service.version, spec));
     Ok(Some((RoutingCommand::MoveRoute(updates.into()), warnings)))
 }
