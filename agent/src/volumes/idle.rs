@@ -37,21 +37,26 @@ pub(super) async fn check_unchanged(
     directory: Option<VolumeDirectory>,
     only_former: bool,
 ) -> Result<()> {
-    let changed = blocking(move || directory?.changed_by_others(only_former));
-    let Some(changed) = changed.await? else {
+    let Some(directory) = directory else {
         return Ok(());
     };
-    let next = if only_former {
-        "delete that directory on the node".to_owned()
+    let data = directory.data().to_owned();
+    let Some(changed) = blocking(move || directory.changed_by_others(only_former)).await? else {
+        return Ok(());
+    };
+    let (since, or) = if changed == data {
+        let or = format!(
+            "; `muster volume rm {name}` removes only this volume, and with --node only an \
+             outdated copy"
+        );
+        ("its last task", or)
     } else {
-        format!(
-            "remove an outdated copy with `muster volume rm --node NODE {name}`, or an unused \
-                 volume with `muster volume rm {name}`"
-        )
+        ("it was the volume's data", String::new())
     };
     Err(ExecutorError::Rejected(format!(
-        "{} has changed since its last task, so another program may use it; if you do not need \
-             those files, {next}",
+        "{} has changed since {since}, so another program may use it; if you do not need those \
+         files, delete them on the node, or run `muster volume prune --all`, which also removes \
+         other data{or}",
         changed.display()
     )))
 }

@@ -22,7 +22,7 @@ pub struct OperationFlags {
 ///
 /// The data is copied while the tasks run. Then they stop, the last changes are copied, and they start
 /// on the target. Other volumes of these tasks move too. After a failure, the tasks run on the source
-/// again. The source keeps its copy for a day.
+/// again. The source keeps its copy for a day, or until `volume prune`.
 #[derive(clap::Args, Clone, Debug)]
 #[command(after_help = "Examples:
   muster volume move shop_db --to host2

@@ -14,7 +14,7 @@ use crate::{
 
 /// Remove pinned volumes that no service mounts, and outdated data
 ///
-/// This includes the volumes of removed stacks. Outdated data is what `volume adopt`, `reset` and
+/// This includes the volumes of removed stacks. Outdated data is what `volume move`, `adopt`, `reset` and
 /// `import` have left behind. It is removed only if the node with the current data confirms that at the
 /// same moment. A volume with a problem keeps all its copies. Data that something else has changed
 /// since its last task stays, and the command names it.
@@ -68,7 +68,7 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     if removals.iter().any(|(request, _)| !request.node.is_empty()) {
         context.out.note(
             "outdated copies and former data may have the only copy of what was written before a \
-             restore, import, adopt or reset",
+             move, restore, import, adopt or reset",
         );
     }
     if !args.force {
