@@ -221,12 +221,19 @@ impl Files {
             content.extend(self.fetch(task, part).await?);
         }
         let (files, file) = (self.clone(), parts[0].clone());
-        let written = tokio::task::spawn_blocking(move || {
-            let _lock = files.locked();
-            memory::write(&path, &content, &file)
-        });
+        let written =
+            tokio::task::spawn_blocking(move || files.write(task, &path, &content, &file));
         let written = written.await.map_err(io::Error::from).flatten();
         written.map_err(|error| format!("cannot write it to {}: {error}", self.0.dir.display()))
+    }
+
+    /// A blocking write outlives its caller, so the task may have finished. Nothing would remove the file then.
+    fn write(&self, task: TaskId, path: &Path, content: &[u8], file: &FileMount) -> io::Result<()> {
+        let needed = self.locked();
+        if needed.contains_key(&task) {
+            memory::write(path, content, file)?;
+        }
+        Ok(())
     }
 
     async fn fetch(&self, task: TaskId, file: &FileMount) -> Result<Vec<u8>, String> {
@@ -356,6 +363,19 @@ mod tests {
         assert!(missing.starts_with("waits for secret db: "), "{missing}");
         files.clear();
         assert!(!dir.exists());
+    }
+
+    #[test]
+    fn a_write_that_comes_after_the_end_of_its_task_leaves_no_file() {
+        let memory = tempfile::tempdir_in("/dev/shm").unwrap();
+        let (dir, file, id) = (memory.path().join("files"), secret(1), TaskId::from_bits(1));
+        let (path, files) = (dir.join(name_of_part(id, &file)), Files::new(dir));
+        files.attach(&task(1, &file));
+        files.write(id, &path, b"hunter2", &file).unwrap();
+        assert!(path.exists());
+        files.release(id);
+        files.write(id, &path, b"hunter2", &file).unwrap();
+        assert!(!path.exists());
     }
 
     #[test]
