@@ -13,7 +13,7 @@ use muster_types::{
     file::{FileKind, FileMount},
     practice,
     runs::{ServiceRole, labels},
-    service::{Mode, STACK_LABEL, ServiceSpec},
+    service::{STACK_LABEL, ServiceSpec},
     stack::owner,
     volume::SHARES_DATA_LABEL,
 };
@@ -48,7 +48,7 @@ pub enum Denial {
     },
     #[error(
         "service {service} would write to {volume} beside service {holder}, which seems to run the \
-         same program, and two databases would corrupt it; check the stack's name, or remove that \
+         same program, and two databases would corrupt it; check the names of stack and volume, or remove that \
          service first, or give one of them the service label {SHARES_DATA_LABEL}=true if both can \
          use the data at once"
     )]
@@ -102,7 +102,7 @@ pub fn admit(
     let mut denials = Vec::new();
     for (before, after) in change.services() {
         denials.extend(check_role(change, before, after).err());
-        denials.extend(check_data(state, before, after).err());
+        denials.extend(check_data(state, change, before, after).err());
         denials.extend(
             privileges::forbidden(state, before, after).map(|forbidden| {
                 let service = after.name.clone();
@@ -193,45 +193,27 @@ fn check_role(
     }
 }
 
-/// Denies a second server on the data of another stack, as after a typo in a stack's name. Inside a stack, the plan
-/// decides, because it knows which service stops first.
+/// Denies a second server on the data of another service.
 fn check_data(
     state: &State,
+    change: &Change,
     before: Option<&ServiceSpec>,
     after: &ServiceSpec,
 ) -> Result<(), Denial> {
     // Swarm has run these beside each other.
     let is_imported = after.role == ServiceRole::Held || after.runs.origin().is_some();
-    // A service that has run several replicas on the data gains nothing with one.
-    let running = before.filter(|before| before.mode.replicas() != Some(0));
-    let had = running.map_or_else(Vec::new, |before| {
-        second_server::served(&ServiceSpec {
-            mode: Mode::Replicated { replicas: 1 },
-            ..before.clone()
-        })
-    });
-    let mut gained = second_server::served(after);
-    gained.retain(|volume| !had.contains(volume));
-    if gained.is_empty() || after.shares_data() || is_imported && before.is_none() {
+    if after.shares_data() || is_imported && before.is_none() {
         return Ok(());
     }
-    let mut others = state.services().filter(|other| {
-        owner(&other.spec.labels) != owner(&after.labels)
-            && other.spec.name != after.name
-            && !other.spec.shares_data()
-    });
-    let found = others.find_map(|holder| {
-        let mut volumes = second_server::served(&holder.spec).into_iter();
-        let volume = volumes.find(|volume| {
-            gained.contains(volume) && second_server::is_twin(state, holder, after, volume)
-        })?;
-        Some(Denial::SecondServer {
+    let found = second_server::twin_in_other_stack(state, before, after)
+        .or_else(|| second_server::other_database(state, change.outcome(state), before, after));
+    found.map_or(Ok(()), |(holder, volume)| {
+        Err(Denial::SecondServer {
             service: after.name.clone(),
-            holder: holder.spec.name.clone(),
+            holder: holder.name.clone(),
             volume,
         })
-    });
-    found.map_or(Ok(()), Err)
+    })
 }
 
 /// How much of a service changes.

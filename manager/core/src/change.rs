@@ -155,17 +155,32 @@ impl Change {
         objects.filter_map(|one| Some((one.before.as_deref(), one.after.as_deref()?)))
     }
 
-    /// A rollback always passes, so it gets only warnings.
-    #[must_use]
-    pub fn route_review(&self, state: &State) -> RouteReview {
-        let services = self.objects.iter().filter(|one| {
+    /// Returns the specs of all services after the change.
+    pub(crate) fn outcome<'a>(&'a self, state: &'a State) -> impl Iterator<Item = &'a ServiceSpec> {
+        let is_kept =
+            |spec: &&ServiceSpec| !self.touched_services().any(|one| one.name == spec.name);
+        let present = state.services().map(|service| &service.spec);
+        present
+            .filter(is_kept)
+            .chain(self.services().map(|(_, after)| after))
+    }
+
+    /// Returns the services that get a spec or are removed.
+    fn touched_services(&self) -> impl Iterator<Item = &PlannedChange> {
+        self.objects.iter().filter(|one| {
             one.kind == ObjectKind::Service
                 && (one.after.is_some()
                     || matches!(one.operation, Operation::Remove | Operation::Vacate))
-        });
+        })
+    }
+
+    /// A rollback always passes, so it gets only warnings.
+    #[must_use]
+    pub fn route_review(&self, state: &State) -> RouteReview {
         let mut review = review::of_services(
             state,
-            &services
+            &self
+                .touched_services()
                 .map(|one| (&*one.name, one.after.as_deref()))
                 .collect(),
         );

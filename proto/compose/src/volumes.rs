@@ -8,9 +8,9 @@ use std::{
 
 use muster_types::{
     backup,
+    database::data_directory,
     host_storage::HostStorage,
     mount::{Mount, MountSource, plain_path},
-    parse,
     service::ServiceSpec,
     volume::{Pinning, SCOPE_LABEL, scope_label},
 };
@@ -19,22 +19,6 @@ use crate::{
     finding::{FindingKind, Findings},
     stack::Stack,
 };
-
-/// Public images of data stores, by the last part of their names, with their data directories. A mount above or
-/// below such a directory counts.
-const STORES: &[(&[&str], &str)] = &[
-    (
-        &["postgres", "postgis", "pgvector", "timescaledb"],
-        "/var/lib/postgresql",
-    ),
-    (&["mysql", "mariadb", "percona-server"], "/var/lib/mysql"),
-    (&["mongo"], "/data/db"),
-    (&["couchdb"], "/opt/couchdb/data"),
-    (&["cassandra"], "/var/lib/cassandra"),
-    (&["clickhouse-server"], "/var/lib/clickhouse"),
-    (&["elasticsearch"], "/usr/share/elasticsearch/data"),
-    (&["neo4j"], "/data"),
-];
 
 /// Returns the plain named volumes, and whether each is pinned.
 #[must_use]
@@ -146,39 +130,13 @@ pub fn warn(stack: &Stack, findings: &mut Findings) {
     }
 }
 
-/// Returns the data directory if the service runs a known data store, and not a client from its image.
-fn data_directory(spec: &ServiceSpec) -> Option<&str> {
-    let container = &spec.task.container;
-    let image = parse::image(&container.image).ok()?.name;
-    let name = image.rsplit('/').next()?;
-    let (_, directory) = STORES.iter().find(|(names, _)| names.contains(&name))?;
-    let is_server = |first: &String| {
-        first.starts_with('-')
-            || ["postgres", "mysqld", "mariadbd", "mongod"].contains(&first.as_str())
-    };
-    // Bitnami's images have directories of their own.
-    if spec.mode.is_job()
-        || !container.entrypoint.is_empty()
-        || !container.args.first().is_none_or(is_server)
-        || image.contains("bitnami")
-    {
-        return None;
-    }
-    Some(
-        container
-            .env
-            .iter()
-            .find_map(|variable| variable.strip_prefix("PGDATA="))
-            .unwrap_or(directory),
-    )
-}
-
 fn exposed(
     spec: &ServiceSpec,
     directory: &str,
     pinned: &BTreeMap<&str, bool>,
     on_hosts: &BTreeSet<String>,
 ) -> Option<String> {
+    // A mount above or below the directory counts.
     let covers = |mount: &&Mount| {
         Path::new(directory).starts_with(&mount.target)
             || Path::new(&mount.target).starts_with(directory)

@@ -14,6 +14,7 @@ pub mod canary;
 pub mod cluster;
 pub mod cluster_image;
 pub mod container;
+pub mod database;
 pub mod dns;
 pub mod election_timeout;
 pub mod endpoint;

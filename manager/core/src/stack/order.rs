@@ -248,7 +248,7 @@ fn handovers<'a>(
                 let is_twin = is_leftover
                     && state.service_named(to).is_none()
                     && matches!((&claim, new), (Claim::Volume(name), Some(new))
-                        if second_server::is_twin(state, holder, new, name));
+                        if second_server::is_twin(state, &holder.spec, new, name));
                 let is_shared_already = matches!(claim, Claim::Volume(_))
                     && held[&claim].iter().any(|(other, _)| {
                         other.spec.name == *to

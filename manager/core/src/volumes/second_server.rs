@@ -1,18 +1,71 @@
 //! Recognizes a service that runs the program of another one on the same data. Two databases would corrupt it.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, path::Path};
 
 use muster_types::{
+    database,
     host_storage::HostStorage,
     id::NodeId,
     mount::{Mount, MountSource, plain_path},
     pin::full_tag,
-    service::{Service, ServiceSpec},
+    service::{Mode, ServiceSpec},
     stack::owner,
     volume::{Pinning, SCOPE_LABEL, SCOPE_SHARED, scope_label},
 };
 
 use crate::state::State;
+
+/// Returns a service of another stack whose twin `after` becomes, as after a typo in a stack's name, and their volume.
+/// Inside a stack, the plan decides, because it knows which service stops first.
+pub(crate) fn twin_in_other_stack<'a>(
+    state: &'a State,
+    before: Option<&ServiceSpec>,
+    after: &ServiceSpec,
+) -> Option<(&'a ServiceSpec, String)> {
+    let had = before.map_or_else(Vec::new, served_before);
+    let mut gained = served(after);
+    gained.retain(|volume| !had.contains(volume));
+    if gained.is_empty() {
+        return None;
+    }
+    let specs = state.services().map(|service| &service.spec);
+    specs
+        .filter(|other| owner(&other.labels) != owner(&after.labels) && is_rival(other, after))
+        .find_map(|holder| {
+            let volume = served(holder)
+                .into_iter()
+                .find(|volume| gained.contains(volume) && is_twin(state, holder, after, volume))?;
+            Some((holder, volume))
+        })
+}
+
+/// Returns a well-known database among `specs` whose data directory becomes that of `after`, and its volume. Stacks and
+/// arguments make no difference here.
+pub(crate) fn other_database<'a>(
+    state: &State,
+    specs: impl Iterator<Item = &'a ServiceSpec>,
+    before: Option<&ServiceSpec>,
+    after: &ServiceSpec,
+) -> Option<(&'a ServiceSpec, String)> {
+    let had = before.map_or_else(Vec::new, |before| database_files(before, served_before));
+    let mut gained = database_files(after, served);
+    gained.retain(|files| !had.contains(files));
+    if gained.is_empty() {
+        return None;
+    }
+    specs
+        .filter(|other| is_rival(other, after))
+        .find_map(|holder| {
+            let (volume, _) = database_files(holder, served).into_iter().find(|files| {
+                gained.contains(files) && is_same_data(state, holder, after, &files.0)
+            })?;
+            Some((holder, volume))
+        })
+}
+
+fn is_rival(other: &ServiceSpec, of: &ServiceSpec) -> bool {
+    other.name != of.name && !other.shares_data()
+}
 
 /// Returns the volumes and paths that the service writes to, and that another service can reach by the same name.
 pub(crate) fn written(spec: &ServiceSpec) -> Vec<String> {
@@ -37,7 +90,7 @@ pub(crate) fn written(spec: &ServiceSpec) -> Vec<String> {
 
 /// Returns the data that the service's tasks write to as if they were alone: [`written`], and the shared storage of a
 /// single replica.
-pub(crate) fn served(spec: &ServiceSpec) -> Vec<String> {
+fn served(spec: &ServiceSpec) -> Vec<String> {
     match spec.mode.replicas() {
         Some(0) => Vec::new(),
         Some(1) => {
@@ -47,6 +100,32 @@ pub(crate) fn served(spec: &ServiceSpec) -> Vec<String> {
         }
         Some(_) | None => written(spec),
     }
+}
+
+/// Returns the same for the spec that a change replaces. A service that has run several replicas on the data gains
+/// nothing with one.
+fn served_before(spec: &ServiceSpec) -> Vec<String> {
+    if spec.mode.replicas() == Some(0) {
+        return Vec::new();
+    }
+    served(&ServiceSpec {
+        mode: Mode::Replicated { replicas: 1 },
+        ..spec.clone()
+    })
+}
+
+/// Returns the volume with the data directory of a well-known database, and the directory's path in it.
+fn database_files(
+    spec: &ServiceSpec,
+    served: fn(&ServiceSpec) -> Vec<String>,
+) -> Vec<(String, &Path)> {
+    let Some((mount, path)) = database::data_mount(spec) else {
+        return Vec::new();
+    };
+    let mut only_data = spec.clone();
+    only_data.task.container.mounts = vec![mount.clone()];
+    let volumes = served(&only_data).into_iter();
+    volumes.map(|volume| (volume, path)).collect()
 }
 
 /// An export of a file server has another volume name in each stack, so its address stands for it.
@@ -74,11 +153,20 @@ fn shared_storage(spec: &ServiceSpec, mount: &Mount) -> Option<String> {
 }
 
 /// Returns whether `new` looks like `holder` under another name. Both write to `volume`.
-pub(crate) fn is_twin(state: &State, holder: &Service, new: &ServiceSpec, volume: &str) -> bool {
+pub(crate) fn is_twin(
+    state: &State,
+    holder: &ServiceSpec,
+    new: &ServiceSpec,
+    volume: &str,
+) -> bool {
+    is_same_program(holder, new) && is_same_data(state, holder, new, volume)
+}
+
+/// Returns whether the name `volume` can lead both services to the same files.
+fn is_same_data(state: &State, holder: &ServiceSpec, new: &ServiceSpec, volume: &str) -> bool {
     [".Service.", ".Task.ID", ".Task.Name"]
         .iter()
         .all(|field| !volume.contains(field))
-        && is_same_program(&holder.spec, new)
         && may_meet(state, holder, new)
 }
 
@@ -109,14 +197,16 @@ fn key(spec: &ServiceSpec) -> &str {
 }
 
 /// Constraints can give two services their own files at one path. Those of `old` are where its tasks are.
-fn may_meet(state: &State, old: &Service, new: &ServiceSpec) -> bool {
+fn may_meet(state: &State, old: &ServiceSpec, new: &ServiceSpec) -> bool {
     let tasks = state
-        .tasks_of_service(old.id)
+        .service_named(&old.name)
+        .into_iter()
+        .flat_map(|service| state.tasks_of_service(service.id))
         .filter(|task| task.is_active());
     let used: BTreeSet<NodeId> = tasks.filter_map(|task| task.node_id).collect();
-    let template = new.template();
+    let (old, new) = (old.template(), new.template());
     state.nodes().any(|node| {
         let suits = |one| crate::constraints::check(one, node).is_ok();
-        suits(&template) && (used.contains(&node.id) || used.is_empty() && suits(&old.template))
+        suits(&new) && (used.contains(&node.id) || used.is_empty() && suits(&old))
     })
 }

@@ -15,6 +15,7 @@ use muster_types::{
     id::TokenId,
     parse,
     privileges::Privilege,
+    service::ServiceSpec,
     stack::{FailureReason, RevisionStatus},
     time::Timestamp,
     trust::Digest,
@@ -247,6 +248,92 @@ fn no_path_starts_a_second_server_on_the_data_of_another_stack() {
     assert_eq!(verdict(&world, &Change::of_service(None, &spec)), Ok(()));
     world.update_by_hand("prod_db", "replicas=0");
     assert_eq!(verdict(&world, &create), Ok(()));
+}
+
+#[test]
+fn no_two_databases_get_one_data_directory() {
+    let spec = |name: &str, image: &str, mounts: &[&str]| {
+        let mut spec = service(&format!("{name} image={image}")).spec;
+        let mounts = mounts
+            .iter()
+            .map(|one| one.replace(':', ",target=/var/lib/postgresql"));
+        let mounts = mounts.map(|one| parse::mount(&format!("source={one}")).expect("a mount"));
+        spec.task.container.mounts = mounts.collect();
+        spec.labels.clear();
+        spec
+    };
+    let mut world = world();
+    let first = spec("db", "postgres:17", &["db:/data", "wal:/archive", "home:"]);
+    let (id, created) = (world.world.next_service_id(), Box::new(first.clone()));
+    world
+        .world
+        .commit(Command::CreateService { id, spec: created });
+    let twin = spec("db2", "postgres:17", &["db:/data"]);
+    let with = |edit: fn(&mut ServiceSpec)| {
+        let mut spec = twin.clone();
+        edit(&mut spec);
+        spec
+    };
+    let client = with(|spec| spec.task.container.args = vec!["pg_dump".to_owned()]);
+    let tuned = with(|spec| spec.task.container.args = vec!["-N500".to_owned()]);
+    let own_directory =
+        with(|spec| spec.task.container.env = vec!["PGDATA=/var/lib/postgresql/data/2".to_owned()]);
+    let labelled =
+        with(|spec| spec.labels = [("muster.shares_data".to_owned(), "true".to_owned())].into());
+    let replica = spec(
+        "db2",
+        "postgres:17",
+        &["db2:/data", "wal:/archive", "home:"],
+    );
+    let postgis = spec("db2", "postgis/postgis:17", &["db:/data"]);
+    for (before, after, is_allowed) in [
+        (None, &twin, false),
+        (None, &tuned, false),
+        (None, &postgis, false),
+        (Some(&client), &twin, false),
+        (Some(&replica), &twin, false),
+        (Some(&twin), &tuned, true),
+        (None, &client, true),
+        (None, &own_directory, true),
+        (None, &labelled, true),
+        (None, &replica, true),
+    ] {
+        let verdict = admit(
+            &world,
+            &Change::of_service(before, after),
+            AccessRole::Admin,
+        );
+        assert_eq!(verdict.is_ok(), is_allowed, "{before:?} to {after:?}");
+    }
+    let together = |changes: [(Option<&ServiceSpec>, &ServiceSpec); 2]| {
+        let changes = changes.map(|(before, after)| Change::of_service(before, after).objects);
+        let change = Change {
+            objects: changes.concat(),
+            ..Change::default()
+        };
+        admit(&world, &change, AccessRole::Admin)
+    };
+    let (moved, third) = (
+        spec("db", "postgres:17", &["new:/data"]),
+        spec("db3", "postgres:17", &["db2:/data"]),
+    );
+    assert_eq!(together([(Some(&first), &moved), (None, &twin)]), Ok(()));
+    assert!(said(together([(None, &replica), (None, &third)])).contains("db2 beside service db3"));
+}
+
+#[test]
+fn a_renamed_database_takes_over_its_data_directory() {
+    let mut world = deployed(&[StackFile::new(&["shop_db bind=/srv/data image=neo4j:5"])]);
+    let mut verdict = |file: &StackFile| {
+        let change = world.plan(file).expect("a plan").change;
+        admit(&world, &change, AccessRole::Admin)
+    };
+    let lines = [
+        "shop_graph bind=/srv/data image=neo4j:5",
+        "shop_db bind=/srv/data image=neo4j:5",
+    ];
+    assert_eq!(verdict(&StackFile::new(&lines[..1]).pruning()), Ok(()));
+    assert!(said(verdict(&StackFile::new(&lines))).contains("beside service shop_db"));
 }
 
 #[test]
