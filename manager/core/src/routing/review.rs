@@ -175,6 +175,23 @@ impl RuleSet {
         })
     }
 
+    /// Returns the routes that redirect to a bare host, which means HTTPS, whose route has no certificate.
+    fn redirects_without_tls(&self) -> BTreeSet<(&String, &String)> {
+        let mut found = BTreeSet::new();
+        for (name, rules) in &self.0 {
+            for middleware in rules.iter().flat_map(|(_, rule)| &rule.middlewares) {
+                if let Middleware::Redirect(target) = middleware {
+                    let (host, path) = target.split_once('/').unwrap_or((target, ""));
+                    let next = self.serving(&host.to_ascii_lowercase(), &format!("/{path}"));
+                    if !next.is_empty() && next.iter().all(|rule| rule.tls == TlsMode::Off) {
+                        found.insert((name, target));
+                    }
+                }
+            }
+        }
+        found
+    }
+
     /// Returns the hosts and paths whose redirects never end.
     fn loops(&self) -> BTreeSet<String> {
         let mut starts = Vec::new();
@@ -405,6 +422,15 @@ fn compare(before: &RuleSet, after: &RuleSet) -> RouteReview {
                 ),
             }));
     }
+    let without_tls = &after.redirects_without_tls() - &before.redirects_without_tls();
+    review
+        .warnings
+        .extend(without_tls.into_iter().map(|(name, target)| {
+            format!(
+                "{name} redirects to https://{target}, whose route has tls=off; use \
+             redirect=http://{target}, unless a proxy in front serves HTTPS"
+            )
+        }));
     let loops = (&after.loops() - &before.loops()).into_iter();
     review.errors.extend(loops.map(|start| {
         format!("the redirects from {start} never end; lead them to a path that a task serves")

@@ -300,6 +300,12 @@ fn a_change_says_beforehand_what_it_closes_and_opens() {
             "no longer protected by allow",
         ),
         (
+            &format!(
+                "{update} --route-add w.test,redirect=o.test --route-add o.test:80,tls=off --dry-run"
+            ),
+            "use redirect=http://o.test",
+        ),
+        (
             "admin service create --dry-run --container-label traefik.http.routers.a.rule=a app:1",
             "deploy.labels",
         ),
