@@ -38,7 +38,6 @@ use crate::{nodes::Stream, shared::ProxyState, traffic::ClientGuard};
 
 /// Maximum time for the handshakes, and for the head of a request.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(10);
-const HEAD_BYTES_MAX: u32 = 64 << 10;
 /// Maximum time between two requests. It is longer than clients keep idle connections, so they close first.
 const IDLE_MAX: Duration = Duration::from_mins(5);
 /// Maximum time without a byte in either direction during a request.
@@ -228,7 +227,7 @@ async fn serve_http1(stream: ClientStream, alarms: &mut Alarms<'_>) -> Option<Cl
     let log = |cause| client.shared.router.log_failure(client.peer, cause);
     let mut connection = http1::Builder::new()
         .max_headers(super::headers::FIELDS_MAX)
-        .max_buf_size(HEAD_BYTES_MAX as usize)
+        .max_buf_size(super::headers::HEAD_BYTES_MAX as usize)
         .header_read_timeout(None)
         .serve_connection(TokioIo::new(stream), handler)
         .with_upgrades();
@@ -286,7 +285,7 @@ async fn serve_http2(stream: ClientStream, mut alarms: Alarms<'_>) {
         (mpsc::unbounded_channel(), FuturesUnordered::new());
     let mut connection = http2::Builder::new(StreamExecutor(executor))
         .max_concurrent_streams(STREAMS_MAX)
-        .max_header_list_size(HEAD_BYTES_MAX)
+        .max_header_list_size(super::headers::HEAD_BYTES_MAX)
         .serve_connection(TokioIo::new(stream), handler);
     loop {
         tokio::select! {

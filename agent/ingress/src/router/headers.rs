@@ -22,6 +22,7 @@ static REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");
 
 /// Maximum number of fields in a head of HTTP/1.
 pub(super) const FIELDS_MAX: usize = 512;
+pub(super) const HEAD_BYTES_MAX: u32 = 64 << 10;
 /// Those above, and `Host`.
 const ADDED_HEADERS: usize = 6;
 

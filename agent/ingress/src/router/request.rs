@@ -80,6 +80,17 @@ pub(super) async fn handle(
     }
 }
 
+/// hyper applies its limit only to an incomplete head, so a larger one passes if a read completes it.
+fn is_too_large(request: &Request<Incoming>) -> bool {
+    let target = request
+        .uri()
+        .path_and_query()
+        .map_or(0, |target| target.as_str().len());
+    let fields = request.headers().iter();
+    let fields = fields.map(|(name, value)| name.as_str().len() + value.len() + ": \r\n".len());
+    target + fields.sum::<usize>() > headers::HEAD_BYTES_MAX as usize
+}
+
 /// Leaves the request as its task gets it.
 async fn admit(
     exchange: &mut Exchange,
@@ -91,6 +102,10 @@ async fn admit(
         RequestOrigin::of(client, request.headers(), &settings.trusted_proxies),
         authority(request),
     );
+    if is_too_large(request) {
+        let status = StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE;
+        return Err(text(status, "the head of the request is above 64 KiB\n").into());
+    }
     if request.uri().path() == muster_types::route::HEALTH_PATH {
         return Err(Box::new(match *client.shared.router.obstacle.locked() {
             Some(why) => text(StatusCode::SERVICE_UNAVAILABLE, why),

@@ -37,9 +37,10 @@ async fn ambiguous_requests_reach_no_task() {
     ] {
         router.expect("POST /", headers, " 400 ").await;
     }
-    router
-        .expect("GET /", &format!("A: {}\n", "a".repeat(200_000)), " 431 ")
-        .await;
+    for length in [64 << 10, 70_000, 200_000] {
+        let field = format!("A: {}\n", "a".repeat(length));
+        router.expect("GET /", &field, " 431 ").await;
+    }
     router.expect("GET http://b.test/", "", " 404 ").await;
     router
         .expect("GET /api/a%2Fb?c=../d", "", " /a%2Fb?c=../d {")
