@@ -311,7 +311,9 @@ impl LossCause {
                 )
             }
             Self::NoBackup { has_store: true } => {
-                format!("run `muster volume backup {name}`, and give the volume a schedule")
+                format!(
+                    "run `muster volume backup {name}`, and make sure that the volume has a schedule"
+                )
             }
             Self::BackupDamaged => format!(
                 "back it up to another store with `muster volume backup --store STORE {name}`"
