@@ -5,6 +5,7 @@
 use std::fmt;
 
 use muster_types::{
+    database,
     mount::MountSource,
     rollout::{UpdateConfig, UpdateOrder},
     service::{Mode, ServiceSpec},
@@ -72,6 +73,9 @@ fn port(kind: RolloutKind, spec: &ServiceSpec) -> Option<String> {
 }
 
 fn volume(kind: RolloutKind, spec: &ServiceSpec) -> Option<String> {
+    if let Some(warning) = database::start_first_warning(spec) {
+        return Some(warning);
+    }
     let volumes = spec
         .task
         .container

@@ -57,6 +57,13 @@ pub enum Denial {
         holder: String,
         volume: String,
     },
+    #[error(
+        "the replicas of service {service} would run several databases on the files in {volume}, \
+         which corrupts them; keep one replica, or give each its own data with {{{{.Task.Slot}}}} in \
+         the volume's name, or set the service label {SHARES_DATA_LABEL}=true if they can use the \
+         data at once"
+    )]
+    SecondReplica { service: String, volume: String },
     /// A sentence about a practice that the cluster requires.
     #[error("{0}")]
     Practice(String),
@@ -193,7 +200,7 @@ fn check_role(
     }
 }
 
-/// Denies a second server on the data of another service.
+/// Denies a second server on the data of another service or replica.
 fn check_data(
     state: &State,
     change: &Change,
@@ -204,6 +211,13 @@ fn check_data(
     let is_imported = after.role == ServiceRole::Held || after.runs.origin().is_some();
     if after.shares_data() || is_imported && before.is_none() {
         return Ok(());
+    }
+    let shared = |spec| second_server::shared_by_replicas(state, spec);
+    if let Some(volume) = shared(after).filter(|new| before.and_then(shared) != Some(new)) {
+        return Err(Denial::SecondReplica {
+            service: after.name.clone(),
+            volume: volume.to_owned(),
+        });
     }
     let found = second_server::twin_in_other_stack(state, before, after)
         .or_else(|| second_server::other_database(state, change.outcome(state), before, after));

@@ -8,7 +8,7 @@ use std::{
 
 use muster_types::{
     backup,
-    database::data_directory,
+    database::{self, data_directory},
     host_storage::HostStorage,
     mount::{Mount, MountSource, plain_path},
     service::ServiceSpec,
@@ -107,11 +107,11 @@ pub fn warn(stack: &Stack, findings: &mut Findings) {
             .find(is_written)
             .filter(|_| spec.update.order == UpdateOrder::StartFirst)
         {
-            let text = format!(
+            let text = database::start_first_warning(spec).unwrap_or_else(|| format!(
                 "the old and the new task both write to {} during an update; remove start-first \
                  unless the application allows that",
                 mount.target
-            );
+            ));
             findings.warning_of(
                 FindingKind::DataLoss,
                 service.at,

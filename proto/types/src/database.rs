@@ -4,12 +4,11 @@ use std::path::Path;
 
 use crate::{mount::Mount, parse, service::ServiceSpec};
 
+const POSTGRES: &[&str] = &["postgres", "postgis", "pgvector", "timescaledb"];
+
 /// Public images of data stores, by the last part of their names, with their data directories.
 const STORES: &[(&[&str], &str)] = &[
-    (
-        &["postgres", "postgis", "pgvector", "timescaledb"],
-        "/var/lib/postgresql",
-    ),
+    (POSTGRES, "/var/lib/postgresql"),
     (&["mysql", "mariadb", "percona-server"], "/var/lib/mysql"),
     (&["mongo"], "/data/db"),
     (&["couchdb"], "/opt/couchdb/data"),
@@ -47,7 +46,8 @@ pub fn data_directory(spec: &ServiceSpec) -> Option<&str> {
     )
 }
 
-/// Returns the mount that contains the [`data_directory`], and the path of that inside the mount.
+/// Returns the mount that contains the [`data_directory`], and the path of that inside the mount. Returns `None` if
+/// that is read-only or without a name, or the service may share its data.
 #[must_use]
 pub fn data_mount(spec: &ServiceSpec) -> Option<(&Mount, &Path)> {
     let directory = Path::new(data_directory(spec)?);
@@ -58,5 +58,30 @@ pub fn data_mount(spec: &ServiceSpec) -> Option<(&Mount, &Path)> {
         let inside = directory.strip_prefix(&mount.target).ok();
         Some((mount, inside.or(is_data.then_some(Path::new("")))?))
     });
-    containing.max_by_key(|(mount, _)| Path::new(&mount.target).components().count())
+    containing
+        .max_by_key(|(mount, _)| Path::new(&mount.target).components().count())
+        .filter(|(mount, _)| mount.is_exclusive() && !spec.shares_data())
+}
+
+/// Says why the service does not get the order start-first.
+#[must_use]
+pub fn start_first_warning(spec: &ServiceSpec) -> Option<String> {
+    let (mount, _) = data_mount(spec)?;
+    Some(format!(
+        "the old task stops first despite start-first, because two databases would corrupt the \
+         files in {}; remove start-first",
+        mount.target
+    ))
+}
+
+/// The lock file of PostgreSQL names a process id, which stops no server in another container.
+#[must_use]
+pub fn is_postgres(spec: &ServiceSpec) -> bool {
+    parse::image(&spec.task.container.image).is_ok_and(|image| {
+        image
+            .name
+            .rsplit('/')
+            .next()
+            .is_some_and(|name| POSTGRES.contains(&name))
+    })
 }

@@ -1,6 +1,7 @@
 //! Settings of a service's rollout, and simple queries on it that several stages use.
 
 use muster_types::{
+    database,
     rollout::{Rollout, RolloutState, UpdateConfig, UpdateOrder},
     service::Service,
 };
@@ -19,12 +20,14 @@ pub(super) fn config(service: &Service) -> &UpdateConfig {
 }
 
 /// Returns the order in which a slot's old and new task take turns. The tasks of a job do not run
-/// beside each other, because both would do the same work.
+/// beside each other, because both would do the same work. Two servers of a database would corrupt its files.
 pub(super) fn order(service: &Service) -> UpdateOrder {
-    if service.run.is_some() {
-        UpdateOrder::StopFirst
-    } else {
-        config(service).order
+    match config(service).order {
+        _ if service.run.is_some() => UpdateOrder::StopFirst,
+        UpdateOrder::StartFirst if database::data_mount(&service.spec).is_some() => {
+            UpdateOrder::Auto
+        }
+        order @ (UpdateOrder::Auto | UpdateOrder::StartFirst | UpdateOrder::StopFirst) => order,
     }
 }
 

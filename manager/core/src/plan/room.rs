@@ -25,7 +25,7 @@ pub(super) fn make_room(
     let Some(service) = pass.draft.service(task.service_id).cloned() else {
         return Ok(());
     };
-    let may_stop_first = match rollout::config(&service).order {
+    let may_stop_first = match rollout::order(&service) {
         UpdateOrder::Auto | UpdateOrder::StopFirst => true,
         UpdateOrder::StartFirst => false,
     };

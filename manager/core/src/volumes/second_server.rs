@@ -63,6 +63,34 @@ pub(crate) fn other_database<'a>(
         })
 }
 
+/// Returns the volume on which several replicas of a well-known database would have one data directory.
+pub(crate) fn shared_by_replicas<'a>(state: &State, spec: &'a ServiceSpec) -> Option<&'a str> {
+    let (mount, path) = database::data_mount(spec)?;
+    let name = mount.data_source()?;
+    let shared = shared_storage(spec, mount);
+    let device = HostStorage::of(&mount.source);
+    let place = [
+        Some(name),
+        path.to_str(),
+        shared.as_deref(),
+        device.as_ref().map(HostStorage::path),
+    ];
+    let differs_by = |field: &str| place.iter().flatten().any(|text| text.contains(field));
+    if spec.mode.replicas().is_some_and(|replicas| replicas < 2) || differs_by(".Task.") {
+        return None;
+    }
+    let is_pinned = match spec.pinning(mount) {
+        Some(Pinning::Always) => true,
+        Some(Pinning::IfPinned) => state.volumes().get(&plain_path(name)).is_some(),
+        Some(Pinning::Never) | None => false,
+    };
+    let share_a_node =
+        !spec.mode.is_global() && spec.task.placement.max_replicas_per_node != Some(1);
+    // Replicas of the other databases commonly form a cluster, with one volume name for all nodes.
+    let meet_on_a_node = share_a_node && (is_pinned || database::is_postgres(spec));
+    (meet_on_a_node || shared.is_some() && !differs_by(".Node.")).then_some(name)
+}
+
 fn is_rival(other: &ServiceSpec, of: &ServiceSpec) -> bool {
     other.name != of.name && !other.shares_data()
 }

@@ -322,6 +322,54 @@ fn no_two_databases_get_one_data_directory() {
 }
 
 #[test]
+fn the_replicas_of_a_database_get_no_common_data_directory() {
+    let world = deployed(&[StackFile::new(&["shop_db pinned=pinned"])]);
+    let spec = |settings: &str, source: &str| {
+        let mut spec = service(&format!("shop_db {settings}")).spec;
+        let target = if settings.contains("mongo") {
+            "/data/db"
+        } else {
+            "/var/lib/postgresql/data"
+        };
+        let mount = parse::mount(&format!("source={source},target={target}"));
+        spec.task.container.mounts = vec![mount.expect("a mount")];
+        spec
+    };
+    for (settings, source, is_allowed) in [
+        ("image=postgres", "pinned", true),
+        ("image=postgres replicas=2", "pinned", false),
+        ("image=postgres replicas=2", "new", false),
+        ("image=postgres replicas=2", "new,volume-scope=node", false),
+        ("image=postgres replicas=2", "db{{.Task.Slot}}", true),
+        ("image=postgres replicas=2", "pinned,readonly", true),
+        ("image=postgres replicas=2 max-per-node=1", "new", true),
+        (
+            "image=postgres replicas=2 max-per-node=1",
+            "new,volume-scope=shared",
+            false,
+        ),
+        ("image=mongo replicas=2", "pinned", false),
+        ("image=mongo replicas=2", "new", true),
+        ("image=web replicas=2", "pinned", true),
+    ] {
+        let (before, after) = (spec("image=postgres", "pinned"), spec(settings, source));
+        let verdict = |before| {
+            admit(
+                &world,
+                &Change::of_service(Some(before), &after),
+                AccessRole::Admin,
+            )
+        };
+        assert_eq!(
+            verdict(&before).is_ok(),
+            is_allowed,
+            "{settings} on {source}"
+        );
+        assert_eq!(verdict(&after), Ok(()), "{settings} on {source}");
+    }
+}
+
+#[test]
 fn a_renamed_database_takes_over_its_data_directory() {
     let mut world = deployed(&[StackFile::new(&["shop_db bind=/srv/data image=neo4j:5"])]);
     let mut verdict = |file: &StackFile| {
