@@ -579,7 +579,7 @@ check_server() {
         '--mount type=bind,source=/srv/served/db,target=/data box:1'
     await "the task waits for the $2" waits_for "$2"
     run "$3" "$4"
-    await "the task runs" on 1 muster exec db ls /data/rows
+    await "the task runs" on 1 muster exec db busybox ls /data/rows
     run 1 'muster service rm db && muster volume rm --force /srv/served/db'
 }
 
