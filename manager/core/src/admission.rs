@@ -27,7 +27,7 @@ use crate::{
     change::{Change, ObjectKind, Operation},
     rejection::RunError,
     state::State,
-    volumes::second_server,
+    volumes::{databases, second_server},
 };
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -60,8 +60,8 @@ pub enum Denial {
     #[error(
         "the replicas of service {service} would run several databases on the files in {volume}, \
          which corrupts them; keep one replica, or give each its own data with {{{{.Task.Slot}}}} in \
-         the volume's name, or set the service label {SHARES_DATA_LABEL}=true if they can use the \
-         data at once"
+         the mount's source or with a node of its own (--replicas-max-per-node 1), or set the \
+         service label {SHARES_DATA_LABEL}=true if they can use the data at once"
     )]
     SecondReplica { service: String, volume: String },
     /// A sentence about a practice that the cluster requires.
@@ -212,7 +212,7 @@ fn check_data(
     if after.shares_data() || is_imported && before.is_none() {
         return Ok(());
     }
-    let shared = |spec| second_server::shared_by_replicas(state, spec);
+    let shared = |spec| databases::shared_by_replicas(state, spec);
     if let Some(volume) = shared(after).filter(|new| before.and_then(shared) != Some(new)) {
         return Err(Denial::SecondReplica {
             service: after.name.clone(),
@@ -220,7 +220,7 @@ fn check_data(
         });
     }
     let found = second_server::twin_in_other_stack(state, before, after)
-        .or_else(|| second_server::other_database(state, change.outcome(state), before, after));
+        .or_else(|| databases::other_server(state, change.outcome(state), before, after));
     found.map_or(Ok(()), |(holder, volume)| {
         Err(Denial::SecondServer {
             service: after.name.clone(),

@@ -2,6 +2,7 @@
 
 pub mod backup_settings;
 pub mod constrained;
+pub(crate) mod databases;
 pub mod effects;
 pub mod host_storage;
 pub(crate) mod operation_tasks;

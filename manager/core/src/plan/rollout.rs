@@ -22,9 +22,11 @@ pub(super) fn config(service: &Service) -> &UpdateConfig {
 /// Returns the order in which a slot's old and new task take turns. The tasks of a job do not run
 /// beside each other, because both would do the same work. Two servers of a database would corrupt its files.
 pub(super) fn order(service: &Service) -> UpdateOrder {
+    let previous = service.previous.iter().map(|previous| &previous.spec);
+    let mut specs = previous.chain([&service.spec]);
     match config(service).order {
         _ if service.run.is_some() => UpdateOrder::StopFirst,
-        UpdateOrder::StartFirst if database::data_mount(&service.spec).is_some() => {
+        UpdateOrder::StartFirst if specs.any(|spec| database::data_mount(spec).is_some()) => {
             UpdateOrder::Auto
         }
         order @ (UpdateOrder::Auto | UpdateOrder::StartFirst | UpdateOrder::StopFirst) => order,

@@ -9,7 +9,7 @@ pub(super) mod show;
 use std::{sync::Arc, time::Duration};
 
 use muster_core::{
-    admission::{admit, check_stack},
+    admission::{Denial, admit, check_stack},
     change::Change,
     command::{BeginDeployment, Command, ReleaseSource, StackCommand},
     formats::STACKS,
@@ -359,11 +359,21 @@ fn rejected(state: &State, stack: &str, goal: &DeployTarget, conflicts: &[Confli
         return changes::denied(true, &denials);
     }
     let mut reasons = Vec::from_iter(conflicts.iter().map(ToString::to_string));
+    // The deployment may remove that service, or give it another volume.
+    let depends_on_plan = |denial: &Denial| {
+        matches!(denial, Denial::SecondServer { holder, .. } if state
+            .service_named(holder)
+            .is_some_and(|holder| muster_types::stack::owner(&holder.spec.labels) == Some(stack)))
+    };
     if let DeployTarget::Spec(request) = goal {
         for spec in request.services.iter().map(|service| &service.spec) {
             let before = state.service_named(&spec.name).map(|service| &service.spec);
             let denials = admit(state, &Change::of_service(before, spec), None).err();
-            reasons.extend(denials.iter().flatten().map(ToString::to_string));
+            let certain = denials
+                .iter()
+                .flatten()
+                .filter(|denial| !depends_on_plan(denial));
+            reasons.extend(certain.map(ToString::to_string));
         }
     }
     Status::failed_precondition(changes::nothing_changed(&reasons))

@@ -15,7 +15,7 @@ use muster_types::{
     id::TokenId,
     parse,
     privileges::Privilege,
-    service::ServiceSpec,
+    service::{Mode, ServiceSpec},
     stack::{FailureReason, RevisionStatus},
     time::Timestamp,
     trust::Digest,
@@ -366,6 +366,61 @@ fn the_replicas_of_a_database_get_no_common_data_directory() {
             "{settings} on {source}"
         );
         assert_eq!(verdict(&after), Ok(()), "{settings} on {source}");
+    }
+}
+
+#[test]
+fn a_data_directory_is_known_by_its_mount_and_its_settings() {
+    // IMAGE SOURCE TARGET, then a variable, an argument or a setting
+    let spec = |name: &str, line: &str| {
+        let words = Vec::from_iter(line.split(' '));
+        let extra = words.get(3).copied().unwrap_or("replicas=1");
+        let mut spec = service(&format!("{name} image={}", words[0])).spec;
+        let container = &mut spec.task.container;
+        let mount = parse::mount(&format!("source={},target={}", words[1], words[2]));
+        container.mounts = vec![mount.expect("a mount")];
+        if extra.starts_with("PGDATA") {
+            container.env = vec![extra.to_owned()];
+        } else if extra.starts_with('-') {
+            container.args = extra.split('+').map(str::to_owned).collect();
+        } else if extra == "global" {
+            spec.mode = Mode::Global;
+        } else {
+            crate::spec::set(&mut spec, extra);
+        }
+        spec
+    };
+    let table = "\
+        denied|postgres a HOME/data|postgres a HOME/data global
+        denied|postgres a,volume-scope=node HOME/data|postgres a,volume-scope=node HOME/data
+        denied|postgres a,volume-scope=shared HOME constraint=node.hostname==n1|postgres a,volume-scope=shared HOME constraint=node.hostname==n2
+        allowed|postgres a HOME constraint=node.hostname==n1|postgres a HOME constraint=node.hostname==n2
+        denied|postgres a{{.Task.Slot}} HOME replicas=2|postgres a2 HOME
+        allowed|postgres a{{.Task.Slot}} HOME replicas=2|postgres a3 HOME
+        allowed|postgres:18.1 a HOME|postgres:19-alpine a HOME
+        denied|postgres:18 a HOME|postgres:latest a HOME
+        denied|postgres:18 a HOME/data|postgres:19 a HOME/data
+        allowed|postgres a /d PGDATA=/d/{{.Service.Name}}|postgres a /d PGDATA=/d/{{.Service.Name}}
+        denied|postgres a /d PGDATA=/d/1|postgres a /e -D+/e/1
+        denied|mysql a /var/lib/mysql PGDATA=/d|mariadb a /var/lib/mysql PGDATA=/d
+        allowed|mongo a /data/db --dbpath+/data/db/1|mongo a /data/db --dbpath=/data/db/2
+        allowed|mongo a /data|neo4j a /data";
+    for row in table.replace("HOME", "/var/lib/postgresql").lines() {
+        let cells = Vec::from_iter(row.trim().split('|'));
+        let mut world = world();
+        let (id, first) = (
+            world.world.next_service_id(),
+            Box::new(spec("shop_a", cells[1])),
+        );
+        world
+            .world
+            .commit(Command::CreateService { id, spec: first });
+        let verdict = admit(
+            &world,
+            &Change::of_service(None, &spec("shop_b", cells[2])),
+            AccessRole::Admin,
+        );
+        assert_eq!(verdict.is_ok(), cells[0] == "allowed", "{row}");
     }
 }
 
