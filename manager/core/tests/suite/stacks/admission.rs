@@ -393,7 +393,8 @@ fn a_data_directory_is_known_by_its_mount_and_its_settings() {
     let table = "\
         denied|postgres a HOME/data|postgres a HOME/data global
         denied|postgres a,volume-scope=node HOME/data|postgres a,volume-scope=node HOME/data
-        denied|postgres a,volume-scope=shared HOME constraint=node.hostname==n1|postgres a,volume-scope=shared HOME constraint=node.hostname==n2
+        denied|postgres a,volume-scope=shared HOME constraint=node.hostname==n1\
+            |postgres a,volume-scope=shared HOME constraint=node.hostname==n2
         allowed|postgres a HOME constraint=node.hostname==n1|postgres a HOME constraint=node.hostname==n2
         denied|postgres a{{.Task.Slot}} HOME replicas=2|postgres a2 HOME
         allowed|postgres a{{.Task.Slot}} HOME replicas=2|postgres a3 HOME
