@@ -119,3 +119,31 @@ volumes: {data: {name: orders}}",
     laptop.ok("[ $(admin service ls -q | wc -l) = 1 ]
         SHARES=true admin stack deploy -c compose.yml green; admin service update --force shop_db");
 }
+
+#[muster_lab::test(gate)]
+fn a_renamed_database_is_no_second_server_beside_an_unrelated_conflict() {
+    require!(hosts::present());
+    let laptop = Laptop::new(binary(), &Engine::Sim, 1);
+    let database = "image: 'postgres:17', volumes: ['data:/var/lib/postgresql/data'],
+        deploy: {update_config: {monitor: 1ms}}";
+    laptop.write(
+        "before.yml",
+        &format!("services: {{db: {{{database}}}}}\nvolumes: {{data: {{}}}}"),
+    );
+    laptop.write(
+        "after.yml",
+        &format!(
+            "services: {{pg: {{secrets: [key], {database}}}}}
+volumes: {{data: {{}}}}
+secrets: {{key: {{external: true}}}}"
+        ),
+    );
+    laptop.ok("admin stack deploy -c before.yml shop");
+    let said = laptop.ok("! admin stack deploy --prune -c after.yml shop 2>&1");
+    assert!(said.contains("secret key does not exist"), "{said}");
+    assert!(!said.contains("beside service"), "{said}");
+    laptop.ok(
+        "echo x | admin secret create key -; admin stack deploy --prune -c after.yml shop
+        [ \"$(admin service ls --format '{{.Name}}')\" = shop_pg ]",
+    );
+}
