@@ -308,6 +308,7 @@ impl Agent {
             networks: context.networks.clone(),
             dial: config.dial.clone(),
         };
+        context.directory.sink_readers.expect_setting();
         let log_shipper = LogShipper {
             link: monitor.link.clone(),
             context: SinkContext {

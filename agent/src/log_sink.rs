@@ -8,6 +8,7 @@ mod full_disk;
 mod http;
 mod reader;
 mod record;
+mod removal;
 mod sender;
 mod syslog;
 
@@ -26,19 +27,20 @@ use muster_types::{
 };
 use serde::{Deserialize, Serialize};
 use tokio::{
-    sync::{Notify, mpsc, watch},
+    sync::{Notify, mpsc},
     task::JoinSet,
-    time::{Instant, MissedTickBehavior, interval, timeout},
+    time::{Instant, MissedTickBehavior, interval},
 };
 use tokio_util::sync::CancellationToken;
 
+pub(crate) use self::removal::SinkReaders;
 use self::{
     buffer::{DiskBuffer, SEGMENT_BYTES},
     reader::{ReadLines, ReadProgress, TaskLogReader},
 };
 use crate::{
     clock::Clock,
-    executor::{ContainerId, ContainerState, Executor},
+    executor::Executor,
     monitor::MonitorLink,
     store::kept::{PersistedValue, ValueWriter},
     task::ContainerDirectory,
@@ -48,7 +50,6 @@ use crate::{
 const FLUSH_INTERVAL: Duration = Duration::from_secs(1);
 /// Each save syncs the disk. A crash repeats the lines of this time.
 const SAVE_INTERVAL: Duration = Duration::from_secs(10);
-const REMOVAL_DELAY_MAX: Duration = Duration::from_secs(10);
 /// Time for which a loss is reported.
 const LOSSES_KEPT: Duration = Duration::from_hours(1);
 /// Time after which the directory has all containers of an earlier daemon.
@@ -65,35 +66,6 @@ pub(crate) struct SinkProgress {
     logs: BTreeMap<String, ReadProgress>,
     losses: LogLosses,
     lost_at: Option<Timestamp>,
-}
-
-/// Lets the removal of a container wait until its log is in the buffer.
-#[derive(Debug, Default)]
-pub(crate) struct SinkReaders {
-    /// `None` without a sink.
-    complete: watch::Sender<Option<BTreeSet<String>>>,
-    is_awaited: Notify,
-}
-
-impl SinkReaders {
-    pub(crate) async fn finish(&self, executor: &dyn Executor, container: &ContainerId) {
-        let is_done = |complete: &Option<BTreeSet<String>>| {
-            complete
-                .as_ref()
-                .is_none_or(|all| all.contains(&container.0))
-        };
-        let was_done = is_done(&self.complete.borrow());
-        if !was_done
-            && matches!(
-                executor.inspect(container).await,
-                Ok(ContainerState::Exited(_))
-            )
-        {
-            self.is_awaited.notify_one();
-            let mut complete = self.complete.subscribe();
-            drop(timeout(REMOVAL_DELAY_MAX, complete.wait_for(is_done)).await);
-        }
-    }
 }
 
 #[derive(Clone, Debug)]
@@ -151,11 +123,8 @@ impl LogShipper {
         };
         self.report(|report| report.losses = progress.losses);
         self.stored.set(progress.clone());
-        self.context
-            .directory
-            .sink_readers
-            .complete
-            .send_replace(Some(BTreeSet::new()));
+        let readers = &self.context.directory.sink_readers;
+        readers.note_complete(BTreeSet::new());
         let buffer = DiskBuffer::open(self.buffer_dir.clone(), buffer::BYTES_MAX).await;
         let mut collector = LineCollector {
             shipper: self,
@@ -177,11 +146,7 @@ impl LogShipper {
             never = self.send_all(&buffer) => match never {},
             () = turned_off => {}
         }
-        self.context
-            .directory
-            .sink_readers
-            .complete
-            .send_replace(None);
+        readers.note_setting(self.link.orders.borrow().log_sink.is_some());
         buffer.discard().await;
         self.stored.set(SinkProgress::default());
         self.report(|report| *report = LogSinkReport::default());
@@ -310,12 +275,8 @@ impl LineCollector<'_> {
         });
         let complete = progress.logs.iter().filter(|(_, log)| log.is_complete);
         let complete = complete.map(|(container, _)| container.clone()).collect();
-        shipper
-            .context
-            .directory
-            .sink_readers
-            .complete
-            .send_replace(Some(complete));
+        let readers = &shipper.context.directory.sink_readers;
+        readers.note_complete(complete);
         if saves {
             self.buffer.sync().await?;
             shipper.stored.set(progress.clone());

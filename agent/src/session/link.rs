@@ -4,6 +4,7 @@
 
 use muster_types::{
     assignment::AGENT_MESSAGE_BYTES_MAX,
+    observation::MonitorOrders,
     route::{report::RouteReport, table::RouteTable},
 };
 use prost::Message as _;
@@ -110,6 +111,7 @@ impl<'a> SessionLink<'a> {
         } = opened;
         let (began, lease) = (Instant::now(), Duration::from_millis(welcome.lease_ms));
         sessions.outbox.rewind();
+        sessions.directory.sink_readers.expect_setting();
         if !welcome.has_routes {
             sessions.routes.set(Arc::default());
         }
@@ -355,8 +357,10 @@ impl<'a> SessionLink<'a> {
                 self.sessions.routes.set(self.route_table.clone());
             }
             Some(manager_message::Message::Monitor(json)) => {
-                let orders = serde_json::from_slice(&json)
+                let orders: MonitorOrders = serde_json::from_slice(&json)
                     .map_err(|error| format!("orders rejected: {error}"))?;
+                let readers = &self.sessions.directory.sink_readers;
+                readers.note_setting(orders.log_sink.is_some());
                 self.sessions.monitor.orders.send_replace(orders);
             }
             Some(manager_message::Message::OpenLog(open)) => self.readers.open(open),

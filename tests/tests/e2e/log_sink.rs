@@ -144,6 +144,28 @@ fn each_line_reaches_an_http_sink_or_is_counted() {
     laptop.until("admin status; [ ! -e $DATA1/agent/log-sink ]");
 }
 
+#[muster_lab::test(full(embedded, docker))]
+fn a_node_that_missed_the_setting_sends_the_log_of_a_removed_service() {
+    require!(busybox::present());
+    let mut laptop = start();
+    laptop.write("server.py", SERVER);
+    let _server = laptop.spawn(2, &format!("{PYTHON} server.py 2>/dev/null"));
+    let sink = laptop.hosts.address(2);
+    laptop.ok(&format!(
+        "mkdir signals; {CREATE} --name late --mount type=bind,src=$PWD/signals,dst=/s app:1 \
+         sh -c 'until [ -e /s/go ]; do sleep 1; done; seq 9999; touch /s/done'"
+    ));
+    laptop.cluster[1].stop();
+    laptop.until("admin node ls | grep -i down");
+    laptop.ok(&format!(
+        "echo http://:hunter2=@{sink}:8000 | admin secret create url -; admin cluster update --log-sink secret:url"
+    ));
+    laptop.until("touch signals/go; ls signals/done");
+    laptop.ok("admin service rm late");
+    laptop.cluster[1].restart();
+    laptop.until("seq 9999 | cmp - late.log");
+}
+
 #[muster_lab::test(full(embedded))]
 fn rsyslog_reads_the_lines_also_after_its_restart() {
     require!(busybox::present().and_then(|()| require::command(&["rsyslogd", "-v"])));
