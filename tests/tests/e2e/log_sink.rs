@@ -151,17 +151,21 @@ fn a_node_that_missed_the_setting_sends_the_log_of_a_removed_service() {
     laptop.write("server.py", SERVER);
     let _server = laptop.spawn(2, &format!("{PYTHON} server.py 2>/dev/null"));
     let sink = laptop.hosts.address(2);
-    laptop.ok(&format!(
-        "mkdir signals; {CREATE} --name late --mount type=bind,src=$PWD/signals,dst=/s app:1 \
-         sh -c 'until [ -e /s/go ]; do sleep 1; done; seq 9999; touch /s/done'"
-    ));
+    laptop.ok(
+        "mkdir signals; admin service create -q --stop-grace-period 10m --constraint node.role==worker \
+         --name late --mount type=bind,src=$PWD/signals,dst=/s app:1 sh -c \
+         'trap \"touch /s/stops\" TERM; touch /s/runs; until [ -e /s/go ]; do sleep 1; done; seq 9999; touch /s/done'",
+    );
+    // The next daemon finds the order to remove the container on its disk, before it has a session.
+    laptop.until("ls signals/runs");
+    laptop.ok("admin service rm late");
+    laptop.until("ls signals/stops");
     laptop.cluster[1].stop();
     laptop.until("admin node ls | grep -i down");
     laptop.ok(&format!(
         "echo http://:hunter2=@{sink}:8000 | admin secret create url -; admin cluster update --log-sink secret:url"
     ));
     laptop.until("touch signals/go; ls signals/done");
-    laptop.ok("admin service rm late");
     laptop.cluster[1].restart();
     laptop.until("seq 9999 | cmp - late.log");
 }
