@@ -15,7 +15,7 @@ const REMOVAL_DELAY_MAX: Duration = Duration::from_secs(10);
 enum SinkState {
     #[default]
     Off,
-    /// The cluster may have a sink that this node has not heard of. A leader of an earlier release never says.
+    /// This node has not received the setting yet. A leader of an earlier release never sends it.
     Unknown { until: Instant },
     /// Has the containers whose whole log is in the buffer.
     On(BTreeSet<String>),
@@ -28,7 +28,7 @@ pub(crate) struct SinkReaders {
 }
 
 impl SinkReaders {
-    /// Call this before the first task of an agent or a session can be removed, which may be before the setting is known.
+    /// Call this when an agent or a session starts, because either can remove a task before the setting arrives.
     pub(crate) fn expect_setting(&self) {
         self.state.send_modify(|state| {
             if !matches!(state, SinkState::On(_)) {
