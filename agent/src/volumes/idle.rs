@@ -41,22 +41,32 @@ pub(super) async fn check_unchanged(
         return Ok(());
     };
     let data = directory.data().to_owned();
-    let Some(changed) = blocking(move || directory.changed_by_others(only_former)).await? else {
+    let check = move || {
+        Some((
+            directory.changed_by_others(only_former)?,
+            directory.lacks_last_use(),
+        ))
+    };
+    let Some((changed, lacks_last_use)) = blocking(check).await? else {
         return Ok(());
     };
-    let (since, or) = if changed == data {
+    let (why, or) = if changed == data {
         let or = format!(
             "; `muster volume rm {name}` removes only this volume, and with --node only an \
              outdated copy"
         );
-        ("its last task", or)
+        let why = if lacks_last_use {
+            "has no record of its last task"
+        } else {
+            "has changed since its last task"
+        };
+        (why, or)
     } else {
-        ("it was the volume's data", String::new())
+        ("has changed since it was the volume's data", String::new())
     };
     Err(ExecutorError::Rejected(format!(
-        "{} has changed since {since}, so another program may use it; if you do not need those \
-         files, delete them on the node, or run `muster volume prune --all`, which also removes \
-         other data{or}",
+        "{} {why}, so another program may use it; if you do not need those files, delete them on \
+         the node, or run `muster volume prune --all`, which also removes other data{or}",
         changed.display()
     )))
 }

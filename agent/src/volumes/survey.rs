@@ -36,6 +36,7 @@ impl Volumes {
             supersessions,
             host_volumes,
             with_tasks: _,
+            outdated,
         } = survey;
         let Some(store) = self.executor.volumes() else {
             return Ok(Vec::new());
@@ -90,10 +91,10 @@ impl Volumes {
             add_foreign_writers(&host, writers.as_deref(), &mut found);
             // A request by name may be for a copy that `adopt` is about to make outdated.
             for (volume, directory) in &found {
-                if let Some(directory) = directory
+                if let Some((directory, outdated)) = directory.as_ref().zip(outdated.as_ref())
                     && (volume.marker.is_some() || !is_complete)
                 {
-                    directory.record_first_sight();
+                    directory.record_first_sight(outdated.since_ms.get(&volume.name).copied());
                 }
             }
             found

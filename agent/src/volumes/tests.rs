@@ -265,6 +265,10 @@ fn a_change_after_the_last_use_is_somebody_elses() {
         ("downgrade write finish", (true, false)),
         ("downgrade write survey", (false, false)),
         ("downgrade survey write", (true, false)),
+        ("downgrade write survey-left", (false, false)),
+        ("downgrade leave write survey-left", (true, false)),
+        ("downgrade survey-unknown", (true, false)),
+        ("finish survey-unknown", (false, false)),
         ("write reset", (false, false)),
         ("pass reset", (false, false)),
         ("pass write reset", (true, true)),
@@ -286,10 +290,15 @@ fn a_change_after_the_last_use_is_somebody_elses() {
         let own = claim(1, ExpectedContent::Marked);
         let link = data.with_file_name("mounted-rows");
         let next = |content| directory.claim(&claim(2, content), false).expect("claimed");
+        let now_ms = || u64::try_from(UNIX_EPOCH.elapsed().ok()?.as_millis()).ok();
+        let mut left_ms = None;
         for step in steps.split_whitespace() {
             match step {
                 "finish" => directory.renew_use(),
-                "survey" => directory.record_first_sight(),
+                "survey" => directory.record_first_sight(None),
+                "leave" => left_ms = now_ms(),
+                "survey-left" => directory.record_first_sight(left_ms.or_else(now_ms)),
+                "survey-unknown" => directory.record_first_sight(Some(0)),
                 "write" => change_later(&data.join("rows")),
                 "write-former" => change_later(&directory.former()[0].join("rows")),
                 "link" => fs::hard_link(data.join("rows"), &link).expect("a link"),

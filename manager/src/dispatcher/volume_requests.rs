@@ -11,16 +11,17 @@ use muster_core::{
     command::{Command, VolumeCommand},
     formats::PROVENANCE,
     state::State,
-    volumes::{host_storage, node_name, unreported},
+    volumes::{host_storage, node_name, removal, unreported},
 };
 use muster_proto::v1::{
     self,
-    volume_request::{HostVolume, Request, Supersession, Survey},
+    volume_request::{HostVolume, OutdatedCopies, Request, Supersession, Survey},
 };
 use muster_types::{
     host_storage::HostStorage,
     id::{NodeId, TaskId},
     lock::MutexExt,
+    time::Timestamp,
     validate,
     volume::{Claim, ForeignWriter, Marker, Volume, VolumeCopy},
 };
@@ -118,6 +119,15 @@ fn awaited_from(state: &State, node: NodeId, names: &[String]) -> Vec<String> {
             && (names.is_empty() || names.contains(&volume.name))
     });
     awaited.map(|volume| volume.name.clone()).collect()
+}
+
+fn outdated_on(state: &State, node: NodeId) -> OutdatedCopies {
+    let copies = removal::earlier_copies(state, node);
+    let times =
+        copies.map(|(volume, since)| (volume.name.clone(), since.map_or(0, Timestamp::millis)));
+    OutdatedCopies {
+        since_ms: times.collect(),
+    }
 }
 
 pub(super) fn channel(node: NodeId) -> (Arc<NodeVolumes>, Inbox) {
@@ -233,6 +243,7 @@ impl NodeVolumes {
             names: names.clone(),
             with_sizes,
             with_tasks: replica.read(|state| !state.volumes().unreported().is_empty()),
+            outdated: Some(replica.read(|state| outdated_on(state, self.node))),
         };
         {
             let mut latest = self.latest();

@@ -16,6 +16,7 @@ use muster_tests::{
 use crate::{
     backup_faults::{fails, with_volume},
     backup_stores::add_directory,
+    volumes::directory,
 };
 
 /// Saves the cluster's state, and returns the command that restores it.
@@ -231,6 +232,40 @@ fn a_volume_stays_or_returns_if_its_task_cannot_start_on_the_target() {
     assert_eq!(lab.host_of_volume(0, "db"), 0);
     fs::write(&file, "").expect("a file");
     assert_eq!(lab.until_shell("app", "cat /v/rows"), "first");
+}
+
+#[muster_lab::test(full(embedded, docker))]
+fn prune_keeps_what_has_changed_in_an_outdated_copy_before_the_upgrade() {
+    require!(busybox::present());
+    let release = require!(ReleasedBinary::of(released::BEFORE_PROVENANCE));
+    let mut lab = BusyboxCluster::make(release.path().to_str().expect("UTF-8"), 2);
+    let [first, second] = [0, 1].map(|host| lab.cluster[host].node_id());
+    let rows = ["edited", "untouched", "unknown"].map(|name| {
+        lab.muster(&format!("volume create --node {second} {name}"));
+        lab.create(name, &format!("--mount source={name},target=/v IMAGE"));
+        lab.shell(name, "echo first >/v/rows");
+        Path::new(&directory(&lab, name, 1)).join("rows")
+    });
+    for name in ["edited", "untouched", "unknown"] {
+        lab.muster(&format!("volume move {name} --to {first}"));
+        lab.until_shell(name, "true");
+    }
+    let given_up = Path::new(&directory(&lab, "unknown", 0)).join("rows");
+    lab.muster(&format!("volume adopt --node {second} unknown"));
+    fs::write(&rows[0], "by hand").expect("a file");
+    for host in [1, 0] {
+        lab.cluster[host].stop();
+        lab.cluster[host].install(Path::new(binary()));
+        lab.cluster[host].restart();
+        lab.cluster.wait_ready(0);
+    }
+    lab.until_shown("volume inspect --pretty unknown", "Superseded");
+    lab.until_shown("volume prune --force", "has no record of its last task");
+    fails(&lab, "volume prune --force", "has changed since its last");
+    let all = [&rows[0], &rows[1], &given_up];
+    assert_eq!(all.map(|file| file.exists()), [true, false, true]);
+    lab.muster("volume prune --force --all");
+    assert_eq!(all.map(|file| file.exists()), [false; 3]);
 }
 
 #[muster_lab::test(full(embedded))]

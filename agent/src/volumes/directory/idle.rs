@@ -8,7 +8,7 @@ use std::{
     fs::{self, File},
     io,
     path::{Path, PathBuf},
-    time::{SystemTime, UNIX_EPOCH},
+    time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
 use muster_types::volume::Marker;
@@ -30,11 +30,15 @@ impl VolumeDirectory {
     }
 
     pub(super) fn record_use_of(&self, directory: &Path) {
+        self.record(directory, SystemTime::now());
+    }
+
+    fn record(&self, directory: &Path, used: SystemTime) {
         // A task may reach the directory of the records, and put a link or a FIFO there.
         let flags = OFlags::CREATE | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
         let touched = rustix::fs::open(self.record_of(directory), flags, Mode::RUSR | Mode::WUSR)
             .map_err(io::Error::from)
-            .and_then(|file| File::from(file).set_modified(SystemTime::now()));
+            .and_then(|file| File::from(file).set_modified(used));
         if let Err(error) = touched {
             tracing::debug!(directory = %directory.display(), %error, "cannot record the use of data");
         }
@@ -54,10 +58,12 @@ impl VolumeDirectory {
         }
     }
 
-    /// Begins the record of data that an earlier release or no task has used.
-    pub(in crate::volumes) fn record_first_sight(&self) {
-        if !self.record_of(&self.data).exists() {
-            self.record_use();
+    /// Begins the record of data that an earlier release or no task has used. If it is outdated already, no other copy
+    /// has what has changed since then.
+    pub(in crate::volumes) fn record_first_sight(&self, outdated_since_ms: Option<u64>) {
+        if matches!(self.kind, Kind::Engine) && !self.record_of(&self.data).exists() {
+            let since = outdated_since_ms.map(|since| UNIX_EPOCH + Duration::from_millis(since));
+            self.record(&self.data, since.unwrap_or_else(SystemTime::now));
         }
     }
 
@@ -68,6 +74,11 @@ impl VolumeDirectory {
         }
         let mut former = self.former().into_iter();
         former.find(|directory| self.has_changed_former(directory))
+    }
+
+    /// Returns whether nothing tells when the data was last used, so any of its files may be later.
+    pub(in crate::volumes) fn lacks_last_use(&self) -> bool {
+        self.data_used_at() == Some(0)
     }
 
     fn has_changed_former(&self, former: &Path) -> bool {

@@ -6,6 +6,7 @@ use muster_types::{
     id::NodeId,
     service::ServiceSpec,
     stack::RevisionStatus,
+    time::Timestamp,
     volume::{ExpectedContent, Volume, VolumeCopy},
 };
 
@@ -24,13 +25,6 @@ pub fn is_outdated(state: &State, down: &BTreeSet<NodeId>, volume: &Volume, node
     else {
         return false;
     };
-    let is_earlier = match (copy.generation_of(volume), copy) {
-        (Some(generation), _) => generation != volume.generation && !volume.is_unknown(generation),
-        // The data of another volume with this name, which a restored state may not know.
-        (None, VolumeCopy::Marked(_) | VolumeCopy::Superseded(_)) => false,
-        // Nobody has chosen the first generation over another copy.
-        (None, copy) => volume.generation > 1 && !copy.is_finding(),
-    };
     let is_replaced = volume.content == ExpectedContent::Reset
         || volume
             .node
@@ -42,7 +36,7 @@ pub fn is_outdated(state: &State, down: &BTreeSet<NodeId>, volume: &Volume, node
             && left.node == node
             && copy.generation_of(volume) == Some(left.marker.generation)
     });
-    is_earlier
+    is_earlier(volume, copy)
         && is_replaced
         && !is_written
         && !known.is_contested(volume)
@@ -51,6 +45,37 @@ pub fn is_outdated(state: &State, down: &BTreeSet<NodeId>, volume: &Volume, node
         && known.superseded_on(volume).is_none()
         && state.operations().of_volume(&volume.name).is_none()
         && !is_used_on(state, volume, node)
+}
+
+fn is_earlier(volume: &Volume, copy: VolumeCopy) -> bool {
+    match (copy.generation_of(volume), copy) {
+        (Some(generation), _) => generation != volume.generation && !volume.is_unknown(generation),
+        // The data of another volume with this name, which a restored state may not know.
+        (None, VolumeCopy::Marked(_) | VolumeCopy::Superseded(_)) => false,
+        // Nobody has chosen the first generation over another copy.
+        (None, copy) => volume.generation > 1 && !copy.is_finding(),
+    }
+}
+
+/// Returns the volumes of which the node has an earlier generation, each with the time at which a move has left that.
+pub fn earlier_copies(
+    state: &State,
+    node: NodeId,
+) -> impl Iterator<Item = (&Volume, Option<Timestamp>)> {
+    let known = state.volumes();
+    let replaced = known.pinned().filter(|volume| volume.generation > 1);
+    replaced.filter_map(move |volume| {
+        let copy = known.copy(&volume.name, node)?;
+        let since = || {
+            let mut all = state.operations().left_behind.iter();
+            let left = all.find(|left| {
+                (&left.name, left.node) == (&volume.name, node)
+                    && copy.generation_of(volume) == Some(left.marker.generation)
+            });
+            Some(left?.since)
+        };
+        (volume.node != Some(node) && is_earlier(volume, copy)).then(|| (volume, since()))
+    })
 }
 
 /// Returns whether a task has the node's own copy, or has had it since the volume's present generation began.
