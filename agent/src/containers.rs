@@ -173,25 +173,32 @@ impl Containers {
 /// Responses to the caller of a command.
 pub type ExecStream = BoxStream<'static, Result<v1::ExecOutput, Status>>;
 
-/// Runs a command. `container` finds the container that the first message names. The command stops with a
-/// hangup once its caller is gone or `dismissed`.
+/// Runs a command in the container that the first message names. The command stops with a hangup once its caller is
+/// gone or `dismissed`.
 pub async fn run_command(
     executor: &Arc<dyn Executor>,
     mut messages: Streaming<v1::ExecInput>,
-    container: impl Fn(&str) -> Result<ContainerId, Status> + Send,
     dismissed: impl Future<Output = ()> + Send + 'static,
 ) -> Result<ExecStream, Status> {
-    let mut begin = exec::begin(messages.message().await?)?;
-    let container = container(&begin.task_id)?;
+    let begin = exec::begin(messages.message().await?)?;
+    let container = ContainerId(begin.task_id.clone());
+    run_in(executor, container, begin, messages, dismissed).await
+}
+
+async fn run_in(
+    executor: &Arc<dyn Executor>,
+    container: ContainerId,
+    mut begin: v1::exec_input::Begin,
+    messages: Streaming<v1::ExecInput>,
+    dismissed: impl Future<Output = ()> + Send + 'static,
+) -> Result<ExecStream, Status> {
     if let Some(work) = begin.builtin {
         let attached = builtin::start(executor.as_ref(), &container, work).await;
         return follow(attached.map(exec::RunningCommand::new), messages, dismissed);
     }
     if begin.command.is_empty() && !begin.entrypoint_args.is_empty() {
-        let entrypoint = executor
-            .image_entrypoint(&container)
-            .await
-            .map_err(|error| rejected(&error))?;
+        let image = executor.image_process(&container).await;
+        let entrypoint = image.map_err(|error| rejected(&error))?.entrypoint;
         // One empty string stands for none.
         if entrypoint != [""] {
             begin.command = entrypoint;
@@ -269,8 +276,13 @@ impl NodeContainers for Containers {
             // An error means that the agent stops.
             drop(orders.wait_for(is_dismissed).await);
         };
-        let container = |task: &str| self.container(task);
-        let responses = run_command(&self.executor, request.into_inner(), container, dismissed);
+        let mut messages = request.into_inner();
+        let begin = exec::begin(messages.message().await?)?;
+        let container = self.container(&begin.task_id)?;
+        let command = [&begin.command[..], &begin.entrypoint_args].concat();
+        let admitted = self.volumes.admit_command(&container, &command, &begin.env);
+        admitted.await.map_err(|error| rejected(&error))?;
+        let responses = run_in(&self.executor, container, begin, messages, dismissed);
         Ok(Response::new(responses.await?))
     }
 

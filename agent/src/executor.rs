@@ -191,6 +191,14 @@ pub struct PreparedContainer {
     pub anonymous_volumes: Vec<String>,
 }
 
+/// What the image of a container starts, unless the container has other settings.
+#[derive(Clone, Debug, Default)]
+pub struct ImageProcess {
+    pub entrypoint: Vec<String>,
+    pub args: Vec<String>,
+    pub env: Vec<String>,
+}
+
 /// Returns those of the image's volumes that the spec mounts nothing at.
 fn anonymous_volumes(assignment: &Assignment, declared: &[String]) -> Vec<String> {
     let container = &assignment.template.spec.container;
@@ -456,9 +464,8 @@ pub trait Executor: fmt::Debug + Send + Sync + 'static {
         Ok(None)
     }
 
-    /// Returns the entrypoint of the container's image.
-    async fn image_entrypoint(&self, _container: &ContainerId) -> Result<Vec<String>> {
-        Ok(Vec::new())
+    async fn image_process(&self, _container: &ContainerId) -> Result<ImageProcess> {
+        Ok(ImageProcess::default())
     }
 
     /// Starts a command in the container for a user or another client.

@@ -1,7 +1,8 @@
-//! Measures this node's memory, its disks and its paths to other nodes, and keeps memory for the host.
+//! Measures this node's memory, disks, databases and paths to other nodes, and keeps memory for the host.
 //!
 //! The loops are separate, so a slow disk delays no probe. The session sends their results to the leader.
 
+mod databases;
 mod disks;
 mod memory;
 mod probes;
@@ -12,7 +13,10 @@ use muster_types::observation::{MonitorOrders, NodeObservation};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use crate::{Handle, dial::Dial, executor::Executor, networks::Networks, task::ContainerDirectory};
+use crate::{
+    Handle, dial::Dial, executor::Executor, networks::Networks, task::ContainerDirectory,
+    volumes::Volumes,
+};
 
 /// The values that the monitor and the session exchange.
 #[derive(Debug, Default)]
@@ -28,6 +32,7 @@ pub(crate) struct HostMonitor {
     pub(crate) executor: Arc<dyn Executor>,
     pub(crate) directory: Arc<ContainerDirectory>,
     pub(crate) networks: Networks,
+    pub(crate) volumes: Volumes,
     pub(crate) dial: Arc<dyn Dial>,
 }
 
@@ -38,6 +43,7 @@ impl HostMonitor {
             () = stop.cancelled() => {}
             () = self.watch_memory(), if !is_simulated => {}
             () = self.watch_disks(), if !is_simulated => {}
+            () = self.watch_databases(), if !is_simulated => {}
             () = self.watch_peers() => {}
             () = self.update_ingress() => {}
         }

@@ -1,6 +1,7 @@
 //! The named volumes of this node as the managers see them: claims of pinned volumes, surveys and removals.
 
 mod compose;
+mod databases;
 mod delivery;
 mod directory;
 mod disk_images;
@@ -59,6 +60,8 @@ pub(crate) struct Volumes {
     containers: Arc<ContainerDirectory>,
     /// Held during a claim.
     claiming: Arc<Mutex<()>>,
+    /// Held while a task joins those that may run a database.
+    admitting: Arc<std::sync::Mutex<()>>,
     sizes: Sizes,
     /// Held during a scan for other writers.
     latest_scan: Arc<Mutex<Option<writer_checks::Scan>>>,
@@ -81,6 +84,7 @@ impl Volumes {
             executor,
             containers,
             claiming: Arc::default(),
+            admitting: Arc::default(),
             sizes: Sizes::default(),
             latest_scan: Arc::default(),
             surveyed_writers: Arc::default(),

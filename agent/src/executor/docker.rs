@@ -71,7 +71,7 @@ pub use client::connect;
 use super::RegistryAccess;
 use crate::executor::{
     Connection, ContainerId, ContainerState, CredentialSource, EngineDescription, ExecOutput,
-    Executor, ExecutorError, Exit, FoundContainer, Identity, LogItem, LogOptions,
+    Executor, ExecutorError, Exit, FoundContainer, Identity, ImageProcess, LogItem, LogOptions,
     PreparedContainer, Result, UnmanagedContainer,
     command::{AttachedCommand, CommandSpec},
     labels, resolv_conf,
@@ -535,17 +535,22 @@ impl Executor for Docker {
             .map(|owner| ContainerId(owner.to_owned())))
     }
 
-    async fn image_entrypoint(&self, container: &ContainerId) -> Result<Vec<String>> {
+    async fn image_process(&self, container: &ContainerId) -> Result<ImageProcess> {
         let id = self
             .inspected(&container.0)
             .await?
             .image
             .unwrap_or_default();
         let image = self.client().await?.inspect_image(&id).await;
-        let config = image.map_err(failure::of_engine)?.config;
-        Ok(config
-            .and_then(|config| config.entrypoint)
-            .unwrap_or_default())
+        let config = image
+            .map_err(failure::of_engine)?
+            .config
+            .unwrap_or_default();
+        Ok(ImageProcess {
+            entrypoint: config.entrypoint.unwrap_or_default(),
+            args: config.cmd.unwrap_or_default(),
+            env: config.env.unwrap_or_default(),
+        })
     }
 
     async fn attach(

@@ -222,7 +222,7 @@ impl Actor {
             let step = next(wanted, self.phase);
             debug!(task = %order.assignment.task_id, phase = ?self.phase, ?wanted, ?step);
             let directory = &self.context.directory;
-            directory.set_running(&self.orders, self.phase.has_process());
+            directory.set_phase(&self.orders, self.phase);
             self.context.network_owners.note(
                 &order.assignment,
                 wanted,

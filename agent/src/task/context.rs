@@ -14,7 +14,7 @@ use muster_types::{
 use tokio::sync::{Notify, Semaphore, watch};
 use tokio_util::sync::CancellationToken;
 
-use super::{actor::TaskOrder, network_owners::NetworkOwners};
+use super::{actor::TaskOrder, machine::Phase, network_owners::NetworkOwners};
 use crate::{
     api_sockets::ApiSockets,
     cleanup::{ImageCleanup, ImageLedger},
@@ -51,6 +51,8 @@ pub(crate) struct ContainerDirectory {
 struct DirectoryEntry {
     container: ContainerId,
     runs: bool,
+    /// It is about to start, or has not been found since the daemon started.
+    may_run: bool,
     orders: Option<watch::Receiver<TaskOrder>>,
     /// Cancelled when a clean-up has removed the container.
     removed: CancellationToken,
@@ -66,6 +68,17 @@ pub struct ContainerCounts {
 impl ContainerDirectory {
     pub(crate) fn running(&self) -> Vec<(Arc<Assignment>, ContainerId)> {
         self.matching(|entry| entry.runs)
+    }
+
+    pub(crate) fn may_run(&self) -> Vec<(Arc<Assignment>, ContainerId)> {
+        self.matching(|entry| entry.runs || entry.may_run)
+    }
+
+    /// Holds until the task's next step.
+    pub(crate) fn note_start(&self, task: TaskId) {
+        if let Some(entry) = self.locked().get_mut(&task) {
+            entry.may_run = true;
+        }
     }
 
     /// Includes the containers that have exited.
@@ -121,6 +134,7 @@ impl ContainerDirectory {
                     orders,
                     container,
                     runs,
+                    may_run: false,
                     removed: CancellationToken::new(),
                 };
                 containers.insert(task, entry);
@@ -142,14 +156,14 @@ impl ContainerDirectory {
         removed.unwrap_or_default().cancelled_owned()
     }
 
-    /// Records whether the task's container runs.
-    pub(super) fn set_running(&self, orders: &watch::Receiver<TaskOrder>, runs: bool) {
-        let task = orders.borrow().assignment.task_id;
+    pub(super) fn set_phase(&self, orders: &watch::Receiver<TaskOrder>, phase: Phase) {
+        let (task, runs) = (orders.borrow().assignment.task_id, phase.has_process());
         if let Some(entry) = self.locked().get_mut(&task) {
             if runs && !entry.runs {
                 self.started.notify_one();
             }
             (entry.runs, entry.orders) = (runs, Some(orders.clone()));
+            entry.may_run = phase == Phase::Unknown;
         }
     }
 

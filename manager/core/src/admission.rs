@@ -10,11 +10,13 @@ pub mod privileges;
 
 use muster_types::{
     access::{AccessRole, AccessToken, EVERY_STACK, Grant, GrantKind},
+    database::{SecondServer, Server},
     file::{FileKind, FileMount},
     practice,
     runs::{ServiceRole, labels},
     service::{STACK_LABEL, ServiceSpec},
     stack::owner,
+    task::Task,
     volume::SHARES_DATA_LABEL,
 };
 
@@ -64,6 +66,8 @@ pub enum Denial {
          service label {SHARES_DATA_LABEL}=true if they can use the data at once"
     )]
     SecondReplica { service: String, volume: String },
+    #[error(transparent)]
+    SecondCommand(SecondServer),
     /// A sentence about a practice that the cluster requires.
     #[error("{0}")]
     Practice(String),
@@ -147,10 +151,41 @@ pub fn admit_run(
         .filter(|one| one.breach(inherited).is_none())
         .copied()
         .collect();
-    let broken = practice::rejections(&required, None, run);
-    broken
-        .first()
-        .map_or(Ok(()), |one| Err(Denial::Practice(one.to_string())))
+    match practice::rejections(&required, None, run).first() {
+        Some(broken) => Err(Denial::Practice(broken.to_string())),
+        None => check_command(state, run),
+    }
+}
+
+/// Judges a further command in a task, which has these variables beside the task's own.
+pub fn admit_command(
+    state: &State,
+    task: &Task,
+    command: Vec<String>,
+    env: &[String],
+) -> Result<(), Denial> {
+    let Some(service) = state.service(task.service_id) else {
+        return Ok(());
+    };
+    let mut spec = ServiceSpec {
+        task: task.template.spec.clone(),
+        ..service.spec.clone()
+    };
+    let container = &mut spec.task.container;
+    (container.entrypoint, container.args) = (command, Vec::new());
+    container.env.extend_from_slice(env);
+    check_command(state, &spec)
+}
+
+/// Denies a command that starts a database on the files of another service.
+fn check_command(state: &State, spec: &ServiceSpec) -> Result<(), Denial> {
+    let specs = state.services().map(|service| &service.spec);
+    let found = Server::of(&spec.task.container)
+        .and_then(|_| databases::other_server(state, specs, None, spec));
+    found.map_or(Ok(()), |(holder, volume)| {
+        let holder = holder.name.clone();
+        Err(Denial::SecondCommand(SecondServer { holder, volume }))
+    })
 }
 
 /// A stack that Swarm still runs is not deployed, so no revision records a held service.

@@ -19,6 +19,7 @@ use muster_types::{
     cluster::ClusterSpec,
     endpoint::PublishMode,
     id::{NodeId, TaskId},
+    mount::Mount,
     node::{Node, NodeOrders, Role},
     observation::MonitorOrders,
     resources::{Limits, ResourceRequirements},
@@ -230,7 +231,7 @@ pub fn assignment(state: &State, cluster: &ClusterSpec, task: &Task) -> Assignme
             .map(|(volume, _)| volume.claim())
             .collect(),
         awaits_volumes: volumes::are_in_doubt(state, task),
-        awaits_writers: volumes::pinned_at(state, task).next().is_some()
+        awaits_writers: (task.template.spec.container.mounts.iter()).any(Mount::is_exclusive)
             && !volumes::are_shared(state, task),
         skips_image_check: skips_image_check(state, task),
         no_new_privileges: (task.template.spec.container.no_new_privileges)

@@ -123,7 +123,7 @@ pub fn warn(stack: &Stack, findings: &mut Findings) {
             findings.warning_of(FindingKind::DataLoss, service.at, &path, text);
         }
         if let Some(text) =
-            data_directory(spec).and_then(|directory| exposed(spec, directory, &pinned, &on_hosts))
+            data_directory(spec).and_then(|directory| exposed(spec, &directory, &pinned, &on_hosts))
         {
             findings.warning_of(FindingKind::DataLoss, service.at, &path, text);
         }
@@ -132,19 +132,18 @@ pub fn warn(stack: &Stack, findings: &mut Findings) {
 
 fn exposed(
     spec: &ServiceSpec,
-    directory: &str,
+    directory: &Path,
     pinned: &BTreeMap<&str, bool>,
     on_hosts: &BTreeSet<String>,
 ) -> Option<String> {
     // A mount above or below the directory counts.
     let covers = |mount: &&Mount| {
-        Path::new(directory).starts_with(&mount.target)
-            || Path::new(&mount.target).starts_with(directory)
+        directory.starts_with(&mount.target) || Path::new(&mount.target).starts_with(directory)
     };
     let Some(mount) = spec.task.container.mounts.iter().find(covers) else {
         return Some(format!(
-            "the data in {directory} is in no volume, and is lost with each task; mount a named \
-             volume there"
+            "the data in {} is in no volume, and is lost with each task; mount a named volume there",
+            directory.display()
         ));
     };
     if spec.mode.is_global() || !spec.task.placement.constraints.is_empty() {

@@ -115,6 +115,7 @@ causes! {
     VolumeSuperseded { node }
     VolumeInaccessible { node }
     VolumeWritersUnknown { node }
+    VolumeSecondServer { node, detail }
     VolumeForeignWriter { node, detail, process_id }
     RouteClosed { route, detail }
     RouteExposed { route, detail }

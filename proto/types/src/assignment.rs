@@ -51,7 +51,7 @@ pub struct Assignment {
     /// The task must not start yet, because a node may have a newer generation of its volumes.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub awaits_volumes: bool,
-    /// The task does not start beside a foreign writer of its volumes.
+    /// The task does not start beside a foreign writer of its pinned volumes, or as a second database.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub awaits_writers: bool,
     /// The health check of the image does not apply.

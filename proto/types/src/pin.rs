@@ -94,6 +94,14 @@ pub fn full_tag(image: &str) -> String {
     format!("{registry}/{path}{tag}")
 }
 
+/// Returns [`full_tag`] without the tag.
+#[must_use]
+pub fn repository(image: &str) -> String {
+    let mut name = full_tag(image);
+    name.truncate(name.rfind(':').unwrap_or(name.len()));
+    name
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

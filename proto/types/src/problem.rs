@@ -231,6 +231,11 @@ pub enum ProblemCause {
         detail: String,
         process_id: Option<u32>,
     },
+    /// The databases of several tasks run on the same files. `detail` names those tasks.
+    VolumeSecondServer {
+        node: String,
+        detail: String,
+    },
     /// Several nodes have data under the volume's name.
     VolumeConflict {
         nodes: Vec<String>,
@@ -422,6 +427,7 @@ impl ProblemCause {
             Self::VolumeUnconfirmed { .. } => "volume-unconfirmed",
             Self::VolumeConflict { .. } => "volume-conflict",
             Self::VolumeWritersUnknown { .. } => "volume-writers-unknown",
+            Self::VolumeSecondServer { .. } => "volume-second-server",
             Self::VolumeForeignWriter { .. } => "volume-foreign-writer",
             Self::BackupFailed { .. } => "backup-failed",
             Self::BackupOverdue { .. } => "backup-overdue",
@@ -481,6 +487,7 @@ impl ProblemCause {
             | Self::VolumeInaccessible { node }
             | Self::VolumeWritersUnknown { node }
             | Self::VolumeForeignWriter { node, .. }
+            | Self::VolumeSecondServer { node, .. }
             | Self::VolumeMissing { node } => std::slice::from_ref(node),
             Self::NoLeader { .. }
             | Self::QuorumAtRisk { .. }

@@ -79,6 +79,7 @@ mod requests;
 mod roles;
 mod rollout;
 mod routes;
+mod second_databases;
 mod secrets;
 mod services;
 mod shared_stores;

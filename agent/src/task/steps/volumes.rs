@@ -1,5 +1,5 @@
-//! The waits for a task's pinned volumes: for the managers' word that they are the newest, and for
-//! other writers to stop. Also their release.
+//! The waits for a task's volumes: for the managers' word that they are the newest, and for
+//! other writers and databases to stop. Also their release.
 
 use std::time::Duration;
 
@@ -10,9 +10,12 @@ use muster_types::{
 };
 use tokio::time::Instant;
 
-use crate::task::actor::Actor;
+use crate::{
+    executor::{ContainerId, Result},
+    task::actor::Actor,
+};
 
-/// Interval between two checks for a writer that is no task.
+/// Interval between two checks for another writer.
 const WRITER_INTERVAL: Duration = Duration::from_secs(1);
 /// The interval grows by this many times the duration of a check.
 const REST_FACTOR: u32 = 4;
@@ -75,20 +78,29 @@ impl Actor {
         let written = assignment.volumes.iter().filter(is_written);
         let names =
             Vec::from_iter(written.map(|claim| (claim.name.clone(), claim.storage.clone())));
-        if names.is_empty() {
-            return true;
-        }
+        names.is_empty() || self.wait_for(|| volumes.check_for_task(&names)).await
+    }
+
+    /// Returns false if the task is cancelled meanwhile.
+    pub(super) async fn is_only_server(&mut self, container: &ContainerId) -> bool {
+        let (volumes, orders) = (self.context.volumes.clone(), self.orders.clone());
+        let admit = || volumes.admit_start(orders.borrow().assignment.clone(), container.clone());
+        self.wait_for(admit).await
+    }
+
+    /// Repeats a check of the other writers until it passes, or the task may share its data.
+    async fn wait_for<F: Future<Output = Result<()>>>(&mut self, check: impl Fn() -> F) -> bool {
         let (mut stop, mut is_hindered) = (self.stop_signal(), false);
         while self.assignment().awaits_writers {
             let began = Instant::now();
             let checked = tokio::select! {
                 biased;
                 () = stop.given() => return false,
-                checked = volumes.check_for_task(&names) => checked,
+                checked = check() => checked,
             };
             let Err(why) = checked else { break };
             self.reporter.hindered(why.to_string());
-            is_hindered = true;
+            (self.permit, is_hindered) = (None, true);
             tokio::select! {
                 () = stop.given() => return false,
                 () = tokio::time::sleep(WRITER_INTERVAL + began.elapsed() * REST_FACTOR) => {}

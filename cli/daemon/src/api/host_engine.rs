@@ -87,10 +87,8 @@ impl HostEngine for Service {
     ) -> RpcResult<Self::ExecStream> {
         let executor = self.executor().await?;
         inventory(&*executor)?;
-        let container = |id: &str| Ok(ContainerId(id.to_owned()));
         let never = std::future::pending();
-        let responses =
-            muster_agent::run_command(&executor, request.into_inner(), container, never);
+        let responses = muster_agent::run_command(&executor, request.into_inner(), never);
         Ok(Response::new(responses.await?))
     }
 

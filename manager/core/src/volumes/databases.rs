@@ -1,31 +1,37 @@
 //! Finds two servers of a well-known database that would have one data directory. Stacks make no difference here.
 
-use std::{collections::BTreeSet, path::Path};
+use std::{collections::BTreeSet, path::PathBuf};
 
 use muster_types::{
-    database, host_storage::HostStorage, mount::plain_path, service::ServiceSpec, volume::Pinning,
+    database::{self, Database, Server},
+    host_storage::HostStorage,
+    mount::plain_path,
+    runs::ServiceRole,
+    service::ServiceSpec,
+    volume::Pinning,
 };
 
-use super::second_server::{may_meet, shared_storage};
+use super::second_server::{is_same_program, may_meet, shared_storage};
 use crate::state::State;
 
 /// Where the tasks of a service keep the files of their database.
-struct DataDirectory<'a> {
-    /// The same for the images of one database.
-    kind: &'static str,
+struct DataDirectory {
+    database: &'static Database,
+    /// Only the mount suggests a server. A backup tool may have the same.
+    is_presumed: bool,
     /// Names of the volume, of its path on the host, or of its export.
     volumes: BTreeSet<String>,
     /// Inside the volume.
-    path: &'a Path,
+    path: PathBuf,
     version: Option<u32>,
     /// All nodes reach the same files.
     is_shared: bool,
 }
 
-impl<'a> DataDirectory<'a> {
+impl DataDirectory {
     /// Returns `None` if no task runs, or no other service can have the same directory.
-    fn of(spec: &'a ServiceSpec) -> Option<Self> {
-        let (mount, path) = database::data_mount(spec)?;
+    fn of(spec: &ServiceSpec) -> Option<Self> {
+        let (server, mount, path) = database::data_mount(spec)?;
         let is_own = |text: &str| {
             let fields = [".Service.", ".Task.ID", ".Task.Name"];
             fields.iter().any(|field| text.contains(field))
@@ -43,19 +49,20 @@ impl<'a> DataDirectory<'a> {
             names.map(move |name| name.replace("{{.Task.Slot}}", &slot.to_string()))
         };
         Some(Self {
-            kind: database::usual_directory(spec)?,
+            database: server.database,
+            is_presumed: Server::of(&spec.task.container).is_none(),
             volumes: (1..=slots.min(super::REPLICAS_MAX))
                 .flat_map(of_slot)
                 .collect(),
             path,
-            version: database::version_directory(spec),
+            version: database::version_directory(&spec.task.container, &server),
             is_shared: shared.is_some_and(|name| !name.contains(".Node.")),
         })
     }
 
     /// Returns the volumes in which both directories are the same.
-    fn common(&self, other: &'a Self) -> impl Iterator<Item = &String> {
-        let is_same = (self.kind, self.path) == (other.kind, other.path)
+    fn common<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = &'a String> {
+        let is_same = (self.database, &self.path) == (other.database, &other.path)
             && self
                 .version
                 .zip(other.version)
@@ -80,12 +87,19 @@ pub(crate) fn other_server<'a>(
     let mut others = specs.filter(|other| other.name != after.name);
     others.find_map(|holder| {
         let other = DataDirectory::of(holder)?;
-        let meets = |spec: &ServiceSpec, own: &DataDirectory<'_>| {
+        let meets = |spec: &ServiceSpec, own: &DataDirectory| {
             let volume = own.common(&other).next()?;
             (own.is_shared || other.is_shared || may_meet(state, holder, spec))
                 .then(|| volume.clone())
         };
-        let volume = meets(after, &own)?;
+        let are_servers = |spec: &ServiceSpec, own: &DataDirectory| {
+            is_same_program(holder, spec)
+                || !own.is_presumed && (!other.is_presumed || is_run_of(state, spec, holder))
+        };
+        let meets = |spec, own| meets(spec, own).filter(|_| are_servers(spec, own));
+        // A job may prepare the files before the server starts. The node keeps them apart later.
+        let has_job = holder.mode.is_job() || after.mode.is_job();
+        let volume = meets(after, &own).filter(|_| !has_job || has_task(state, holder))?;
         let has_met = before
             .zip(had.as_ref())
             .and_then(|(spec, had)| meets(spec, had));
@@ -93,9 +107,23 @@ pub(crate) fn other_server<'a>(
     })
 }
 
+fn is_run_of(state: &State, run: &ServiceSpec, spec: &ServiceSpec) -> bool {
+    let service = state.service_named(&spec.name);
+    matches!(run.role, ServiceRole::Run { of, .. } if service.is_some_and(|it| it.id == of))
+}
+
+fn has_task(state: &State, spec: &ServiceSpec) -> bool {
+    let service = state.service_named(&spec.name);
+    service.is_some_and(|it| {
+        state
+            .tasks_of_service(it.id)
+            .any(|task| task.holds_resources())
+    })
+}
+
 /// Returns the volume on which several replicas of a well-known database would have one data directory.
 pub(crate) fn shared_by_replicas<'a>(state: &State, spec: &'a ServiceSpec) -> Option<&'a str> {
-    let (mount, path) = database::data_mount(spec)?;
+    let (server, mount, path) = database::data_mount(spec).filter(|_| !spec.mode.is_job())?;
     let name = mount.data_source()?;
     let shared = shared_storage(spec, mount);
     let device = HostStorage::of(&mount.source);
@@ -117,6 +145,6 @@ pub(crate) fn shared_by_replicas<'a>(state: &State, spec: &'a ServiceSpec) -> Op
     let share_a_node =
         !spec.mode.is_global() && spec.task.placement.max_replicas_per_node != Some(1);
     // Replicas of the other databases commonly form a cluster, with one volume name for all nodes.
-    let meet_on_a_node = share_a_node && (is_pinned || database::is_postgres(spec));
+    let meet_on_a_node = share_a_node && (is_pinned || server.database.is_postgres());
     (meet_on_a_node || shared.is_some() && !differs_by(".Node.")).then_some(name)
 }

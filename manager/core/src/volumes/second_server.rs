@@ -6,7 +6,7 @@ use muster_types::{
     host_storage::HostStorage,
     id::NodeId,
     mount::{Mount, MountSource, plain_path},
-    pin::full_tag,
+    pin::repository,
     service::{Mode, ServiceSpec},
     stack::owner,
     volume::{Pinning, SCOPE_LABEL, SCOPE_SHARED, scope_label},
@@ -119,14 +119,8 @@ pub(crate) fn is_twin(
         && may_meet(state, holder, new)
 }
 
-fn is_same_program(old: &ServiceSpec, new: &ServiceSpec) -> bool {
-    let repository = |spec: &ServiceSpec| {
-        let tagged = full_tag(&spec.task.container.image);
-        tagged
-            .rsplit_once(':')
-            .map_or(tagged.as_str(), |(name, _)| name)
-            .to_owned()
-    };
+pub(super) fn is_same_program(old: &ServiceSpec, new: &ServiceSpec) -> bool {
+    let repository = |spec: &ServiceSpec| repository(&spec.task.container.image);
     // A built image is named after its service.
     let is_built = |spec: &ServiceSpec| {
         repository(spec).ends_with(&format!("/{}", spec.name.to_ascii_lowercase()))

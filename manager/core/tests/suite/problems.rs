@@ -590,6 +590,18 @@ fn a_service_needs_one_primary_and_ready_tasks() {
 }
 
 #[test]
+fn two_databases_on_the_same_files_are_a_problem() {
+    let mut cluster = TestCluster::after("run 1s");
+    cluster.world().report_host(1, |all| {
+        let tasks = vec!["db.1".to_owned(), "old.1".to_owned()];
+        all.second_servers.insert("data".to_owned(), tasks);
+    });
+    cluster
+        .has(&["volume-second-server data"])
+        .says("the tasks db.1, old.1 on node n1 run databases");
+}
+
+#[test]
 fn observations_count_while_both_nodes_are_up() {
     let mut cluster = TestCluster::after("run 1s");
     cluster.world().report_host(1, |all| {

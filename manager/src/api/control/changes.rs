@@ -79,6 +79,7 @@ pub(super) fn denied(is_stack: bool, denials: &[Denial]) -> Status {
         Some(
             Denial::Held(_)
             | Denial::SecondServer { .. }
+            | Denial::SecondCommand(_)
             | Denial::SecondReplica { .. }
             | Denial::Privileges { .. }
             | Denial::Practice(_),

@@ -338,6 +338,13 @@ impl Problem {
                      {SHARES_DATA_LABEL}=true"
                 ),
             ),
+            Cause::VolumeSecondServer { node, detail } => (
+                format!(
+                    "the tasks {detail} on node {node} run databases on the same files of it, \
+                     which corrupts them"
+                ),
+                "stop all but one now, and check the data or restore a backup".to_owned(),
+            ),
             Cause::VolumeForeignWriter {
                 node,
                 detail,

@@ -7,6 +7,7 @@ use muster_core::{
     change::Change,
     command::{AccessCommand, Command, RunCommand},
     formats::PROVENANCE,
+    runs::single,
     stack::{Conflict, PlanNote},
 };
 use muster_types::{
@@ -350,7 +351,8 @@ fn the_replicas_of_a_database_get_no_common_data_directory() {
         ),
         ("image=mongo replicas=2", "pinned", false),
         ("image=mongo replicas=2", "new", true),
-        ("image=web replicas=2", "pinned", true),
+        ("image=own replicas=2", "pinned", false),
+        ("image=own replicas=2", "db{{.Task.Slot}}", true),
     ] {
         let (before, after) = (spec("image=postgres", "pinned"), spec(settings, source));
         let verdict = |before| {
@@ -405,6 +407,10 @@ fn a_data_directory_is_known_by_its_mount_and_its_settings() {
         denied|postgres a /d PGDATA=/d/1|postgres a /e -D+/e/1
         denied|mysql a /var/lib/mysql PGDATA=/d|mariadb a /var/lib/mysql PGDATA=/d
         allowed|mongo a /data/db --dbpath+/data/db/1|mongo a /data/db --dbpath=/data/db/2
+        denied|bitnami/postgresql a /bitnami|bitnami/postgresql-repmgr a /bitnami
+        denied|own a,volume-scope=node HOME/data|own a,volume-scope=node HOME/data
+        allowed|postgres a HOME/data|pgbackrest a HOME/data
+        allowed|postgres a HOME/data|postgres a HOME/data job=1
         allowed|mongo a /data|neo4j a /data";
     for row in table.replace("HOME", "/var/lib/postgresql").lines() {
         let cells = Vec::from_iter(row.trim().split('|'));
@@ -422,6 +428,46 @@ fn a_data_directory_is_known_by_its_mount_and_its_settings() {
             AccessRole::Admin,
         );
         assert_eq!(verdict.is_ok(), cells[0] == "allowed", "{row}");
+    }
+}
+
+#[test]
+fn no_job_or_command_starts_a_database_beside_one_that_runs() {
+    let spec = |line: &str, args: &str| {
+        let mut spec = service(line).spec;
+        let mount = parse::mount("source=db,target=/var/lib/mysql,volume-scope=shared");
+        spec.task.container.mounts = vec![mount.expect("a mount")];
+        spec.task.container.args = args.split_whitespace().map(str::to_owned).collect();
+        Box::new(spec)
+    };
+    for (image, replicas) in [("mysql", 1), ("own", 1), ("mysql", 0)] {
+        let mut world = world();
+        let [db, tool] = [
+            spec(&format!("shop_db image={image} replicas={replicas}"), ""),
+            spec("shop_tool image=tools", "sleep 1d"),
+        ]
+        .map(|spec| {
+            let id = world.world.next_service_id();
+            world.world.commit(Command::CreateService { id, spec });
+            id
+        });
+        world.run_for(Duration::from_secs(5));
+        let (state, of) = (&world.world.state, world.service("shop_db"));
+        for (command, is_server) in [("mysqld", true), ("mysqldump", false)] {
+            let (is_second, is_known) = (is_server && replicas > 0, image == "mysql");
+            let case = format!("{command} beside {replicas} of {image}");
+            let inherited = single::detached(state, of, db);
+            let mut run = inherited.clone();
+            run.task.container.args = vec![command.to_owned()];
+            let verdict = admission::admit_run(state, &of.spec, &inherited, &run);
+            assert_eq!(verdict.is_err(), is_second, "run {case}");
+            let task = state.tasks_of_service(tool).next().expect("a task");
+            let verdict = admission::admit_command(state, task, vec![command.to_owned()], &[]);
+            assert_eq!(verdict.is_err(), is_second && is_known, "exec {case}");
+            let job = Change::of_service(None, &spec("shop_job image=tools job=1", command));
+            let verdict = admit(&world, &job, AccessRole::Admin);
+            assert_eq!(verdict.is_err(), is_second && is_known, "job {case}");
+        }
     }
 }
 
