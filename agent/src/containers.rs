@@ -279,9 +279,10 @@ impl NodeContainers for Containers {
         let mut messages = request.into_inner();
         let begin = exec::begin(messages.message().await?)?;
         let container = self.container(&begin.task_id)?;
-        let command = [&begin.command[..], &begin.entrypoint_args].concat();
-        let admitted = self.volumes.admit_command(&container, &command, &begin.env);
-        admitted.await.map_err(|error| rejected(&error))?;
+        if begin.builtin.is_none() {
+            let admitted = self.volumes.admit_command(&container, &begin).await;
+            admitted.map_err(|error| rejected(&error))?;
+        }
         let responses = run_in(&self.executor, container, begin, messages, dismissed);
         Ok(Response::new(responses.await?))
     }

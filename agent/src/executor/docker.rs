@@ -536,21 +536,8 @@ impl Executor for Docker {
     }
 
     async fn image_process(&self, container: &ContainerId) -> Result<ImageProcess> {
-        let id = self
-            .inspected(&container.0)
-            .await?
-            .image
-            .unwrap_or_default();
-        let image = self.client().await?.inspect_image(&id).await;
-        let config = image
-            .map_err(failure::of_engine)?
-            .config
-            .unwrap_or_default();
-        Ok(ImageProcess {
-            entrypoint: config.entrypoint.unwrap_or_default(),
-            args: config.cmd.unwrap_or_default(),
-            env: config.env.unwrap_or_default(),
-        })
+        let id = self.inspected(&container.0).await?.image;
+        image::process(&self.client().await?, &id.unwrap_or_default()).await
     }
 
     async fn attach(

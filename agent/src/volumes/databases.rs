@@ -8,13 +8,14 @@ use std::{
     sync::Arc,
 };
 
+use muster_proto::v1::exec_input::Begin;
 use muster_types::{
     assignment::Assignment,
     container::ContainerSpec,
-    database::{SecondServer, Server, written_mount},
+    database::{SecondServer, Server, variable, written_mount},
     host_storage::HostStorage,
     lock::MutexExt,
-    mount::{Mount, MountSource, VolumePart},
+    mount::{Mount, MountSource, VolumeOptions, VolumePart},
     pin::repository,
 };
 
@@ -34,12 +35,26 @@ struct Task {
     container: ContainerId,
 }
 
+/// A task or a further command in one, before it starts.
+#[derive(Debug)]
+struct Candidate {
+    task: Task,
+    /// Set for a further command.
+    command: Option<ContainerSpec>,
+    image: ImageProcess,
+    /// Of the server that its command shows.
+    declared: Option<DataDirectory>,
+    /// Otherwise its `PGDATA`, if that has a database. The script of another task may be about to start it.
+    suspected: Option<PathBuf>,
+}
+
 /// A directory of a mount, whichever name or link leads to it.
 #[derive(Debug)]
 struct DataDirectory {
     location: Location,
     /// The name or the path of the mount's source.
     volume: String,
+    has_postgres: bool,
 }
 
 impl Task {
@@ -49,7 +64,7 @@ impl Task {
 
     fn written(&self) -> impl Iterator<Item = &Mount> {
         let mounts = self.spec().mounts.iter();
-        mounts.filter(|mount| mount.is_exclusive() && self.assignment.awaits_writers)
+        mounts.filter(|mount| mount.is_exclusive())
     }
 
     /// Needs no request to the engine. A path may lead to the files of any other mount.
@@ -59,21 +74,39 @@ impl Task {
             own.data_source() == other.data_source() || is_path(own) || is_path(other)
         };
         self.assignment.task_id != other.assignment.task_id
+            && self.assignment.awaits_writers
+            && other.assignment.awaits_writers
             && (self.written()).any(|own| other.written().any(|other| meet(own, other)))
     }
+}
 
-    /// Returns whether this task would do what `other` does, which runs a server in `directory`.
-    fn repeats(&self, other: &Self, directory: &Path) -> bool {
-        let (own, spec) = (self.spec(), other.spec());
-        let is_same_program = self.assignment.service_id == other.assignment.service_id
-            || (&own.entrypoint, &own.args) == (&spec.entrypoint, &spec.args)
-                && repository(&own.image) == repository(&spec.image);
+impl Candidate {
+    fn spec(&self) -> &ContainerSpec {
+        self.command.as_ref().unwrap_or(self.task.spec())
+    }
+
+    /// `other` may be known to run a server. If its entrypoint needs no arguments for that, it may ignore any.
+    fn runs_the_same(&self, other: &Task, is_server: bool) -> bool {
+        if self.command.is_none() && self.task.assignment.service_id == other.assignment.service_id
+        {
+            return true;
+        }
+        let [own, theirs] = [self.spec(), other.spec()].map(|spec| effective(spec, &self.image));
+        let line = [own.entrypoint, own.args].concat();
+        let rest = line.strip_prefix(&theirs.entrypoint[..]);
+        let takes_any = is_server && theirs.args.is_empty() && !theirs.entrypoint.is_empty();
+        repository(&own.image) == repository(&theirs.image)
+            && rest.is_some_and(|args| takes_any || args == theirs.args)
+    }
+
+    /// Returns false if a variable of `other` has chosen that directory, and this has another value.
+    fn may_choose(&self, other: &Task, directory: &Path) -> bool {
         let has_chosen = |entry: &&String| {
             let value = entry.split_once('=').map_or("", |(_, value)| value);
             value.starts_with('/') && directory.starts_with(value)
         };
-        let mut choices = spec.env.iter().filter(has_chosen);
-        is_same_program && choices.all(|entry| own.env.contains(entry))
+        let mut choices = other.spec().env.iter().filter(has_chosen);
+        choices.all(|entry| self.spec().env.contains(entry))
     }
 }
 
@@ -101,35 +134,29 @@ impl Volumes {
                 }
                 others
             };
-            let own = self.declared_directory(&task, task.spec().clone()).await?;
-            may_be_server = own.is_some();
-            self.check_servers(&task, own, others).await?;
+            let own = self.candidate(task.clone(), None).await?;
+            may_be_server = own.declared.is_some() || own.suspected.is_some();
+            self.check_servers(&own, others).await?;
         }
     }
 
-    /// Fails if a further command in the container would be a second server. `env` has its own variables.
-    pub(crate) async fn admit_command(
-        &self,
-        container: &ContainerId,
-        command: &[String],
-        env: &[String],
-    ) -> Result<()> {
+    /// Fails if a further command in the container would be a second server.
+    pub(crate) async fn admit_command(&self, container: &ContainerId, begin: &Begin) -> Result<()> {
         let Some(task) = self.tasks().find(|task| task.container == *container) else {
             return Ok(());
         };
-        let mut spec = task.spec().clone();
-        (spec.entrypoint, spec.args) = (command.to_vec(), Vec::new());
-        spec.env.extend_from_slice(env);
-        if Server::of(&spec).is_none() {
+        let others = self.neighbors(&task);
+        if others.is_empty() {
             return Ok(());
         }
-        match self.declared_directory(&task, spec).await? {
-            None => Ok(()),
-            own => self.check_servers(&task, own, self.neighbors(&task)).await,
-        }
+        let mut spec = task.spec().clone();
+        (spec.entrypoint, spec.args) = (begin.command.clone(), begin.entrypoint_args.clone());
+        spec.env.extend_from_slice(&begin.env);
+        let own = self.candidate(task, Some(spec)).await?;
+        self.check_servers(&own, others).await
     }
 
-    /// Returns the names of the tasks whose servers run on the same files, by their volume.
+    /// Returns the names of the tasks whose servers run on the same files, by their volume. No label makes that right.
     pub(crate) async fn second_servers(&self) -> Result<BTreeMap<String, Vec<String>>> {
         let tasks = Vec::from_iter(self.tasks());
         let mut servers = BTreeMap::<_, (String, BTreeSet<_>)>::new();
@@ -149,7 +176,7 @@ impl Volumes {
         Ok(named.collect())
     }
 
-    /// Returns the tasks that may run, and write to data that they may not share.
+    /// Returns the tasks that may run, and write to data that outlives them.
     fn tasks(&self) -> impl Iterator<Item = Task> + use<> {
         let all = self.containers.may_run().into_iter();
         let all = all.map(|(assignment, container)| Task {
@@ -163,44 +190,61 @@ impl Volumes {
         self.tasks().filter(|other| task.may_meet(other)).collect()
     }
 
-    /// `own` is `None` if the task's command does not show a server.
-    async fn check_servers(
-        &self,
-        task: &Task,
-        own: Option<DataDirectory>,
-        others: Vec<Task>,
-    ) -> Result<()> {
-        for other in others.iter().filter(|_| own.is_some()) {
-            let held = self.declared_directory(other, other.spec().clone()).await?;
-            check_apart(own.as_ref(), other, held)?;
+    async fn check_servers(&self, own: &Candidate, mut others: Vec<Task>) -> Result<()> {
+        let mut servers = Vec::new();
+        if let Some(declared) = &own.declared {
+            for other in &others {
+                let held = self.candidate(other.clone(), None).await?.declared;
+                check_apart(declared, other, held)?;
+            }
+        } else {
+            others.retain(|other| own.runs_the_same(other, true));
+            let twins = others
+                .iter()
+                .filter(|other| own.runs_the_same(other, false));
+            servers.extend(twins.filter_map(|other| Some((other.clone(), own.suspected.clone()?))));
         }
-        for (other, path) in blocking(move || running_servers(&others)).await? {
-            let repeated = if own.is_none() && task.repeats(&other, &path) {
-                self.locate(written_mount(task.spec(), &path)).await?
+        if !others.is_empty() {
+            servers.extend(blocking(move || running_servers(&others)).await?);
+        }
+        for (other, path) in servers {
+            let repeated = if own.declared.is_none() && own.may_choose(&other, &path) {
+                self.locate(written_mount(own.spec(), &path)).await?
             } else {
                 None
             };
-            if let Some(own) = own.as_ref().or(repeated.as_ref()) {
+            if let Some(own) = own.declared.as_ref().or(repeated.as_ref()) {
                 let held = self.locate(written_mount(other.spec(), &path)).await?;
-                check_apart(Some(own), &other, held)?;
+                check_apart(own, &other, held)?;
             }
         }
         Ok(())
     }
 
-    /// Returns the data directory of the server that `spec` starts with the task's image.
-    async fn declared_directory(
-        &self,
-        task: &Task,
-        spec: ContainerSpec,
-    ) -> Result<Option<DataDirectory>> {
+    async fn candidate(&self, task: Task, command: Option<ContainerSpec>) -> Result<Candidate> {
         let image = match self.executor.image_process(&task.container).await {
-            Err(ExecutorError::Gone) => ImageProcess::default(),
-            found => found?,
+            Err(error @ ExecutorError::Unavailable(_)) => return Err(error),
+            // An image may be removed while its container runs.
+            found => found.unwrap_or_default(),
         };
-        let server = server(spec, image);
-        self.locate(server.and_then(|server| server.mount(task.spec())))
-            .await
+        let spec = command.as_ref().unwrap_or(task.spec());
+        let mount = server(spec, &image).and_then(|server| server.mount(spec));
+        let declared = self.locate(mount).await?;
+        let mut suspected = None;
+        if declared.is_none()
+            && command.is_none()
+            && let Some(path) = variable(&effective(spec, &image), "PGDATA").map(Path::new)
+        {
+            let found = self.locate(written_mount(spec, path)).await?;
+            suspected = found.filter(|it| it.has_postgres).map(|_| path.to_owned());
+        }
+        Ok(Candidate {
+            task,
+            command,
+            image,
+            declared,
+            suspected,
+        })
     }
 
     async fn locate(&self, found: Option<(&Mount, PathBuf)>) -> Result<Option<DataDirectory>> {
@@ -211,7 +255,7 @@ impl Volumes {
         // Without a path on the host, the name stands for the files.
         let mut path = PathBuf::from(&volume);
         if let MountSource::Volume { name, options } = &mount.source {
-            let has_plugin = !["", "local"].contains(&options.driver.as_str());
+            let has_plugin = !["", VolumeOptions::LOCAL].contains(&options.driver.as_str());
             if !has_plugin && let Some(found) = store.find(name).await? {
                 let named = found.storage.map(|storage| storage.path().into());
                 path = found.data.or(named).unwrap_or(path);
@@ -221,22 +265,25 @@ impl Volumes {
             }
         }
         path.push(inside);
-        let locate = move || {
+        blocking(move || {
             let mounts = Mounts::of_host();
-            let resolved = path.is_absolute().then(|| mounts.resolve(&path));
-            mounts.locate(&resolved.unwrap_or(path))
-        };
-        let location = blocking(locate).await?;
-        Ok(Some(DataDirectory { location, volume }))
+            if path.is_absolute() {
+                path = mounts.resolve(&path);
+            }
+            // A file server may hang.
+            let is_local = path.is_absolute() && !mounts.is_shared(&path);
+            Some(DataDirectory {
+                location: mounts.locate(&path),
+                volume,
+                has_postgres: is_local && path.join("PG_VERSION").symlink_metadata().is_ok(),
+            })
+        })
+        .await
     }
 }
 
-fn check_apart(
-    own: Option<&DataDirectory>,
-    holder: &Task,
-    held: Option<DataDirectory>,
-) -> Result<()> {
-    match held.filter(|held| own.is_some_and(|own| own.location == held.location)) {
+fn check_apart(own: &DataDirectory, holder: &Task, held: Option<DataDirectory>) -> Result<()> {
+    match held.filter(|held| held.location == own.location) {
         Some(DataDirectory { volume, .. }) => {
             let holder = holder.assignment.service_name.clone();
             let second = SecondServer { holder, volume };
@@ -247,22 +294,31 @@ fn check_apart(
 }
 
 /// Fills in what the spec leaves to the image, as the engines do.
-fn server(mut spec: ContainerSpec, image: ImageProcess) -> Option<Server> {
-    spec.env.splice(..0, image.env);
-    Server::of(&spec).or_else(|| {
-        if spec.entrypoint.is_empty() {
-            spec.entrypoint = image.entrypoint;
-            match spec.args.first() {
-                None => spec.args = image.args,
-                // The entrypoints of databases put the server before its flags.
-                Some(first) if first.starts_with('-') => {
-                    spec.args.splice(..0, image.args.into_iter().take(1));
-                }
-                Some(_) => {}
+fn effective(spec: &ContainerSpec, image: &ImageProcess) -> ContainerSpec {
+    let mut spec = spec.clone();
+    spec.env.splice(..0, image.env.iter().cloned());
+    if spec.entrypoint.is_empty() {
+        spec.entrypoint.clone_from(&image.entrypoint);
+        match spec.args.first() {
+            None => spec.args.clone_from(&image.args),
+            // The entrypoints of databases put the server before its flags.
+            Some(first) if first.starts_with('-') => {
+                spec.args.splice(..0, image.args.first().cloned());
             }
+            Some(_) => {}
         }
-        Server::of(&spec)
-    })
+    }
+    spec
+}
+
+/// The name of an image counts only with the entrypoint of that image.
+fn server(spec: &ContainerSpec, image: &ImageProcess) -> Option<Server> {
+    let whole = effective(spec, image);
+    let named = ContainerSpec {
+        env: whole.env.clone(),
+        ..spec.clone()
+    };
+    Server::of(&named).or_else(|| Server::of(&whole))
 }
 
 /// Returns the data directories of the servers in these tasks, as they see them. It blocks, and reads only `/proc`.
@@ -306,7 +362,7 @@ mod tests {
                 args: words("postgres"),
                 env: words("PGDATA=/of/image"),
             };
-            let found = server(spec, image).map(|server| server.directory);
+            let found = server(&spec, &image).map(|server| server.directory);
             assert_eq!(found, wanted.map(Into::into), "{entrypoint} {args} {env}");
         }
     }

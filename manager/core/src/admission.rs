@@ -63,7 +63,7 @@ pub enum Denial {
         "the replicas of service {service} would run several databases on the files in {volume}, \
          which corrupts them; keep one replica, or give each its own data with {{{{.Task.Slot}}}} in \
          the mount's source or with a node of its own (--replicas-max-per-node 1), or set the \
-         service label {SHARES_DATA_LABEL}=true if they can use the data at once"
+         service label {SHARES_DATA_LABEL}=true if they start no servers on the same files"
     )]
     SecondReplica { service: String, volume: String },
     #[error(transparent)]
@@ -157,11 +157,12 @@ pub fn admit_run(
     }
 }
 
-/// Judges a further command in a task, which has these variables beside the task's own.
+/// Judges a further command in a task, which has these variables beside the task's own. Without an entrypoint, it gets
+/// that of the image.
 pub fn admit_command(
     state: &State,
     task: &Task,
-    command: Vec<String>,
+    (entrypoint, args): (&[String], &[String]),
     env: &[String],
 ) -> Result<(), Denial> {
     let Some(service) = state.service(task.service_id) else {
@@ -172,7 +173,7 @@ pub fn admit_command(
         ..service.spec.clone()
     };
     let container = &mut spec.task.container;
-    (container.entrypoint, container.args) = (command, Vec::new());
+    (container.entrypoint, container.args) = (entrypoint.to_vec(), args.to_vec());
     container.env.extend_from_slice(env);
     check_command(state, &spec)
 }

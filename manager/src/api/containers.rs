@@ -81,11 +81,11 @@ impl Containers for Relay {
             Status::invalid_argument(format!("{:?} is not a task's id", begin.task_id))
         })?;
         let (node, name) = self.node_of(task).await?;
-        let command = [&begin.command[..], &begin.entrypoint_args].concat();
-        let denial = self
-            .handle
-            .replica
-            .read(|state| admit_command(state, state.task(task)?, command, &begin.env).err());
+        let command = (&begin.command[..], &begin.entrypoint_args[..]);
+        let denial = self.handle.replica.read(|state| {
+            let task = state.task(task).filter(|_| begin.builtin.is_none())?;
+            admit_command(state, task, command, &begin.env).err()
+        });
         if let Some(denial) = denial {
             return Err(Status::failed_precondition(denial.to_string()));
         }

@@ -14,8 +14,17 @@ use crate::{
 const POSTGRES_HOME: &str = "/var/lib/postgresql";
 /// Bitnami's images keep their files in `NAME/data` below this.
 const BITNAMI_HOME: &str = "/bitnami";
-/// With these flags, a server only prints something.
-const QUERIES: [&str; 6] = ["--help", "-?", "--version", "-V", "-C", "--validate-config"];
+/// With these flags, a server only prints something, or rejects a directory that has files.
+const HARMLESS: [&str; 8] = [
+    "--help",
+    "-?",
+    "--version",
+    "-V",
+    "-C",
+    "--validate-config",
+    "--initialize",
+    "--initialize-insecure",
+];
 
 #[derive(Debug, PartialEq, Eq)]
 pub struct Database {
@@ -72,7 +81,7 @@ const DATABASES: [Database; 8] = [
     Database::named(&["neo4j"], &["/data"]),
 ];
 
-/// A database, and the directory in which an image keeps its files unless it is told otherwise.
+/// A database, and the directory in which an image keeps its files by default.
 type Installation = (&'static Database, PathBuf);
 
 impl Database {
@@ -190,7 +199,11 @@ impl Server {
         let chosen = in_flags
             .chain(in_variables.filter_map(|name| variable(container, name)))
             .find(|path| path.starts_with('/'));
-        (!line.has_any(&QUERIES)).then(|| Self {
+        // A shell may give each task another directory.
+        let mut words = container.entrypoint.iter().chain(&container.args);
+        let is_computed = chosen.is_some_and(|path| path.contains('$'))
+            || words.any(|word| word.contains("PGDATA="));
+        (!line.has_any(&HARMLESS) && !is_computed).then(|| Self {
             database,
             directory: chosen.map_or(usual, PathBuf::from),
         })
@@ -208,7 +221,9 @@ impl Server {
     }
 }
 
-fn variable<'a>(container: &'a ContainerSpec, name: &str) -> Option<&'a str> {
+/// Returns the value of an environment variable.
+#[must_use]
+pub fn variable<'a>(container: &'a ContainerSpec, name: &str) -> Option<&'a str> {
     let mut entries = container.env.iter().rev();
     entries.find_map(|entry| entry.strip_prefix(name)?.strip_prefix('='))
 }
@@ -279,8 +294,9 @@ pub fn start_first_warning(spec: &ServiceSpec) -> Option<String> {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "a task of service {holder} runs a database on the files in {volume}, and a second one would \
-     corrupt them; stop that task first, as an update with the order stop-first does, or set the \
-     service label {SHARES_DATA_LABEL}=true if both can use the data at once"
+     corrupt them; connect with a client, use another volume, keep one replica, or update with \
+     `--update-order stop-first --force`; if this starts no server on those files, set the service \
+     label {SHARES_DATA_LABEL}=true"
 )]
 pub struct SecondServer {
     pub holder: String,

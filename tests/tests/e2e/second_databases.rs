@@ -10,15 +10,17 @@ use serde_json::json;
 use crate::backup_faults::fails;
 
 /// Has the name and the working directory of the real server. It leaves the file `twice` if it meets another one.
-const POSTGRES: &[u8] = b"#!/bin/sh\ncd $PGDATA; mkdir lock || touch twice\n\
+const POSTGRES: &[u8] = b"#!/bin/sh\ncd $PGDATA; touch PG_VERSION; mkdir lock || touch twice\n\
     trap 'rmdir lock; exit 0' TERM\nwhile :; do sleep 1000 & wait $!; done\n";
+/// Starts the server whatever its arguments are, unless it is held back.
+const HIDDEN: &[u8] = b"#!/bin/sh\nwhile [ -e /v/hold ]; do sleep 0.1; done; exec postgres\n";
 const WAITS: &str = "runs a database on the files in db";
 
 /// Returns an image with that server, a script that hides it, and this default command.
 fn image(lab: &BusyboxCluster, command: &str) -> String {
     let files = ImageFiles::default()
         .file("bin/postgres", 0o755, POSTGRES)
-        .file("bin/hidden", 0o755, b"#!/bin/sh\nexec postgres\n");
+        .file("bin/hidden", 0o755, HIDDEN);
     let config = json!({"Cmd": [command], "Env": ["PATH=/bin", "PGDATA=/v"]});
     lab.load(files, &config)
 }
@@ -51,6 +53,7 @@ fn a_task_waits_while_its_image_would_start_a_second_database() {
     );
     lab.muster("service run db -- ls /v/lock");
     fails(&lab, "service run db -- postgres", WAITS);
+    fails(&lab, "service run --with-entrypoint db -- --single", WAITS);
     fails(&lab, "exec tool sh -c postgres", WAITS);
     detached(&lab, "job", &format!("--mode replicated-job {other}"));
     until_waiting(&lab, "job");
@@ -72,23 +75,32 @@ fn a_database_behind_a_script_is_known_once_it_runs() {
     require!(busybox::present());
     let lab = BusyboxCluster::make(binary(), 1);
     let (own, other) = (image(&lab, "hidden"), image(&lab, "hidden"));
-    lab.create("db", &format!("--mount source=db,target=/v {own}"));
+    let flags = "--mount source=db,target=/v --entrypoint hidden";
+    lab.create("db", &format!("{flags} {own}"));
     lab.create("tool", &format!("--mount source=db,target=/v {own} serve"));
     lab.until_shell("tool", "test -e /v/lock");
 
+    fails(&lab, "service run db -- hidden", WAITS);
+    let run = lab.muster("service run --detach db -- pg_dump");
+    until_waiting(&lab, &run);
+    lab.muster(&format!("service rm {run}"));
     lab.muster("service update --detach --update-order start-first --env-add A=1 db");
     until_waiting(&lab, "db");
-    lab.muster("service update --quiet --update-order stop-first --env-add A=2 db");
-    lab.until_shell("db", "test -e /v/lock -a $A = 2");
+    lab.muster("service update --quiet --update-order stop-first --force db");
+    lab.until_shell("db", "test -e /v/lock -a $A = 1");
+
+    // As after a reboot, no server runs yet when the second replica is to start.
+    lab.muster("service scale --quiet db=0");
+    lab.until_shell("tool", "test ! -e /v/lock && touch /v/hold");
     lab.muster("service scale --detach db=2");
     until_waiting(&lab, "db");
+    lab.shell("tool", "rm /v/hold");
     lab.muster("service scale --quiet db=1");
+    lab.until_shell("db", "test -e /v/lock");
     detached(&lab, "plain", &format!("{other} postgres"));
     until_waiting(&lab, "plain");
     lab.shell("tool", "test ! -e /v/twice");
 
     lab.muster("service update --detach --label-add muster.shares_data=true plain");
-    lab.until_shell("tool", "rm /v/twice");
-    detached(&lab, "unforeseen", &other);
-    lab.until_shown("status", "tasks db.1, unforeseen.1 on node");
+    lab.until_shown("status", ", plain.1 on node");
 }

@@ -23,7 +23,7 @@ use super::{
     reference::ImageReference,
 };
 use crate::executor::{
-    ExecutorError, Result,
+    ExecutorError, ImageProcess, Result,
     images::{PLATFORMS_MAX, platforms},
 };
 
@@ -159,6 +159,19 @@ async fn inspect(client: &Client, image: &str) -> Result<Option<ImageInspect>> {
         Err(error) if failure::is_not_found(&error) => Ok(None),
         Err(error) => Err(failure::of_engine(error)),
     }
+}
+
+pub(super) async fn process(client: &Client, id: &str) -> Result<ImageProcess> {
+    let image = client.inspect_image(id).await;
+    let config = image
+        .map_err(failure::of_engine)?
+        .config
+        .unwrap_or_default();
+    Ok(ImageProcess {
+        entrypoint: config.entrypoint.unwrap_or_default(),
+        args: config.cmd.unwrap_or_default(),
+        env: config.env.unwrap_or_default(),
+    })
 }
 
 /// Returns the image that the spec is pinned to, if this host has it.

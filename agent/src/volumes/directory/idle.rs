@@ -76,7 +76,7 @@ impl VolumeDirectory {
         former.find(|directory| self.has_changed_former(directory))
     }
 
-    /// Returns whether nothing tells when the data was last used, so any of its files may be later.
+    /// Returns whether the last use of the data is unknown, so any of its files may be later.
     pub(in crate::volumes) fn lacks_last_use(&self) -> bool {
         self.data_used_at() == Some(0)
     }

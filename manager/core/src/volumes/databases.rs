@@ -6,6 +6,7 @@ use muster_types::{
     database::{self, Database, Server},
     host_storage::HostStorage,
     mount::plain_path,
+    pin::repository,
     runs::ServiceRole,
     service::ServiceSpec,
     volume::Pinning,
@@ -93,13 +94,15 @@ pub(crate) fn other_server<'a>(
                 .then(|| volume.clone())
         };
         let are_servers = |spec: &ServiceSpec, own: &DataDirectory| {
-            is_same_program(holder, spec)
+            let image = |spec: &ServiceSpec| repository(&spec.task.container.image);
+            is_same_program(holder, spec) && image(holder) == image(spec)
                 || !own.is_presumed && (!other.is_presumed || is_run_of(state, spec, holder))
         };
         let meets = |spec, own| meets(spec, own).filter(|_| are_servers(spec, own));
-        // A job may prepare the files before the server starts. The node keeps them apart later.
+        // A job may prepare the files before the server starts. Only on one node can it wait its turn.
         let has_job = holder.mode.is_job() || after.mode.is_job();
-        let volume = meets(after, &own).filter(|_| !has_job || has_task(state, holder))?;
+        let take_turns = has_job && !own.is_shared || holder.role.run_kind().is_some();
+        let volume = meets(after, &own).filter(|_| !take_turns || has_task(state, holder))?;
         let has_met = before
             .zip(had.as_ref())
             .and_then(|(spec, had)| meets(spec, had));

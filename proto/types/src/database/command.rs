@@ -3,40 +3,18 @@
 use crate::container::ContainerSpec;
 
 /// They run the rest of the line.
-const WRAPPERS: [&str; 21] = [
-    "sh",
-    "ash",
-    "bash",
-    "dash",
-    "exec",
-    "env",
-    "nice",
-    "nohup",
-    "numactl",
-    "setpriv",
-    "setsid",
-    "tini",
-    "dumb-init",
-    "docker-init",
-    "catatonit",
-    "sudo",
-    "runuser",
-    "then",
-    "else",
-    "do",
-    "{",
-];
-
+const WRAPPERS: &str = "sh ash bash dash exec env nice ionice chrt taskset nohup numactl setsid stdbuf \
+    time timeout tini dumb-init docker-init catatonit then else do {";
 /// The same, after the name of a user, which is often that of the server.
-const BEFORE_USER: [&str; 7] = [
-    "gosu",
-    "su-exec",
-    "su",
-    "s6-setuidgid",
-    "-u",
-    "--user",
-    "-g",
-];
+const BEFORE_USER: &str = "gosu su-exec s6-setuidgid su runuser";
+/// The same with flags that name the user.
+const WITH_USER: &str = "su runuser sudo setpriv";
+/// What follows them in a script may not run.
+const CONDITIONS: &str = "if case test [ [[";
+
+fn is_in(list: &str, word: &str) -> bool {
+    list.split_whitespace().any(|one| one == word)
+}
 
 /// The words from a program on.
 #[derive(Debug)]
@@ -73,9 +51,7 @@ pub(super) fn programs(container: &ContainerSpec) -> impl Iterator<Item = (Strin
     let all = [Some(whole), runs_args.then(|| args.clone())];
     all.into_iter().flatten().flat_map(|words| {
         let (wrappers, line) = words.split_at(wrappers(&words));
-        let is_script = wrappers.last().is_some_and(|flag| {
-            flag.starts_with('-') && !flag.starts_with("--") && flag.ends_with('c')
-        });
+        let is_script = wrappers.last().is_some_and(|flag| is_short(flag, &['c']));
         let lines = match line.first() {
             Some(script) if is_script => commands(script),
             Some(_) | None => vec![line.to_vec()],
@@ -85,33 +61,53 @@ pub(super) fn programs(container: &ContainerSpec) -> impl Iterator<Item = (Strin
     })
 }
 
-/// Splits a shell script into its commands, each without its wrappers. Quotes only end words.
+/// Returns whether the word has short flags, and the last is one of these.
+fn is_short(word: &str, last: &[char]) -> bool {
+    word.starts_with('-') && !word.starts_with("--") && word.ends_with(last)
+}
+
+/// Splits a shell script into its commands, each without its wrappers. Quotes only end words. After a condition, only
+/// the last command counts, because an init job starts a server only if the files are missing.
 fn commands(script: &str) -> Vec<Vec<String>> {
-    let script = script.replace("\\\n", " ");
+    let script = script.replace("\\\n", " ").replace("||", ";if;");
     let commands = script.split([';', '&', '|', '\n', '(', ')']);
     let unwrapped = commands.map(|command| {
         let words = command.split_whitespace();
         let mut words = Vec::from_iter(words.map(|word| word.replace(['"', '\''], "")));
         words.split_off(wrappers(&words))
     });
-    unwrapped.collect()
+    let mut all = Vec::from_iter(unwrapped.filter(|words| !words.is_empty()));
+    let is_condition = |words: &Vec<String>| words.first().is_some_and(|it| is_in(CONDITIONS, it));
+    if let Some(at) = all.iter().position(is_condition) {
+        all.drain(at..all.len().saturating_sub(1));
+    }
+    all
 }
 
 /// Returns the number of words before the program.
 fn wrappers(words: &[String]) -> usize {
-    let mut awaits_user = false;
-    let is_wrapper = |word: &&String| {
-        let name = file_name(word);
-        if BEFORE_USER.contains(&name) {
-            awaits_user = true;
-            return true;
+    let (mut awaits_user, mut has_user_flags, mut previous) = (false, false, "");
+    let mut count = 0;
+    for word in words {
+        let (name, flag) = (file_name(word), std::mem::replace(&mut previous, word));
+        let names_user = is_short(flag, &['u']) || is_in("--user --reuid", flag);
+        let has_value = is_short(flag, &['g', 's']) || is_in("--group --regid --shell", flag);
+        if is_in(BEFORE_USER, name) || is_in(WITH_USER, name) {
+            (awaits_user, has_user_flags) = (is_in(BEFORE_USER, name), is_in(WITH_USER, name));
+        } else if word.starts_with('-') || has_user_flags && has_value {
+            // A flag, or its value.
+        } else if has_user_flags && names_user || awaits_user && !is_short(flag, &['c']) {
+            awaits_user = false;
+        } else {
+            let is_setting = word.contains('=')
+                || word.starts_with(|first: char| first.is_ascii_digit())
+                || is_short(flag, &['o']);
+            let is_wrapper = is_setting || name.contains("entrypoint") || is_in(WRAPPERS, name);
+            if word.contains(char::is_whitespace) || !is_wrapper && !word.is_empty() {
+                break;
+            }
         }
-        let is_word = !word.contains(char::is_whitespace);
-        word.starts_with('-')
-            || std::mem::take(&mut awaits_user)
-            || word.chars().all(|letter| letter.is_ascii_digit())
-            || is_word && (word.contains('=') || name.contains("entrypoint"))
-            || WRAPPERS.contains(&name)
-    };
-    words.iter().take_while(is_wrapper).count()
+        count += 1;
+    }
+    count
 }

@@ -1,3 +1,5 @@
+//! Commands and mounts as people write them.
+
 use super::*;
 
 /// `|` separates the image, the entrypoint, the arguments, the variables and the mount's target, and `,` their words.
@@ -53,7 +55,22 @@ fn a_server_is_known_by_its_image_or_its_command() {
         own | bash,-ec | chown postgres /key && exec docker-entrypoint.sh postgres -D \"/d\" => /d
         own | - | sh,-c,postgres -VNEWLINEA=1 nice -n 5 postgres \\NEWLINE -D $PGDATA | PGDATA=/d => /d
         own | - | su,postgres,-c,pg_ctl --pgdata=/d start => /d
-        own | - | sh,-c,if true; then su - postgres -c 'pg_ctl start'; fi => HOME
+        own | - | sh,-c,su - postgres -c 'pg_ctl start' => HOME
+        own | - | su,-c,postgres,postgres => HOME
+        own | - | runuser,-u,postgres,--,postgres => HOME
+        own | - | timeout,3s,stdbuf,-oL,ionice,-c3,gosu,999,postgres => HOME
+        own | - | bash,-eo,pipefail,-c,test -s PG_VERSION ||initdb; exec postgres => HOME
+        own | - | sh,-c,test -s PG_VERSION ||{ initdb && pg_ctl start && pg_ctl stop; } => none
+        own | - | sh,-c,if empty; then pg_ctl start; fi => none
+        own | - | sh,-c,[ -d mysql ] ||mysqld --initialize-insecure => none
+        own | - | sh,-c,exec mongod --dbpath /data/db/$HOSTNAME => none
+        own | - | sh,-c,export PGDATA=/d/$HOSTNAME; exec postgres => none
+        own | - | sudo,-iu,postgres,pgbackrest => none
+        own | - | runuser,-l,postgres,-c,pgbackrest backup => none
+        own | - | su,-s,/bin/bash,postgres,-c,psql => none
+        own | - | su,-c,pgbackrest backup,postgres => none
+        own | - | sh,-c,su -c 'pgbackrest backup' postgres => none
+        own | - | setpriv,--reuid,postgres,--regid,postgres,--init-groups,psql => none
         own | - | cassandra,-f => /var/lib/cassandra
         own | - | echo,postgres => none";
     check(table, Server::of);

@@ -343,7 +343,8 @@ impl Problem {
                     "the tasks {detail} on node {node} run databases on the same files of it, \
                      which corrupts them"
                 ),
-                "stop all but one now, and check the data or restore a backup".to_owned(),
+                "stop all but one now with `muster service scale`, and check the data or restore a \
+                 backup".to_owned(),
             ),
             Cause::VolumeForeignWriter {
                 node,

@@ -410,7 +410,9 @@ fn a_data_directory_is_known_by_its_mount_and_its_settings() {
         denied|bitnami/postgresql a /bitnami|bitnami/postgresql-repmgr a /bitnami
         denied|own a,volume-scope=node HOME/data|own a,volume-scope=node HOME/data
         allowed|postgres a HOME/data|pgbackrest a HOME/data
+        allowed|acme/shop_a a,volume-scope=node HOME/data|acme/shop_b a,volume-scope=node HOME/data
         allowed|postgres a HOME/data|postgres a HOME/data job=1
+        denied|postgres a,volume-scope=shared HOME|postgres a,volume-scope=shared HOME job=1
         allowed|mongo a /data|neo4j a /data";
     for row in table.replace("HOME", "/var/lib/postgresql").lines() {
         let cells = Vec::from_iter(row.trim().split('|'));
@@ -462,7 +464,7 @@ fn no_job_or_command_starts_a_database_beside_one_that_runs() {
             let verdict = admission::admit_run(state, &of.spec, &inherited, &run);
             assert_eq!(verdict.is_err(), is_second, "run {case}");
             let task = state.tasks_of_service(tool).next().expect("a task");
-            let verdict = admission::admit_command(state, task, vec![command.to_owned()], &[]);
+            let verdict = admission::admit_command(state, task, (&[command.to_owned()], &[]), &[]);
             assert_eq!(verdict.is_err(), is_second && is_known, "exec {case}");
             let job = Change::of_service(None, &spec("shop_job image=tools job=1", command));
             let verdict = admit(&world, &job, AccessRole::Admin);
