@@ -17,6 +17,7 @@ use muster_types::{
     lock::MutexExt,
     mount::{Mount, MountSource, VolumeOptions, VolumePart},
     pin::repository,
+    runs::IDLE_PATH,
 };
 
 use super::{
@@ -87,6 +88,10 @@ impl Candidate {
 
     /// `other` may be known to run a server. If its entrypoint needs no arguments for that, it may ignore any.
     fn runs_the_same(&self, other: &Task, is_server: bool) -> bool {
+        // The task of `service run` only waits for its command.
+        if self.spec().entrypoint == [IDLE_PATH] {
+            return false;
+        }
         if self.command.is_none() && self.task.assignment.service_id == other.assignment.service_id
         {
             return true;

@@ -1,5 +1,7 @@
 //! Two databases on the same files, where no name of an image or a directory gives them away.
 
+use std::process::Stdio;
+
 use muster_lab::require;
 use muster_tests::{
     binary,
@@ -51,7 +53,12 @@ fn a_task_waits_while_its_image_would_start_a_second_database() {
         "apart",
         &format!("--mount source=db,target=/w --mount source=own,target=/v {other}"),
     );
-    lab.muster("service run db -- ls /v/lock");
+    let script = "touch /v/first; until [ -e /v/second ]; do sleep 0.1; done";
+    let mut first = lab.cluster[0].muster(&["service", "run", "db", "--", "sh", "-c", script]);
+    let mut first = first.stdin(Stdio::null()).spawn().expect("muster runs");
+    lab.until_shell("db", "test -e /v/first");
+    lab.muster("service run db -- touch /v/second");
+    assert!(first.wait().expect("it exits").success());
     fails(&lab, "service run db -- postgres", WAITS);
     fails(&lab, "service run --with-entrypoint db -- --single", WAITS);
     fails(&lab, "exec tool sh -c postgres", WAITS);

@@ -46,7 +46,8 @@ pub(super) fn file_name(program: &str) -> &str {
 pub(super) fn programs(container: &ContainerSpec) -> impl Iterator<Item = (String, CommandLine)> {
     let (entrypoint, args) = (&container.entrypoint, &container.args);
     let takes_value = |last: &String| last.starts_with('-') && last != "--";
-    let runs_args = entrypoint.last().is_some_and(|last| !takes_value(last));
+    let runs_args = entrypoint.last().is_some_and(|last| !takes_value(last))
+        && wrappers(entrypoint) < entrypoint.len();
     let whole = [&entrypoint[..], args].concat();
     let all = [Some(whole), runs_args.then(|| args.clone())];
     all.into_iter().flatten().flat_map(|words| {

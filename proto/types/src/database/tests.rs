@@ -68,6 +68,8 @@ fn a_server_is_known_by_its_image_or_its_command() {
         own | - | sudo,-iu,postgres,pgbackrest => none
         own | - | runuser,-l,postgres,-c,pgbackrest backup => none
         own | - | su,-s,/bin/bash,postgres,-c,psql => none
+        own | su | -s,/bin/bash,postgres,-c,psql => none
+        own | gosu | postgres,psql => none
         own | - | su,-c,pgbackrest backup,postgres => none
         own | - | sh,-c,su -c 'pgbackrest backup' postgres => none
         own | - | setpriv,--reuid,postgres,--regid,postgres,--init-groups,psql => none
