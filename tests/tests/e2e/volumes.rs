@@ -197,6 +197,10 @@ fn a_task_waits_for_a_volume_that_is_gone_or_has_several_copies() {
         scaled.stderr.contains("all 2 replicas run on node"),
         "{scaled:?}"
     );
+    let limited = "service update --detach --replicas 3 --replicas-max-per-node 2 app";
+    let scaled = lab.cluster[0].run(&Vec::from_iter(limited.split(' ')));
+    assert!(scaled.stderr.contains("only 2 of 3 replicas"), "{scaled:?}");
+    lab.muster("service scale --detach app=2");
     rejected(&lab, &format!("node rm {second}"), "would lose volume data");
     assert!(
         lab.cluster[1]

@@ -283,10 +283,18 @@ fn warning(state: &State, service: &Service, current: Option<&Service>) -> Optio
             .ok()?
     };
     let (name, node) = locate(1).filter(|first| Some(first) == locate(2).as_ref())?;
+    let node = volumes::node_name(state, node);
+    let effect = match service.spec.task.placement.max_replicas_per_node {
+        Some(max) if (1..count).contains(&max) => format!(
+            "only {max} of {count} replicas can run, because volume {name} is pinned to node \
+             {node} and a node takes no more"
+        ),
+        Some(_) | None => format!(
+            "all {count} replicas run on node {node} and share volume {name}, which is pinned there"
+        ),
+    };
     Some(format!(
-        "all {count} replicas run on node {} and share volume {name}, which is pinned there; give \
-         each its own by adding {{{{.Task.Slot}}}} to the volume's name, or set the volume's \
-         scope to node",
-        volumes::node_name(state, node)
+        "{effect}; give each its own by adding {{{{.Task.Slot}}}} to the volume's name, or set the \
+         volume's scope to node"
     ))
 }
