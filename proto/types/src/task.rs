@@ -434,6 +434,13 @@ impl Task {
         self.desired <= DesiredState::Running && !self.status.state.is_final()
     }
 
+    /// Returns why its node does not start a task that is to run.
+    #[must_use]
+    pub fn hindrance(&self) -> Option<&str> {
+        let is_due = self.desired == DesiredState::Running && self.status.state <= TaskState::Ready;
+        self.status.error.as_deref().filter(|_| is_due)
+    }
+
     /// Returns whether the task occupies resources and ports of its node. It does until the agent
     /// reports that it has finished.
     #[must_use]

@@ -163,21 +163,28 @@ fn fault(service: &Service, slot: &SlotTasks<'_>, now: Timestamp) -> Option<Slot
     let lasted = now.since(changed_at);
     // A job takes as long as it takes, and a rollout has its own deadline.
     let rollout = service.rollout.as_ref();
-    let is_busy = service.run.is_some() || rollout.is_some_and(|rollout| rollout.state.is_moving());
+    let is_rolling = rollout.is_some_and(|rollout| rollout.state.is_moving());
+    let is_busy = service.run.is_some() || is_rolling;
+    // A task that has its container waits for no pull or the like.
+    let is_held = |task: &Task| task.status.state == TaskState::Ready && task.hindrance().is_some();
+    // A delay is not part of the start.
+    let due = slot.task.and_then(|task| task.start_after);
+    let overdue = due.map_or(lasted, |due| now.since(due.max(changed_at)));
     let late = |lasted: Duration| (!is_busy && lasted >= START_MAX).then_some(SlotFault::Late);
     match slot.phase {
         SlotPhase::Complete => None,
         SlotPhase::Underway if slot.task.is_some_and(|task| task.status.checks.is_unready) => {
             Some(SlotFault::Unready)
         }
+        SlotPhase::Underway
+            if !is_rolling && overdue >= BLOCKED_MAX && slot.task.is_some_and(is_held) =>
+        {
+            Some(SlotFault::Late)
+        }
         SlotPhase::Blocked => (lasted >= BLOCKED_MAX).then_some(SlotFault::Unplaced),
         SlotPhase::GivenUp if lasted >= GIVEN_UP_AFTER => Some(SlotFault::GivenUp),
         SlotPhase::Running | SlotPhase::Restarting if is_periodic(slot) => None,
-        SlotPhase::Underway if is_periodic(slot) => {
-            // The delay is not part of the start.
-            let due = slot.task.and_then(|task| task.start_after);
-            late(due.map_or(lasted, |due| now.since(due.max(changed_at))))
-        }
+        SlotPhase::Underway if is_periodic(slot) => late(overdue),
         // A slot is also given up between the report of a failure and the planner's next entry.
         SlotPhase::Running | SlotPhase::GivenUp => crash_loop(slot, now),
         SlotPhase::Missing | SlotPhase::Underway | SlotPhase::Restarting => {

@@ -59,8 +59,11 @@ pub fn summary<'a>(state: &'a State, service: &Service, down: &Down) -> ServiceS
                                 && slot.last_failure.is_none())
                             && task.status.error.is_some()
                     };
+                    let waits = |task: &Task| {
+                        slot.phase == SlotPhase::Blocked || task.hindrance().is_some()
+                    };
                     slot.task
-                        .filter(|task| slot.phase == SlotPhase::Blocked || is_unready(task))
+                        .filter(|task| waits(task) || is_unready(task))
                         .or(slot.last_failure)
                 })
             }),

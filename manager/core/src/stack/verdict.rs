@@ -365,7 +365,7 @@ fn failure(
         (FailureReason::NoNode, None) => "no node is active and meets its constraints".to_owned(),
         (FailureReason::NoNode | FailureReason::DeadlineExceeded, Some(task)) => {
             let waiting = task.waiting.as_ref().map(ToString::to_string);
-            waiting.unwrap_or_else(|| task.status.message.clone())
+            waiting.unwrap_or_else(|| words::cause(task))
         }
         (_, _) => String::new(),
     };

@@ -453,6 +453,35 @@ fn a_start_may_take_two_minutes() {
 }
 
 #[test]
+fn a_start_that_its_node_holds_back_is_listed_soon_with_the_reason() {
+    for mode in ["replicas=1", "job=1"] {
+        let mut cluster = TestCluster::after(&format!(
+            "image slow prepare=60m; service create db {mode} image=slow; run 1s"
+        ));
+        let world = cluster.world();
+        let task = world.state.tasks().next().expect("a task").clone();
+        let report = TaskReport {
+            task_id: task.id,
+            fence: task.fence,
+            status: TaskStatus {
+                error: Some("a second database".to_owned()),
+                ..TaskStatus::new(TaskState::Ready, world.now, "ready")
+            },
+        };
+        let reports = vec![(task.node_id.expect("a node"), report)];
+        world.commit(Command::ReportTasks { reports });
+        let service = world.state.service(task.service_id).expect("a service");
+        let summary = muster_core::progress::summary(&world.state, service, &[].into());
+        assert_eq!(summary.obstacle.map(|task| task.id), Some(task.id));
+        cluster
+            .keeps(&[], 9)
+            .play("run 2s")
+            .has(&["replicas-missing db"])
+            .says("a second database");
+    }
+}
+
+#[test]
 fn a_rollout_that_waits_for_a_user_is_a_problem() {
     TestCluster::after(
         "service create web replicas=3; run 5s; service update web image=v2; service pause web",

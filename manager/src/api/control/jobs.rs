@@ -54,14 +54,17 @@ fn show(state: &State, service: &Service, with_tasks: bool) -> Option<v1::Schedu
         let waiting = own
             .iter()
             .filter(|_| run.result == RunResult::Running)
-            .find_map(|task| task.waiting.as_ref());
+            .find_map(|task| {
+                let planned = task.waiting.as_ref().map(ToString::to_string);
+                planned.or_else(|| task.hindrance().map(str::to_owned))
+            });
         v1::RunRecord {
             number: run.number,
             due: run.due.map(Timestamp::millis),
             started_at: run.started_at.millis(),
             finished_at: run.finished_at.map(Timestamp::millis),
             result: v1::RunResult::from(run.result).into(),
-            detail: waiting.map_or_else(|| run.detail.clone(), ToString::to_string),
+            detail: waiting.unwrap_or_else(|| run.detail.clone()),
             task_ids: own
                 .iter()
                 .filter(|_| with_tasks)
