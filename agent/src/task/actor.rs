@@ -222,7 +222,7 @@ impl Actor {
             let step = next(wanted, self.phase);
             debug!(task = %order.assignment.task_id, phase = ?self.phase, ?wanted, ?step);
             let directory = &self.context.directory;
-            directory.set_phase(&self.orders, self.phase);
+            directory.set_phase(&self.orders, self.phase, &self.reporter.status);
             self.context.network_owners.note(
                 &order.assignment,
                 wanted,

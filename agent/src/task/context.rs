@@ -2,16 +2,24 @@
 
 use crate::volumes::Volumes;
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     sync::{Arc, Mutex, MutexGuard},
+    time::Duration,
 };
 
 use muster_types::{
     assignment::Assignment,
     id::{ServiceId, TaskId},
     lock::MutexExt,
+    restart::RestartCondition,
+    task::TaskStatus,
+    task_state::{DesiredState, TaskState},
+    time::Timestamp,
 };
-use tokio::sync::{Notify, Semaphore, watch};
+use tokio::{
+    sync::{Notify, Semaphore, watch},
+    time::Instant,
+};
 use tokio_util::sync::CancellationToken;
 
 use super::{actor::TaskOrder, machine::Phase, network_owners::NetworkOwners};
@@ -53,9 +61,18 @@ struct DirectoryEntry {
     runs: bool,
     /// It is about to start, or has not been found since the daemon started.
     may_run: bool,
+    interruption: Option<Interruption>,
     orders: Option<watch::Receiver<TaskOrder>>,
     /// Cancelled when a clean-up has removed the container.
     removed: CancellationToken,
+}
+
+/// The end of a task that has run, and may get a successor.
+#[derive(Clone, Copy, Debug)]
+struct Interruption {
+    at: Timestamp,
+    /// No earlier than the start of the daemon, because the host may have been off since.
+    noticed: Instant,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -65,6 +82,12 @@ pub struct ContainerCounts {
     pub stopped: usize,
 }
 
+impl DirectoryEntry {
+    fn assignment(&self) -> Option<Arc<Assignment>> {
+        Some(self.orders.as_ref()?.borrow().assignment.clone())
+    }
+}
+
 impl ContainerDirectory {
     pub(crate) fn running(&self) -> Vec<(Arc<Assignment>, ContainerId)> {
         self.matching(|entry| entry.runs)
@@ -72,6 +95,35 @@ impl ContainerDirectory {
 
     pub(crate) fn may_run(&self) -> Vec<(Arc<Assignment>, ContainerId)> {
         self.matching(|entry| entry.runs || entry.may_run)
+    }
+
+    /// Returns the tasks of other services that have stopped `within` this time, later than any in the slot of `next`,
+    /// and whose successor does not run yet.
+    pub(crate) fn interrupted(
+        &self,
+        next: &Assignment,
+        within: Duration,
+    ) -> Vec<(Arc<Assignment>, ContainerId)> {
+        let slot = |task: &Assignment| (task.service_id, task.slot);
+        let containers = self.locked();
+        let all = containers.values().filter_map(|entry| {
+            let end = entry.interruption?;
+            Some((entry.assignment()?, &entry.container, end))
+        });
+        let own = all.clone().filter(|(task, ..)| slot(task) == slot(next));
+        let last = own.map(|(.., end)| end.at).max();
+        let running = containers.values().filter(|entry| entry.runs);
+        let filled = running.filter_map(|entry| Some(slot(&*entry.assignment()?)));
+        let filled = BTreeSet::from_iter(filled);
+        all.filter(|(task, _, end)| {
+            task.service_id != next.service_id
+                && task.desired != DesiredState::Remove
+                && last < Some(end.at)
+                && end.noticed.elapsed() < within
+                && !filled.contains(&slot(task))
+        })
+        .map(|(task, container, _)| (task, container.clone()))
+        .collect()
     }
 
     /// Holds until the task's next step.
@@ -100,12 +152,7 @@ impl ContainerDirectory {
         self.locked()
             .values()
             .filter(is_wanted)
-            .filter_map(|entry| {
-                Some((
-                    entry.orders.as_ref()?.borrow().assignment.clone(),
-                    entry.container.clone(),
-                ))
-            })
+            .filter_map(|entry| Some((entry.assignment()?, entry.container.clone())))
             .collect()
     }
 
@@ -135,6 +182,7 @@ impl ContainerDirectory {
                     container,
                     runs,
                     may_run: false,
+                    interruption: None,
                     removed: CancellationToken::new(),
                 };
                 containers.insert(task, entry);
@@ -156,9 +204,25 @@ impl ContainerDirectory {
         removed.unwrap_or_default().cancelled_owned()
     }
 
-    pub(super) fn set_phase(&self, orders: &watch::Receiver<TaskOrder>, phase: Phase) {
-        let (task, runs) = (orders.borrow().assignment.task_id, phase.has_process());
-        if let Some(entry) = self.locked().get_mut(&task) {
+    pub(super) fn set_phase(
+        &self,
+        orders: &watch::Receiver<TaskOrder>,
+        phase: Phase,
+        status: &TaskStatus,
+    ) {
+        let (task, runs) = (orders.borrow().assignment.clone(), phase.has_process());
+        let restart = task.template.spec.restart.condition;
+        let is_restarted =
+            restart != RestartCondition::None && status.state.failed_by_itself(restart);
+        let is_interrupted = (status.running_at.is_some() || status.exit_code.is_some())
+            && (status.state == TaskState::Shutdown || is_restarted);
+        if let Some(entry) = self.locked().get_mut(&task.task_id) {
+            if is_interrupted {
+                entry.interruption.get_or_insert_with(|| Interruption {
+                    at: status.at,
+                    noticed: Instant::now(),
+                });
+            }
             if runs && !entry.runs {
                 self.started.notify_one();
             }

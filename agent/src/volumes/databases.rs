@@ -6,6 +6,7 @@ use std::{
     fs,
     path::{Path, PathBuf},
     sync::Arc,
+    time::Duration,
 };
 
 use muster_proto::v1::exec_input::Begin;
@@ -29,11 +30,15 @@ use crate::executor::{ContainerId, ExecutorError, ImageProcess, Result};
 
 /// Names of the servers that make their data directory their working directory.
 const PROCESSES: [&str; 4] = ["postgres", "postmaster", "mysqld", "mariadbd"];
+/// Time for which a service keeps its files after its server has stopped. Otherwise a second database that waits would
+/// take them over at each update, crash or reboot.
+const KEPT_FOR: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Debug)]
 struct Task {
     assignment: Arc<Assignment>,
     container: ContainerId,
+    has_stopped: bool,
 }
 
 /// A task or a further command in one, before it starts.
@@ -59,6 +64,14 @@ struct DataDirectory {
 }
 
 impl Task {
+    fn new((assignment, container): (Arc<Assignment>, ContainerId)) -> Self {
+        Self {
+            assignment,
+            container,
+            has_stopped: false,
+        }
+    }
+
     fn spec(&self) -> &ContainerSpec {
         &self.assignment.template.spec.container
     }
@@ -122,16 +135,14 @@ impl Volumes {
         assignment: Arc<Assignment>,
         container: ContainerId,
     ) -> Result<()> {
-        let task = Task {
-            assignment,
-            container,
-        };
+        let task = Task::new((assignment, container));
         let (mut checked, mut may_be_server) = (BTreeSet::new(), true);
         loop {
             let others = {
                 // Of two that start at once, the later one sees the earlier one.
                 let _admitting = self.admitting.locked();
                 let mut others = self.neighbors(&task);
+                others.extend(self.stopped_neighbors(&task));
                 others.retain(|other| may_be_server && checked.insert(other.assignment.task_id));
                 if others.is_empty() {
                     self.containers.note_start(task.assignment.task_id);
@@ -183,16 +194,21 @@ impl Volumes {
 
     /// Returns the tasks that may run, and write to data that outlives them.
     fn tasks(&self) -> impl Iterator<Item = Task> + use<> {
-        let all = self.containers.may_run().into_iter();
-        let all = all.map(|(assignment, container)| Task {
-            assignment,
-            container,
-        });
+        let all = self.containers.may_run().into_iter().map(Task::new);
         all.filter(|task| task.written().next().is_some())
     }
 
     fn neighbors(&self, task: &Task) -> Vec<Task> {
         self.tasks().filter(|other| task.may_meet(other)).collect()
+    }
+
+    fn stopped_neighbors(&self, task: &Task) -> impl Iterator<Item = Task> {
+        let all = self.containers.interrupted(&task.assignment, KEPT_FOR);
+        let all = all.into_iter().map(|found| Task {
+            has_stopped: true,
+            ..Task::new(found)
+        });
+        all.filter(|other| task.may_meet(other))
     }
 
     async fn check_servers(&self, own: &Candidate, mut others: Vec<Task>) -> Result<()> {
@@ -290,9 +306,17 @@ impl Volumes {
 fn check_apart(own: &DataDirectory, holder: &Task, held: Option<DataDirectory>) -> Result<()> {
     match held.filter(|held| held.location == own.location) {
         Some(DataDirectory { volume, .. }) => {
+            let has_stopped = holder.has_stopped;
             let holder = holder.assignment.service_name.clone();
-            let second = SecondServer { holder, volume };
-            Err(ExecutorError::Rejected(second.to_string()))
+            Err(ExecutorError::Rejected(if has_stopped {
+                format!(
+                    "service {holder} has just stopped its database on the files in {volume}, and \
+                     has {} s to start it again; this task waits for that",
+                    KEPT_FOR.as_secs()
+                )
+            } else {
+                SecondServer { holder, volume }.to_string()
+            }))
         }
         None => Ok(()),
     }

@@ -43,7 +43,11 @@ fn a_task_waits_while_its_image_would_start_a_second_database() {
     let mut lab = BusyboxCluster::make(binary(), 1);
     let (own, other) = (image(&lab, "postgres"), image(&lab, "postgres"));
     // Both replicas start at the same moment.
-    detached(&lab, "db", &format!("--replicas 2 {own}"));
+    detached(
+        &lab,
+        "db",
+        &format!("--replicas 2 --restart-delay 1h {own}"),
+    );
     until_waiting(&lab, "db");
     lab.muster("service scale --quiet db=1");
     lab.until_shell("db", "test -e /v/lock");
@@ -71,6 +75,16 @@ fn a_task_waits_while_its_image_would_start_a_second_database() {
     lab.cluster[0].stop();
     lab.cluster[0].restart();
     lab.until_shell("tool", "true");
+    until_waiting(&lab, "renamed");
+    lab.until_shown("status", WAITS);
+
+    // The files stay with their service while it is between two tasks.
+    lab.muster("exec --detach db kill 1");
+    lab.until_shown("service ps --no-trunc renamed", "db has just stopped");
+    lab.cluster[0].stop();
+    lab.cluster[0].restart();
+    lab.until_shell("tool", "test ! -e /v/lock");
+    lab.muster("service update --quiet --force db");
     until_waiting(&lab, "renamed");
     lab.shell("tool", "test ! -e /v/twice");
     lab.muster("service rm db");
