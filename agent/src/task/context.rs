@@ -73,6 +73,8 @@ struct Interruption {
     at: Timestamp,
     /// No earlier than the start of the daemon, because the host may have been off since.
     noticed: Instant,
+    /// That of the restart policy, if it applies.
+    delay: Duration,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -97,12 +99,12 @@ impl ContainerDirectory {
         self.matching(|entry| entry.runs || entry.may_run)
     }
 
-    /// Returns the tasks of other services that have stopped `within` this time, later than any in the slot of `next`,
-    /// and whose successor does not run yet.
+    /// Returns the tasks of other services that have stopped later than any in the slot of `next`, and whose successor
+    /// does not run yet and is overdue by less than `patience`.
     pub(crate) fn interrupted(
         &self,
         next: &Assignment,
-        within: Duration,
+        patience: Duration,
     ) -> Vec<(Arc<Assignment>, ContainerId)> {
         let slot = |task: &Assignment| (task.service_id, task.slot);
         let containers = self.locked();
@@ -119,7 +121,7 @@ impl ContainerDirectory {
             task.service_id != next.service_id
                 && task.desired != DesiredState::Remove
                 && last < Some(end.at)
-                && end.noticed.elapsed() < within
+                && end.noticed.elapsed().saturating_sub(end.delay) < patience
                 && !filled.contains(&slot(task))
         })
         .map(|(task, container, _)| (task, container.clone()))
@@ -211,9 +213,9 @@ impl ContainerDirectory {
         status: &TaskStatus,
     ) {
         let (task, runs) = (orders.borrow().assignment.clone(), phase.has_process());
-        let restart = task.template.spec.restart.condition;
-        let is_restarted =
-            restart != RestartCondition::None && status.state.failed_by_itself(restart);
+        let restart = &task.template.spec.restart;
+        let is_restarted = restart.condition != RestartCondition::None
+            && status.state.failed_by_itself(restart.condition);
         let is_interrupted = (status.running_at.is_some() || status.exit_code.is_some())
             && (status.state == TaskState::Shutdown || is_restarted);
         if let Some(entry) = self.locked().get_mut(&task.task_id) {
@@ -221,6 +223,7 @@ impl ContainerDirectory {
                 entry.interruption.get_or_insert_with(|| Interruption {
                     at: status.at,
                     noticed: Instant::now(),
+                    delay: restart.delay.filter(|_| is_restarted).unwrap_or_default(),
                 });
             }
             if runs && !entry.runs {

@@ -30,7 +30,7 @@ use crate::executor::{ContainerId, ExecutorError, ImageProcess, Result};
 
 /// Names of the servers that make their data directory their working directory.
 const PROCESSES: [&str; 4] = ["postgres", "postmaster", "mysqld", "mariadbd"];
-/// Time for which a service keeps its files after its server has stopped. Otherwise a second database that waits would
+/// Time for which a service keeps its files while its server is due to start again. Otherwise a second database would
 /// take them over at each update, crash or reboot.
 const KEPT_FOR: Duration = Duration::from_secs(60);
 
@@ -310,8 +310,8 @@ fn check_apart(own: &DataDirectory, holder: &Task, held: Option<DataDirectory>) 
             let holder = holder.assignment.service_name.clone();
             Err(ExecutorError::Rejected(if has_stopped {
                 format!(
-                    "service {holder} has just stopped its database on the files in {volume}, and \
-                     has {} s to start it again; this task waits for that",
+                    "service {holder} has stopped its database on the files in {volume}, and may \
+                     start it again; this task waits for its restart delay and {} s more",
                     KEPT_FOR.as_secs()
                 )
             } else {

@@ -294,9 +294,9 @@ pub fn start_first_warning(spec: &ServiceSpec) -> Option<String> {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "a task of service {holder} runs a database on the files in {volume}, and a second one would \
-     corrupt them; connect with a client, use another volume, keep one replica, or update with \
-     `--update-order stop-first --force`; if this starts no server on those files, set the service \
-     label {SHARES_DATA_LABEL}=true"
+     corrupt them; connect with a client, use another volume, keep one service with one replica, \
+     or update with `--update-order stop-first --force`; if this starts no server on those files, \
+     set the service label {SHARES_DATA_LABEL}=true"
 )]
 pub struct SecondServer {
     pub holder: String,

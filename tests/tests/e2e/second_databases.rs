@@ -80,7 +80,7 @@ fn a_task_waits_while_its_image_would_start_a_second_database() {
 
     // The files stay with their service while it is between two tasks.
     lab.muster("exec --detach db kill 1");
-    lab.until_shown("service ps --no-trunc renamed", "db has just stopped");
+    lab.until_shown("service ps --no-trunc renamed", "db has stopped");
     lab.cluster[0].stop();
     lab.cluster[0].restart();
     lab.until_shell("tool", "test ! -e /v/lock");
