@@ -28,7 +28,7 @@ use crate::{
 
 /// Maximum number of bars. More would scroll the headline off the screen.
 const BARS_MAX: usize = 10;
-/// Maximum length of a reason in a progress line. The final report has the whole message.
+/// Maximum length of a reason beside a bar. A longer one also gets a line, because it ends with the next step.
 const REASON_CHARS_MAX: usize = 120;
 
 #[derive(Debug)]
@@ -70,13 +70,19 @@ impl StepProgress {
         for step in &response.steps {
             let is_warning = step.state() == State::Failed && step.kind() != Kind::Service;
             let is_shown = is_warning
-                || !self.is_quiet && (step.state() == State::Done || out.screen == Screen::Lines);
+                || !self.is_quiet
+                    && (step.state() == State::Done
+                        || out.screen == Screen::Lines
+                        || has_long_reason(step));
             let Some(line) = line(step).filter(|_| is_shown) else {
                 continue;
             };
             // The counts of a finished step can still change.
             let key = if step.state() == State::Done {
                 String::new()
+            } else if out.screen == Screen::Terminal && step.state() == State::Running {
+                // The bar shows the counts.
+                reason(step).unwrap_or_default()
             } else {
                 line.clone()
             };
@@ -94,16 +100,24 @@ impl StepProgress {
     }
 }
 
-fn counts(step: &v1::StackStep) -> String {
+fn reason(step: &v1::StackStep) -> Option<String> {
+    let reason = [&step.rollout, &step.obstacle]
+        .into_iter()
+        .find(|reason| !reason.is_empty());
+    reason.map(|reason| one_line(reason))
+}
+
+fn has_long_reason(step: &v1::StackStep) -> bool {
+    reason(step).is_some_and(|reason| reason.chars().count() > REASON_CHARS_MAX)
+}
+
+fn counts(step: &v1::StackStep, reason: Option<String>) -> String {
     let goal = match (step.is_job, step.complete) {
         (true, _) => "complete",
         (false, 0) => "running",
         (false, _) => "running or complete",
     };
-    let reason = [&step.rollout, &step.obstacle]
-        .into_iter()
-        .find(|reason| !reason.is_empty());
-    let reason = reason.map(|reason| format!("; {}", cut(&one_line(reason), REASON_CHARS_MAX)));
+    let reason = reason.map(|reason| format!("; {reason}"));
     format!(
         "{} of {} {goal}{}",
         step.ready,
@@ -120,7 +134,7 @@ fn line(step: &v1::StackStep) -> Option<String> {
         (State::Pending | State::Unspecified, _)
         | (State::Done, Action::Wait | Action::Restore) => return None,
         (State::Running, Action::Remove) => format!("{name}: waiting until its tasks have stopped"),
-        (State::Running, _) => format!("{name}: {}", counts(step)),
+        (State::Running, _) => format!("{name}: {}", counts(step, reason(step))),
         (State::Done, Action::Remove) => format!("removed {noun} {name}"),
         (State::Done, _) if step.is_scheduled => format!("job {name} runs on its schedule"),
         (State::Done, _) if step.is_job => {
@@ -130,7 +144,9 @@ fn line(step: &v1::StackStep) -> Option<String> {
         (State::Done, _) if !step.rollout.is_empty() => {
             format!("service {name}: {}", one_line(&step.rollout))
         }
-        (State::Done, _) if step.ready < step.slots => format!("service {name}: {}", counts(step)),
+        (State::Done, _) if step.ready < step.slots => {
+            format!("service {name}: {}", counts(step, reason(step)))
+        }
         (State::Done, _) => {
             report::service_converged(name, ready.saturating_sub(complete), complete)
         }
@@ -167,7 +183,10 @@ fn bars(steps: &[v1::StackStep]) -> Vec<String> {
         let text = if step.action() == Action::Remove {
             "stopping".to_owned()
         } else {
-            counts(step)
+            counts(
+                step,
+                reason(step).map(|reason| cut(&reason, REASON_CHARS_MAX)),
+            )
         };
         format!(
             "{:width$} {} {text}",
@@ -249,5 +268,25 @@ fn next_step(failure: &v1::StackFailure) -> String {
         | Reason::Removed
         | Reason::RouteRefused
         | Reason::Unspecified => String::new(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_bar_cuts_a_long_reason() {
+        let step = |obstacle: String| v1::StackStep {
+            name: "db".to_owned(),
+            state: State::Running.into(),
+            slots: 1,
+            obstacle,
+            ..v1::StackStep::default()
+        };
+        let long = step(format!("{}; stop it", "waits ".repeat(30)));
+        assert!(has_long_reason(&long) && !has_long_reason(&step("waits".to_owned())));
+        assert!(line(&long).is_some_and(|line| line.ends_with("; stop it")));
+        assert!(bars(&[long])[1].ends_with('…'));
     }
 }
