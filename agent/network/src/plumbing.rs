@@ -22,6 +22,7 @@ mod firewall;
 mod host_bridge;
 mod kernel;
 mod leave;
+mod leftovers;
 mod links;
 mod needed;
 mod network;
@@ -47,6 +48,7 @@ pub use self::{
     container::set_ethernet_addresses,
     firewall::Firewalls,
     host_bridge::{HostBridge, host_bridge, remove_host_bridge},
+    leftovers::remove_leftover_bridge,
     probe::{probe, probe_modules, probe_nft, probe_tap},
     published::{PublishedPort, publish},
     redirect::{NameRedirect, ResolverPorts, redirect_names},
@@ -135,10 +137,9 @@ pub struct ApplyOutcome {
 impl Plumbing {
     /// Finds the networks that a previous process of this node has left in the kernel.
     pub async fn open(node: NodeId) -> Result<Self, PlumbingError> {
-        let listing = nft::list(&["map", "ip", &rules::table(node), "gateways"])
+        let gateways = leave::read_gateways(&rules::table(node))
             .await
             .map_err(PlumbingError::Rules)?;
-        let gateways = leave::gateways(&listing.unwrap_or_default());
         Ok(Self {
             node,
             kernel: Kernel::connect().map_err(PlumbingError::Interfaces)?,

@@ -1,5 +1,7 @@
 //! Traffic between services while hosts are cut off from each other, and while an engine restarts.
 
+use std::process::Command;
+
 use muster_lab::{require, wait};
 use muster_tests::{
     binary,
@@ -96,4 +98,64 @@ fn flush_rules(site: &mut HostCluster) {
     wait_responses(site, 3);
     site.engines[WEB].restart();
     wait_problem(site, WEB, "nftables rules are gone", false);
+}
+
+fn output(command: &mut Command) -> String {
+    let output = command.output().expect("it runs");
+    assert!(output.status.success(), "{command:?}: {output:?}");
+    String::from_utf8_lossy(&output.stdout).trim().to_owned()
+}
+
+fn docker(site: &HostCluster, line: &str) -> String {
+    let host = format!("unix://{}", site.engines[0].socket().display());
+    let mut docker = site.hosts.command(0, "docker");
+    output(docker.args(["-H", &host]).args(line.split(' ')))
+}
+
+fn has_no_bridge(site: &HostCluster) -> Result<(), String> {
+    let links = output(site.hosts.command(0, "ip").args(["-br", "link"]));
+    (!links.contains("mu-")).then_some(()).ok_or(links)
+}
+
+/// Removes a network from the cluster while a container that never starts keeps it in the engine.
+fn remove_network_that_the_engine_keeps(site: &HostCluster) {
+    site.cluster[0].ok(&["network", "create", "app"]);
+    site.create("web", &["--network", "app"]);
+    let network = docker(
+        site,
+        "network ls --filter label=muster.network --format {{.Name}}",
+    );
+    let image = site.images.name("1.0.0");
+    docker(
+        site,
+        &format!("create --name holder --network {network} {image}"),
+    );
+    site.cluster[0].ok(&["service", "rm", "web"]);
+    wait::until("the network to be unused", || {
+        let removed = site.cluster[0].run(&["network", "rm", "app"]);
+        removed.status.success().then_some(()).ok_or(removed)
+    });
+    wait::until("the bridge to go", || has_no_bridge(site));
+}
+
+/// A leftover bridge keeps the route to its subnet, which the next network may get.
+#[muster_lab::test(full(docker))]
+fn a_bridge_that_the_engine_made_again_goes_with_its_network() {
+    require!(site::present());
+    let mut site = HostCluster::make(binary(), 1, 1);
+    remove_network_that_the_engine_keeps(&site);
+    site.cluster[0].stop();
+    site.engines[0].restart();
+    assert!(has_no_bridge(&site).is_err(), "the engine makes the bridge");
+    docker(&site, "rm holder");
+    site.cluster[0].restart();
+    wait::until("the restarted daemon to remove the bridge", || {
+        has_no_bridge(&site)
+    });
+
+    remove_network_that_the_engine_keeps(&site);
+    site.engines[0].restart();
+    docker(&site, "rm holder");
+    site.cluster[0].ok(&["leave", "--force"]);
+    assert_eq!(has_no_bridge(&site), Ok(()));
 }

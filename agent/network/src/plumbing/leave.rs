@@ -4,16 +4,23 @@
 use std::{io, net::Ipv4Addr};
 
 use super::{
-    kernel::{Kernel, Snapshot, addresses_of},
-    links,
+    kernel::{Kernel, Link, Snapshot, addresses_of},
+    leftovers::listed_gateways,
+    links, nft,
     rules::Gateways,
 };
 
 /// Length of the suffix of a network's id in the name of a TAP device.
 const TAP_NETWORK_CHARS: usize = 7;
 
+/// Returns the bridges and addresses in a node's table. A missing table has none.
+pub(super) async fn read_gateways(table: &str) -> io::Result<Gateways> {
+    let listing = nft::list(&["map", "ip", table, "gateways"]).await?;
+    Ok(gateways(&listing.unwrap_or_default()))
+}
+
 /// Reads the map `gateways` in a listing of `nft`.
-pub(super) fn gateways(listing: &str) -> Gateways {
+fn gateways(listing: &str) -> Gateways {
     let elements = listing
         .split_once("elements = {")
         .map_or("", |(_, elements)| elements);
@@ -55,18 +62,37 @@ pub(super) async fn leave(
         links::remove_address(kernel, own).await?;
     }
     let addresses = kernel.addresses().await?;
-    let is_shared = addresses_of(&addresses, link.index).any(|(_, address)| address.prefix < 32);
-    if is_shared {
+    let others: Vec<Ipv4Addr> = addresses_of(&addresses, link.index)
+        .filter_map(|(address, found)| (found.prefix < 32).then_some(address))
+        .collect();
+    if !others.is_empty()
+        && listed_gateways(bridge)
+            .await?
+            .iter()
+            .any(|it| others.contains(it))
+    {
         links::set_mac(kernel, link, &addresses).await?;
         return Ok(true);
     }
-    let mut ports = snapshot.ports(link.index);
-    if ports.any(|port| !is_tunnel(&port.name, bridge)) {
+    if has_containers(snapshot, link) {
         return Ok(false);
     }
-    remove_vxlan(kernel, snapshot, bridge).await?;
-    links::remove_link(kernel, link.index).await?;
+    remove_bridge(kernel, snapshot, link).await?;
     Ok(true)
+}
+
+pub(super) fn has_containers(snapshot: &Snapshot, bridge: &Link) -> bool {
+    let mut ports = snapshot.ports(bridge.index);
+    ports.any(|port| !is_tunnel(&port.name, &bridge.name))
+}
+
+pub(super) async fn remove_bridge(
+    kernel: &Kernel,
+    snapshot: &Snapshot,
+    bridge: &Link,
+) -> io::Result<()> {
+    remove_vxlan(kernel, snapshot, &bridge.name).await?;
+    links::remove_link(kernel, bridge.index).await
 }
 
 /// Removes the VXLAN device of the bridge's network, also if it is not in the bridge.

@@ -70,6 +70,12 @@ pub(super) fn table(node: NodeId) -> String {
     format!("muster-{}", &id[id.len() - NODE_CHARS..])
 }
 
+/// Returns whether [`table`] returns this name for some node.
+pub(super) fn is_table(name: &str) -> bool {
+    let id = name.strip_prefix("muster-");
+    id.is_some_and(|id| id.len() == NODE_CHARS && !id.contains('-'))
+}
+
 impl Rules {
     pub(super) fn new(view: &View, places: &PeerLocations, gateways: &Gateways) -> Self {
         let mut rules = Self {

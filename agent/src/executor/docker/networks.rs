@@ -18,6 +18,7 @@ use bollard::{
     },
     query_parameters::{InspectNetworkOptions, ListContainersOptions, ListNetworksOptions},
 };
+use muster_network::plumbing::remove_leftover_bridge;
 use muster_types::{
     assignment::Assignment,
     id::NetworkId,
@@ -266,6 +267,12 @@ pub(super) async fn keep(
             in_use = Some(name);
             continue;
         }
+        // The bridge goes first, because only the engine's network leads to it after a reboot.
+        remove_leftover_bridge(id).await.map_err(|error| {
+            ExecutorError::Failed(format!(
+                "cannot remove the bridge of network {name}: {error}"
+            ))
+        })?;
         match client.remove_network(&name).await {
             Err(error) if !failure::is_not_found(&error) => return Err(failure::of_engine(error)),
             Ok(()) | Err(_) => {}

@@ -8,6 +8,7 @@ mod container;
 mod draining;
 mod host_bridge;
 mod isolation;
+mod leftovers;
 mod node;
 mod published;
 mod repair;
