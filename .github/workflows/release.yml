@@ -1,4 +1,4 @@
-# A tag such as v0.3.0 builds the packages and attaches them to a draft release.
+# A tag such as v0.4.0 builds the packages and attaches them to a draft release.
 name: release
 
 on:
