@@ -128,7 +128,7 @@ fn start(
     let process = spec::command(command, definition, &ids);
     containers::write_json(&file, &process).map_err(failed)?;
     let base = if command.is_privileged {
-        Workload::default()
+        Workload::unrestricted()
     } else {
         Workload::restricted(definition)
     };

@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
+use rustix::thread::CapabilitySet;
 use serde_json::{Value, json};
 
 use crate::{
@@ -54,8 +55,6 @@ const CAPABILITIES: [&str; 41] = [
     "CAP_CHECKPOINT_RESTORE",
 ];
 
-pub(crate) const SYS_ADMIN: &str = "CAP_SYS_ADMIN";
-
 /// Parts of `/proc` and `/sys` that reveal or change something about the host.
 const MASKED: [&str; 12] = [
     "/proc/acpi",
@@ -104,26 +103,47 @@ pub fn capabilities() -> impl Iterator<Item = &'static str> {
 
 /// Returns the capabilities that this process can pass on. The kernel may lack some, and so may a host that is
 /// itself a container.
-fn present() -> impl Iterator<Item = &'static str> {
-    let permitted =
-        rustix::thread::capabilities(None).map_or(u64::MAX, |sets| sets.permitted.bits());
-    let numbered = CAPABILITIES.into_iter().enumerate();
-    numbered.filter_map(move |(number, name)| (permitted >> number & 1 == 1).then_some(name))
+fn present() -> CapabilitySet {
+    rustix::thread::capabilities(None).map_or(CapabilitySet::all(), |sets| sets.permitted)
 }
 
-/// A process without no-new-privileges needs `CAP_SYS_ADMIN` to install its system call filter. It keeps
-/// the capability outside of its bounding set until then ([`crate::workload`]).
-fn sets(wanted: &[String], allows_new_privileges: bool) -> Value {
-    let bounding: Vec<&str> = present()
-        .filter(|name| wanted.iter().any(|wanted| wanted == name))
-        .collect();
-    let mut held = bounding.clone();
-    if allows_new_privileges && !held.contains(&SYS_ADMIN) {
-        held.push(SYS_ADMIN);
-    }
+fn numbered_capabilities() -> impl Iterator<Item = (CapabilitySet, &'static str)> {
+    let numbered = CAPABILITIES.into_iter().enumerate();
+    numbered.map(|(number, name)| (CapabilitySet::from_bits_retain(1 << number), name))
+}
+
+/// Returns the capabilities that the container's programs may have.
+fn granted(definition: &Definition) -> CapabilitySet {
+    numbered_capabilities()
+        .filter(|(_, name)| definition.capabilities.iter().any(|wanted| wanted == name))
+        .map(|(capability, _)| capability)
+        .collect()
+}
+
+/// Returns the capabilities that a process of the container needs only to restrict itself. It holds them outside of
+/// its bounding set, and drops them before its command runs ([`crate::workload`]).
+pub(crate) fn setup_capabilities(definition: &Definition) -> CapabilitySet {
+    let mut needed = CapabilitySet::empty();
+    // Without no-new-privileges, the installation of a system call filter is privileged.
+    needed.set(CapabilitySet::SYS_ADMIN, definition.allows_new_privileges);
+    // See `crate::apparmor`.
+    needed.set(CapabilitySet::MAC_OVERRIDE, definition.host.has_apparmor);
+    needed - granted(definition)
+}
+
+fn sets(granted: CapabilitySet, for_setup: CapabilitySet) -> Value {
+    let bounding = names(granted & present());
+    let held = names((granted | for_setup) & present());
     json!({
         "bounding": bounding, "permitted": held, "effective": held, "inheritable": [], "ambient": [],
     })
+}
+
+fn names(set: CapabilitySet) -> Vec<&'static str> {
+    numbered_capabilities()
+        .filter(|(capability, _)| set.contains(*capability))
+        .map(|(_, name)| name)
+        .collect()
 }
 
 /// Returns the environment with a `HOME` that is not empty. Without one, `libcontainer` calls the C library,
@@ -169,7 +189,7 @@ pub(crate) fn container(
             "args": definition.args,
             "env": environment(definition.env.iter(), ids),
             "cwd": workdir(&definition.workdir),
-            "capabilities": sets(&definition.capabilities, definition.allows_new_privileges),
+            "capabilities": sets(granted(definition), setup_capabilities(definition)),
             "noNewPrivileges": !definition.allows_new_privileges,
             "oomScoreAdj": definition.oom_score_adj,
             "rlimits": definition.rlimits.iter().map(rlimit).collect::<Vec<_>>(),
@@ -193,10 +213,9 @@ pub(crate) fn command(command: &Command, definition: &Definition, ids: &UserIds)
     let env = definition.env.iter().chain(&command.env);
     let workdir_of = command.workdir.as_ref().unwrap_or(&definition.workdir);
     let rights = if command.is_privileged {
-        let all = present().map(str::to_owned);
-        sets(&all.collect::<Vec<_>>(), false)
+        sets(present(), CapabilitySet::empty())
     } else {
-        sets(&definition.capabilities, definition.allows_new_privileges)
+        sets(granted(definition), setup_capabilities(definition))
     };
     let mut process = json!({
         "terminal": command.terminal.is_some(),
@@ -386,5 +405,28 @@ fn open_host(spec: &mut Value, host: &crate::HostAccess, late: &[LateMount]) {
         {
             *mount = json!({ "destination": "/dev/shm", "type": "bind", "source": "/dev/shm", "options": ["rbind"] });
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_process_holds_what_its_restrictions_need_and_drops_only_what_it_was_not_granted() {
+        let mut definition = Definition::default();
+        assert_eq!(setup_capabilities(&definition), CapabilitySet::empty());
+
+        definition.host.has_apparmor = true;
+        assert_eq!(names(setup_capabilities(&definition)), ["CAP_MAC_OVERRIDE"]);
+
+        definition.allows_new_privileges = true;
+        assert_eq!(
+            names(setup_capabilities(&definition)),
+            ["CAP_SYS_ADMIN", "CAP_MAC_OVERRIDE"]
+        );
+
+        definition.capabilities = vec!["CAP_MAC_OVERRIDE".to_owned()];
+        assert_eq!(names(setup_capabilities(&definition)), ["CAP_SYS_ADMIN"]);
     }
 }

@@ -36,12 +36,12 @@ const MARK: &str = "muster: ";
 /// Exit code of a command that could not be executed, as in shells.
 const EXIT_NOT_EXECUTED: i32 = 127;
 
-#[derive(Clone, Default)]
+#[derive(Clone)]
 pub(crate) struct Workload {
     /// Empty for commands without restrictions.
     pub(crate) filter: Vec<sock_filter>,
-    /// `CAP_SYS_ADMIN` was kept only for the installation of the filter.
-    pub(crate) drops_sys_admin: bool,
+    /// Kept only for the installation of the filter and the AppArmor profile.
+    pub(crate) setup_capabilities: CapabilitySet,
     pub(crate) has_apparmor: bool,
     /// Stays in the container as the command's parent.
     pub(crate) reaper: Option<Reaper>,
@@ -79,36 +79,51 @@ pub(crate) fn error(error: &dyn std::error::Error) -> Error {
 }
 
 impl Workload {
+    /// Returns a process without a system call filter or an AppArmor profile.
+    pub(crate) fn unrestricted() -> Self {
+        Self {
+            filter: Vec::new(),
+            setup_capabilities: CapabilitySet::empty(),
+            has_apparmor: false,
+            reaper: None,
+            shim: None,
+            terminal: None,
+        }
+    }
+
     /// Returns a process with the restrictions of the container.
     pub(crate) fn restricted(definition: &Definition) -> Self {
-        let is_admin = definition
-            .capabilities
-            .iter()
-            .any(|name| name == spec::SYS_ADMIN);
         Self {
             filter: if definition.host.lacks_seccomp {
                 Vec::new()
             } else {
                 seccomp::filter(&definition.capabilities)
             },
-            drops_sys_admin: definition.allows_new_privileges && !is_admin,
+            setup_capabilities: spec::setup_capabilities(definition),
             has_apparmor: definition.host.has_apparmor,
-            ..Self::default()
+            ..Self::unrestricted()
         }
     }
 
-    /// Installs the system call filter, and gives up the capability that this needed.
-    fn restrict(&self) -> io::Result<()> {
+    /// Enters the AppArmor profile, installs the system call filter, and gives up the capabilities that this needed.
+    fn restrict(&self) -> Result<(), String> {
+        if self.has_apparmor {
+            // A stacked label confines the process too. `muster doctor` reports a host that gives one.
+            apparmor::enter().map_err(|error| format!("AppArmor profile: {error}"))?;
+        }
         if !self.filter.is_empty() {
-            seccomp::install(&self.filter)?;
+            seccomp::install(&self.filter)
+                .map_err(|error| format!("system call filter: {error}"))?;
         }
-        if self.drops_sys_admin {
-            let mut sets = capabilities(None)?;
-            sets.effective.remove(CapabilitySet::SYS_ADMIN);
-            sets.permitted.remove(CapabilitySet::SYS_ADMIN);
-            set_capabilities(None, sets)?;
-        }
-        Ok(())
+        self.drop_setup_capabilities()
+            .map_err(|error| format!("capabilities: {error}"))
+    }
+
+    fn drop_setup_capabilities(&self) -> io::Result<()> {
+        let mut sets = capabilities(None)?;
+        sets.effective.remove(self.setup_capabilities);
+        sets.permitted.remove(self.setup_capabilities);
+        Ok(set_capabilities(None, sets)?)
     }
 
     /// Lets the kernel kill this process when its shim exits.
@@ -198,11 +213,7 @@ impl Executor for Workload {
     /// A container that is never started would otherwise wait for ever.
     fn validate(&self, spec: &Spec) -> Result<(), ExecutorValidationError> {
         let reject = |why: String| ExecutorValidationError::ArgValidationError(why);
-        if self.has_apparmor {
-            apparmor::enter().map_err(|error| reject(format!("AppArmor profile: {error}")))?;
-        }
-        self.restrict()
-            .map_err(|error| reject(format!("system call filter: {error}")))?;
+        self.restrict().map_err(reject)?;
         self.exit_with_shim()
             .map_err(|error| reject(error.to_string()))?;
         let process = spec.process().as_ref();

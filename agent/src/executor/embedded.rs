@@ -102,6 +102,12 @@ impl EmbeddedExecutor {
     /// Tokio's runtime.
     pub fn open(options: Options) -> io::Result<Self> {
         let engine = Self::attach(options)?;
+        // The kernel may have the rules of another version.
+        if apparmor::is_enabled()
+            && let Err(error) = apparmor::replace()
+        {
+            tracing::warn!(%error, "cannot load the AppArmor profile");
+        }
         engine.0.containers.sweep()?;
         engine.0.volumes.sweep()?;
         engine.0.outside.take_over(&engine.0.containers)?;

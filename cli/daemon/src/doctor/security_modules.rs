@@ -1,16 +1,30 @@
 //! What the host's AppArmor and SELinux mean for containers.
 
-use muster_agent::executor::embedded::apparmor::{PROFILE, is_enabled, load};
+use muster_agent::executor::embedded::apparmor::{Confinement, PROFILE, is_enabled, load, probe};
 use muster_proto::v1::{Finding, HostCheck, Severity};
 
 use super::finding;
 use crate::engine::EngineKind;
 
 pub(super) fn apparmor() -> Option<Finding> {
-    let (severity, message) = match is_enabled().then(load)? {
-        Ok(()) => (
+    let (severity, message) = match is_enabled().then(load)?.map(|()| probe()) {
+        Ok(Ok(Confinement::Plain)) => (
             Severity::Ok,
             format!("new containers get the AppArmor profile {PROFILE} (untested on Ubuntu)"),
+        ),
+        Ok(Ok(Confinement::Stacked(label))) => (
+            Severity::Warning,
+            format!(
+                "containers get the AppArmor label {label}, so the host's profiles also apply to their programs; \
+                 give the daemon CAP_MAC_OVERRIDE, and restart it and the services"
+            ),
+        ),
+        Ok(Err(error)) => (
+            Severity::Problem,
+            format!(
+                "containers cannot enter the AppArmor profile {PROFILE} ({error}), so no task starts; \
+                 run the daemon without a profile of its own, or use Docker Engine"
+            ),
         ),
         Err(error) => (
             Severity::Warning,
