@@ -10,7 +10,7 @@ usage() {
 usage: run.sh [options] [STEP...]
 
   --package FILE    the package under test (default: the newest target/dist/muster_*_amd64.deb)
-  --released FILE   the binary of release 107b9a53 or e5a6e303, plain or .xz; the steps upgrade and package need it
+  --released FILE   the binary of release e84df643, 107b9a53 or e5a6e303, plain or .xz; the steps upgrade and package need it
   --docker HOST     run Docker Engine on host 1 or 2 (default: the embedded engine); can be repeated
   --keep            leave the hosts running at the end
   --continue        use the hosts that --keep has left; not for the steps install and upgrade
@@ -28,6 +28,7 @@ say() { printf '%3d:%02d  %s\n' $((SECONDS / 60)) $((SECONDS % 60)) "$*"; }
 fail() { say "FAILED: $*" >&2; exit 1; }
 misused() { printf 'run.sh: %s\n' "$*" >&2; usage >&2; exit 2; }
 is_chosen() { [[ " ${steps[*]} " == *" $1 "* ]]; }
+has_docker() { [[ " ${docker_hosts[*]} " == *" $1 "* ]]; }
 
 while [ $# -gt 0 ]; do
     case $1 in
@@ -64,7 +65,10 @@ fi
 if is_chosen volumes; then
     PATH=$PATH:$repository/target/tools/conda/bin
     command -v minio >/dev/null || misused "the step volumes needs minio"
-    [ -e "$repository/target/shop/postgres.tar" ] || misused "the step volumes needs \`deploy/examples/shop/images.sh target/shop\`"
+fi
+if is_chosen apparmor || is_chosen volumes; then
+    [ -e "$repository/target/shop/postgres.tar" ] ||
+        misused "the steps apparmor and volumes need \`deploy/examples/shop/images.sh target/shop\`"
 fi
 [ "$(id -u)" -eq 0 ] || fail "this needs root"
 for tool in qemu-system-x86_64 qemu-img mmdebstrap ssh curl xz; do
@@ -181,7 +185,7 @@ make_image() {
 
 boot() {
     vm up "$1"
-    [[ " ${docker_hosts[*]} " != *" $1 "* ]] || run "$1" systemctl enable --now --quiet containerd docker
+    ! has_docker "$1" || run "$1" systemctl enable --now --quiet containerd docker
 }
 send_files() { send "$1" "$package" muster.deb; send "$1" "$scratch/box.tar" box.tar; }
 install_package() { run "$1" dpkg -i muster.deb; }
@@ -236,7 +240,7 @@ unpack_released() {
     [ -e "$scratch/released" ] || xz -dcf -- "$released" >"$scratch/released"
     chmod 0755 "$scratch/released"
     released_version=$("$scratch/released" --version | cut -d' ' -f2)
-    [[ $released_version == 0.[12].0 ]] || fail "$released is neither version 0.1.0 nor 0.2.0; name a released binary"
+    [[ $released_version == 0.[123].0 ]] || fail "$released is not version 0.1.0, 0.2.0 or 0.3.0; name a released binary"
 }
 
 # Installs the released version on host1, with the units and scripts of its own commit. Version 0.1 has no package.
@@ -246,7 +250,8 @@ install_released() {
         git -C "$repository" archive e5a6e303 deploy/{install.sh,muster.service,engine.conf} | vm ssh 1 tar -x
         run 1 "chmod +x released && deploy/install.sh --binary ./released"
     else
-        git -C "$repository" archive --prefix=source/ 107b9a53 deploy docs LICENSE | tar -x -C "$scratch"
+        local -A commits=([0.2.0]=107b9a53 [0.3.0]=e84df643)
+        git -C "$repository" archive --prefix=source/ "${commits[$released_version]}" deploy docs LICENSE | tar -x -C "$scratch"
         DPKG_DEB_COMPRESSOR_LEVEL=1 "$scratch/source/deploy/package.sh" --binary "$scratch/released" --out "$scratch"
         send 1 "$scratch/muster_${released_version}_amd64.deb" released.deb
         run 1 dpkg -i released.deb
@@ -274,6 +279,9 @@ step_upgrade() {
     await "the released version serves" responds 1
     await "app1 runs" has_started 1 app1
     await "job1 runs" has_started 1 job1
+    # With Ubuntu's AppArmor setting, a container of version 0.3.0 cannot signal its child until the upgrade.
+    run 1 "muster service create -q --name signaller --constraint node.hostname==host1 --stop-grace-period 1s box:1" \
+        "sh -c 'sleep 9999 & until kill \$!; do sleep 5; done; echo signalled; exec sleep 9999'"
     before=$(containers 1)
     start_load 1
     if [ "$released_version" = 0.1.0 ]; then
@@ -288,6 +296,9 @@ step_upgrade() {
         stop_lossless_load "upgrade from $released_version"
     fi
     expect "the containers kept running" "$before" "$(containers 1)"
+    await "a container of the released version signals its child" on 1 'muster service logs signaller | grep signalled'
+    check_signals signaller
+    run 1 muster service rm signaller
     run 1 muster version
     expect "the daemon is the package's" /usr/bin/muster "$(on 1 'readlink /proc/$(systemctl show -P MainPID muster)/exe')"
     expect "the unit is enabled" enabled "$(on 1 systemctl is-enabled muster)"
@@ -379,22 +390,76 @@ step_doctor() {
     rejected 2 nftables 'mv /usr/sbin/nft /root; muster doctor; status=$?; mv /root/nft /usr/sbin; exit $status'
 }
 
-step_apparmor() {
-    local create="muster service create -q --constraint node.hostname==host1 --init --cap-add SYS_ADMIN" profile=muster-default
-    [[ " ${docker_hosts[*]} " != *" 1 "* ]] || profile=docker-default
-    run 1 muster cluster update --allow-privileges security-opt
-    run 1 "$create --name confined box:1 sleep 9999 && $create --name free --security-opt apparmor=unconfined box:1 sleep 9999"
-    expect "every process has the profile" "$profile (enforce)" \
-        "$(on 1 "muster exec confined sh -c 'cat /proc/[0-9]*/attr/current'" | sort -u)"
-    run 1 "muster exec confined sh -c 'kill -0 1 && echo hello >/dev/stderr'"
+# check_signals SERVICE: a command signals and inspects its own child, and the task's first process.
+check_signals() {
+    run 1 "muster exec $1 sh -c 'sleep 30 & busybox readlink /proc/\$!/exe && kill \$! && kill -0 1'"
+}
+
+labels_of() { on 1 "muster exec $1 sh -c 'cat /proc/[0-9]*/attr/current 2>/dev/null; true'" | sort -u; }
+
+# check_profile HOST
+check_profile() {
+    local create="muster service create -q --constraint node.hostname==host$1 --init --stop-grace-period 1s"
+    local profile=muster-default service
+    ! has_docker "$1" || profile=docker-default
+    run 1 "$create --name confined --cap-add SYS_ADMIN box:1 sleep 9999"
+    run 1 "$create --name free --cap-add SYS_ADMIN --security-opt apparmor=unconfined box:1 sleep 9999"
+    run 1 "$create --name unprivileged --user 65534 --cap-drop ALL --security-opt no-new-privileges --health-timeout 60s" \
+        "--health-interval 10s --health-cmd 'busybox grep -x \"$profile (enforce)\" /proc/self/attr/current' box:1 sleep 9999"
+    for service in confined unprivileged; do
+        expect "every process of $service has the profile alone" "$profile (enforce)" "$(labels_of $service)"
+        check_signals $service
+    done
+    # The reapers make no execve, which would take a leftover capability away.
+    expect "no process keeps a capability" 0000000000000000 \
+        "$(on 1 "muster exec unprivileged sh -c 'cat /proc/[0-9]*/status 2>/dev/null; true'" | grep '^Cap' | cut -f2 | sort -u)"
+    run 1 "muster exec confined sh -c 'echo hello >/dev/stderr'"
     rejected 1 'ermission denied' 'muster exec confined busybox mount -t tmpfs none /data'
     run 1 muster exec free busybox mount -t tmpfs none /data
     # The host has a profile for a path that also exists in the containers.
-    run 1 "echo 'profile /tmp/cat { }' | apparmor_parser --replace"
+    run "$1" "echo 'profile /tmp/cat { }' | apparmor_parser --replace"
     local copied="sh -c 'busybox cp /bin/busybox /tmp/cat && /tmp/cat /etc/hosts'"
     run 1 "muster exec confined $copied"
     ! try 1 "muster exec free $copied" || fail "the host's profile has no effect"
-    run 1 'muster service rm confined free && muster cluster update --allow-privileges none'
+    run 1 muster service rm confined free unprivileged
+}
+
+# The image's entry point calls gosu, and a checkpoint needs a signal from one process of the server to another.
+check_postgres() {
+    load_postgres 1
+    run 1 "muster service create -q --name db --constraint node.hostname==host1 -e POSTGRES_USER=shop -e POSTGRES_DB=shop" \
+        "-e POSTGRES_PASSWORD=shop shop/postgres:1.0.0"
+    await "PostgreSQL makes a checkpoint" sql checkpoint
+    run 1 muster service rm db
+}
+
+restart_daemon() {
+    run "$1" 'systemctl daemon-reload && systemctl restart muster'
+    await "the daemon responds" on "$1" muster service ls
+}
+
+# A daemon without CAP_MAC_OVERRIDE gets a stacked label. Its containers work, and doctor says so.
+check_stacked_label() {
+    local drop_in=/etc/systemd/system/muster.service.d/zz-stacked.conf
+    run 1 "mkdir -p ${drop_in%/*} && printf '[Service]\nCapabilityBoundingSet=~CAP_MAC_OVERRIDE\n' >$drop_in"
+    restart_daemon 1
+    run 1 "muster service create -q --name stacked --constraint node.hostname==host1 --stop-grace-period 1s box:1 sleep 9999"
+    expect "the label is stacked" 'muster-default//&unconfined' "$(labels_of stacked | cut -d' ' -f1)"
+    check_signals stacked
+    run 1 "muster doctor | grep 'AppArmor label muster-default//&unconfined'"
+    run 1 "muster service rm stacked && rm $drop_in"
+    restart_daemon 1
+    run 1 "muster doctor | grep 'get the AppArmor profile muster-default'"
+}
+
+step_apparmor() {
+    expect "host1 has the AppArmor setting of Ubuntu" 1 "$(on 1 sysctl -n kernel.apparmor_restrict_unprivileged_unconfined)"
+    run 1 muster cluster update --allow-privileges security-opt
+    check_profile 1
+    check_profile 2
+    run 1 muster cluster update --allow-privileges none
+    check_postgres
+    has_docker 1 || check_stacked_label
 }
 
 # since HOST SERVICE LINES: the log after its first LINES lines, up to the next start.
@@ -634,6 +699,9 @@ step_package() {
     if [ "$released_version" = 0.1.0 ]; then
         rejected 1 'cannot listen.*install version' dpkg -i older.deb
         rejected 1 'format.*install version' 'pkill -x muster-ingress; dpkg --configure muster'
+    elif [ "$released_version" = 0.3.0 ]; then
+        # It has the same formats.
+        run 1 dpkg -i older.deb
     else
         rejected 1 'format.*install version' dpkg -i older.deb
     fi

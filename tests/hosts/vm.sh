@@ -20,7 +20,10 @@ usage: vm.sh COMMAND
   reset N           cut its power and throw its disks away
   clean             cut the power of all hosts and remove their disks and network; the image stays
 
+Even hosts run the suite's own kernel. Odd hosts run a newer one, with the AppArmor setting of current Ubuntu.
+
 VM_DIR (default /var/tmp/muster-vm), VM_NET (name of the network namespace, muster-vm), VM_SUITE (bookworm),
+VM_NEW_KERNEL (the package of the odd hosts' kernel, linux-image-6.12-amd64),
 VM_PACKAGES (further packages, with commas), VM_CPUS (1), VM_MEMORY (2048), VM_WAIT (seconds, 600)
 TEXT
 }
@@ -28,7 +31,8 @@ TEXT
 dir=${VM_DIR:-/var/tmp/muster-vm}
 net=${VM_NET:-muster-vm}
 suite=${VM_SUITE:-bookworm}
-packages=linux-image-amd64,systemd-sysv,systemd-resolved,libpam-systemd,dbus,udev,kmod,e2fsprogs,apparmor,nftables,iptables,ufw
+packages=linux-image-amd64,${VM_NEW_KERNEL:-linux-image-6.12-amd64}
+packages+=,systemd-sysv,systemd-resolved,libpam-systemd,dbus,udev,kmod,e2fsprogs,apparmor,nftables,iptables,ufw
 packages+=,docker.io,openssh-server,sudo,iproute2,procps,curl,ca-certificates,busybox-static,less,nfs-kernel-server,ksmbd-tools${VM_PACKAGES:+,$VM_PACKAGES}
 
 fail() { echo "vm.sh: $*" >&2; exit 1; }
@@ -46,6 +50,8 @@ configure() {
         printf '[Match]\nMACAddress=52:54:00:00:00:0%s\n[Network]\nAddress=10.0.0.%s/24\nGateway=10.0.0.254\nDNS=10.0.0.254\n' \
             "$n" "$n" >"/etc/systemd/network/host$n.network"
     done
+    # The default of Ubuntu since 25.04. The dash lets a kernel without this setting pass.
+    echo '-kernel.apparmor_restrict_unprivileged_unconfined = 1' >/etc/sysctl.d/10-apparmor.conf
     # Cheap to compute for an emulated CPU.
     echo 'KexAlgorithms curve25519-sha256' >/etc/ssh/sshd_config.d/fast.conf
     systemctl enable systemd-networkd systemd-resolved
@@ -56,7 +62,7 @@ configure() {
 }
 
 build() {
-    local tree=$dir/tree sources
+    local tree=$dir/tree sources versions
     [ ! -e "$dir/base.img" ] || fail "$dir/base.img exists; run \`vm.sh clean\` and remove it to build another"
     mkdir -p "$dir"
     # shellcheck disable=SC2016 # apt fills these in
@@ -69,8 +75,11 @@ build() {
     mmdebstrap --variant=apt --include="$packages" --dpkgopt=force-unsafe-io \
         --customize-hook="chroot \"\$1\" bash -e <'$dir/configure'" "$suite" "$tree" - <<<"$sources"
     install -D -m 0600 "$dir/key.pub" "$tree/root/.ssh/authorized_keys"
-    cp "$tree"/boot/vmlinuz-* "$dir/kernel"
-    cp "$tree"/boot/initrd.img-* "$dir/initrd"
+    mapfile -t versions < <(find "$tree/boot" -name 'vmlinuz-*' -printf '%f\n' | cut -d- -f2- | sort -V)
+    cp "$tree/boot/vmlinuz-${versions[0]}" "$dir/kernel.stock"
+    cp "$tree/boot/initrd.img-${versions[0]}" "$dir/initrd.stock"
+    cp "$tree/boot/vmlinuz-${versions[-1]}" "$dir/kernel.new"
+    cp "$tree/boot/initrd.img-${versions[-1]}" "$dir/initrd.new"
     mke2fs -q -t ext4 -E lazy_itable_init=0 -d "$tree" "$dir/base.new" 8G
     mv "$dir/base.new" "$dir/base.img"
     rm -rf --one-file-system "$tree"
@@ -92,8 +101,10 @@ running() {
 }
 
 up() {
-    local host=$dir/host$1
+    local host=$dir/host$1 kernel=stock
+    [ $(($1 % 2)) -eq 0 ] || kernel=new
     [ -f "$dir/base.img" ] || fail "there is no image; run \`vm.sh build\`"
+    [ -f "$dir/kernel.$kernel" ] || fail "the image lacks a kernel; remove $dir/base.img, and run \`vm.sh build\`"
     ! running "$1" || fail "host$1 runs already"
     make_network
     [ -f "$host.qcow2" ] || qemu-img create -q -f qcow2 -F raw -b "$dir/base.img" "$host.qcow2"
@@ -104,7 +115,7 @@ up() {
     fi
     inside qemu-system-x86_64 -accel tcg -cpu qemu64,+ssse3,+sse4.1,+sse4.2,+popcnt,+aes,+pclmulqdq \
         -smp "${VM_CPUS:-1}" -m "${VM_MEMORY:-2048}" -nodefaults -display none -daemonize -pidfile "$host.pid" \
-        -kernel "$dir/kernel" -initrd "$dir/initrd" \
+        -kernel "$dir/kernel.$kernel" -initrd "$dir/initrd.$kernel" \
         -append "root=/dev/vda ro console=ttyS0 mitigations=off no_timer_check loglevel=4 systemd.hostname=host$1" \
         -drive "file=$host.qcow2,if=virtio" -drive "file=$host.spare.qcow2,if=virtio" -device virtio-rng-pci \
         -netdev "tap,id=net,ifname=tap$1,script=no,downscript=no" -device "virtio-net-pci,netdev=net,mac=52:54:00:00:00:0$1,romfile=" \
