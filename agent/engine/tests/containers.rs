@@ -3,7 +3,7 @@
 use std::{
     fs,
     io::{BufRead, BufReader, Write},
-    os::unix::fs::symlink,
+    os::unix::{fs::symlink, net::UnixListener},
     path::PathBuf,
     process::{Child, Command as Process, Stdio},
 };
@@ -268,6 +268,33 @@ fn containers_have_the_usual_environment() {
         log.contains("Read-only file system") && log.ends_with("1\n"),
         "{log}"
     );
+}
+
+#[muster_lab::test(gate)]
+fn only_a_missing_source_is_created() {
+    let mut engine = require!(Engine::new());
+    let host = engine.dir.path().to_owned();
+    fs::write(host.join("file"), "of the host\n").unwrap();
+    symlink("file", host.join("link")).unwrap();
+    let _socket = UnixListener::bind(host.join("socket")).unwrap();
+    let bind = |name: &str| Mount {
+        source: MountSource::Bind {
+            path: host.join(name),
+            propagation: "rprivate".to_owned(),
+            create: true,
+        },
+        target: format!("/{name}"),
+        read_only: false,
+    };
+    let script = "echo of the task >>/file && cat /link && [ -S /socket ] && [ -d /missing ]";
+    let definition = Definition {
+        mounts: ["file", "link", "socket", "missing"].map(bind).into(),
+        ..engine.define(script)
+    };
+    let content = "of the host\nof the task\n";
+    assert_eq!(engine.run(&definition), (0, content.to_owned()));
+    assert_eq!(fs::read_to_string(host.join("file")).unwrap(), content);
+    assert!(host.join("missing").is_dir());
 }
 
 #[muster_lab::test(gate)]

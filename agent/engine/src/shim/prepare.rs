@@ -59,7 +59,8 @@ pub(super) fn source(mount: &Mount, root: &Path, dir: &Path) -> Result<PathBuf> 
         |error| Error::failed(format_args!("cannot prepare the volume at {target}"), error);
     match &mount.source {
         MountSource::Bind { path, create, .. } => {
-            if *create {
+            // Whatever exists is mounted as it is, also a file or a socket.
+            if *create && !path.exists() {
                 fs::create_dir_all(path).map_err(|error| {
                     Error::failed(
                         format_args!("cannot create {} on this host", path.display()),
