@@ -5,6 +5,7 @@ mod addresses;
 mod archives;
 pub mod down;
 mod homes;
+mod included_names;
 mod mounts;
 mod takeover;
 #[cfg(test)]
@@ -80,6 +81,11 @@ struct ClusterView {
 }
 
 impl ClusterView {
+    /// Returns whether the cluster has neither a service nor a volume of the stack.
+    fn is_first_deployment(&self) -> bool {
+        self.services.is_empty() && self.found.volumes.is_empty()
+    }
+
     fn service(&self, name: &str) -> Option<&ServiceSpec> {
         self.services.iter().find(|spec| spec.name == name)
     }

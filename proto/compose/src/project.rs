@@ -4,6 +4,7 @@ mod discovery;
 mod empty;
 mod environment;
 mod extends;
+mod include;
 mod source;
 
 use std::{
@@ -15,6 +16,7 @@ use std::{
 
 use muster_types::parse::QuotedInput;
 
+pub use self::include::NamedInclude;
 use crate::{
     ProjectInputs,
     canonical::FileContext,
@@ -74,6 +76,8 @@ pub struct Project {
     pub origin: FileContext,
     /// The name by Compose's rules. It is empty if they leave nothing of it.
     pub compose_name: String,
+    /// The included projects with a name. It is empty unless this project has its name from its directory.
+    pub named_includes: Vec<NamedInclude>,
     pub(crate) values: ContentVariables,
     /// Keys of the secrets that builds use, also those of other profiles, and that no service mounts.
     pub(crate) build_only: BTreeSet<String>,
@@ -124,6 +128,7 @@ struct ProjectLoader<'a> {
     home: Option<PathBuf>,
     values: ContentVariables,
     included: environment::IncludedVariables<'a>,
+    included_settings: include::IncludedSettings,
     /// Files that are being included or extended, to find cycles.
     open: Vec<PathBuf>,
 }
@@ -167,6 +172,7 @@ impl Project {
             home: outside.variable("HOME").map(PathBuf::from),
             values: ContentVariables::default(),
             included: environment::IncludedVariables::default(),
+            included_settings: include::IncludedSettings::default(),
             open: Vec::new(),
         };
         let here = outside.dir().unwrap_or_else(|_| PathBuf::from("/"));
@@ -187,6 +193,7 @@ impl Project {
         let mut root = loader.files(&files, &scope);
         merge::settle(&mut root);
         empty::remove(&mut root);
+        loader.included_settings.check(&root, loader.findings);
         let mut build_only = crate::build::secret_keys(&root, Some("build"));
         let profiles = profiles(request, &scope.variables);
         if request.dialect == Dialect::Compose {
@@ -201,12 +208,17 @@ impl Project {
         services(&mut root).for_each(|service| files.fill(service));
         loader.values.add(&root, &scope.variables);
         let written = root.text_of("name").map(discovery::normalized);
+        let declared_name = chosen
+            .into_iter()
+            .chain(written)
+            .find(|name| !name.is_empty());
+        let (compose_name, named_includes) = match declared_name {
+            Some(name) => (name, Vec::new()),
+            None => (of_dir, loader.included_settings.named),
+        };
         Self {
-            compose_name: chosen
-                .into_iter()
-                .chain(written)
-                .find(|name| !name.is_empty())
-                .unwrap_or(of_dir),
+            compose_name,
+            named_includes,
             root,
             inactive,
             dialect: request.dialect,
@@ -352,71 +364,6 @@ impl<'a> ProjectLoader<'a> {
             .collect();
         self.extend(&mut merged, scope, &own);
         merged
-    }
-
-    /// Loads the projects of `include`.
-    fn include(&mut self, includes: Node, scope: &ProjectScope<'a>) -> Vec<Node> {
-        let list = match includes.value {
-            Value::List(list) => list,
-            Value::Null => return Vec::new(),
-            Value::Text(_) | Value::Map(_) => {
-                let text = "include is no list; write a dash before each path";
-                self.findings.error(includes.at, "include", text);
-                return Vec::new();
-            }
-        };
-        list.iter()
-            .filter_map(|entry| self.included(entry, scope))
-            .collect()
-    }
-
-    fn included(&mut self, entry: &Node, scope: &ProjectScope<'a>) -> Option<Node> {
-        let paths = |key: &str| -> Vec<PathBuf> {
-            let node = match entry.as_text() {
-                Some(_) if key == "path" => Some(entry),
-                _ => entry.get(key),
-            };
-            let texts: Vec<&str> = match node.map(|node| &node.value) {
-                Some(Value::List(list)) => list.iter().filter_map(Node::as_text).collect(),
-                Some(Value::Text(text)) => vec![&text.text],
-                Some(Value::Null | Value::Map(_)) | None => Vec::new(),
-            };
-            texts.into_iter().map(|text| scope.dir.join(text)).collect()
-        };
-        let files = paths("path");
-        let Some(first) = files.first() else {
-            let text = "an entry of include has no path; write it like - other/compose.yml";
-            self.findings.error(entry.at, "include", text);
-            return None;
-        };
-        let dir = match paths("project_directory").pop() {
-            Some(dir) => dir,
-            None => first
-                .parent()
-                .map_or_else(|| scope.dir.clone(), Path::to_path_buf),
-        };
-        self.enter(first, entry.at, |loader| {
-            let mut variables = scope.variables.clone();
-            let env_files = paths("env_file");
-            if env_files.is_empty() {
-                loader.dotenv(&dir, &mut variables);
-            } else {
-                variables.add_files(
-                    env_files.iter().map(PathBuf::as_path),
-                    entry.at,
-                    loader.findings,
-                );
-            }
-            let files: Vec<_> = files.iter().map(|path| (path.clone(), entry.at)).collect();
-            let scope = ProjectScope { dir, variables };
-            let mut root = loader.files(&files, &scope);
-            // The including project does not know these variables.
-            services(&mut root)
-                .for_each(|service| environment::take_values(service, &scope.variables));
-            loader.values.add(&root, &scope.variables);
-            loader.included.add(&root, &scope.variables);
-            root
-        })
     }
 
     /// Does the work for a file, unless the file is already being read.

@@ -33,7 +33,7 @@ pub(super) fn check(
     is_named: bool,
 ) -> (Vec<String>, Vec<String>) {
     let (mut obstacles, mut warnings, name) = (Vec::new(), Vec::new(), &stack.name);
-    let is_first = cluster.services.is_empty() && cluster.found.volumes.is_empty();
+    let is_first = cluster.is_first_deployment();
     for (node, project) in &cluster.found.nodes {
         let names = |state: State| {
             let own = project

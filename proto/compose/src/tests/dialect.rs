@@ -277,3 +277,54 @@ fn a_profile_that_no_service_has_gets_a_warning() {
     expect![[r#"warning: no service has the profile "debgu"; did you mean "debug"?"#]]
         .assert_eq(&shown(&findings));
 }
+
+const LIBRARY: &str = "services: {db: {image: 'db:${COMPOSE_PROJECT_NAME}', volumes: ['db:/db']}}
+volumes: {db: }";
+
+#[test]
+fn an_included_file_does_not_name_the_project() {
+    let web = "services: {web: {image: 'app:1'}}";
+    let library = FakeInputs::default()
+        .file("lib/compose.yml", &format!("name: lib\n{LIBRARY}"))
+        .file("lib/.env", "COMPOSE_PROJECT_NAME=env")
+        .file("middle.yml", "name: middle\ninclude: [lib/compose.yml]");
+    for (top, expected) in [
+        ("include: [lib/compose.yml]", "shop"),
+        ("include: [middle.yml]", "shop"),
+        ("name: ''\ninclude: [lib/compose.yml]", "shop"),
+        ("name: prod\ninclude: [lib/compose.yml]", "prod"),
+    ] {
+        let inputs = library
+            .clone()
+            .file("compose.yml", &format!("{top}\n{web}"));
+        let (stack, said) = load(&inputs, &[], None);
+        assert_eq!(said, "");
+        assert_eq!(stack.name, expected, "{top}");
+        assert_eq!(stack.volumes["db"].name, format!("{expected}_db"));
+        let image = &stack.services["db"].spec.task.container.image;
+        assert_eq!(*image, format!("db:{expected}"));
+    }
+}
+
+#[test]
+fn the_settings_of_an_included_file_are_neither_applied_nor_dropped() {
+    let library = format!("x-muster: {{context: prod, on_failure: pause}}\n{LIBRARY}");
+    let inputs = FakeInputs::of("include: [lib.yml]").file("lib.yml", &library);
+    expect![[r#"
+        lib.yml:1:12: error: x-muster.context: a setting of an included file does not apply to the project that includes it; set the key in that project's own file, or remove it here
+        lib.yml:1:27: error: x-muster.on_failure: a setting of an included file does not apply to the project that includes it; set the key in that project's own file, or remove it here"#]].assert_eq(&load(&inputs, &[], None).1);
+
+    let own = "include: [lib.yml]\nx-muster: {context: staging, on_failure: rollback}";
+    let (stack, said) = load(&inputs.file("compose.yml", own), &[], None);
+    assert_eq!(said, "");
+    assert_eq!(stack.context.as_deref(), Some("staging"));
+    assert!(!stack.pauses_on_failure);
+}
+
+#[test]
+fn an_unknown_key_of_an_included_file_is_reported() {
+    let library = format!("volums: {{}}\n{LIBRARY}");
+    let inputs = FakeInputs::of("include: [lib.yml]").file("lib.yml", &library);
+    let (_, said) = load(&inputs, &[], None);
+    assert!(said.starts_with("lib.yml:1:1: error"), "{said}");
+}
