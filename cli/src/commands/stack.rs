@@ -31,7 +31,6 @@ pub enum Command {
     Build(build::Args),
     Check(check::Args),
     Config(config::Args),
-    #[command(visible_alias = "up")]
     Deploy(deploy::Args),
     History(history::Args),
     Logs(logs::Args),

@@ -1,4 +1,4 @@
-//! The names and labels by which `muster up` finds the data of a Compose project again.
+//! The names and labels by which `muster up` finds the stack and the data of a Compose project again.
 //!
 //! A source is a path as the project has it, such as `./data` or `~/.config/app`. It is the same on every machine
 //! that deploys the project. The source of a volume without a name is its service and its target, such as `db:/data`.
@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use crate::{
     mount::{Mount, MountSource, VolumeOptions, plain_path},
     service::ServiceSpec,
+    stack::owner,
 };
 
 /// Label with the source of a volume, or of a secret that has an archive of the source's files.
@@ -15,11 +16,34 @@ pub const SOURCE_LABEL: &str = "muster.source";
 /// Label of a volume that began with files of the project, and gets their changes. Its value is `file` or `directory`.
 pub const FILES_LABEL: &str = "muster.takes_files";
 
+/// Label of the jobs of a project that has no other services. Nothing else shows that `muster up` has deployed them.
+pub const PROJECT_LABEL: &str = "muster.project";
+
 /// Maximum size of a file that a takeover compares with the project's.
 pub const FILE_BYTES_MAX: u64 = 1 << 20;
 
 /// Maximum number of characters of a source in a name.
 const WORD_MAX: usize = 40;
+
+/// The rejection of `stack deploy` for a stack of `muster up`.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "nothing was changed: stack {0} comes from `muster up`, and `muster stack deploy` gives its files another \
+     meaning; run `muster up -p {0}` in the project's directory, with -f in place of -c"
+)]
+pub struct StackOfProject(pub String);
+
+/// Fails if one of the cluster's `services` belongs to the stack and comes from `muster up`. `stack deploy` would
+/// neither build the project's images nor send its files, and would start its services without their data.
+pub fn check_is_no_project<'a>(
+    stack: &str,
+    mut services: impl Iterator<Item = &'a ServiceSpec>,
+) -> Result<(), StackOfProject> {
+    if services.any(|spec| spec.is_of_project() && owner(&spec.labels) == Some(stack)) {
+        return Err(StackOfProject(stack.to_owned()));
+    }
+    Ok(())
+}
 
 /// Returns the label of a service with the source of a bind mount, which has no labels of its own.
 #[must_use]
@@ -73,6 +97,10 @@ impl Mount {
 }
 
 impl ServiceSpec {
+    fn is_of_project(&self) -> bool {
+        self.task.is_lenient || self.labels.contains_key(PROJECT_LABEL)
+    }
+
     /// Returns a mount that keeps the data at the target from one task of a slot to the next, as Compose keeps a volume
     /// without a name.
     #[must_use]

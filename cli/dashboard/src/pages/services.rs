@@ -100,8 +100,7 @@ pub(super) fn table<'a>(
             Cell::Ago(Some(service.deployed_at)),
         ]
     };
-    let if_empty =
-        "No services yet. Deploy a Compose file with `muster stack deploy -c compose.yml NAME`.";
+    let if_empty = "No services yet. Deploy a Compose project with `muster up`.";
     table::table_of(
         view,
         title,

@@ -124,7 +124,7 @@ pub(super) fn list(view: &View<'_>) -> Markup {
             view,
             "All stacks",
             &columns,
-            "No stacks yet. Deploy one with `muster stack deploy -c compose.yml NAME`.",
+            "No stacks yet. Deploy a Compose project with `muster up`.",
             rows.collect()
         ))
     }

@@ -25,7 +25,9 @@ const ADVERTISED: Equivalent = Missing(
     "networks use the advertised address of each node; set that one with `--advertise-addr`",
 );
 const ONE_SUBNET: Equivalent = Missing("a network has one IPv4 subnet; leave it out");
-const STACKS: Equivalent = Missing("use `muster stack deploy`, which reads the same files");
+const PROJECTS: Equivalent = Missing(
+    "use `muster up` and `muster down`, which read the same files; `muster stack` has the other commands",
+);
 const BY_ITSELF: Equivalent = Missing("muster does that by itself; leave it out");
 const NOT_YET: Equivalent = Missing("muster has no equivalent yet; leave it out");
 
@@ -42,7 +44,7 @@ pub(super) const COMMANDS: &[(&str, Equivalent)] = &[
     ("checkpoint", ENGINE),
     ("cluster status", Command("status")),
     ("commit", IMAGES),
-    ("compose", STACKS),
+    ("compose", PROJECTS),
     ("container", ENGINE),
     ("container cp", Command("cp")),
     ("container exec", Command("exec")),
@@ -92,6 +94,12 @@ pub(super) const COMMANDS: &[(&str, Equivalent)] = &[
         Missing("`muster stack rm` stops a stack and keeps its volumes"),
     ),
     ("stack status", Command("status")),
+    (
+        "stack up",
+        Missing(
+            "use `muster up` for a project of Docker Compose, or `muster stack deploy` for a stack of Swarm",
+        ),
+    ),
     ("start", Command("service scale")),
     (
         "stop",

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use muster_archive::LocalImage;
-use muster_compose::{Findings, Stack, build::Builds};
+use muster_compose::{Dialect, Findings, Stack, build::Builds};
 use muster_types::placement::go_architecture;
 
 use super::{
@@ -159,19 +159,13 @@ pub(super) async fn provide_others(
     context: &mut Context<'_>,
 ) -> Result<(), Error> {
     let (mut named, mut required) = (Vec::new(), Vec::new());
-    for (key, service) in &stack.services {
+    for service in stack.services.values() {
         let image = &service.spec.task.container.image;
         match &service.build {
             _ if builds.iter().any(|(built, _)| built == image) => {}
             // An earlier build on this machine must not replace a later one from elsewhere.
             Some(build) if build.is_required => required.push(image.clone()),
-            Some(_) => {
-                context.out.warn(&[format!(
-                    "service {key} runs {image} as it is; --build builds it first"
-                )]);
-                named.push(image.as_str());
-            }
-            None => named.push(image),
+            Some(_) | None => named.push(image.as_str()),
         }
     }
     if !required.is_empty()
@@ -180,8 +174,12 @@ pub(super) async fn provide_others(
             .iter()
             .find(|(_, known)| known.configs.is_empty())
     {
+        let next = match stack.dialect {
+            Dialect::Swarm => "add --build",
+            Dialect::Compose => "leave --no-build out",
+        };
         return Err(Error::Failed(format!(
-            "nothing was changed: the cluster has no image {name}; add --build"
+            "nothing was changed: the cluster has no image {name}; {next}"
         )));
     }
     let never_pulls = |image: &&str| {

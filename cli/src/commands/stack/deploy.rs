@@ -12,7 +12,7 @@ use muster_compose::{
 use muster_proto::v1::{self, deploy_stack_request::Target, stack_spec::ResolveImages};
 use muster_types::{
     parse::QuotedInput,
-    show,
+    project, show,
     stack::{self, REQUEST_BYTES_MAX},
 };
 use prost::Message as _;
@@ -20,7 +20,7 @@ use prost::Message as _;
 use super::{
     deployment::{Deployment, DeploymentFlags},
     files::{ComposeEnvironment, FileFlags, usable},
-    volume_notes,
+    objects, volume_notes,
 };
 use crate::connect::context_file::ContextFile;
 use crate::{
@@ -47,6 +47,9 @@ pub enum ResolveImage {
 ///
 /// The managers make a plan and carry it out, also if this command is interrupted. Services change in the order of
 /// depends_on, and unchanged ones keep running. If a service fails, the whole stack is rolled back.
+///
+/// The files mean what they mean to `docker stack deploy`: images are built only with --build, and bind mounts name
+/// paths of the nodes. For a project of Docker Compose, use `muster up`. This command rejects a stack of `muster up`.
 #[derive(clap::Args, Clone, Debug)]
 #[command(after_help = "Examples:
   muster stack deploy -c compose.yml shop
@@ -89,6 +92,13 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
         )],
     )?;
     let (stack, builds) = read(&args, context)?;
+    let daemon = context.connect().await?;
+    let services = objects::services(&daemon).await?;
+    project::check_is_no_project(&stack.name, services.iter().map(|service| &service.spec))
+        .map_err(|error| Error::Failed(error.to_string()))?;
+    if !args.build {
+        context.out.warn(&unbuilt_images(&stack));
+    }
     let deployment = StackDeployment {
         stack,
         builds,
@@ -98,7 +108,21 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
         auth: args.auth,
         notes: Vec::new(),
     };
-    deployment.run(&context.connect().await?, context).await
+    deployment.run(&daemon, context).await
+}
+
+/// Returns a warning for each service whose `build` the deployment leaves out.
+fn unbuilt_images(stack: &Stack) -> Vec<String> {
+    let mut warnings = Vec::new();
+    for (key, service) in &stack.services {
+        if service.build.is_some() {
+            let image = &service.spec.task.container.image;
+            warnings.push(format!(
+                "nothing was built: service {key} has build:, and runs {image} as it is; --build builds it first"
+            ));
+        }
+    }
+    warnings
 }
 
 /// A stack that was read from its files, and how to deploy it.

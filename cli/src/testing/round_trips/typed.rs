@@ -52,7 +52,13 @@ fn a_tip_names_what_was_meant() {
         ),
         (
             "compose up",
-            "use `muster stack deploy`, which reads the same files",
+            "use `muster up` and `muster down`, which read the same files; `muster stack` has the \
+             other commands",
+        ),
+        (
+            "stack up -c compose.yml shop",
+            "use `muster up` for a project of Docker Compose, or `muster stack deploy` for a stack \
+             of Swarm",
         ),
         ("service update --env A=1 web", "use `--env-add`"),
         ("service update -e A=1 web", "use `--env-add`"),

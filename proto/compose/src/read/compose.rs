@@ -6,6 +6,7 @@ use muster_types::{
     mount::{Mount, MountSource, plain_path},
     parse,
     pin::full_tag,
+    project::PROJECT_LABEL,
     service::ServiceSpec,
     volume::{Pinning, SCOPE_CLUSTER, SCOPE_LABEL, SCOPE_SHARED, scope_label},
 };
@@ -29,6 +30,10 @@ impl Project {
                 one.spec.task.container.image.clone(),
             )
         }));
+        let has_only_jobs = stack
+            .services
+            .values()
+            .all(|service| service.spec.mode.is_job());
         for (key, service) in &mut stack.services {
             let Some(node) = self.service(key) else {
                 continue;
@@ -36,6 +41,10 @@ impl Project {
             let spec = &mut service.spec;
             service.has_replicas = true;
             spec.task.is_lenient = !spec.mode.is_job();
+            if has_only_jobs {
+                spec.labels
+                    .insert(PROJECT_LABEL.to_owned(), "true".to_owned());
+            }
             // Compose has this name for the image that it has built for another service.
             if let Some((_, image)) = built
                 .iter()

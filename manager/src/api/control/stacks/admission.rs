@@ -19,7 +19,6 @@ use muster_types::{
     endpoint::Protocol,
     file::FileSpec,
     id::{FileId, ServiceId},
-    mount::Mount,
     network::NetworkSpec,
     parse::QuotedInput,
     pin::{self, Resolution, ResolveError},
@@ -108,6 +107,9 @@ impl Control {
             ..DeployRequest::default()
         };
         let services = read_services(stack, spec.services)?;
+        self.handle
+            .replica
+            .read(|state| check_command(state, stack, &services))?;
         for mut network in spec.networks {
             network
                 .labels
@@ -186,7 +188,6 @@ impl Control {
             .replica
             .read(|state| state.service_named(&name).cloned());
         if let Some(current) = &current {
-            check_project_volumes(&current.spec, &service.spec)?;
             let image = &service.spec.task.container.image;
             let replica = &self.handle.replica;
             let is_pushed = replica.read(|state| images::named(state, image).is_some());
@@ -312,32 +313,22 @@ impl Control {
     }
 }
 
-/// `stack deploy` reads the files of `muster up` in another way, and would start the service without its data.
-fn check_project_volumes(current: &ServiceSpec, new: &ServiceSpec) -> Result<(), Status> {
-    let mounts = current.task.container.mounts.iter();
-    let is_of_project = |mount: &&Mount| {
-        let label = mount.bind_source().map(project::source_label);
-        mount.project_source().is_some()
-            || label.is_some_and(|label| current.labels.contains_key(&label))
-    };
-    let mut of_project = mounts.filter(is_of_project).filter_map(Mount::data_source);
-    let kept = Vec::from_iter(
-        new.task
-            .container
-            .mounts
-            .iter()
-            .filter_map(Mount::data_source),
-    );
-    match of_project.find(|volume| !kept.contains(volume)) {
-        Some(volume) if current.task.is_lenient && !new.task.is_lenient && !new.mode.is_job() => {
-            Err(Status::failed_precondition(format!(
-                "nothing was changed: service {} comes from `muster up`, and would lose its data in {volume}; deploy \
-                 it with `muster up`, or mount that volume by its name",
-                current.name
-            )))
-        }
-        Some(_) | None => Ok(()),
+/// Rejects `stack deploy` for a stack of `muster up`. The command line checks this before it pushes images, but that of
+/// version 0.3 does not. Jobs look the same from both commands.
+fn check_command(
+    state: &State,
+    stack: &str,
+    services: &[(ReleaseService, ServiceOptions)],
+) -> Result<(), Status> {
+    let is_of_stack_deploy = services
+        .iter()
+        .any(|(service, _)| !service.spec.task.is_lenient && !service.spec.mode.is_job());
+    if !is_of_stack_deploy {
+        return Ok(());
     }
+    let deployed = state.services().map(|service| &service.spec);
+    project::check_is_no_project(stack, deployed)
+        .map_err(|error| Status::failed_precondition(error.to_string()))
 }
 
 /// A new build keeps its name, so the name is resolved again. A build that was rolled back stays out: the result then
@@ -363,7 +354,7 @@ fn for_pushed_image(
     };
     let warning = format!(
         "service {} runs the earlier image, because the last push of {image} ({}) was rolled back; \
-         push a new one, or add --resolve-image always",
+         push a new one, or add --resolve-image always (to `muster up`: --pull always)",
         spec.name,
         pin::short_digest(&pushed.digest)
     );
