@@ -21,6 +21,9 @@ pub const BEFORE_SECURITY_OPTIONS: &str = "e5a6e303";
 /// The last version whose backups record no cluster.
 pub const BEFORE_PROVENANCE: &str = "107b9a53";
 
+/// Version 0.3.0.
+pub const V0_3: &str = "e84df643";
+
 /// Returns the directory with data that a released version wrote. Data with images is kept beside the
 /// repository, with the release's binary.
 #[must_use]

@@ -1,5 +1,7 @@
 //! `muster up` and `muster down`, from a laptop and on a node.
 
+mod commands;
+mod includes;
 mod unknowns;
 
 use muster_lab::require;
@@ -107,7 +109,7 @@ fn files_travel_from_a_laptop_and_data_outlives_changes_moves_and_down() {
     laptop.fails("cd shop; admin up web", "leave the names out");
     laptop.fails(
         "admin stack deploy -c shop/compose.yml shop",
-        "comes from `muster up`, and would lose its data",
+        "stack shop comes from `muster up`",
     );
 }
 
@@ -352,6 +354,40 @@ fn a_path_that_no_node_has_fails_the_change_until_it_exists() {
         "/run/typo",
     );
     laptop.until("admin service ls --filter name=agent | grep 3/3");
+}
+
+/// The targets have no ending, so nothing but the host shows that their sources are files.
+const WRITABLE_FILES: &str = "
+services:
+  admin: {<<: *app, volumes: ['./conf:/conf']}
+  web: {<<: *app, volumes: ['./conf/rules:/rules', '$HOME/app.conf:/settings']}
+";
+
+#[muster_lab::test(full(embedded, docker), lease = 15)]
+fn a_writable_file_of_the_host_is_mounted() {
+    require!(busybox::present());
+    let laptop = laptop(&engine::real());
+    laptop.write("shop/compose.yml", &format!("{QUICK}{WRITABLE_FILES}"));
+    let on_server = |script: &str| {
+        let script = format!("cd shop; {script}");
+        let output = laptop.shell(0, &script).output().expect("bash runs");
+        assert!(output.status.success(), "{script}: {output:?}");
+    };
+    laptop.ok("mkdir shop/conf; echo host | tee app.conf shop/conf/rules");
+    on_server("admin up");
+    in_project(
+        &laptop,
+        "admin exec shop_web sh -c 'echo task | tee -a /rules /settings'
+        has admin 'cat /conf/rules' 'host task'",
+    );
+    let on_host = "cat app.conf shop/conf/rules | xargs";
+    assert_eq!(laptop.ok(on_host), "host task host task");
+
+    on_server("admin down; admin stack deploy -c compose.yml shop");
+    in_project(
+        &laptop,
+        "has web 'cat /settings /rules' 'host task host task'",
+    );
 }
 
 const TAKEN_OVER: &str = r#"

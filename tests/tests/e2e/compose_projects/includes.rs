@@ -1,0 +1,77 @@
+//! Projects that include a file with a `name` of its own.
+
+use muster_lab::require;
+use muster_tests::{
+    binary, busybox,
+    daemon::Engine,
+    engine,
+    laptop::{Laptop, NODES},
+    released::{self, ReleasedBinary},
+};
+
+use super::{QUICK, with_images_and_token};
+
+const LIBRARY: &str = "
+name: lib
+services: {db: {<<: *app, volumes: ['db:/db']}}
+volumes: {db: }";
+
+/// Writes the projects `prod` and `staging`, which both include `lib`.
+fn write_projects(laptop: &Laptop) {
+    laptop.ok("mkdir lib prod staging");
+    laptop.write("lib/compose.yaml", &format!("{QUICK}{LIBRARY}"));
+    for stage in ["prod", "staging"] {
+        let file = format!(
+            "{QUICK}\ninclude: [../lib/compose.yaml]\nservices: {{web: {{<<: *app, environment: [STAGE={stage}]}}}}"
+        );
+        laptop.write(&format!("{stage}/compose.yaml"), &file);
+    }
+}
+
+fn services(laptop: &Laptop) -> String {
+    laptop.ok("admin service ls --format '{{.Name}}' | sort | xargs")
+}
+
+#[muster_lab::test(gate)]
+fn projects_that_include_one_file_are_separate_stacks() {
+    require!(muster_lab::hosts::present());
+    let laptop = Laptop::new(binary(), &Engine::Sim, 1);
+    write_projects(&laptop);
+    laptop.ok("for project in lib prod staging; do (cd $project; admin up); done");
+    assert_eq!(
+        services(&laptop),
+        "lib_db prod_db prod_web staging_db staging_web"
+    );
+    laptop.ok("cd staging; admin down");
+    assert_eq!(services(&laptop), "lib_db prod_db prod_web");
+}
+
+#[muster_lab::test(full(embedded), lease = 15)]
+fn a_stack_that_got_the_included_name_is_not_left_behind_after_the_upgrade() {
+    require!(busybox::present());
+    let release = require!(ReleasedBinary::of(released::V0_3));
+    let old = release.path();
+    let old = old.to_str().expect("UTF-8");
+    let mut laptop = with_images_and_token(Laptop::new(old, &engine::real(), 1));
+    write_projects(&laptop);
+    laptop.ok("cd prod; admin up; admin exec lib_db sh -c 'echo orders >/db/rows'");
+    laptop.ok(&format!("ln -sf {} muster", binary()));
+    for node in (0..NODES).rev() {
+        laptop.fails("cd prod; admin up", "`muster up -p lib`");
+        laptop.cluster[node].stop();
+        laptop.cluster[node].install(binary().as_ref());
+        laptop.cluster[node].restart();
+        laptop.cluster.wait_ready(0);
+    }
+    let said = laptop.until("cd prod; admin up -p lib 2>&1");
+    assert!(said.contains("revision 1 is unchanged"), "{said}");
+
+    // Only the volume is left of the stack.
+    laptop.fails("cd prod; admin down -p lib; admin up", "`muster up -p lib`");
+    laptop.ok("cd prod; admin up -p lib");
+    assert_eq!(laptop.ok("admin exec lib_db cat /db/rows"), "orders");
+
+    laptop.fails("cd staging; admin up", "`muster up -p staging`");
+    laptop.ok("cd staging; admin up -p staging; admin up");
+    assert_eq!(services(&laptop), "lib_db lib_web staging_db staging_web");
+}
