@@ -251,7 +251,7 @@ install_released() {
         run 1 "chmod +x released && deploy/install.sh --binary ./released"
     else
         local -A commits=([0.2.0]=107b9a53 [0.3.0]=e84df643)
-        git -C "$repository" archive --prefix=source/ "${commits[$released_version]}" deploy docs LICENSE | tar -x -C "$scratch"
+        git -C "$repository" archive --prefix=source/ "${commits[$released_version]}" deploy docs LICENSE README.md | tar -x -C "$scratch"
         DPKG_DEB_COMPRESSOR_LEVEL=1 "$scratch/source/deploy/package.sh" --binary "$scratch/released" --out "$scratch"
         send 1 "$scratch/muster_${released_version}_amd64.deb" released.deb
         run 1 dpkg -i released.deb
@@ -396,6 +396,9 @@ check_signals() {
 }
 
 labels_of() { on 1 "muster exec $1 sh -c 'cat /proc/[0-9]*/attr/current 2>/dev/null; true'" | sort -u; }
+capabilities_of() { on 1 "muster exec $1 sh -c 'cat /proc/[0-9]*/status 2>/dev/null; true'" | grep '^Cap' | cut -f2 | sort -u; }
+# prints TEXT COMMAND...
+prints() { diff <(echo "$1") <("${@:2}"); }
 
 # check_profile HOST
 check_profile() {
@@ -406,13 +409,13 @@ check_profile() {
     run 1 "$create --name free --cap-add SYS_ADMIN --security-opt apparmor=unconfined box:1 sleep 9999"
     run 1 "$create --name unprivileged --user 65534 --cap-drop ALL --security-opt no-new-privileges --health-timeout 60s" \
         "--health-interval 10s --health-cmd 'busybox grep -x \"$profile (enforce)\" /proc/self/attr/current' box:1 sleep 9999"
+    # A health check is visible for a moment before it is confined, and before its program runs.
     for service in confined unprivileged; do
-        expect "every process of $service has the profile alone" "$profile (enforce)" "$(labels_of $service)"
+        await "every process of $service has the profile alone" prints "$profile (enforce)" labels_of $service
         check_signals $service
     done
     # The reapers make no execve, which would take a leftover capability away.
-    expect "no process keeps a capability" 0000000000000000 \
-        "$(on 1 "muster exec unprivileged sh -c 'cat /proc/[0-9]*/status 2>/dev/null; true'" | grep '^Cap' | cut -f2 | sort -u)"
+    await "no process keeps a capability" prints 0000000000000000 capabilities_of unprivileged
     run 1 "muster exec confined sh -c 'echo hello >/dev/stderr'"
     rejected 1 'ermission denied' 'muster exec confined busybox mount -t tmpfs none /data'
     run 1 muster exec free busybox mount -t tmpfs none /data
