@@ -295,6 +295,14 @@ fn only_a_missing_source_is_created() {
     assert_eq!(engine.run(&definition), (0, content.to_owned()));
     assert_eq!(fs::read_to_string(host.join("file")).unwrap(), content);
     assert!(host.join("missing").is_dir());
+
+    symlink("absent", host.join("dangling")).unwrap();
+    let definition = Definition {
+        mounts: vec![bind("dangling")],
+        ..engine.define("true")
+    };
+    let error = engine.start(&definition).unwrap_err().to_string();
+    assert!(error.contains("has no target"), "{error}");
 }
 
 #[muster_lab::test(gate)]

@@ -59,6 +59,12 @@ pub(super) fn source(mount: &Mount, root: &Path, dir: &Path) -> Result<PathBuf> 
         |error| Error::failed(format_args!("cannot prepare the volume at {target}"), error);
     match &mount.source {
         MountSource::Bind { path, create, .. } => {
+            if path.is_symlink() && !path.exists() {
+                return Err(Error::Rejected(format!(
+                    "the link {} on this host has no target; create the target, or remove the link",
+                    path.display()
+                )));
+            }
             // Whatever exists is mounted as it is, also a file or a socket.
             if *create && !path.exists() {
                 fs::create_dir_all(path).map_err(|error| {
