@@ -1,9 +1,9 @@
 //! `muster down`.
 
-use muster_compose::Findings;
+use muster_compose::{Findings, Severity};
 use muster_proto::v1;
 
-use super::ProjectFlags;
+use super::{ProjectFlags, included_names};
 use crate::{
     commands::stack::{deploy::check_context, files::usable, is_unsupported, rm},
     context::Context,
@@ -41,15 +41,22 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     let mut findings = Findings::default();
     let project = args.project.load(context.environment, &mut findings)?;
     // Whatever cannot be read may have another name in it.
-    if args.project.project_name.is_none() && findings.has_errors() {
+    if args.project.project_name.is_none()
+        && findings.has_errors()
+        && !has_error_in_context(&findings)
+    {
         let next = |error| Error::Failed(format!("{error}, or name the stack with -p"));
         return usable(&findings, context.out).map_err(next);
     }
-    check_context(
-        &project.stack(&project.compose_name, &mut findings),
-        context,
-    )?;
-    let (stack, daemon) = (project.compose_name, context.connect().await?);
+    let declared = project.stack(&project.compose_name, &mut findings);
+    // The context keeps this command from the wrong cluster, also with -p.
+    if has_error_in_context(&findings) {
+        return usable(&findings, context.out);
+    }
+    check_context(&declared, context)?;
+    let daemon = context.connect().await?;
+    included_names::check_down(&project, &declared, &daemon).await?;
+    let stack = project.compose_name;
     let objects = rm::describe(&stack, &daemon).await?;
     if args.dry_run && !objects.is_empty() {
         return objects
@@ -83,4 +90,11 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
         "stack {stack} is removed; `muster volume ls` shows its data"
     ));
     Ok(())
+}
+
+fn has_error_in_context(findings: &Findings) -> bool {
+    findings
+        .list()
+        .iter()
+        .any(|finding| finding.level == Severity::Error && finding.key == "x-muster.context")
 }

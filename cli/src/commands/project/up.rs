@@ -108,7 +108,7 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     let is_named = args.project.project_name.is_some();
     let (mut obstacles, mut warnings) = takeover::check(&stack, &cluster, is_named);
     obstacles.extend(takeover::check_data(&stack, &cluster, &args.assume_empty));
-    obstacles.extend(included_names::check(&project, &stack, &cluster, &daemon).await?);
+    obstacles.extend(included_names::check_up(&project, &stack, &cluster, &daemon).await?);
     // Any other obstacle may be the reason why a volume is missing.
     if obstacles.is_empty() {
         obstacles.extend(of_external_volumes(&stack, &cluster));

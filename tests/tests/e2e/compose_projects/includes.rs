@@ -46,6 +46,52 @@ fn projects_that_include_one_file_are_separate_stacks() {
     assert_eq!(services(&laptop), "lib_db prod_db prod_web");
 }
 
+#[muster_lab::test(gate)]
+fn a_stack_under_the_included_name_is_found_after_the_project_has_changed() {
+    require!(muster_lab::hosts::present());
+    let laptop = Laptop::new(binary(), &Engine::Sim, 1);
+    write_projects(&laptop);
+    laptop.ok("cd prod; admin up -p lib; sed -i 's/web:/site:/' compose.yaml");
+    laptop.fails("cd prod; admin up", "`-p lib` to continue");
+    laptop.fails("cd prod; admin down", "`-p lib` to remove");
+    assert_eq!(services(&laptop), "lib_db lib_web");
+    laptop.ok("cd prod; admin down -p lib; admin down");
+    assert_eq!(services(&laptop), "");
+}
+
+#[muster_lab::test(gate)]
+fn another_project_in_a_directory_of_the_same_name_does_not_hide_the_included_name() {
+    require!(muster_lab::hosts::present());
+    let laptop = Laptop::new(binary(), &Engine::Sim, 1);
+    write_projects(&laptop);
+    laptop.ok("mkdir -p other/prod");
+    let services_of_other = "services: {web: {<<: *app, volumes: ['db:/db']}}\nvolumes: {db: }";
+    laptop.write(
+        "other/prod/compose.yaml",
+        &format!("{QUICK}\n{services_of_other}"),
+    );
+    laptop.ok("(cd prod; admin up -p lib); cd other/prod; admin up");
+    laptop.fails("cd prod; admin up", "`-p lib` to continue");
+    laptop.fails("cd prod; admin down", "`-p lib` to remove");
+    assert_eq!(services(&laptop), "lib_db lib_web prod_web");
+
+    // Only the volume is left of the other project.
+    laptop.ok("cd other/prod; admin down");
+    laptop.fails("cd prod; admin up", "`-p lib` to continue");
+}
+
+#[muster_lab::test(gate)]
+fn the_context_of_an_included_file_is_not_dropped_unnoticed() {
+    require!(muster_lab::hosts::present());
+    let laptop = Laptop::new(binary(), &Engine::Sim, 1);
+    write_projects(&laptop);
+    laptop.ok("cd prod; admin up; printf '\\nx-muster: {context: other}' >>../lib/compose.yaml");
+    for command in ["up", "down", "down -p prod"] {
+        laptop.fails(&format!("cd prod; admin {command}"), "x-muster.context");
+    }
+    assert_eq!(services(&laptop), "prod_db prod_web");
+}
+
 #[muster_lab::test(full(embedded), lease = 15)]
 fn a_stack_that_got_the_included_name_is_not_left_behind_after_the_upgrade() {
     require!(busybox::present());
@@ -57,7 +103,7 @@ fn a_stack_that_got_the_included_name_is_not_left_behind_after_the_upgrade() {
     laptop.ok("cd prod; admin up; admin exec lib_db sh -c 'echo orders >/db/rows'");
     laptop.ok(&format!("ln -sf {} muster", binary()));
     for node in (0..NODES).rev() {
-        laptop.fails("cd prod; admin up", "`muster up -p lib`");
+        laptop.fails("cd prod; admin up", "`-p lib` to continue");
         laptop.cluster[node].stop();
         laptop.cluster[node].install(binary().as_ref());
         laptop.cluster[node].restart();
@@ -67,11 +113,14 @@ fn a_stack_that_got_the_included_name_is_not_left_behind_after_the_upgrade() {
     assert!(said.contains("revision 1 is unchanged"), "{said}");
 
     // Only the volume is left of the stack.
-    laptop.fails("cd prod; admin down -p lib; admin up", "`muster up -p lib`");
+    laptop.fails(
+        "cd prod; admin down -p lib; admin up",
+        "`-p lib` to continue",
+    );
     laptop.ok("cd prod; admin up -p lib");
     assert_eq!(laptop.ok("admin exec lib_db cat /db/rows"), "orders");
 
-    laptop.fails("cd staging; admin up", "`muster up -p staging`");
+    laptop.fails("cd staging; admin up", "`-p staging` for a separate");
     laptop.ok("cd staging; admin up -p staging; admin up");
     assert_eq!(services(&laptop), "lib_db lib_web staging_db staging_web");
 }
