@@ -403,15 +403,17 @@ prints() { diff <(echo "$1") <("${@:2}"); }
 # check_profile HOST
 check_profile() {
     local create="muster service create -q --constraint node.hostname==host$1 --init --stop-grace-period 1s"
-    local profile=muster-default service
-    ! has_docker "$1" || profile=docker-default
+    local label=muster-default service
+    # Debian's runc enters a profile without CAP_MAC_OVERRIDE, so host1 stacks it.
+    local -A labels_with_docker=([1]='muster-default//&unconfined' [2]=docker-default)
+    ! has_docker "$1" || label=${labels_with_docker[$1]}
     run 1 "$create --name confined --cap-add SYS_ADMIN box:1 sleep 9999"
     run 1 "$create --name free --cap-add SYS_ADMIN --security-opt apparmor=unconfined box:1 sleep 9999"
     run 1 "$create --name unprivileged --user 65534 --cap-drop ALL --security-opt no-new-privileges --health-timeout 60s" \
-        "--health-interval 10s --health-cmd 'busybox grep -x \"$profile (enforce)\" /proc/self/attr/current' box:1 sleep 9999"
+        "--health-interval 10s --health-cmd 'busybox grep -x \"$label (enforce)\" /proc/self/attr/current' box:1 sleep 9999"
     # A health check is visible for a moment before it is confined, and before its program runs.
     for service in confined unprivileged; do
-        await "every process of $service has the profile alone" prints "$profile (enforce)" labels_of $service
+        await "every process of $service has the label $label" prints "$label (enforce)" labels_of $service
         check_signals $service
     done
     # The reapers make no execve, which would take a leftover capability away.
@@ -422,7 +424,7 @@ check_profile() {
     # The host has a profile for a path that also exists in the containers.
     run "$1" "echo 'profile /tmp/cat { }' | apparmor_parser --replace"
     local copied="sh -c 'busybox cp /bin/busybox /tmp/cat && /tmp/cat /etc/hosts'"
-    run 1 "muster exec confined $copied"
+    [[ $label == *unconfined ]] || run 1 "muster exec confined $copied"
     ! try 1 "muster exec free $copied" || fail "the host's profile has no effect"
     run 1 muster service rm confined free unprivileged
 }
@@ -452,7 +454,6 @@ check_stacked_label() {
     run 1 "muster doctor | grep 'AppArmor label muster-default//&unconfined'"
     run 1 "muster service rm stacked && rm $drop_in"
     restart_daemon 1
-    run 1 "muster doctor | grep 'get the AppArmor profile muster-default'"
 }
 
 step_apparmor() {
@@ -462,6 +463,7 @@ step_apparmor() {
     check_profile 2
     run 1 muster cluster update --allow-privileges none
     check_postgres
+    run 1 "muster doctor | grep 'get the AppArmor profile muster-default'"
     has_docker 1 || check_stacked_label
 }
 
@@ -631,6 +633,8 @@ check_nfs() {
 
 step_nfs() {
     local host
+    # The step ufw has closed the other ports. NFSv3 has no fixed ones.
+    run 2 ufw allow from 10.0.0.1
     for host in 1 2; do
         run "$host" "mkdir -p /srv/nas && echo '/srv/nas 10.0.0.0/24(rw,no_root_squash,no_subtree_check)' >/etc/exports &&" \
             'systemctl start nfs-server'
@@ -639,6 +643,7 @@ step_nfs() {
         # Without the server, nfsdcld floods the journal.
         run "$host" 'systemctl stop nfs-server nfsdcld && rm /etc/exports'
     done
+    run 2 ufw delete allow from 10.0.0.1
 }
 
 # check_server HOST NAME STOPPING_HOST COMMAND: a task waits for the server until the command has run.
@@ -653,6 +658,7 @@ check_server() {
 
 step_servers() {
     local host file=/srv/served/db/rows backstore=/sys/kernel/config/target/core/fileio_0/db subsystem=/sys/kernel/config/nvmet/subsystems/db
+    run 2 ufw allow 445/tcp
     for host in 1 2; do
         run "$host" "mkdir -p /srv/served/db && truncate -s 1M $file && modprobe -a target_core_file nvmet ksmbd &&" \
             "mkdir -p $backstore && echo fd_dev_name=$file,fd_dev_size=1048576 >$backstore/control && echo 1 >$backstore/enable"

@@ -16,7 +16,7 @@ use std::{
 
 use rustix::fs::{PROC_SUPER_MAGIC, fstatfs};
 
-/// Running containers keep their label through an upgrade, and their commands must get the same one. So the name
+/// Running containers keep their profile through an upgrade, and their commands must get the same one. So the name
 /// stays when the rules change.
 pub const PROFILE: &str = "muster-default";
 
@@ -75,6 +75,13 @@ impl Confinement {
 #[must_use]
 pub fn is_enabled() -> bool {
     fs::read("/sys/module/apparmor/parameters/enabled").is_ok_and(|flag| flag.starts_with(b"Y"))
+}
+
+/// Returns whether the kernel stacks a profile on `unconfined` for a process without `CAP_MAC_OVERRIDE`.
+#[must_use]
+pub fn restricts_unconfined() -> bool {
+    let setting = fs::read("/proc/sys/kernel/apparmor_restrict_unprivileged_unconfined");
+    is_enabled() && setting.is_ok_and(|flag| flag.starts_with(b"1"))
 }
 
 /// Loads the profile unless the kernel has it. Blocks.

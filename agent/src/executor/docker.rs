@@ -5,6 +5,7 @@
 //! calls it keeps only the last description and the ids of its containers. The next call therefore
 //! reaches an engine that has restarted or has just come up.
 
+mod apparmor;
 mod attach;
 mod auth;
 mod client;
@@ -292,9 +293,10 @@ impl Executor for Docker {
             image_labels: config.labels.unwrap_or_default(),
         };
         let mut body = create::body(&setting, assignment, &limits, &local.name);
-        let requested = body.host_config.clone().unwrap_or_default();
-        body.host_config.get_or_insert_default().cgroup_parent =
-            self.cgroup_parent.locked().clone();
+        let host_config = body.host_config.get_or_insert_default();
+        apparmor::choose(host_config, &spec.options.privileges).await;
+        let requested = host_config.clone();
+        host_config.cgroup_parent = self.cgroup_parent.locked().clone();
         progress("creating the container".to_owned());
         let creating = self.creating.clone().read_owned().await;
         // The creation continues if the caller is cancelled, because the engine completes it in any

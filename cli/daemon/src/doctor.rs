@@ -263,8 +263,8 @@ impl ExaminedHost {
         };
         let release = embedded::host::release();
         let mut findings = problems_or(HostCheck::Kernel, problem, format!("Linux {release}"));
-        if self.kind == EngineKind::Embedded && self.has_rights {
-            findings.extend(security_modules::apparmor());
+        if self.has_rights {
+            findings.extend(security_modules::apparmor(self.kind));
         }
         findings.extend(security_modules::selinux(self.kind));
         findings.extend(gpu());

@@ -1,12 +1,39 @@
 //! What the host's AppArmor and SELinux mean for containers.
 
-use muster_agent::executor::embedded::apparmor::{Confinement, PROFILE, is_enabled, load, probe};
+use muster_agent::executor::embedded::apparmor::{
+    Confinement, PROFILE, is_enabled, load, probe, restricts_unconfined,
+};
 use muster_proto::v1::{Finding, HostCheck, Severity};
 
 use super::finding;
 use crate::engine::EngineKind;
 
-pub(super) fn apparmor() -> Option<Finding> {
+pub(super) fn apparmor(engine: EngineKind) -> Option<Finding> {
+    match engine {
+        EngineKind::Embedded => apparmor_of_embedded(),
+        EngineKind::Docker => apparmor_of_docker(),
+        EngineKind::Sim => None,
+    }
+}
+
+fn apparmor_of_docker() -> Option<Finding> {
+    let (severity, message) = match restricts_unconfined().then(load)? {
+        Ok(()) => (
+            Severity::Ok,
+            format!("new containers get the AppArmor profile {PROFILE} (untested on Ubuntu)"),
+        ),
+        Err(error) => (
+            Severity::Warning,
+            format!(
+                "containers get Docker's AppArmor profile ({error}), which may keep their processes from signalling \
+                 each other; install the package apparmor, and restart the services"
+            ),
+        ),
+    };
+    Some(finding(HostCheck::Kernel, severity, message))
+}
+
+fn apparmor_of_embedded() -> Option<Finding> {
     let (severity, message) = match is_enabled().then(load)?.map(|()| probe()) {
         Ok(Ok(Confinement::Plain)) => (
             Severity::Ok,
