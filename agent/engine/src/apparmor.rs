@@ -77,20 +77,47 @@ pub fn is_enabled() -> bool {
     fs::read("/sys/module/apparmor/parameters/enabled").is_ok_and(|flag| flag.starts_with(b"Y"))
 }
 
-/// Returns whether the kernel stacks a profile on `unconfined` for a process without `CAP_MAC_OVERRIDE`.
-#[must_use]
-pub fn restricts_unconfined() -> bool {
-    let setting = fs::read("/proc/sys/kernel/apparmor_restrict_unprivileged_unconfined");
-    is_enabled() && setting.is_ok_and(|flag| flag.starts_with(b"1"))
+/// Returns whether the kernel stacks a profile on `unconfined` for a process without `CAP_MAC_OVERRIDE`. Reading the
+/// setting needs `CAP_MAC_ADMIN`.
+fn restricts_unconfined() -> io::Result<bool> {
+    if !is_enabled() {
+        return Ok(false);
+    }
+    match fs::read("/proc/sys/kernel/apparmor_restrict_unprivileged_unconfined") {
+        Ok(flag) => Ok(flag.starts_with(b"1")),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
+        Err(error) => Err(error),
+    }
+}
+
+/// Loads the profile for a daemon that may not, if Docker's containers need it. The daemon's unit runs this with all
+/// rights. Blocks.
+pub(crate) fn prepare_for_docker() -> io::Result<()> {
+    if restricts_unconfined()? {
+        replace()?;
+    }
+    Ok(())
+}
+
+/// Returns whether Docker's containers get the profile in place of Docker's own, and loads it if so. Blocks.
+pub fn load_for_docker() -> io::Result<bool> {
+    match restricts_unconfined() {
+        Ok(true) => load().map(|()| true),
+        // The daemon of a node with Docker Engine lacks the capability, and sees what its unit has decided.
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => is_loaded(),
+        other => other,
+    }
+}
+
+fn is_loaded() -> io::Result<bool> {
+    let loaded = fs::read_to_string("/sys/kernel/security/apparmor/profiles")?;
+    let mut names = loaded.lines().filter_map(|line| line.split(' ').next());
+    Ok(names.any(|name| name == PROFILE))
 }
 
 /// Loads the profile unless the kernel has it. Blocks.
 pub fn load() -> io::Result<()> {
-    let loaded = fs::read_to_string("/sys/kernel/security/apparmor/profiles")?;
-    if loaded
-        .lines()
-        .any(|line| line.split(' ').next() == Some(PROFILE))
-    {
+    if is_loaded()? {
         return Ok(());
     }
     replace()

@@ -68,6 +68,8 @@ pub const PROCESS: &str = "container-process";
 const RUN: &str = "run";
 const CHECK: &str = "check";
 const COMMAND: &str = "command";
+/// `deploy/muster.service` has this word too.
+const APPARMOR: &str = "apparmor";
 
 /// Error of the engine.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, serde::Serialize, serde::Deserialize)]
@@ -94,6 +96,13 @@ pub fn main(args: impl Iterator<Item = OsString>) -> ExitCode {
     let args: Vec<OsString> = args.collect();
     match args.as_slice() {
         [word, dir] if word == RUN => shim::run(Path::new(dir)),
+        [word] if word == APPARMOR => match apparmor::prepare_for_docker() {
+            Ok(()) => ExitCode::SUCCESS,
+            Err(error) => {
+                eprintln!("muster: cannot load the AppArmor profile: {error}");
+                ExitCode::FAILURE
+            }
+        },
         [word, dir] if word == CHECK => shim::check(Path::new(dir)),
         [word, dir, file] if word == COMMAND => command::run(Path::new(dir), &PathBuf::from(file)),
         _ => {

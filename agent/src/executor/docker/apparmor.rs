@@ -12,12 +12,13 @@ use muster_types::privileges::Privileges;
 
 /// Replaces Docker's profile, if this host needs that.
 pub(super) async fn choose(config: &mut HostConfig, privileges: &Privileges) {
-    if declares_profile(privileges) || !apparmor::restricts_unconfined() {
+    if declares_profile(privileges) {
         return;
     }
-    let loaded = tokio::task::spawn_blocking(apparmor::load).await;
+    let loaded = tokio::task::spawn_blocking(apparmor::load_for_docker).await;
     match loaded.map_err(io::Error::other).flatten() {
-        Ok(()) => {
+        Ok(false) => {}
+        Ok(true) => {
             let options = config.security_opt.get_or_insert_default();
             options.push(format!("apparmor={}", apparmor::PROFILE));
         }

@@ -1,7 +1,7 @@
 //! What the host's AppArmor and SELinux mean for containers.
 
 use muster_agent::executor::embedded::apparmor::{
-    Confinement, PROFILE, is_enabled, load, probe, restricts_unconfined,
+    Confinement, PROFILE, is_enabled, load, load_for_docker, probe,
 };
 use muster_proto::v1::{Finding, HostCheck, Severity};
 
@@ -17,8 +17,9 @@ pub(super) fn apparmor(engine: EngineKind) -> Option<Finding> {
 }
 
 fn apparmor_of_docker() -> Option<Finding> {
-    let (severity, message) = match restricts_unconfined().then(load)? {
-        Ok(()) => (
+    let (severity, message) = match load_for_docker() {
+        Ok(false) => return None,
+        Ok(true) => (
             Severity::Ok,
             format!("new containers get the AppArmor profile {PROFILE} (untested on Ubuntu)"),
         ),
