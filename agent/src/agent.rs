@@ -306,7 +306,6 @@ impl Agent {
             executor: config.executor.clone(),
             directory: context.directory.clone(),
             networks: context.networks.clone(),
-            volumes: context.volumes.clone(),
             dial: config.dial.clone(),
         };
         context.directory.sink_readers.expect_setting();

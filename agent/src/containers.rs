@@ -197,8 +197,8 @@ async fn run_in(
         return follow(attached.map(exec::RunningCommand::new), messages, dismissed);
     }
     if begin.command.is_empty() && !begin.entrypoint_args.is_empty() {
-        let image = executor.image_process(&container).await;
-        let entrypoint = image.map_err(|error| rejected(&error))?.entrypoint;
+        let entrypoint = executor.image_entrypoint(&container).await;
+        let entrypoint = entrypoint.map_err(|error| rejected(&error))?;
         // One empty string stands for none.
         if entrypoint != [""] {
             begin.command = entrypoint;
@@ -279,10 +279,6 @@ impl NodeContainers for Containers {
         let mut messages = request.into_inner();
         let begin = exec::begin(messages.message().await?)?;
         let container = self.container(&begin.task_id)?;
-        if begin.builtin.is_none() {
-            let admitted = self.volumes.admit_command(&container, &begin).await;
-            admitted.map_err(|error| rejected(&error))?;
-        }
         let responses = run_in(&self.executor, container, begin, messages, dismissed);
         Ok(Response::new(responses.await?))
     }

@@ -191,14 +191,6 @@ pub struct PreparedContainer {
     pub anonymous_volumes: Vec<String>,
 }
 
-/// What the image of a container starts, unless the container has other settings.
-#[derive(Clone, Debug, Default)]
-pub struct ImageProcess {
-    pub entrypoint: Vec<String>,
-    pub args: Vec<String>,
-    pub env: Vec<String>,
-}
-
 /// Returns those of the image's volumes that the spec mounts nothing at.
 fn anonymous_volumes(assignment: &Assignment, declared: &[String]) -> Vec<String> {
     let container = &assignment.template.spec.container;
@@ -444,6 +436,9 @@ pub trait Executor: fmt::Debug + Send + Sync + 'static {
         Err(no_foreign())
     }
 
+    /// Gives the executor a static program that waits for ever if its argument is `idle`.
+    fn provide_idle_program(&self, _program: fn() -> &'static [u8]) {}
+
     /// Names the containers that the agent's store has for its tasks. Call it before the first [`Self::list`].
     fn recall(&self, _containers: BTreeSet<ContainerId>) {}
 
@@ -464,8 +459,8 @@ pub trait Executor: fmt::Debug + Send + Sync + 'static {
         Ok(None)
     }
 
-    async fn image_process(&self, _container: &ContainerId) -> Result<ImageProcess> {
-        Ok(ImageProcess::default())
+    async fn image_entrypoint(&self, _container: &ContainerId) -> Result<Vec<String>> {
+        Ok(Vec::new())
     }
 
     /// Starts a command in the container for a user or another client.

@@ -1,8 +1,7 @@
-//! Measures this node's memory, disks, databases and paths to other nodes, and keeps memory for the host.
+//! Measures this node's memory, disks and paths to other nodes, and keeps memory for the host.
 //!
 //! The loops are separate, so a slow disk delays no probe. The session sends their results to the leader.
 
-mod databases;
 mod disks;
 mod memory;
 mod probes;
@@ -13,10 +12,7 @@ use muster_types::observation::{MonitorOrders, NodeObservation};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use crate::{
-    Handle, dial::Dial, executor::Executor, networks::Networks, task::ContainerDirectory,
-    volumes::Volumes,
-};
+use crate::{Handle, dial::Dial, executor::Executor, networks::Networks, task::ContainerDirectory};
 
 /// The values that the monitor and the session exchange.
 #[derive(Debug, Default)]
@@ -32,7 +28,6 @@ pub(crate) struct HostMonitor {
     pub(crate) executor: Arc<dyn Executor>,
     pub(crate) directory: Arc<ContainerDirectory>,
     pub(crate) networks: Networks,
-    pub(crate) volumes: Volumes,
     pub(crate) dial: Arc<dyn Dial>,
 }
 
@@ -43,7 +38,6 @@ impl HostMonitor {
             () = stop.cancelled() => {}
             () = self.watch_memory(), if !is_simulated => {}
             () = self.watch_disks(), if !is_simulated => {}
-            () = self.watch_databases(), if !is_simulated => {}
             () = self.watch_peers() => {}
             () = self.update_ingress() => {}
         }

@@ -1,10 +1,9 @@
 //! The named volumes of this node as the managers see them: claims of pinned volumes, surveys and removals.
 
+mod aliases;
 mod compose;
-mod databases;
 mod delivery;
 mod directory;
-mod disk_images;
 mod freeze;
 mod host_files;
 mod host_volumes;
@@ -12,12 +11,10 @@ mod idle;
 mod jobs;
 mod missing;
 mod mounts;
-mod nfs_server;
 mod open_files;
 mod parts;
 mod process;
 mod sizes;
-mod smb_server;
 mod survey;
 #[cfg(test)]
 mod tests;
@@ -60,7 +57,7 @@ pub(crate) struct Volumes {
     containers: Arc<ContainerDirectory>,
     /// Held during a claim.
     claiming: Arc<Mutex<()>>,
-    /// Held while a task joins those that may run a database.
+    /// Held while a task joins those that may write.
     admitting: Arc<std::sync::Mutex<()>>,
     sizes: Sizes,
     /// Held during a scan for other writers.

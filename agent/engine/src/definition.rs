@@ -57,6 +57,8 @@ pub struct Definition {
     pub hosts: String,
     pub resolv_conf: String,
     pub log: LogLimits,
+    /// Containers with the same group share an IPC namespace. Each has its own `/dev/shm`.
+    pub ipc_group: Option<String>,
     pub host: HostAccess,
 }
 

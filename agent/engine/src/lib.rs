@@ -23,6 +23,7 @@ mod filesystem;
 pub mod host;
 mod init;
 mod interact;
+mod ipc;
 mod log;
 mod network;
 mod own_binary;

@@ -160,7 +160,7 @@ fn environment<'a>(entries: impl Iterator<Item = &'a String>, ids: &UserIds) -> 
     env
 }
 
-/// Returns the spec. The caller is in the container's network namespace.
+/// Returns the spec. The caller is in the container's network namespace, and in the IPC namespace of its group.
 pub(crate) fn container(
     definition: &Definition,
     root: &Path,
@@ -170,7 +170,12 @@ pub(crate) fn container(
     let mut namespaces = vec![json!({ "type": "mount" }), json!({ "type": "uts" })];
     let host = &definition.host;
     namespaces.extend((!host.shares_pid).then(|| json!({ "type": "pid" })));
-    namespaces.extend((!host.shares_ipc).then(|| json!({ "type": "ipc" })));
+    if definition.ipc_group.is_some() {
+        let path = format!("/proc/{}/ns/ipc", std::process::id());
+        namespaces.push(json!({ "type": "ipc", "path": path }));
+    } else if !host.shares_ipc {
+        namespaces.push(json!({ "type": "ipc" }));
+    }
     if definition.network != Network::Host {
         // By path, although the process is in it already: commands join only what the spec lists.
         let path = format!("/proc/{}/ns/net", std::process::id());

@@ -66,6 +66,7 @@ impl Handle {
         images: Arc<dyn crate::ClusterImageLoader>,
         idle_program: fn() -> &'static [u8],
     ) {
+        self.containers.executor.provide_idle_program(idle_program);
         drop(
             self.containers
                 .cleanup

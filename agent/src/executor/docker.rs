@@ -18,6 +18,8 @@ mod foreign;
 mod image;
 mod images;
 mod inspect;
+mod ipc;
+mod launch;
 mod logs;
 mod lookup;
 mod networks;
@@ -35,7 +37,7 @@ use std::{
     collections::{BTreeSet, HashMap},
     net::IpAddr,
     path::PathBuf,
-    sync::{Arc, Mutex},
+    sync::{Arc, Mutex, OnceLock},
     time::Duration,
 };
 
@@ -44,8 +46,8 @@ use bollard::{
     Docker as Client,
     models::ContainerInspectResponse,
     query_parameters::{
-        CreateContainerOptions, InspectContainerOptions, KillContainerOptions,
-        ListContainersOptions, StartContainerOptions, StopContainerOptions, WaitContainerOptions,
+        InspectContainerOptions, KillContainerOptions, ListContainersOptions, StopContainerOptions,
+        WaitContainerOptions,
     },
 };
 use futures_util::{
@@ -55,12 +57,11 @@ use futures_util::{
 use muster_types::{
     assignment::Assignment,
     id::NetworkId,
-    lock::MutexExt,
     network::AssignedNetwork,
     node::EngineHealth,
     pin::{Resolution, ResolveError},
     registry::{CredentialsError, RegistryCredentials},
-    resources::{Limits, Resources},
+    resources::Resources,
 };
 use tokio::{
     sync::{RwLock, Semaphore},
@@ -72,10 +73,10 @@ pub use client::connect;
 use super::RegistryAccess;
 use crate::executor::{
     Connection, ContainerId, ContainerState, CredentialSource, EngineDescription, ExecOutput,
-    Executor, ExecutorError, Exit, FoundContainer, Identity, ImageProcess, LogItem, LogOptions,
+    Executor, ExecutorError, Exit, FoundContainer, Identity, LogItem, LogOptions,
     PreparedContainer, Result, UnmanagedContainer,
     command::{AttachedCommand, CommandSpec},
-    labels, resolv_conf,
+    labels,
 };
 use own_rules::OwnRules;
 use ownership::OwnContainers;
@@ -124,6 +125,9 @@ pub struct Docker {
     /// Held while networks are created. The engine reserves the subnet before the network can be inspected, so a second
     /// creation would fail as if another network were in its way.
     making_networks: tokio::sync::Mutex<()>,
+    /// Held while a holder of an IPC namespace gets a member, or may be removed.
+    ipc_holders: tokio::sync::Mutex<()>,
+    idle_program: OnceLock<fn() -> &'static [u8]>,
 }
 
 /// Maximum number of concurrent image pulls. The engine downloads three layers at a time, however
@@ -157,6 +161,8 @@ impl Docker {
             creating: Arc::default(),
             pulls: Semaphore::new(PULLS_MAX),
             making_networks: tokio::sync::Mutex::default(),
+            ipc_holders: tokio::sync::Mutex::default(),
+            idle_program: OnceLock::new(),
         }
     }
 
@@ -253,117 +259,11 @@ impl Executor for Docker {
         assignment: &Assignment,
         progress: &(dyn Fn(String) + Send + Sync),
     ) -> Result<PreparedContainer> {
-        let client = self.client().await?;
-        let spec = &assignment.template.spec.container;
-        // The next try fetches it with its credentials.
-        let access = RegistryAccess::Unknown("the image was removed after it had been fetched");
-        let local = image::ensure(&client, spec, &[access], progress).await?;
-        let config = local.inspected.config.unwrap_or_default();
-        let image_health = config.healthcheck.and_then(inspect::health);
-        let anonymous_volumes =
-            super::anonymous_volumes(assignment, &config.volumes.unwrap_or_default());
-        let name = labels::name(assignment);
-        let options = CreateContainerOptions {
-            name: Some(name.clone()),
-            ..CreateContainerOptions::default()
-        };
-        let limits = Limits {
-            nano_cpus: self.cpu_limit(assignment.limits.nano_cpus).await,
-            ..assignment.limits
-        };
-        let run = EngineRun::present(&client).await?;
-        read_back::security_modules(&client, &spec.options.privileges).await?;
-        volumes::check(&client, spec).await?;
-        networks::ensure(self, &client, &assignment.networks).await?;
-        let resolv_conf = resolv_conf::write(&self.options.dir, assignment);
-        let mut resolv_conf = resolv_conf.map_err(|error| {
-            ExecutorError::Failed(format!("cannot write the container's resolv.conf: {error}"))
-        })?;
-        // The engine would let a sidecar write to the file, which other containers have too.
-        if let Some(owner) = &spec.options.network_of {
-            let path = inspected(&client, owner).await?.resolv_conf_path;
-            resolv_conf = path.filter(|path| !path.is_empty()).map(PathBuf::from);
-        }
-        let setting = create::HostEnvironment {
-            identity: &self.options.identity,
-            run: &run,
-            api: client.client_version(),
-            resolv_conf,
-            files: &self.options.files,
-            image_labels: config.labels.unwrap_or_default(),
-        };
-        let mut body = create::body(&setting, assignment, &limits, &local.name);
-        let host_config = body.host_config.get_or_insert_default();
-        apparmor::choose(host_config, &spec.options.privileges).await;
-        let requested = host_config.clone();
-        host_config.cgroup_parent = self.cgroup_parent.locked().clone();
-        progress("creating the container".to_owned());
-        let creating = self.creating.clone().read_owned().await;
-        // The creation continues if the caller is cancelled, because the engine completes it in any
-        // case. `list` waits for the lock so that it does not miss the container.
-        let creator = client.clone();
-        let created = tokio::spawn(async move {
-            let created = creator.create_container(Some(options), body).await;
-            drop(creating);
-            created
-        });
-        let created = created.await.map_err(|_| {
-            ExecutorError::Failed("creating the container was interrupted".to_owned())
-        })?;
-        let container = match created {
-            Ok(created) => ContainerId(created.id),
-            Err(error) if failure::is_conflict(&error) => self.adopt(assignment, &name).await?,
-            Err(error) => return Err(failure::of_create(error)),
-        };
-        self.own_containers.insert(&container.0);
-        let found = inspected(&client, &container.0).await?;
-        if let Err(dropped) =
-            read_back::restrictions(&requested, &found.host_config.clone().unwrap_or_default())
-        {
-            // A container that exists could be started after a restart of the agent.
-            self.remove(&container).await?;
-            return Err(dropped);
-        }
-        networks::connect_others(&client, assignment, &container.0, found).await?;
-        Ok(PreparedContainer {
-            container,
-            image_health,
-            anonymous_volumes,
-        })
+        self.create_container(assignment, progress).await
     }
 
     async fn start(&self, container: &ContainerId) -> Result<Option<IpAddr>> {
-        if self.is_of_earlier_run(container).await? {
-            // Its exit would look as if the engine had stopped it. The task creates another one.
-            self.remove(container).await?;
-            return Err(ExecutorError::Gone);
-        }
-        let options = None::<StartContainerOptions>;
-        if let Err(error) = self
-            .client()
-            .await?
-            .start_container(&container.0, options)
-            .await
-        {
-            // The engine also returns "not found" if a volume or a plugin is missing.
-            if failure::is_not_found(&error) && self.inspected(&container.0).await.is_ok() {
-                return Err(ExecutorError::Failed(failure::said(error)));
-            }
-            return Err(failure::of_start(error));
-        }
-        match self.inspected(&container.0).await {
-            Ok(found) => {
-                if let Err(unreachable) = read_back::addresses(&found).await {
-                    self.remove(container).await?;
-                    return Err(unreachable);
-                }
-                let networks = found.network_settings.and_then(|all| all.networks);
-                Ok(inspect::address(networks))
-            }
-            // The container has run, so these errors must not count as a failed start.
-            Err(ExecutorError::Gone) => Ok(None),
-            Err(error) => Err(ExecutorError::Unavailable(error.into_reason())),
-        }
+        self.start_container(container).await
     }
 
     async fn inspect(&self, container: &ContainerId) -> Result<ContainerState> {
@@ -447,9 +347,17 @@ impl Executor for Docker {
     }
 
     async fn remove(&self, container: &ContainerId) -> Result<()> {
-        removal::remove(&self.client().await?, container).await?;
+        let client = self.client().await?;
+        removal::remove(&client, container).await?;
         self.own_containers.remove(&container.0);
+        if let Err(error) = self.remove_unused_ipc_holders(&client).await {
+            tracing::warn!(%error, "cannot remove an idle container; the next removal tries again");
+        }
         Ok(())
+    }
+
+    fn provide_idle_program(&self, program: fn() -> &'static [u8]) {
+        self.idle_program.get_or_init(|| program);
     }
 
     async fn keep_networks(
@@ -537,9 +445,9 @@ impl Executor for Docker {
             .map(|owner| ContainerId(owner.to_owned())))
     }
 
-    async fn image_process(&self, container: &ContainerId) -> Result<ImageProcess> {
+    async fn image_entrypoint(&self, container: &ContainerId) -> Result<Vec<String>> {
         let id = self.inspected(&container.0).await?.image;
-        image::process(&self.client().await?, &id.unwrap_or_default()).await
+        image::entrypoint(&self.client().await?, &id.unwrap_or_default()).await
     }
 
     async fn attach(

@@ -47,8 +47,8 @@ pub(super) use self::images::remote_declarations;
 use self::journal::Journal;
 use super::{
     ContainerId, ContainerState, CredentialSource, EngineDescription, ExecOutput, Executor,
-    ExecutorError, Exit, FoundContainer, Identity, ImageProcess, LogItem, LogOptions,
-    PreparedContainer, RegistryAccess, Result, UnmanagedContainer,
+    ExecutorError, Exit, FoundContainer, Identity, LogItem, LogOptions, PreparedContainer,
+    RegistryAccess, Result, UnmanagedContainer,
     command::{AttachedCommand, CommandSpec},
     images::ImageStore,
     inventory::Inventory,
@@ -422,18 +422,13 @@ impl Executor for EmbeddedExecutor {
         )
     }
 
-    async fn image_process(&self, container: &ContainerId) -> Result<ImageProcess> {
+    async fn image_entrypoint(&self, container: &ContainerId) -> Result<Vec<String>> {
         let id = container.0.clone();
         let read = self.blocking(move |inner| {
             let definition = inner.containers.definition(&id).map_err(of_disk)?;
             let image =
                 definition.and_then(|found| inner.images.find(found.labels.get(define::IMAGE)?));
-            let config = image.ok_or(ExecutorError::Gone)?.config;
-            Ok(ImageProcess {
-                entrypoint: config.entrypoint,
-                args: config.cmd,
-                env: config.env,
-            })
+            Ok(image.ok_or(ExecutorError::Gone)?.config.entrypoint)
         });
         read.await?
     }

@@ -273,7 +273,7 @@ impl Actor {
         };
         // The host may have been started since the preparation.
         if !self.has_files().await
-            || !self.is_only_server(&container).await
+            || !self.has_no_alias().await
             || !self.may_use_volumes().await
             || !self.is_safe_to_start().await
             || !self.take_permit().await

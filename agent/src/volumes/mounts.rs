@@ -47,14 +47,6 @@ pub(super) struct Location {
 }
 
 impl Location {
-    pub(super) fn device(&self) -> Option<Dev> {
-        self.device
-    }
-
-    pub(super) fn overlaps(&self, other: &Self) -> bool {
-        self.contains(other) || other.contains(self)
-    }
-
     pub(super) fn contains(&self, other: &Self) -> bool {
         self.device == other.device && other.path.starts_with(&self.path)
     }

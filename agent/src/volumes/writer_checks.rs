@@ -8,9 +8,7 @@ use std::{
 
 use futures_util::{StreamExt, stream::FuturesUnordered};
 use muster_types::{
-    host_storage::HostStorage,
-    lock::MutexExt,
-    volume::{ForeignWriter, SHARES_DATA_LABEL},
+    host_storage::HostStorage, lock::MutexExt, volume::ForeignWriter, writer::SHARING_ADVICE,
 };
 use tokio::time::timeout;
 
@@ -24,8 +22,6 @@ use crate::executor::{ExecutorError, Result, volumes::VolumeStore};
 
 /// A scan can hang at a process, and the next one gets past that. It can also be slow, so it goes on meanwhile.
 const SCAN_TIMEOUTS_SECONDS: [u64; 3] = [5, 5, 50];
-/// The systemd unit gives the daemon a `/proc` of its own, which may lack the mounts below it.
-const HOST_ROOT: &str = "/proc/1/root";
 /// The managers wait only 10 s for some surveys.
 const SURVEY_WAIT_MAX: Duration = Duration::from_secs(8);
 
@@ -149,12 +145,7 @@ impl Volumes {
             .into_iter()
             .map(|(task, id)| (id, task.service_name.clone()));
         let (tasks, processes) = (Vec::from_iter(named), self.processes(own).await?);
-        let writers = Arc::new(
-            blocking(move || {
-                Writers::new(&foreign, &tasks, processes).with_kernel(HOST_ROOT.as_ref())
-            })
-            .await?,
-        );
+        let writers = Arc::new(blocking(move || Writers::new(&foreign, &tasks, processes)).await?);
         *latest = Some(Scan {
             began,
             own,
@@ -209,14 +200,7 @@ impl Volumes {
                 "it is left from an earlier membership, so restart the host".to_owned()
             }
             (ForeignWriter::Process(..), _) => "stop that program on this node".to_owned(),
-            (
-                ForeignWriter::NfsServer
-                | ForeignWriter::SmbServer
-                | ForeignWriter::StorageTarget
-                | ForeignWriter::LoopDevice(_)
-                | ForeignWriter::Unknown,
-                _,
-            ) => writer.how_to_stop(),
+            (ForeignWriter::Unknown, _) => writer.how_to_stop(),
         };
         Err(ExecutorError::Rejected(format!(
             "{writer}, which this node does not manage, writes to volume {name}; {next}{}",
@@ -243,10 +227,7 @@ async fn first_result<T, F: Future<Output = Result<T>>>(mut scan: impl FnMut() -
 /// Returns the end of a message, with the way that needs no check.
 fn alternative(purpose: Purpose) -> String {
     match purpose {
-        Purpose::Task => format!(
-            "; if the service can share the data, give it the label {SHARES_DATA_LABEL}=true, in a \
-             Compose file under deploy.labels"
-        ),
+        Purpose::Task => format!("; {SHARING_ADVICE}"),
         Purpose::Backup => ", or use the method command or live".to_owned(),
         Purpose::Replacement | Purpose::Pruning => String::new(),
     }

@@ -1,4 +1,4 @@
-//! Finds what writes to a volume: containers, processes and the kernel. The managers cannot stop them, so
+//! Finds what writes to a volume: containers, and processes with open files. The managers cannot stop them, so
 //! [tasks and commands](super::writer_checks) wait or fail beside them. Everything here blocks.
 
 use std::{
@@ -9,11 +9,8 @@ use std::{
 use muster_types::{host_storage::HostStorage, volume::ForeignWriter};
 
 use super::{
-    disk_images,
     mounts::{Location, Mounts},
-    nfs_server::NfsServer,
     open_files::{OpenMode, Process},
-    smb_server,
 };
 use crate::executor::{ContainerId, volumes::ForeignMount};
 
@@ -24,19 +21,6 @@ const PATHS_OF_OTHERS: [&str; 4] = [
     "/var/lib/docker/containers",
     "/var/lib/docker/volumes",
     "/var/lib/muster",
-];
-
-/// Their temporary files are no reason to keep a service down. A process has the name by which it was started.
-const RSYNC_AND_VIM: [&str; 9] = [
-    "rsync",
-    "vi",
-    "vim",
-    "vim.basic",
-    "vim.nox",
-    "vim.tiny",
-    "vimdiff",
-    "view",
-    "editor",
 ];
 
 /// What is to be done with the files. It decides which writers count.
@@ -79,13 +63,11 @@ enum Access {
 }
 
 impl Access {
-    fn on_host(program: &str, mode: OpenMode) -> Option<Self> {
-        match (program, mode) {
-            // These have no file open between two saves.
-            ("redis-server" | "valkey-server", OpenMode::WorkingDirectory) => Some(Self::State),
-            (_, OpenMode::WorkingDirectory | OpenMode::Mount) => None,
-            (_, OpenMode::ReadWrite) if !RSYNC_AND_VIM.contains(&program) => Some(Self::State),
-            (_, OpenMode::ReadWrite | OpenMode::WriteOnly) => Some(Self::Output),
+    fn on_host(mode: OpenMode) -> Option<Self> {
+        match mode {
+            OpenMode::WorkingDirectory | OpenMode::Mount => None,
+            OpenMode::ReadWrite => Some(Self::State),
+            OpenMode::WriteOnly => Some(Self::Output),
         }
     }
 }
@@ -97,8 +79,6 @@ pub(super) struct Writers {
     /// These two have indexes into `all`.
     by_volume: BTreeMap<String, usize>,
     by_location: BTreeMap<Location, BTreeSet<(Access, usize)>>,
-    nfs_server: NfsServer,
-    smb_shares: Vec<Location>,
 }
 
 impl Writers {
@@ -113,8 +93,6 @@ impl Writers {
             all: Vec::new(),
             by_volume: BTreeMap::new(),
             by_location: BTreeMap::new(),
-            nfs_server: NfsServer::default(),
-            smb_shares: Vec::new(),
         };
         let tasks = tasks.iter().cloned();
         let mut containers = BTreeMap::from_iter(tasks.map(|(id, name)| (id, Writer::Task(name))));
@@ -133,7 +111,7 @@ impl Writers {
                 let access = if container.is_some() || process.is_in_container {
                     Access::InContainer
                 } else {
-                    Access::on_host(&process.name, mode)?
+                    Access::on_host(mode)?
                 };
                 Some((file, access))
             });
@@ -141,20 +119,6 @@ impl Writers {
             writers.add(container.map_or_else(own, |(_, it)| it.clone()), files);
         }
         writers
-    }
-
-    /// Adds the files that the kernel writes to for others. `root` is that of the host.
-    pub(super) fn with_kernel(mut self, root: &Path) -> Self {
-        for (writer, file) in disk_images::in_use(root) {
-            let file = self.mounts.locate(&self.mounts.resolve(&file));
-            self.add(Writer::Foreign(writer), [(file, Access::State)]);
-        }
-        for share in smb_server::shares_in_use(root) {
-            let trees = self.mounts.locate_tree(&self.mounts.resolve(&share));
-            self.smb_shares.extend(trees);
-        }
-        self.nfs_server = NfsServer::read(root, &self.mounts);
-        self
     }
 
     fn add(&mut self, writer: Writer, files: impl IntoIterator<Item = (Location, Access)>) {
@@ -208,16 +172,8 @@ impl Writers {
             let is_root = trees.first() == Some(file);
             all.iter().find(|(access, _)| counts(*access, is_root))
         });
-        if let Some((_, index)) = found.min() {
-            return self.all.get(*index);
-        }
-        let is_shared = |tree| self.smb_shares.iter().any(|share| share.overlaps(tree));
-        if counts(Access::State, false) && trees.iter().any(is_shared) {
-            return Some(&Writer::Foreign(ForeignWriter::SmbServer));
-        }
-        let is_wanted = |mode| Access::on_host("", mode).is_some_and(|it| counts(it, false));
-        let is_served = self.nfs_server.writes_to(&resolved, &trees, is_wanted);
-        is_served.then_some(&Writer::Foreign(ForeignWriter::NfsServer))
+        let (_, index) = found.min()?;
+        self.all.get(*index)
     }
 }
 

@@ -13,6 +13,7 @@ use muster_types::{
     resources::{PIDS_MAX, ResourceRequirements},
     restart::{RestartCondition, RestartPolicy},
     service::{REPLICAS_MAX, ServiceSpec},
+    writer::PRIVATE_IPC_LABEL,
 };
 
 use super::{
@@ -320,6 +321,15 @@ impl CommonFlags {
         spec.edit_labels(|labels| self.runs.apply(labels))?;
         self.container.apply(&mut spec.task.container);
         self.engine.apply(&mut spec.task.container.options);
+        match self.engine.ipc {
+            Some(true) => _ = spec.labels.remove(PRIVATE_IPC_LABEL),
+            Some(false) => {
+                _ = spec
+                    .labels
+                    .insert(PRIVATE_IPC_LABEL.to_owned(), "true".to_owned())
+            }
+            None => {}
+        }
         self.resources.apply(&mut spec.task.resources);
         self.health.apply(&mut spec.task.container)?;
         self.members.apply(spec)?;

@@ -1,12 +1,9 @@
 //! Warns if the start-first order is requested explicitly for a slot that cannot run twice. The
-//! order is not rejected, because it can work: a host port may be free on another node, and a
-//! application may share its volume.
+//! order is not rejected, because it can work: a host port may be free on another node.
 
 use std::fmt;
 
 use muster_types::{
-    database,
-    mount::MountSource,
     rollout::{UpdateConfig, UpdateOrder},
     service::{Mode, ServiceSpec},
 };
@@ -43,9 +40,7 @@ pub fn warnings(spec: &ServiceSpec, requested: &[RolloutKind]) -> Vec<String> {
     let start_first = requested
         .iter()
         .filter(|kind| kind.config(spec).order == UpdateOrder::StartFirst);
-    start_first
-        .flat_map(|kind| port(*kind, spec).into_iter().chain(volume(*kind, spec)))
-        .collect()
+    start_first.filter_map(|kind| port(*kind, spec)).collect()
 }
 
 /// Warns about a fixed host port. Ports that the engine chooses differ from task to task.
@@ -70,26 +65,4 @@ fn port(kind: RolloutKind, spec: &ServiceSpec) -> Option<String> {
              {kind} of this global service {wait}; use --{kind}-order auto, which stops the old task first"
         ),
     })
-}
-
-fn volume(kind: RolloutKind, spec: &ServiceSpec) -> Option<String> {
-    if let Some(warning) = database::start_first_warning(spec) {
-        return Some(warning);
-    }
-    let volumes = spec
-        .task
-        .container
-        .mounts
-        .iter()
-        .filter(|mount| mount.is_exclusive());
-    let volume = volumes
-        .map(|mount| &mount.source)
-        .find_map(|source| match source {
-            MountSource::Volume { name, .. } => Some(name),
-            MountSource::Bind { .. } | MountSource::Tmpfs { .. } => None,
-        })?;
-    Some(format!(
-        "--{kind}-order start-first lets the old and the new task of a slot write to volume {volume} at once; use \
-         --{kind}-order auto, which stops the old one first, unless the application can share it"
-    ))
 }

@@ -7,17 +7,16 @@
 //! Deliberately absent: what `apply` rejects, such as a port that is taken, and checks that need a host or a registry.
 
 pub mod privileges;
+pub mod writers;
 
 use muster_types::{
     access::{AccessRole, AccessToken, EVERY_STACK, Grant, GrantKind},
-    database::{SecondServer, Server},
     file::{FileKind, FileMount},
     practice,
     runs::{ServiceRole, labels},
     service::{STACK_LABEL, ServiceSpec},
     stack::owner,
-    task::Task,
-    volume::SHARES_DATA_LABEL,
+    writer::{DataName, SHARING_ADVICE, SecondTask},
 };
 
 use self::privileges::ForbiddenPrivileges;
@@ -29,7 +28,6 @@ use crate::{
     change::{Change, ObjectKind, Operation},
     rejection::RunError,
     state::State,
-    volumes::{databases, second_server},
 };
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -49,25 +47,17 @@ pub enum Denial {
         forbidden: ForbiddenPrivileges,
     },
     #[error(
-        "service {service} would write to {volume} beside service {holder}, which seems to run the \
-         same program, and two databases would corrupt it; check the names of stack and volume, or remove that \
-         service first, or give one of them the service label {SHARES_DATA_LABEL}=true if both can \
-         use the data at once"
+        "service {service} would write to {data} beside service {holder}, and data has one stack or one single service \
+         as its writer; check the names of stack and volume, mount it read-only, or remove that service first; \
+         {SHARING_ADVICE}"
     )]
-    SecondServer {
+    SecondWriter {
         service: String,
         holder: String,
-        volume: String,
+        data: DataName,
     },
-    #[error(
-        "the replicas of service {service} would run several databases on the files in {volume}, \
-         which corrupts them; keep one replica, or give each its own data with {{{{.Task.Slot}}}} in \
-         the mount's source or with a node of its own (--replicas-max-per-node 1), or set the \
-         service label {SHARES_DATA_LABEL}=true if they start no servers on the same files"
-    )]
-    SecondReplica { service: String, volume: String },
-    #[error(transparent)]
-    SecondCommand(SecondServer),
+    #[error("service {service}: {reason}")]
+    SecondTask { service: String, reason: SecondTask },
     /// A sentence about a practice that the cluster requires.
     #[error("{0}")]
     Practice(String),
@@ -113,7 +103,6 @@ pub fn admit(
     let mut denials = Vec::new();
     for (before, after) in change.services() {
         denials.extend(check_role(change, before, after).err());
-        denials.extend(check_data(state, change, before, after).err());
         denials.extend(
             privileges::forbidden(state, before, after).map(|forbidden| {
                 let service = after.name.clone();
@@ -125,6 +114,7 @@ pub fn admit(
             denials.extend(broken.iter().map(|one| Denial::Practice(one.to_string())));
         }
     }
+    denials.extend(writers::denials(state, change));
     if denials.is_empty() {
         Ok(())
     } else {
@@ -153,40 +143,8 @@ pub fn admit_run(
         .collect();
     match practice::rejections(&required, None, run).first() {
         Some(broken) => Err(Denial::Practice(broken.to_string())),
-        None => check_command(state, run),
+        None => Ok(()),
     }
-}
-
-/// Judges a further command in a task, which has these variables beside the task's own. Without an entrypoint, it gets
-/// that of the image.
-pub fn admit_command(
-    state: &State,
-    task: &Task,
-    (entrypoint, args): (&[String], &[String]),
-    env: &[String],
-) -> Result<(), Denial> {
-    let Some(service) = state.service(task.service_id) else {
-        return Ok(());
-    };
-    let mut spec = ServiceSpec {
-        task: task.template.spec.clone(),
-        ..service.spec.clone()
-    };
-    let container = &mut spec.task.container;
-    (container.entrypoint, container.args) = (entrypoint.to_vec(), args.to_vec());
-    container.env.extend_from_slice(env);
-    check_command(state, &spec)
-}
-
-/// Denies a command that starts a database on the files of another service.
-fn check_command(state: &State, spec: &ServiceSpec) -> Result<(), Denial> {
-    let specs = state.services().map(|service| &service.spec);
-    let found = Server::of(&spec.task.container)
-        .and_then(|_| databases::other_server(state, specs, None, spec));
-    found.map_or(Ok(()), |(holder, volume)| {
-        let holder = holder.name.clone();
-        Err(Denial::SecondCommand(SecondServer { holder, volume }))
-    })
 }
 
 /// A stack that Swarm still runs is not deployed, so no revision records a held service.
@@ -234,36 +192,6 @@ fn check_role(
         Some(key) if !is_of_import => Err(Denial::ReservedLabel { service, key }),
         Some(_) | None => Ok(()),
     }
-}
-
-/// Denies a second server on the data of another service or replica.
-fn check_data(
-    state: &State,
-    change: &Change,
-    before: Option<&ServiceSpec>,
-    after: &ServiceSpec,
-) -> Result<(), Denial> {
-    // Swarm has run these beside each other.
-    let is_imported = after.role == ServiceRole::Held || after.runs.origin().is_some();
-    if after.shares_data() || is_imported && before.is_none() {
-        return Ok(());
-    }
-    let shared = |spec| databases::shared_by_replicas(state, spec);
-    if let Some(volume) = shared(after).filter(|new| before.and_then(shared) != Some(new)) {
-        return Err(Denial::SecondReplica {
-            service: after.name.clone(),
-            volume: volume.to_owned(),
-        });
-    }
-    let found = second_server::twin_in_other_stack(state, before, after)
-        .or_else(|| databases::other_server(state, change.outcome(state), before, after));
-    found.map_or(Ok(()), |(holder, volume)| {
-        Err(Denial::SecondServer {
-            service: after.name.clone(),
-            holder: holder.name.clone(),
-            volume,
-        })
-    })
 }
 
 /// How much of a service changes.

@@ -24,10 +24,14 @@ use muster_types::{
     observation::MonitorOrders,
     resources::{Limits, ResourceRequirements},
     runs::RunKind,
+    runs::ServiceRole,
     service::Service,
+    service::ServiceSpec,
+    stack,
     task::Task,
     task_state::DesiredState,
     version::{Fence, TemplateVersion},
+    writer::DataOwner,
 };
 
 use crate::state::State;
@@ -216,6 +220,8 @@ fn ingress_of(state: &State, service: &Service, down: &BTreeSet<NodeId>) -> Ingr
 
 #[must_use]
 pub fn assignment(state: &State, cluster: &ClusterSpec, task: &Task) -> Assignment {
+    let spec = state.service(task.service_id).map(|service| &service.spec);
+    let writes = (task.template.spec.container.mounts.iter()).any(Mount::is_exclusive);
     Assignment {
         task_id: task.id,
         service_id: task.service_id,
@@ -231,12 +237,26 @@ pub fn assignment(state: &State, cluster: &ClusterSpec, task: &Task) -> Assignme
             .map(|(volume, _)| volume.claim())
             .collect(),
         awaits_volumes: volumes::are_in_doubt(state, task),
-        awaits_writers: (task.template.spec.container.mounts.iter()).any(Mount::is_exclusive)
-            && !volumes::are_shared(state, task),
+        awaits_writers: writes && !spec.is_some_and(ServiceSpec::shares_data),
+        data_owner: writes.then(|| data_owner(state, spec, task)),
+        has_private_ipc: spec.is_some_and(ServiceSpec::has_private_ipc),
         skips_image_check: skips_image_check(state, task),
         no_new_privileges: (task.template.spec.container.no_new_privileges)
             .unwrap_or(cluster.no_new_privileges),
     }
+}
+
+/// A single run writes in the name of its service. The task of a removed service has only the labels of its container.
+fn data_owner(state: &State, spec: Option<&ServiceSpec>, task: &Task) -> DataOwner {
+    let Some(spec) = spec else {
+        let stack = stack::owner(&task.template.spec.container.labels);
+        return DataOwner::new(stack, &task.service_name);
+    };
+    let service = match spec.role {
+        ServiceRole::Run { of, .. } => state.service(of).map(|service| &service.spec),
+        ServiceRole::Ordinary | ServiceRole::Held => None,
+    };
+    service.unwrap_or(spec).data_owner()
 }
 
 /// An image's check is meant for its server. A job has it only if it sets its timing, or

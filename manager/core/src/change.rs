@@ -155,14 +155,11 @@ impl Change {
         objects.filter_map(|one| Some((one.before.as_deref(), one.after.as_deref()?)))
     }
 
-    /// Returns the specs of all services after the change.
-    pub(crate) fn outcome<'a>(&'a self, state: &'a State) -> impl Iterator<Item = &'a ServiceSpec> {
-        let is_kept =
-            |spec: &&ServiceSpec| !self.touched_services().any(|one| one.name == spec.name);
-        let present = state.services().map(|service| &service.spec);
-        present
-            .filter(is_kept)
-            .chain(self.services().map(|(_, after)| after))
+    /// Returns whether a service gets a spec that writes to data.
+    #[must_use]
+    pub fn has_writers(&self) -> bool {
+        self.services()
+            .any(|(_, after)| !after.written_data().is_empty())
     }
 
     /// Returns the services that get a spec or are removed.

@@ -10,6 +10,7 @@ mod nodes;
 mod observed;
 mod routes;
 mod services;
+mod writers;
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -89,6 +90,7 @@ pub fn list(state: &State, facts: &LeaderFacts<'_>) -> Vec<Problem> {
     problems.retain(|problem| !is_part_of_deployment(state, problem));
     problems.extend(state.stacks().filter_map(of_stack));
     problems.extend(of_volumes(state, facts, &down));
+    problems.extend(writers::problems(state));
     problems.extend(of_foreign_writers(state, facts));
     problems.extend(of_inaccessible_volumes(state, facts, &down));
     problems.extend(of_backups(state));
@@ -276,7 +278,9 @@ fn of_foreign_writers(state: &State, facts: &LeaderFacts<'_>) -> Vec<Problem> {
             .filter(|volume| volume.node == Some(node))?;
         state.tasks_of_node(node).find(|task| {
             !task.status.state.is_final()
-                && !volumes::are_shared(state, task)
+                && !state
+                    .service(task.service_id)
+                    .is_some_and(|service| service.spec.shares_data())
                 && volumes::of_task(state, task)
                     .any(|one| one.name == *name && one.mount.is_exclusive())
         })?;

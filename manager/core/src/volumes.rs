@@ -2,17 +2,17 @@
 
 pub mod backup_settings;
 pub mod constrained;
-pub(crate) mod databases;
 pub mod effects;
 pub mod host_storage;
+mod needed_formats;
 pub(crate) mod operation_tasks;
 pub(crate) mod original;
 pub mod other_files;
 pub mod owners;
 pub mod removal;
-pub(crate) mod second_server;
 pub(crate) mod sidecars;
 pub mod unreported;
+pub(crate) mod writers;
 
 use std::{
     borrow::Cow,
@@ -34,11 +34,8 @@ use muster_types::{
     waiting::{FilterFailure, VolumeObstacle, WaitingOn},
 };
 
-use crate::{
-    formats::{PROVENANCE, VOLUMES},
-    rows,
-    state::State,
-};
+pub use self::needed_formats::{are_needed, format_to_pin, need_provenance};
+use crate::{rows, state::State};
 
 /// Maximum number of nodes that a reason names. It is stored with each task that waits for it.
 pub(crate) const NAMED_MAX: usize = 8;
@@ -60,7 +57,18 @@ pub fn of_slot<'a>(
     template: &'a Template,
     slot: Slot,
 ) -> impl Iterator<Item = MountedVolume<'a>> {
-    let fill = move |text| {
+    mounted(
+        state,
+        template,
+        move |mount| service.spec.pinning(mount),
+        slot_filler(service, slot),
+        move |path| host_storage::name_for_service(state, service, path),
+    )
+}
+
+/// Returns the function that fills in the placeholders of a slot's next task.
+fn slot_filler<'a>(service: &'a Service, slot: Slot) -> impl Fn(&'a str) -> Cow<'a, str> {
+    move |text| {
         let values = PlaceholderValues {
             service_id: service.id,
             service_name: &service.spec.name,
@@ -73,14 +81,7 @@ pub fn of_slot<'a>(
             slot,
         };
         values.fill(text)
-    };
-    mounted(
-        state,
-        template,
-        move |mount| service.spec.pinning(mount),
-        fill,
-        move |path| host_storage::name_for_service(state, service, path),
-    )
+    }
 }
 
 /// Returns the volumes of all slots.
@@ -202,8 +203,16 @@ fn mounted<'a>(
 /// Returns the slots of the service that can differ in their volumes. A service without replicas has its first.
 pub fn distinct_slots(service: &Service) -> impl Iterator<Item = Slot> + use<> {
     let mut mounts = service.spec.task.container.mounts.iter();
-    let has_placeholders =
-        mounts.any(|mount| mount.data_source().is_some_and(|name| name.contains("{{")));
+    let has_placeholders = mounts.any(|mount| {
+        let device = mount
+            .volume_options()
+            .and_then(|options| options.driver_options.get("device"));
+        let mut names = mount
+            .data_source()
+            .into_iter()
+            .chain(device.map(String::as_str));
+        names.any(|name| name.contains("{{"))
+    });
     let count = match service.spec.mode {
         Mode::Replicated { replicas: count }
         | Mode::ReplicatedJob {
@@ -243,12 +252,6 @@ pub(crate) fn are_in_doubt(state: &State, task: &Task) -> bool {
     })
 }
 
-/// Returns whether the task may use its volumes beside foreign writers.
-pub(crate) fn are_shared(state: &State, task: &Task) -> bool {
-    let service = state.service(task.service_id);
-    service.is_some_and(|service| service.spec.shares_data())
-}
-
 /// Returns whether the task must stop, because an operation holds one of its volumes or a drain keeps it.
 pub(crate) fn must_release(state: &State, task: &Task) -> bool {
     let operations = state.operations();
@@ -280,47 +283,6 @@ pub(crate) fn leaves_with_volume(state: &State, task: &Task) -> bool {
     task.node_id
         .is_some_and(|node| state.operations().evacuates(node))
         && is_pinned(state, task)
-}
-
-/// Returns the log format from which on the template's first task pins all its volumes. `None` if it pins none.
-#[must_use]
-pub fn format_to_pin(template: &Template, spec: &ServiceSpec) -> Option<u16> {
-    formats_to_pin(template, spec).max()
-}
-
-fn formats_to_pin(template: &Template, spec: &ServiceSpec) -> impl Iterator<Item = u16> {
-    let mounts = template.spec.container.mounts.iter();
-    let pinned = mounts.filter(|mount| spec.pinning(mount) == Some(Pinning::Always));
-    pinned.map(|mount| HostStorage::of(&mount.source).map_or(VOLUMES, |_| PROVENANCE))
-}
-
-/// Returns whether any service has a volume that the managers can pin.
-#[must_use]
-pub fn are_needed(state: &State) -> bool {
-    let mut formats = state
-        .services()
-        .flat_map(|service| formats_to_pin(&service.template, &service.spec));
-    let known = state.log_format().max(VOLUMES);
-    formats.any(|format| format <= known)
-}
-
-/// Returns whether the cluster has data that the rules of [`PROVENANCE`] protect.
-#[must_use]
-pub fn need_provenance(state: &State) -> bool {
-    state.volumes().pinned().next().is_some()
-        || !state.operations().stores.is_empty()
-        || state.operations().original.is_some()
-        || state
-            .services()
-            .any(|service| format_to_pin(&service.template, &service.spec) == Some(PROVENANCE))
-        || state
-            .services()
-            .flat_map(|service| of_service(state, service))
-            .any(|one| {
-                // Only from then on do the nodes report which volumes with options are on their own disks.
-                let has_options = |(_, copy)| copy == VolumeCopy::Remote;
-                one.pinning == Pinning::Always && state.volumes().copies(&one.name).any(has_options)
-            })
 }
 
 /// The users of one name.

@@ -10,7 +10,7 @@ mod volume_data;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use futures_util::{StreamExt, future::ready, stream, stream::BoxStream};
-use muster_core::{admission::admit_command, state::State};
+use muster_core::state::State;
 use muster_proto::v1::{
     self,
     containers_server::{Containers, ContainersServer},
@@ -81,14 +81,6 @@ impl Containers for Relay {
             Status::invalid_argument(format!("{:?} is not a task's id", begin.task_id))
         })?;
         let (node, name) = self.node_of(task).await?;
-        let command = (&begin.command[..], &begin.entrypoint_args[..]);
-        let denial = self.handle.replica.read(|state| {
-            let task = state.task(task).filter(|_| begin.builtin.is_none())?;
-            admit_command(state, task, command, &begin.env).err()
-        });
-        if let Some(denial) = denial {
-            return Err(Status::failed_precondition(denial.to_string()));
-        }
         // A broken connection to the caller closes the responses, too. The node then stops the command.
         let rest = messages.take_while(|message| ready(message.is_ok()));
         let messages = stream::iter(first).chain(rest.filter_map(|message| ready(message.ok())));

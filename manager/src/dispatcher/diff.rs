@@ -158,6 +158,8 @@ mod tests {
             volumes: Vec::new(),
             awaits_volumes: false,
             awaits_writers: false,
+            data_owner: None,
+            has_private_ipc: false,
             skips_image_check: false,
         }
     }

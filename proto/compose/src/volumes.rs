@@ -1,18 +1,13 @@
 //! Reports where the data of a stack lives: which volumes are pinned, and which data no volume keeps.
 
-use muster_types::rollout::UpdateOrder;
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    path::Path,
-};
+use std::collections::{BTreeMap, BTreeSet};
 
 use muster_types::{
     backup,
-    database::{self, data_directory},
     host_storage::HostStorage,
     mount::{Mount, MountSource, plain_path},
-    service::ServiceSpec,
-    volume::{Pinning, SCOPE_LABEL, scope_label},
+    volume::Pinning,
+    writer::SecondTask,
 };
 
 use crate::{
@@ -71,9 +66,8 @@ pub fn describe(name: &str, is_pinned: bool) -> String {
     }
 }
 
-/// Warns of data that a task leaves behind when it is replaced.
+/// Warns of data that a task leaves behind when it is replaced, and of what the rule for writers rejects.
 pub fn warn(stack: &Stack, findings: &mut Findings) {
-    let (pinned, on_hosts) = (pinned(stack), on_hosts(stack));
     for (key, service) in &stack.services {
         let path = format!("services.{key}.volumes");
         let spec = &service.spec;
@@ -97,74 +91,15 @@ pub fn warn(stack: &Stack, findings: &mut Findings) {
             );
             findings.warning_of(FindingKind::DataLoss, service.at, &path, text);
         }
-        let is_written =
-            |mount: &&Mount| mount.is_exclusive() && spec.pinning(mount) == Some(Pinning::Always);
-        if let Some(mount) = spec
-            .task
-            .container
-            .mounts
-            .iter()
-            .find(is_written)
-            .filter(|_| spec.update.order == UpdateOrder::StartFirst)
-        {
-            let text = database::start_first_warning(spec).unwrap_or_else(|| format!(
-                "the old and the new task both write to {} during an update; remove start-first \
-                 unless the application allows that",
-                mount.target
-            ));
-            findings.warning_of(
-                FindingKind::DataLoss,
-                service.at,
-                &format!("services.{key}.deploy.update_config.order"),
-                text,
-            );
+        for reason in spec.second_tasks() {
+            let key = match reason {
+                SecondTask::Replicas(_) => format!("services.{key}.deploy.replicas"),
+                SecondTask::StartFirst(_) => format!("services.{key}.deploy.update_config.order"),
+            };
+            findings.warning_of(FindingKind::DataLoss, service.at, &key, reason.to_string());
         }
         if let Some(text) = backup::group::warning(spec) {
             findings.warning_of(FindingKind::DataLoss, service.at, &path, text);
         }
-        if let Some(text) =
-            data_directory(spec).and_then(|directory| exposed(spec, &directory, &pinned, &on_hosts))
-        {
-            findings.warning_of(FindingKind::DataLoss, service.at, &path, text);
-        }
     }
-}
-
-fn exposed(
-    spec: &ServiceSpec,
-    directory: &Path,
-    pinned: &BTreeMap<&str, bool>,
-    on_hosts: &BTreeSet<String>,
-) -> Option<String> {
-    // A mount above or below the directory counts.
-    let covers = |mount: &&Mount| {
-        directory.starts_with(&mount.target) || Path::new(&mount.target).starts_with(directory)
-    };
-    let Some(mount) = spec.task.container.mounts.iter().find(covers) else {
-        return Some(format!(
-            "the data in {} is in no volume, and is lost with each task; mount a named volume there",
-            directory.display()
-        ));
-    };
-    if spec.mode.is_global() || !spec.task.placement.constraints.is_empty() {
-        return None;
-    }
-    let what = mount.data_source()?;
-    let has_scope = match &mount.source {
-        MountSource::Volume { options, .. } => options.labels.contains_key(SCOPE_LABEL),
-        MountSource::Bind { .. } | MountSource::Tmpfs { .. } => {
-            spec.labels.contains_key(&scope_label(what))
-        }
-    };
-    if has_scope
-        || spec.pinning(mount).is_none()
-        || pinned.get(what) == Some(&true)
-        || on_hosts.contains(&plain_path(what))
-    {
-        return None;
-    }
-    Some(format!(
-        "the data in {what} stays behind when a task moves to another node; use a named volume \
-         for each replica, or add a placement constraint"
-    ))
 }

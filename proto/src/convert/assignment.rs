@@ -7,6 +7,7 @@ use muster_types::{
     endpoint::{PortConfig, Protocol},
     task::Template,
     version::Fence,
+    writer::DataOwner,
 };
 
 use super::{ConvertError, Result, container, field};
@@ -42,6 +43,8 @@ impl From<&Assignment> for v1::Assignment {
                 .collect(),
             awaits_volumes: domain.awaits_volumes,
             awaits_writers: domain.awaits_writers,
+            data_owner: domain.data_owner.clone().map(|owner| owner.0),
+            has_private_ipc: domain.has_private_ipc,
             skips_image_check: domain.skips_image_check,
         }
     }
@@ -68,6 +71,8 @@ impl TryFrom<v1::Assignment> for Assignment {
             volumes: field::list("volumes", [wire.volumes, wire.host_volumes].concat())?,
             awaits_volumes: wire.awaits_volumes,
             awaits_writers: wire.awaits_writers,
+            data_owner: wire.data_owner.map(DataOwner),
+            has_private_ipc: wire.has_private_ipc,
             skips_image_check: wire.skips_image_check,
         })
     }

@@ -115,7 +115,9 @@ causes! {
     VolumeSuperseded { node }
     VolumeInaccessible { node }
     VolumeWritersUnknown { node }
-    VolumeSecondServer { node, detail }
+    SecondWriter { detail }
+    ReplicasShareData { detail }
+    WriterStartsFirst { detail }
     VolumeForeignWriter { node, detail, process_id }
     RouteClosed { route, detail }
     RouteExposed { route, detail }

@@ -8,12 +8,14 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     endpoint::PortConfig,
+    engine_options::is_ipc_sysctl,
     id::{NodeId, ServiceId, TaskId},
     network::AssignedNetwork,
     resources::Limits,
     task::{Slot, TaskStatus, Template},
     task_state::DesiredState,
     version::Fence,
+    writer::DataOwner,
 };
 
 /// Version of the session protocol that an agent sends in its Hello. Changes that the other side
@@ -51,12 +53,31 @@ pub struct Assignment {
     /// The task must not start yet, because a node may have a newer generation of its volumes.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub awaits_volumes: bool,
-    /// The task does not start beside a foreign writer of its pinned volumes, or as a second database.
+    /// The task does not start beside a foreign writer of its pinned volumes, or beside another stack's writer.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub awaits_writers: bool,
+    /// Set for a task that writes to data.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub data_owner: Option<DataOwner>,
+    /// The service has asked for an IPC namespace of its own.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_private_ipc: bool,
     /// The health check of the image does not apply.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub skips_image_check: bool,
+}
+
+impl Assignment {
+    /// Returns the group whose IPC namespace the task joins. PostgreSQL finds another server on its files only by
+    /// their shared memory. A task with IPC settings of its own keeps them.
+    #[must_use]
+    pub fn ipc_group(&self) -> Option<&DataOwner> {
+        let options = &self.template.spec.container.options;
+        let has_settings = self.has_private_ipc
+            || options.privileges.host_ipc
+            || options.sysctls.keys().any(|name| is_ipc_sysctl(name));
+        self.data_owner.as_ref().filter(|_| !has_settings)
+    }
 }
 
 /// A ready task that an ingress port may send connections to.

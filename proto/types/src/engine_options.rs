@@ -51,3 +51,8 @@ pub struct LogDriver {
     pub name: String,
     pub options: BTreeMap<String, String>,
 }
+
+/// Returns whether a sysctl that a container may set belongs to its IPC namespace.
+pub(crate) fn is_ipc_sysctl(name: &str) -> bool {
+    !name.starts_with("net.") && name != "kernel.domainname"
+}

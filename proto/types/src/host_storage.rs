@@ -95,7 +95,7 @@ impl HostStorage {
     }
 }
 
-fn is_bind(options: &BTreeMap<String, String>) -> bool {
+pub(crate) fn is_bind(options: &BTreeMap<String, String>) -> bool {
     let mut flags = options.get("o").into_iter().flat_map(|all| all.split(','));
     flags.any(|flag| matches!(flag.trim(), "bind" | "rbind"))
 }

@@ -44,8 +44,6 @@ pub struct NodeObservation {
     /// The peers that have been reached, or are unreachable. Nothing is known yet of the others.
     pub probed: BTreeSet<NodeId>,
     pub log_sink: LogSinkReport,
-    /// By a volume or a path: the names of the tasks whose databases run on the same files of it.
-    pub second_servers: BTreeMap<String, Vec<String>>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -3,6 +3,7 @@
 //! The leader computes them (`muster_core::problems`), and clients display them. They are never
 //! stored. Work in progress, such as a rollout, is not a problem.
 
+mod data;
 mod display;
 mod incident;
 mod text;
@@ -231,9 +232,16 @@ pub enum ProblemCause {
         detail: String,
         process_id: Option<u32>,
     },
-    /// The databases of several tasks run on the same files. `detail` names those tasks.
-    VolumeSecondServer {
-        node: String,
+    /// The service writes to the data of another stack. `detail` names the data and those services.
+    SecondWriter {
+        detail: String,
+    },
+    /// Several tasks of the service write to the data that `detail` names.
+    ReplicasShareData {
+        detail: String,
+    },
+    /// The service has the order start-first, and writes to the data that `detail` names.
+    WriterStartsFirst {
         detail: String,
     },
     /// Several nodes have data under the volume's name.
@@ -427,7 +435,9 @@ impl ProblemCause {
             Self::VolumeUnconfirmed { .. } => "volume-unconfirmed",
             Self::VolumeConflict { .. } => "volume-conflict",
             Self::VolumeWritersUnknown { .. } => "volume-writers-unknown",
-            Self::VolumeSecondServer { .. } => "volume-second-server",
+            Self::SecondWriter { .. } => "second-writer",
+            Self::ReplicasShareData { .. } => "replicas-share-data",
+            Self::WriterStartsFirst { .. } => "writer-starts-first",
             Self::VolumeForeignWriter { .. } => "volume-foreign-writer",
             Self::BackupFailed { .. } => "backup-failed",
             Self::BackupOverdue { .. } => "backup-overdue",
@@ -487,7 +497,6 @@ impl ProblemCause {
             | Self::VolumeInaccessible { node }
             | Self::VolumeWritersUnknown { node }
             | Self::VolumeForeignWriter { node, .. }
-            | Self::VolumeSecondServer { node, .. }
             | Self::VolumeMissing { node } => std::slice::from_ref(node),
             Self::NoLeader { .. }
             | Self::QuorumAtRisk { .. }
@@ -511,6 +520,9 @@ impl ProblemCause {
             | Self::RolloutFailed { .. }
             | Self::RolloutPaused
             | Self::NoPrimary
+            | Self::SecondWriter { .. }
+            | Self::ReplicasShareData { .. }
+            | Self::WriterStartsFirst { .. }
             | Self::CanaryWaiting { .. }
             | Self::RolledBack { .. }
             | Self::BackupFailed { .. }

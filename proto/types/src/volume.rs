@@ -28,8 +28,8 @@ pub const SCOPE_NODE: &str = "node";
 pub const SCOPE_SHARED: &str = "shared";
 pub const SCOPES: [&str; 3] = [SCOPE_CLUSTER, SCOPE_NODE, SCOPE_SHARED];
 
-/// Label of a service whose program may use its data beside another stack or a [`ForeignWriter`]. As a label, it also
-/// passes through `docker stack deploy`.
+/// Label of a service that is exempt from the [rule for writers](crate::writer), and does not wait for a
+/// [`ForeignWriter`]. As a label, it also passes through `docker stack deploy`.
 pub const SHARES_DATA_LABEL: &str = "muster.shares_data";
 
 /// Returns the label of a service that chooses the scope of a bind mount, which has no labels of its own.
@@ -101,22 +101,12 @@ impl ServiceSpec {
 pub enum ForeignWriter {
     Container(String),
     Process(String, u32),
-    NfsServer,
-    /// That of the kernel, ksmbd.
-    SmbServer,
-    /// The kernel serves a file of the volume as a disk, by SCSI or NVMe.
-    StorageTarget,
-    /// A file of the volume is attached to it.
-    LoopDevice(String),
     /// The node has found none, but could not inspect all processes.
     Unknown,
 }
 
 impl ForeignWriter {
     const KERNEL: u32 = 0;
-    const NFS_SERVER: &str = "nfsd";
-    const SMB_SERVER: &str = "ksmbd";
-    const STORAGE_TARGET: &str = "target";
 
     /// The inverse of [`Self::name`] and [`Self::process_id`]. A process chooses its own name, so this replaces what
     /// is not safe in a terminal or a command.
@@ -128,10 +118,6 @@ impl ForeignWriter {
         match (name, process_id) {
             (_, None) => Self::Container(plain.collect()),
             ("", Some(Self::KERNEL)) => Self::Unknown,
-            (Self::NFS_SERVER, Some(Self::KERNEL)) => Self::NfsServer,
-            (Self::SMB_SERVER, Some(Self::KERNEL)) => Self::SmbServer,
-            (Self::STORAGE_TARGET, Some(Self::KERNEL)) => Self::StorageTarget,
-            (_, Some(Self::KERNEL)) => Self::LoopDevice(plain.collect()),
             (_, Some(id)) => Self::Process(plain.collect(), id),
         }
     }
@@ -139,10 +125,7 @@ impl ForeignWriter {
     #[must_use]
     pub fn name(&self) -> &str {
         match self {
-            Self::Container(name) | Self::Process(name, _) | Self::LoopDevice(name) => name,
-            Self::NfsServer => Self::NFS_SERVER,
-            Self::SmbServer => Self::SMB_SERVER,
-            Self::StorageTarget => Self::STORAGE_TARGET,
+            Self::Container(name) | Self::Process(name, _) => name,
             Self::Unknown => "",
         }
     }
@@ -152,11 +135,7 @@ impl ForeignWriter {
         match self {
             Self::Container(_) => None,
             Self::Process(_, id) => Some(*id),
-            Self::NfsServer
-            | Self::SmbServer
-            | Self::StorageTarget
-            | Self::LoopDevice(_)
-            | Self::Unknown => Some(Self::KERNEL),
+            Self::Unknown => Some(Self::KERNEL),
         }
     }
 
@@ -168,20 +147,6 @@ impl ForeignWriter {
                 "stop it there with `docker stop {name}`, or without Docker Engine restart that host"
             ),
             Self::Process(..) | Self::Unknown => "stop that program there".to_owned(),
-            Self::NfsServer => {
-                "unmount the directory on the NFS clients, or export it read-only".to_owned()
-            }
-            Self::SmbServer => {
-                "disconnect the SMB clients, or make the share read-only and restart ksmbd"
-                    .to_owned()
-            }
-            Self::StorageTarget => {
-                "delete its backstore there with `targetcli`, or its namespace with `nvmetcli`"
-                    .to_owned()
-            }
-            Self::LoopDevice(name) => {
-                format!("unmount it there, and detach it with `losetup -d /dev/{name}`")
-            }
         }
     }
 }
@@ -191,10 +156,6 @@ impl fmt::Display for ForeignWriter {
         match self {
             Self::Container(name) => write!(f, "container {name}"),
             Self::Process(name, id) => write!(f, "process {id} ({name})"),
-            Self::NfsServer => f.write_str("the host's NFS server"),
-            Self::SmbServer => f.write_str("the host's SMB server"),
-            Self::StorageTarget => f.write_str("the host's SCSI or NVMe target"),
-            Self::LoopDevice(name) => write!(f, "loop device {name}"),
             Self::Unknown => f.write_str("an unknown program"),
         }
     }

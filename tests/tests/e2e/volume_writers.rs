@@ -489,32 +489,6 @@ fn a_task_waits_for_a_container_of_another_engine() {
     }
 }
 
-#[muster_lab::test(full(embedded))]
-fn a_task_waits_for_a_loop_device_with_a_file_of_its_volume() {
-    require!(busybox::present().and_then(|()| small_disk::present()));
-    let lab = BusyboxCluster::make(binary(), 1);
-    let path = lab.hosts.dir().join("data");
-    std::fs::create_dir(&path).expect("a directory");
-    let device = LoopDevice::formatted(&path);
-    let mount = format!("type=bind,source={},target=/v", path.display());
-    let words = [
-        "service", "create", "--name", "db", "--mount", &mount, &lab.image,
-    ];
-    let progress = lab.hosts.dir().join("progress");
-    let file = std::fs::File::create(&progress).expect("a file");
-    let mut create = lab.cluster[0].muster(&words);
-    let mut create = create.stderr(file).spawn().expect("muster runs");
-    let advice = format!("losetup -d {}", device.0);
-    lab.until_shown("status", &advice);
-    assert!(!lab.try_shell("db", "true").status.success());
-    wait::until("the command to show the advice", || {
-        let shown = std::fs::read_to_string(&progress).expect("a file");
-        shown.contains(&advice).then_some(()).ok_or(shown)
-    });
-    drop(device);
-    assert!(create.wait().expect("it exits").success());
-}
-
 #[muster_lab::test(full(embedded, docker))]
 fn prune_keeps_data_that_has_changed_since_its_last_task() {
     require!(busybox::present());

@@ -20,7 +20,7 @@ use crate::{
     command::Console,
     containers, devices,
     init::Reaper,
-    network, ports, rlimits, root, spec, stdio, sysctls,
+    ipc, network, ports, rlimits, root, spec, stdio, sysctls,
     users::{self, UserIds},
     workload::{self, Workload},
 };
@@ -53,6 +53,10 @@ pub(super) fn create(definition: &Definition, dir: &Path) -> Result<CreatedConta
         Network::Shared(owner) => Some(network::join(dir, owner)?),
         Network::Host | Network::Own(_) => None,
     };
+    if let Some(group) = &definition.ipc_group {
+        let joined = ipc::join(dir, group);
+        kept.push(joined.map_err(|error| Error::failed("cannot share the IPC namespace", error))?);
+    }
     rlimits::check(&definition.rlimits)?;
     root::enter_namespace()?;
     let root = root::mount_layers(definition, dir)?;

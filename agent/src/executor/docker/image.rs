@@ -23,7 +23,7 @@ use super::{
     reference::ImageReference,
 };
 use crate::executor::{
-    ExecutorError, ImageProcess, Result,
+    ExecutorError, Result,
     images::{PLATFORMS_MAX, platforms},
 };
 
@@ -161,17 +161,13 @@ async fn inspect(client: &Client, image: &str) -> Result<Option<ImageInspect>> {
     }
 }
 
-pub(super) async fn process(client: &Client, id: &str) -> Result<ImageProcess> {
+pub(super) async fn entrypoint(client: &Client, id: &str) -> Result<Vec<String>> {
     let image = client.inspect_image(id).await;
     let config = image
         .map_err(failure::of_engine)?
         .config
         .unwrap_or_default();
-    Ok(ImageProcess {
-        entrypoint: config.entrypoint.unwrap_or_default(),
-        args: config.cmd.unwrap_or_default(),
-        env: config.env.unwrap_or_default(),
-    })
+    Ok(config.entrypoint.unwrap_or_default())
 }
 
 /// Returns the image that the spec is pinned to, if this host has it.

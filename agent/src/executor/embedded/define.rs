@@ -168,6 +168,7 @@ pub(super) fn definition(
         resolv_conf: resolv_conf::text_in_network(assignment)
             .unwrap_or_else(|| resolv_conf::text_of_host(dns, *host_network)),
         log: log_limits(log)?,
+        ipc_group: assignment.ipc_group().map(|group| group.0.clone()),
         hostname,
         network,
         id,

@@ -1,5 +1,5 @@
 //! The waits for a task's volumes: for the managers' word that they are the newest, and for
-//! other writers and databases to stop. Also their release.
+//! other writers to stop. Also their release.
 
 use std::time::Duration;
 
@@ -10,10 +10,7 @@ use muster_types::{
 };
 use tokio::time::Instant;
 
-use crate::{
-    executor::{ContainerId, Result},
-    task::actor::Actor,
-};
+use crate::{executor::Result, task::actor::Actor};
 
 /// Interval between two checks for another writer.
 const WRITER_INTERVAL: Duration = Duration::from_secs(1);
@@ -82,9 +79,9 @@ impl Actor {
     }
 
     /// Returns false if the task is cancelled meanwhile.
-    pub(super) async fn is_only_server(&mut self, container: &ContainerId) -> bool {
+    pub(super) async fn has_no_alias(&mut self) -> bool {
         let (volumes, orders) = (self.context.volumes.clone(), self.orders.clone());
-        let admit = || volumes.admit_start(orders.borrow().assignment.clone(), container.clone());
+        let admit = || volumes.admit_start(orders.borrow().assignment.clone());
         self.wait_for(admit).await
     }
 

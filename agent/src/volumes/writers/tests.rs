@@ -3,11 +3,10 @@
 use std::{
     fs,
     io::{BufRead, BufReader},
-    os::unix::fs::{MetadataExt, symlink},
+    os::unix::fs::symlink,
     process::{Command, Stdio},
 };
 
-use rustix::fs::{major, minor};
 use tempfile::TempDir;
 
 use super::*;
@@ -95,11 +94,8 @@ fn an_open_file_counts_by_its_mode_its_process_and_its_place() {
         ("postgres", "data/part/rows", ReadWrite, "tbr", "tbr"),
         ("postgres", "database/rows", ReadWrite, "", ""),
         ("nginx", "data/log", WriteOnly, "tbr", "r"),
-        ("vim", "data/.app.yaml.swp", ReadWrite, "tbr", "r"),
-        ("editor", "data/.app.yaml.swp", ReadWrite, "tbr", "r"),
-        ("rsync", "data/.rows.UMMJQS", ReadWrite, "tbr", "r"),
         ("bash", "data", WorkingDirectory, "", ""),
-        ("redis-server", "data", WorkingDirectory, "tbr", "tbr"),
+        ("redis-server", "data", WorkingDirectory, "", ""),
         ("dockerd", "data", Mount, "", ""),
         ("podman", "data/part", Mount, "tbr", "tbr"),
         ("beef", "data", Mount, "tbr", "tbr"),
@@ -113,142 +109,6 @@ fn an_open_file_counts_by_its_mode_its_process_and_its_place() {
         let found =
             [Place::OfEngine(data.clone()), on_host(&data)].map(|it| blocked(&writers, &it));
         assert_eq!(found, [of_engine, of_path], "{name} {file}");
-    }
-}
-
-/// Returns the purposes for which the kernel of a host with these files counts: at a volume, and at a path.
-fn blocked_by_kernel(root: &Path, files: &[(&str, String)]) -> [String; 2] {
-    let host = tempfile::tempdir().expect("a directory");
-    for (name, content) in files {
-        let file = host.path().join(name);
-        fs::create_dir_all(file.with_file_name("")).expect("a directory");
-        fs::write(file, content).expect("a file");
-    }
-    let writers = Writers::new(&[], &[], Vec::new()).with_kernel(host.path());
-    let data = root.join("data");
-    [Place::OfEngine(data.clone()), on_host(&data)].map(|it| blocked(&writers, &it))
-}
-
-fn export(root: &Path, directory: &str, mode: &str) -> (&'static str, String) {
-    let line = format!("{}\t*({mode},sync)\n", root.join(directory).display());
-    ("var/lib/nfs/etab", line)
-}
-
-#[test]
-fn a_client_of_nfs_4_counts_by_its_open_file() {
-    let (_scratch, root) = scratch();
-    let device = Mounts::read().locate(&root).device().expect("a mount");
-    for (exported, file, access, wanted) in [
-        ("", "data/part/rows", "rw", ["tbr", "tbr"]),
-        ("data/part", "data/part/rows", "rw", ["tbr", "tbr"]),
-        ("data", "data/log", "-w", ["tbr", "r"]),
-        ("data", "data/log", "r-", ["", ""]),
-        ("", "database/rows", "rw", ["", ""]),
-    ] {
-        fs::write(root.join(file), "").expect("a file");
-        let inode = root.join(file).metadata().expect("a file").ino();
-        let state = format!(
-            "- 0x01: {{ type: open, access: {access}, deny: --, superblock: \"{:02x}:{:02x}:{inode}\" }}\n",
-            major(device),
-            minor(device)
-        );
-        let states = ("proc/fs/nfsd/clients/3/states", state);
-        for (status, wanted) in [("confirmed", wanted), ("courtesy", [""; 2])] {
-            let info = ("proc/fs/nfsd/clients/3/info", format!("status: {status}\n"));
-            let files = [export(&root, exported, "rw"), states.clone(), info];
-            let found = blocked_by_kernel(&root, &files);
-            assert_eq!(found, wanted, "{exported} {file} {access} {status}");
-        }
-    }
-}
-
-#[test]
-fn a_client_of_nfs_3_counts_by_its_mount() {
-    let (_scratch, root) = scratch();
-    for (exported, mode, mounted, count, writes, wanted) in [
-        ("", "rw", "", 1, 5, "tbr"),
-        ("", "rw", "data/part", 1, 5, "tbr"),
-        ("data", "rw", "", 1, 5, "tbr"),
-        ("", "rw", "database", 1, 5, ""),
-        ("database", "rw", "", 1, 5, ""),
-        ("", "ro", "data", 1, 5, ""),
-        ("", "rw", "data", 0, 5, ""),
-        ("", "rw", "data", 1, 0, ""),
-    ] {
-        let client = format!("fd00;;1:{}:0x{count:08x}\n", root.join(mounted).display());
-        let counters = format!("io 1 1\nproc3 22 1 1 1 1 1 1 1 {writes} 1 1\n");
-        let files = [
-            export(&root, exported, mode),
-            ("var/lib/nfs/rmtab", client),
-            ("proc/1/net/rpc/nfsd", counters),
-        ];
-        let found = blocked_by_kernel(&root, &files);
-        assert_eq!(
-            found, [wanted; 2],
-            "{exported} {mode} {mounted} {count} {writes}"
-        );
-    }
-}
-
-#[test]
-fn a_writable_loop_device_counts_by_its_file() {
-    let (_scratch, root) = scratch();
-    for (file, read_only, wanted) in [("data/a", 0, "tbr"), ("data/a", 1, ""), ("a", 0, "")] {
-        let file = format!("{}\n", root.join(file).display());
-        let files = [
-            ("sys/block/loop3/loop/backing_file", file),
-            ("sys/block/loop3/ro", format!("{read_only}\n")),
-        ];
-        assert_eq!(blocked_by_kernel(&root, &files), [wanted; 2], "{files:?}");
-    }
-}
-
-#[test]
-fn a_storage_target_counts_by_its_file() {
-    let (_scratch, root) = scratch();
-    let namespace = "sys/kernel/config/nvmet/subsystems/a/namespaces/1";
-    let [device_path, enable] = ["device_path", "enable"].map(|it| format!("{namespace}/{it}"));
-    for (file, wanted) in [("data/a  Size: 1", "tbr"), ("link/a", "tbr"), ("a", "")] {
-        let file = root.join(file).display().to_string();
-        let info = format!(
-            "Status: ACTIVATED\n        TCM FILEIO ID: 0        File: {file}  Size: 4096  Mode: O_DSYNC Async: 0\n"
-        );
-        let files = [("sys/kernel/config/target/core/fileio_0/a/info", info)];
-        assert_eq!(blocked_by_kernel(&root, &files), [wanted; 2], "{file}");
-        for (enabled, wanted) in [("1\n", wanted), ("0\n", "")] {
-            let files = [
-                (device_path.as_str(), format!("{file}\n")),
-                (enable.as_str(), enabled.to_owned()),
-            ];
-            assert_eq!(blocked_by_kernel(&root, &files), [wanted; 2], "{files:?}");
-        }
-    }
-}
-
-#[test]
-fn a_writable_share_of_ksmbd_counts_while_it_has_a_client() {
-    let (_scratch, root) = scratch();
-    for (shared, thread, command, wanted) in [
-        ("", "ksmbd:49152", "ksmbd.mountd", "tbr"),
-        ("link/part", "ksmbd:10.0.0.2", "ksmbd.mountd", "tbr"),
-        ("database", "ksmbd:49152", "ksmbd.mountd", ""),
-        ("data", "ksmbd-eth0", "ksmbd.mountd", ""),
-        // The shares are unknown.
-        ("database", "ksmbd:49152", "ksmbd.mountd\0-C/gone", "tbr"),
-        ("database", "ksmbd:49152", "ksmbd.adduser", "tbr"),
-    ] {
-        let path = root.join(shared).display().to_string();
-        let files = [
-            ("sys/module/ksmbd/refcnt", String::new()),
-            ("proc/7/comm", format!("{thread}\n")),
-            ("proc/8/comm", "ksmbd.mountd\n".to_owned()),
-            ("proc/8/cmdline", format!("{command}\0")),
-            (
-                "proc/8/root/etc/ksmbd/smb.conf",
-                format!("[a]\npath = {path}\nread only = no\n"),
-            ),
-        ];
-        assert_eq!(blocked_by_kernel(&root, &files), [wanted; 2], "{files:?}");
     }
 }
 

@@ -587,6 +587,8 @@ pub(crate) fn assignment(number: u128, env: &[&str]) -> Assignment {
         volumes: Vec::new(),
         awaits_volumes: false,
         awaits_writers: false,
+        data_owner: None,
+        has_private_ipc: false,
         skips_image_check: false,
     }
 }

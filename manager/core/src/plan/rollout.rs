@@ -1,7 +1,6 @@
 //! Settings of a service's rollout, and simple queries on it that several stages use.
 
 use muster_types::{
-    database,
     rollout::{Rollout, RolloutState, UpdateConfig, UpdateOrder},
     service::Service,
 };
@@ -20,13 +19,13 @@ pub(super) fn config(service: &Service) -> &UpdateConfig {
 }
 
 /// Returns the order in which a slot's old and new task take turns. The tasks of a job do not run
-/// beside each other, because both would do the same work. Two servers of a database would corrupt its files.
+/// beside each other, because both would do the same work. A writer has one task on its data, unless it
+/// declares that it shares the data.
 pub(super) fn order(service: &Service) -> UpdateOrder {
-    let previous = service.previous.iter().map(|previous| &previous.spec);
-    let mut specs = previous.chain([&service.spec]);
+    let spec = &service.spec;
     match config(service).order {
         _ if service.run.is_some() => UpdateOrder::StopFirst,
-        UpdateOrder::StartFirst if specs.any(|spec| database::data_mount(spec).is_some()) => {
+        UpdateOrder::StartFirst if !spec.shares_data() && !spec.written_data().is_empty() => {
             UpdateOrder::Auto
         }
         order @ (UpdateOrder::Auto | UpdateOrder::StartFirst | UpdateOrder::StopFirst) => order,

@@ -1,4 +1,4 @@
-//! Problems that nodes have measured: memory, disks, databases, and the paths between them.
+//! Problems that nodes have measured: memory, disks, and the paths between them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,7 +7,6 @@ use muster_types::{
     node::{Node, NodeState},
     observation::{DiskUser, FullDisk, MemoryShortage, TrafficPath},
     problem::{Problem, ProblemCause, SubjectKind},
-    service::STACK_LABEL,
     show,
 };
 
@@ -68,27 +67,7 @@ pub(super) fn problems(state: &State, facts: &LeaderFacts<'_>) -> Vec<Problem> {
         causes.push((id, ProblemCause::NodeUnreachable { nodes, detail }));
     }
     let problem = |(node, cause)| Problem::new(SubjectKind::Node, facts.node_name(node), cause);
-    let of_nodes = causes.into_iter().map(problem);
-    let nodes = state.nodes().filter(is_up);
-    let of_volumes = nodes.flat_map(|node| second_servers(state, facts, node.id));
-    of_nodes.chain(of_volumes).collect()
-}
-
-fn second_servers(state: &State, facts: &LeaderFacts<'_>, node: NodeId) -> Vec<Problem> {
-    let observed = facts.liveness.observation(node).into_iter();
-    let all = observed.flat_map(|observed| &observed.second_servers);
-    let problems = all.map(|(name, tasks)| {
-        let cause = ProblemCause::VolumeSecondServer {
-            node: facts.node_name(node),
-            detail: Vec::from_iter(tasks.iter().map(String::as_str)).join(", "),
-        };
-        let volume = state.volumes().get(name);
-        Problem {
-            stack: volume.and_then(|volume| volume.labels.get(STACK_LABEL).cloned()),
-            ..Problem::new(SubjectKind::Volume, name.clone(), cause)
-        }
-    });
-    problems.collect()
+    causes.into_iter().map(problem).collect()
 }
 
 fn memory(state: &State, node: &Node, shortage: Option<MemoryShortage>) -> Option<String> {

@@ -9,6 +9,7 @@ use muster_types::{
     runs::{BeforeUpdate, IDLE_PATH, RunKind, ServiceRole},
     service::{Mode, Service, ServiceSpec},
     volume::{Pinning, SCOPE_LABEL, SCOPE_NODE, SHARES_DATA_LABEL, scope_label},
+    writer::PRIVATE_IPC_LABEL,
 };
 
 use crate::state::State;
@@ -88,7 +89,7 @@ pub(crate) fn spec(state: &State, of: &Service, id: ServiceId, kind: RunKind) ->
     }
     for labels in [&mut spec.labels, &mut container.labels] {
         labels.retain(|key, _| {
-            key == SHARES_DATA_LABEL
+            [SHARES_DATA_LABEL, PRIVATE_IPC_LABEL].contains(&key.as_str())
                 || !["muster.", "traefik.", "caddy"]
                     .iter()
                     .any(|prefix| key.starts_with(prefix))

@@ -10,14 +10,12 @@ use std::{
 
 use muster_types::{
     endpoint::{PortConfig, Protocol, PublishMode},
-    host_storage::HostStorage,
-    mount::plain_path,
     service::{Mode, Service, ServiceSpec},
     stack::{Release, owner},
 };
 
 use super::{Conflict, PlanNote};
-use crate::{state::State, volumes::second_server};
+use crate::{state::State, volumes::writers::Writer};
 
 /// Something that passes from one service to another.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -97,18 +95,10 @@ fn claims(state: &State, spec: &ServiceSpec, ports: &[PortConfig]) -> BTreeMap<C
             claims.insert(Claim::Name { network, name }, Sharing::Exclusive);
         }
     }
-    let volumes = second_server::written(spec).into_iter();
-    claims.extend(volumes.map(|name| (Claim::Volume(name), Sharing::Shared)));
+    for data in spec.written_data() {
+        claims.insert(Claim::Volume(data.name.to_string()), Sharing::Shared);
+    }
     claims
-}
-
-/// A service with several replicas claims no path, but does not give it up either.
-fn writes_path(spec: &ServiceSpec, claim: &Claim) -> bool {
-    let mounts = spec.task.container.mounts.iter();
-    mounts
-        .filter(|mount| mount.is_exclusive())
-        .filter_map(|mount| HostStorage::of(&mount.source))
-        .any(|storage| *claim == Claim::Volume(plain_path(storage.path())))
 }
 
 /// For each service, those that come before it.
@@ -150,6 +140,7 @@ pub(super) fn order<'a>(
 ) -> ServiceOrder<'a> {
     let mut order = ServiceOrder::default();
     let handovers = handovers(state, stack, release, leftovers, &mut order);
+    check_former_writers(state, stack, release, leftovers, &mut order);
     let edges = |with_dependencies: bool, with_host_ports: bool| {
         let mut edges = Edges::new();
         for (name, service) in &release.services {
@@ -244,27 +235,14 @@ fn handovers<'a>(
                 }
                 let is_own = owner(&holder.spec.labels) == Some(stack);
                 let is_leftover = leftovers.contains(from);
-                let new = release.services.get(*to).map(|new| &new.spec);
-                let is_twin = is_leftover
-                    && state.service_named(to).is_none()
-                    && matches!((&claim, new), (Claim::Volume(name), Some(new))
-                        if second_server::is_twin(state, &holder.spec, new, name));
                 let is_shared_already = matches!(claim, Claim::Volume(_))
                     && held[&claim].iter().any(|(other, _)| {
                         other.spec.name == *to
                             && other.spec.mode != Mode::Replicated { replicas: 0 }
                     });
                 let (service, holder) = ((*to).to_owned(), from.to_owned());
-                let kept = wanted.get(from).filter(|_| is_own).map(|claims| {
-                    let is_mounted = release
-                        .services
-                        .get(from)
-                        .is_some_and(|one| writes_path(&one.spec, &claim));
-                    claims
-                        .get(&claim)
-                        .copied()
-                        .or(is_mounted.then_some(Sharing::Shared))
-                });
+                let kept = wanted.get(from).filter(|_| is_own);
+                let kept = kept.map(|claims| claims.get(&claim).copied());
                 match (kept, sharing) {
                     _ if from == *to => {}
                     (Some(_), _) if is_shared_already => {}
@@ -279,7 +257,7 @@ fn handovers<'a>(
                     // The step that takes the route frees it, so its service can stay until the end.
                     (None, _) if is_own && !is_leftover && matches!(claim, Claim::Route(_)) => {}
                     (None, _) if is_own && !is_leftover => _ = order.vacated.insert(from),
-                    (None, _) if is_leftover && (is_twin || sharing == Sharing::Exclusive) => {
+                    (None, Sharing::Exclusive) if is_leftover => {
                         order.conflicts.push(Conflict::TakenByLeftover {
                             claim,
                             service,
@@ -293,17 +271,69 @@ fn handovers<'a>(
                             holder,
                         });
                     }
-                    (_, Sharing::Shared | Sharing::AmongRoutes) => {
-                        if is_leftover && let Claim::Volume(volume) = claim {
-                            let service = holder;
-                            order.notes.push(PlanNote::SharedVolume { service, volume });
-                        }
-                    }
+                    (_, Sharing::Shared | Sharing::AmongRoutes) => {}
                 }
             }
         }
     }
     handovers
+}
+
+/// Only the services of the current files may write to the same data. A service that they lack is removed first if the
+/// request prunes. Otherwise no service may begin to write beside it, as it would after a rename.
+fn check_former_writers<'a>(
+    state: &'a State,
+    stack: &str,
+    release: &'a Release,
+    leftovers: &BTreeSet<&str>,
+    order: &mut ServiceOrder<'a>,
+) {
+    let is_in_files = |name: &str| release.services.contains_key(name) && !leftovers.contains(name);
+    let former: Vec<Writer<'_>> = state
+        .services()
+        .map(|service| &service.spec)
+        .filter(|spec| owner(&spec.labels) == Some(stack) && !is_in_files(&spec.name))
+        .filter_map(|spec| Writer::of(state, spec))
+        .collect();
+    if former.is_empty() {
+        return;
+    }
+    let wanted = release.services.values().map(|service| &service.spec);
+    for spec in wanted.filter(|spec| is_in_files(&spec.name)) {
+        let Some(writer) = Writer::of(state, spec) else {
+            continue;
+        };
+        let running = state.service_named(&spec.name);
+        let running = running.and_then(|service| Writer::despite_label(state, &service.spec));
+        for holder in &former {
+            let name = holder.spec.name.as_str();
+            let earlier = running
+                .as_ref()
+                .map(|running| running.common_data(state, holder));
+            for data in writer.common_data(state, holder) {
+                let volume = data.to_string();
+                if !leftovers.contains(name) {
+                    order.vacated.insert(name);
+                } else if earlier
+                    .as_ref()
+                    .is_some_and(|earlier| earlier.contains(data))
+                {
+                    let service = name.to_owned();
+                    let note = PlanNote::SharedVolume { service, volume };
+                    if !order.notes.contains(&note) {
+                        order.notes.push(note);
+                    }
+                } else {
+                    order.conflicts.push(Conflict::TakenByLeftover {
+                        claim: Claim::Volume(volume),
+                        service: spec.name.clone(),
+                        holder: name.to_owned(),
+                    });
+                    break;
+                }
+            }
+        }
+    }
 }
 
 /// Sorts the services in waves, each in order of name. Fails with the services in or behind a cycle.

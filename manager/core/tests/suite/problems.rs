@@ -193,13 +193,6 @@ fn a_foreign_writer_is_a_problem_while_a_task_waits_or_runs() {
             "process 7 (db__x__), which node n2",
         ),
         (ForeignWriter::new("nfsd", Some(7)), "process 7 (nfsd)"),
-        (ForeignWriter::NfsServer, "the host's NFS server, which"),
-        (ForeignWriter::SmbServer, "the host's SMB server, which"),
-        (ForeignWriter::StorageTarget, "SCSI or NVMe target, which"),
-        (
-            ForeignWriter::LoopDevice("loop3".to_owned()),
-            "loop device loop3, which",
-        ),
         (ForeignWriter::Unknown, "node n2 cannot check whether"),
     ] {
         let decoded = ForeignWriter::new(writer.name(), writer.process_id());
@@ -619,15 +612,24 @@ fn a_service_needs_one_primary_and_ready_tasks() {
 }
 
 #[test]
-fn two_databases_on_the_same_files_are_a_problem() {
-    let mut cluster = TestCluster::after("run 1s");
-    cluster.world().report_host(1, |all| {
-        let tasks = vec!["db.1".to_owned(), "old.1".to_owned()];
-        all.second_servers.insert("data".to_owned(), tasks);
-    });
+fn writers_that_break_the_rule_are_problems_once_all_nodes_are_upgraded() {
+    let mut cluster = TestCluster::after(
+        "service create kv pinned=data; service create tool pinned=data; service create workers volume=up replicas=2; \
+         service create web pinned=web order=start-first; service create shared pinned=data shares-data; run 5s",
+    );
     cluster
-        .has(&["volume-second-server data"])
-        .says("the tasks db.1, old.1 on node n1 run databases");
+        .has(&[
+            "second-writer kv",
+            "second-writer tool",
+            "writer-starts-first web",
+            "replicas-share-data workers",
+        ])
+        .says("it writes to data beside service tool")
+        .says("muster.shares_data=true");
+    cluster.world().describe(node_id(2), |description| {
+        "0.3.0".clone_into(&mut description.muster_version);
+    });
+    cluster.has(&[]);
 }
 
 #[test]

@@ -6,6 +6,7 @@ mod harness;
 mod paths;
 mod rollbacks;
 mod routes;
+mod writers;
 
 use std::time::Duration;
 

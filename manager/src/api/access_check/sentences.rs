@@ -92,10 +92,10 @@ mod tests {
                 service: by(),
             }
             .to_string(),
-            Denial::SecondServer {
+            Denial::SecondWriter {
                 service: own(),
                 holder: by(),
-                volume,
+                data: muster_types::writer::DataName::Path(volume),
             }
             .to_string(),
             "it belongs to the stack pay.".to_owned(),

@@ -78,9 +78,8 @@ pub(super) fn denied(is_stack: bool, denials: &[Denial]) -> Status {
         Some(Denial::ReservedLabel { .. } | Denial::SingleRun(_)) => Code::InvalidArgument,
         Some(
             Denial::Held(_)
-            | Denial::SecondServer { .. }
-            | Denial::SecondCommand(_)
-            | Denial::SecondReplica { .. }
+            | Denial::SecondWriter { .. }
+            | Denial::SecondTask { .. }
             | Denial::Privileges { .. }
             | Denial::Practice(_),
         )

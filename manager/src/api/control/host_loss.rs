@@ -153,6 +153,11 @@ impl Control {
             return Ok(None);
         }
         self.state_with_known_nodes().await?;
+        self.await_turn().await
+    }
+
+    /// Waits until the state has all changes that were admitted earlier. A rule about two services needs that.
+    pub(super) async fn await_turn(&self) -> Result<LossAdmission<'_>, Status> {
         let mut is_in_doubt = self.handle.access.loss_admission.lock().await;
         // A full disk admits only changes that free room.
         if *is_in_doubt && !self.handle.replica.is_disk_full() {

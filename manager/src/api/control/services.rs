@@ -6,6 +6,7 @@ mod network_warnings;
 mod settings;
 
 use muster_core::{
+    admission::writers,
     apply,
     change::Change,
     command::{Command, RolloutControl},
@@ -23,7 +24,9 @@ use tonic::Status;
 use super::{
     Control,
     admission::{self, AdmissionHost, AdmittedSpec, Candidate, ResolvePolicy},
-    changes, files, lookup, networks,
+    changes, files,
+    host_loss::LossAdmission,
+    lookup, networks,
     older_clients::{self, KnownFields},
     request::RequestContext,
     steering,
@@ -92,10 +95,34 @@ impl Control {
                 let admission = self
                     .admit_losses(std::slice::from_ref(&change.command))
                     .await?;
+                let admission = self.admit_writers(&change.command, admission).await?;
                 let proposal = self.propose(context.first(), change.command);
                 let version = super::host_loss::commit(admission, proposal).await?;
                 Ok(updated(version, change.warnings))
             }
+        }
+    }
+
+    /// Repeats the check of the writers once no other change is on its way. Two requests can arrive at the same time.
+    async fn admit_writers<'a>(
+        &'a self,
+        command: &Command,
+        admission: LossAdmission<'a>,
+    ) -> Result<LossAdmission<'a>, Status> {
+        let replica = &self.handle.replica;
+        if !replica.read(|state| Change::of_command(state, command).has_writers()) {
+            return Ok(admission);
+        }
+        let admission = match admission {
+            Some(turn) => Some(turn),
+            None => self.await_turn().await?,
+        };
+        let denials =
+            replica.read(|state| writers::denials(state, &Change::of_command(state, command)));
+        if denials.is_empty() {
+            Ok(admission)
+        } else {
+            Err(changes::denied(false, &denials))
         }
     }
 

@@ -9,7 +9,7 @@ pub(super) mod show;
 use std::{sync::Arc, time::Duration};
 
 use muster_core::{
-    admission::{Denial, admit, check_stack},
+    admission::{admit, check_stack},
     change::Change,
     command::{BeginDeployment, Command, ReleaseSource, StackCommand},
     formats::STACKS,
@@ -237,6 +237,17 @@ impl Control {
             DeployTarget::Spec(_) => self.await_loss_check().await?.filter(|_| !is_dry_run),
             DeployTarget::Rollback(_) => None,
         };
+        let may_have_writers = match &goal {
+            DeployTarget::Spec(request) => {
+                let mut specs = request.services.iter().map(|service| &service.spec);
+                specs.any(|spec| !spec.written_data().is_empty())
+            }
+            DeployTarget::Rollback(_) => true,
+        };
+        let admission = match admission {
+            None if may_have_writers && !is_dry_run => self.await_turn().await?,
+            admission => admission,
+        };
         let state = self.state_to_simulate();
         if matches!(goal, DeployTarget::Spec(_))
             && release::has_newer_file(&state, &stack, Version(basis))
@@ -359,21 +370,11 @@ fn rejected(state: &State, stack: &str, goal: &DeployTarget, conflicts: &[Confli
         return changes::denied(true, &denials);
     }
     let mut reasons = Vec::from_iter(conflicts.iter().map(ToString::to_string));
-    // The deployment may remove that service, or give it another volume.
-    let depends_on_plan = |denial: &Denial| {
-        matches!(denial, Denial::SecondServer { holder, .. } if state
-            .service_named(holder)
-            .is_some_and(|holder| muster_types::stack::owner(&holder.spec.labels) == Some(stack)))
-    };
     if let DeployTarget::Spec(request) = goal {
         for spec in request.services.iter().map(|service| &service.spec) {
             let before = state.service_named(&spec.name).map(|service| &service.spec);
             let denials = admit(state, &Change::of_service(before, spec), None).err();
-            let certain = denials
-                .iter()
-                .flatten()
-                .filter(|denial| !depends_on_plan(denial));
-            reasons.extend(certain.map(ToString::to_string));
+            reasons.extend(denials.iter().flatten().map(ToString::to_string));
         }
     }
     Status::failed_precondition(changes::nothing_changed(&reasons))

@@ -4,6 +4,7 @@
 use muster_types::{
     parse::{self, ParseError},
     privileges::{self, Device, GPU, Privileges},
+    writer::PRIVATE_IPC_LABEL,
 };
 
 use super::fields::{FieldReader, unenforced};
@@ -13,6 +14,12 @@ fn items<'a>(node: Option<&'a Node>, key: &str) -> impl Iterator<Item = &'a Node
     node.and_then(|node| node.get(key)?.as_list())
         .into_iter()
         .flatten()
+}
+
+/// `ipc: private` keeps a writer out of the IPC namespace of its stack.
+pub(super) fn private_ipc_label(fields: &FieldReader<'_>) -> Option<(String, String)> {
+    let is_private = fields.get("ipc")?.as_text()? == "private";
+    is_private.then(|| (PRIVATE_IPC_LABEL.to_owned(), "true".to_owned()))
 }
 
 pub(super) fn read(fields: &FieldReader<'_>, findings: &mut Findings) -> Privileges {

@@ -111,10 +111,7 @@ pub(super) fn read(
     spec.labels.append(&mut of_binds.labels);
     routes::read(&fields, known, &mut spec, findings);
     networks::join(&fields, key, known, &mut spec, findings);
-    for labels in [&mut spec.labels, &mut spec.task.container.labels] {
-        labels.insert(NAMESPACE_LABEL.to_owned(), known.stack.clone());
-    }
-    spec.labels.insert(IMAGE_LABEL.to_owned(), image.to_owned());
+    add_own_labels(&fields, &known.stack, image, &mut spec);
     if let Some(platform) = fields.text("platform", findings) {
         spec.task
             .placement
@@ -145,6 +142,15 @@ pub(super) fn read(
             .or_else(|| node.get("deploy")?.get("replicas"))
             .is_some_and(|node| !node.is_null()),
     })
+}
+
+fn add_own_labels(fields: &FieldReader<'_>, stack: &str, image: &str, spec: &mut ServiceSpec) {
+    for labels in [&mut spec.labels, &mut spec.task.container.labels] {
+        labels.insert(NAMESPACE_LABEL.to_owned(), stack.to_owned());
+    }
+    spec.labels.insert(IMAGE_LABEL.to_owned(), image.to_owned());
+    spec.labels
+        .extend(super::privileges::private_ipc_label(fields));
 }
 
 fn container(fields: &FieldReader<'_>, image: &str, findings: &mut Findings) -> ContainerSpec {

@@ -55,6 +55,8 @@ pub(crate) fn assignment() -> impl Strategy<Value = Assignment> {
                 volumes: Vec::new(),
                 awaits_volumes: false,
                 awaits_writers: false,
+                data_owner: None,
+                has_private_ipc: false,
                 skips_image_check: false,
             }
         })

@@ -1,6 +1,6 @@
 //! The reason and the next step of each problem, in words.
 
-use super::{LastBackup, Problem, ProblemCause as Cause, ProblemSubject};
+use super::{LastBackup, Problem, ProblemCause as Cause, ProblemSubject, data};
 use crate::volume::{ForeignWriter, SHARES_DATA_LABEL};
 use crate::waiting::VolumeObstacle;
 use crate::{endpoint::ClosedReason, show};
@@ -338,14 +338,9 @@ impl Problem {
                      {SHARES_DATA_LABEL}=true"
                 ),
             ),
-            Cause::VolumeSecondServer { node, detail } => (
-                format!(
-                    "the tasks {detail} on node {node} run databases on the same files of it, \
-                     which corrupts them"
-                ),
-                "stop all but one now with `muster service scale`, and check the data or restore a \
-                 backup".to_owned(),
-            ),
+            Cause::SecondWriter { detail } => data::second_writer(detail),
+            Cause::ReplicasShareData { detail } => data::replicas_share_data(detail),
+            Cause::WriterStartsFirst { detail } => data::writer_starts_first(detail),
             Cause::VolumeForeignWriter {
                 node,
                 detail,

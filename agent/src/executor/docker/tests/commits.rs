@@ -5,6 +5,8 @@ use bollard::{
     query_parameters::{CommitContainerOptionsBuilder, RenameContainerOptions},
 };
 
+use bollard::query_parameters::CreateContainerOptions;
+
 use super::*;
 
 #[muster_lab::test(gate(docker))]

@@ -148,27 +148,8 @@ fn a_renamed_service_does_not_become_a_second_writer() {
         conflicts[0].to_string().contains("add --prune"),
         "{conflicts:?}"
     );
-    assert!(
-        world
-            .plan(&StackFile::new(&["exporter pinned=data image=tools:1"]))
-            .is_ok()
-    );
     assert_eq!(world.deploy(&renamed.pruning()), RevisionStatus::Deployed);
     assert_eq!(world.writers_max, 1);
-}
-
-#[test]
-fn a_renamed_service_is_known_although_its_image_was_named_after_it() {
-    let mut world = with_backups("app pinned=data image=app");
-    for renamed in ["web pinned=data image=web", "web pinned=data image=app"] {
-        let conflicts = world
-            .plan(&StackFile::new(&[renamed]))
-            .expect_err("two servers");
-        assert!(
-            conflicts[0].to_string().contains("add --prune"),
-            "{conflicts:?}"
-        );
-    }
 }
 
 #[test]

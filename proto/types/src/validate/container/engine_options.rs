@@ -132,7 +132,7 @@ fn check_privileges(all: &Privileges, sysctls: &BTreeMap<String, String>) -> Res
     }
     match sysctls
         .keys()
-        .find(|name| all.host_ipc && !name.starts_with("net.") && *name != "kernel.domainname")
+        .find(|name| all.host_ipc && crate::engine_options::is_ipc_sysctl(name))
     {
         Some(name) => Err(ValidationError::new(
             field,

@@ -1,0 +1,339 @@
+//! The rule for writers: data has one stack or one single service as its writer, and a writer has one task on it.
+//!
+//! [`crate::admission`] rejects a change that adds a breach, and [`crate::problems`] lists those that exist. They come
+//! from an upgrade or an import, and keep running. The label `muster.shares_data` exempts a service.
+//!
+//! Deliberately absent: names of images, commands, and anything that only a node can resolve, such as a link.
+
+use std::{
+    cell::OnceCell,
+    collections::{BTreeMap, BTreeSet},
+    path::Path,
+};
+
+use muster_types::{
+    id::NodeId,
+    mount::plain_path,
+    runs::ServiceRole,
+    service::ServiceSpec,
+    stack::Stack,
+    volume::{Pinning, VolumeCopy},
+    writer::{DataName, DataOwner, SecondTask, WrittenData},
+};
+
+use super::{distinct_slots, drafted, of_service, slot_filler};
+use crate::state::State;
+
+/// A service that writes to some data.
+#[derive(Clone, Debug)]
+pub(crate) struct Writer<'a> {
+    pub(crate) spec: &'a ServiceSpec,
+    owner: DataOwner,
+    /// With the values of the placeholders of its service and its slots.
+    data: Vec<WrittenData>,
+    /// See [`Writer::nodes`].
+    nodes: OnceCell<BTreeSet<NodeId>>,
+}
+
+impl<'a> Writer<'a> {
+    /// Returns `None` if no task of the spec writes to data, or if the spec declares that it shares its data.
+    pub(crate) fn of(state: &State, spec: &'a ServiceSpec) -> Option<Self> {
+        if spec.shares_data() {
+            return None;
+        }
+        Self::despite_label(state, spec)
+    }
+
+    pub(crate) fn despite_label(state: &State, spec: &'a ServiceSpec) -> Option<Self> {
+        // A single run is an instruction of its user.
+        if spec.mode.replicas() == Some(0) || matches!(spec.role, ServiceRole::Run { .. }) {
+            return None;
+        }
+        let declared = observed_data(state, spec);
+        if declared.is_empty() {
+            return None;
+        }
+        Some(Self {
+            spec,
+            owner: spec.data_owner(),
+            data: with_values(state, spec, declared),
+            nodes: OnceCell::new(),
+        })
+    }
+
+    /// Returns the names, among this writer's own, of the data that the other one writes to as well.
+    pub(crate) fn common_data(&self, state: &State, other: &Self) -> BTreeSet<&DataName> {
+        let index = DataIndex::new([other]);
+        let shares = |data: &&WrittenData| {
+            let mut found = index.overlapping(&data.name);
+            found.any(|(_, theirs)| self.meets(state, data, other, theirs))
+        };
+        let common = self.data.iter().filter(shares);
+        common.map(|data| &data.name).collect()
+    }
+
+    /// Returns whether two overlapping names lead to the same files. On different nodes they do not.
+    fn meets(&self, state: &State, data: &WrittenData, other: &Self, theirs: &WrittenData) -> bool {
+        if data.is_shared_storage || theirs.is_shared_storage {
+            return true;
+        }
+        // A node that suits neither of them yet may suit both later.
+        let nodes = self.nodes(state);
+        let other_nodes = other.nodes(state);
+        nodes.is_empty() || other_nodes.is_empty() || !nodes.is_disjoint(other_nodes)
+    }
+
+    /// Returns the nodes on which the tasks can run: those that its pinned data keeps them on, or else all that their
+    /// constraints allow.
+    fn nodes(&self, state: &State) -> &BTreeSet<NodeId> {
+        self.nodes.get_or_init(|| {
+            let service = drafted(state, self.spec);
+            let pinned: Option<BTreeSet<NodeId>> = of_service(state, &service)
+                .filter(|mounted| mounted.mount.is_exclusive())
+                .map(|mounted| {
+                    let volume = state.volumes().get(&mounted.name)?;
+                    volume.node.filter(|_| mounted.pinning != Pinning::Never)
+                })
+                .collect();
+            let allowed = state
+                .nodes()
+                .filter(|node| crate::constraints::check(&service.template, node).is_ok())
+                .map(|node| node.id);
+            let allowed: BTreeSet<NodeId> = allowed.collect();
+            let Some(mut nodes) =
+                pinned.filter(|pinned| !pinned.is_empty() && pinned.is_subset(&allowed))
+            else {
+                return allowed;
+            };
+            // Replicas that ran on other nodes before the data was pinned stay there.
+            let tasks = state
+                .tasks_of_service(service.id)
+                .filter(|task| task.is_active());
+            nodes.extend(tasks.filter_map(|task| task.node_id));
+            nodes
+        })
+    }
+}
+
+/// Returns the data of the spec. It is shared storage also if the nodes have reported that.
+fn observed_data(state: &State, spec: &ServiceSpec) -> Vec<WrittenData> {
+    let mut written = spec.written_data();
+    for data in &mut written {
+        let evidence = match data.name {
+            DataName::Path(_) => VolumeCopy::Shared,
+            DataName::Volume(_) | DataName::Export(_) => continue,
+        };
+        let mut copies = state.volumes().copies(data.name.as_str());
+        data.is_shared_storage |= copies.any(|(_, copy)| copy == evidence);
+    }
+    written
+}
+
+fn with_values(state: &State, spec: &ServiceSpec, declared: Vec<WrittenData>) -> Vec<WrittenData> {
+    let (templates, mut written): (Vec<_>, Vec<_>) = declared
+        .into_iter()
+        .partition(|data| data.name.as_str().contains("{{"));
+    if templates.is_empty() {
+        return written;
+    }
+    let service = drafted(state, spec);
+    let mut filled = BTreeMap::new();
+    for slot in distinct_slots(&service) {
+        let fill = slot_filler(&service, slot);
+        for data in &templates {
+            let text = plain_path(&fill(data.name.as_str()));
+            filled.insert(data.name.with_text(text), data.is_shared_storage);
+        }
+    }
+    written.extend(
+        filled
+            .into_iter()
+            .map(|(name, is_shared_storage)| WrittenData {
+                name,
+                is_shared_storage,
+            }),
+    );
+    written
+}
+
+/// Returns the data on which the spec has more than one task, each with their number.
+pub(crate) fn crowded_data(state: &State, spec: &ServiceSpec) -> BTreeMap<DataName, u32> {
+    let written = observed_data(state, spec).into_iter();
+    written
+        .map(|data| (spec.tasks_on(&data), data.name))
+        .filter(|(tasks, _)| *tasks > 1)
+        .map(|(tasks, name)| (name, tasks))
+        .collect()
+}
+
+/// Finds writers by their data, in a time that does not grow with the number of other writers.
+struct DataIndex<'w, 'a> {
+    /// By the kind of a name and its components, so the directories below one follow it.
+    entries: BTreeMap<(u8, &'w Path), Vec<IndexEntry<'w, 'a>>>,
+}
+
+type IndexEntry<'w, 'a> = (&'w Writer<'a>, &'w WrittenData);
+
+impl<'w, 'a> DataIndex<'w, 'a> {
+    fn new(writers: impl IntoIterator<Item = &'w Writer<'a>>) -> Self {
+        let mut entries: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for writer in writers {
+            for data in &writer.data {
+                let entry = entries.entry(Self::key(&data.name)).or_default();
+                entry.push((writer, data));
+            }
+        }
+        Self { entries }
+    }
+
+    fn key(name: &DataName) -> (u8, &Path) {
+        let kind = match name {
+            DataName::Volume(_) => 0,
+            DataName::Path(_) => 1,
+            DataName::Export(_) => 2,
+        };
+        (kind, Path::new(name.as_str()))
+    }
+
+    fn overlapping<'s>(
+        &'s self,
+        name: &'w DataName,
+    ) -> impl Iterator<Item = IndexEntry<'w, 'a>> + 's {
+        let (kind, path) = Self::key(name);
+        let above = path.ancestors().skip(1);
+        let above = above.filter_map(move |ancestor| self.entries.get(&(kind, ancestor)));
+        let below = self
+            .entries
+            .range((kind, path)..)
+            .take_while(move |((other_kind, other), _)| {
+                *other_kind == kind && other.starts_with(path)
+            })
+            .map(|(_, entries)| entries);
+        let found = above.chain(below).flatten().copied();
+        found.filter(move |(_, data)| data.name.overlaps(name))
+    }
+
+    /// Returns the writers of other stacks that the writer meets, each with the writer's own name of the data.
+    fn rivals<'s>(
+        &'s self,
+        state: &'s State,
+        writer: &'w Writer<'a>,
+    ) -> impl Iterator<Item = (&'w Writer<'a>, &'w DataName)> + 's {
+        writer.data.iter().flat_map(move |data| {
+            let found = self.overlapping(&data.name).filter(move |(other, theirs)| {
+                other.owner != writer.owner
+                    && other.spec.name != writer.spec.name
+                    && writer.meets(state, data, other, theirs)
+            });
+            found.map(move |(other, _)| (other, &data.name))
+        })
+    }
+}
+
+/// Returns the specs whose tasks run, or can start without another admission: those of the services, of the
+/// deployments in progress, and those to which a failure would return.
+fn live_specs(state: &State) -> impl Iterator<Item = &ServiceSpec> {
+    let of_services = state.services().flat_map(|service| {
+        let is_changing = service
+            .rollout
+            .as_ref()
+            .is_some_and(|rollout| !rollout.state.is_over());
+        let previous = service.previous.as_ref().filter(|_| is_changing);
+        previous
+            .map(|previous| &previous.spec)
+            .into_iter()
+            .chain([&service.spec])
+    });
+    let deploying = state.stacks().filter(|stack| stack.is_active());
+    let releases = deploying.flat_map(|stack: &Stack| {
+        let fallback = stack.last_deployed().map(|revision| &revision.release);
+        stack.target().into_iter().chain(fallback)
+    });
+    let of_stacks = releases.flat_map(|release| release.services.values());
+    of_services.chain(of_stacks.map(|service| &service.spec))
+}
+
+/// A writer that a change gives to the data of another stack.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct SecondWriter {
+    pub(crate) service: String,
+    pub(crate) holder: String,
+    pub(crate) data: DataName,
+}
+
+/// Compares the `changed` services with all others. Each has the writer that it was, if any, and the one
+/// that it becomes.
+pub(crate) fn second_writers(
+    state: &State,
+    changed: &[(Option<Writer<'_>>, Writer<'_>)],
+) -> Vec<SecondWriter> {
+    if changed.is_empty() {
+        return Vec::new();
+    }
+    let present: Vec<Writer<'_>> = live_specs(state)
+        .filter_map(|spec| Writer::of(state, spec))
+        .collect();
+    let index = DataIndex::new(&present);
+    let mut found = Vec::new();
+    for (before, after) in changed {
+        let earlier = before.iter().flat_map(|before| index.rivals(state, before));
+        let earlier: BTreeSet<_> = earlier
+            .map(|(holder, data)| (&holder.spec.name, data))
+            .collect();
+        let mut rivals = index.rivals(state, after);
+        let added = rivals.find(|(holder, data)| !earlier.contains(&(&holder.spec.name, *data)));
+        found.extend(added.map(|(holder, data)| SecondWriter {
+            service: after.spec.name.clone(),
+            holder: holder.spec.name.clone(),
+            data: data.clone(),
+        }));
+    }
+    found
+}
+
+/// A service that breaks the rule.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Breach {
+    /// It writes to the data beside these services of other stacks.
+    Beside(DataName, BTreeSet<String>),
+    Own(SecondTask),
+}
+
+/// Returns the breaches of all services. Swarm still runs the held ones, so they only count as neighbors.
+pub(crate) fn breaches(state: &State) -> Vec<(&ServiceSpec, Breach)> {
+    let writers: Vec<Writer<'_>> = state
+        .services()
+        .filter_map(|service| Writer::of(state, &service.spec))
+        .collect();
+    let index = DataIndex::new(&writers);
+    let mut found = Vec::new();
+    for writer in writers
+        .iter()
+        .filter(|writer| writer.spec.role != ServiceRole::Held)
+    {
+        let spec = writer.spec;
+        let rivals: Vec<_> = index.rivals(state, writer).collect();
+        if let Some((_, first)) = rivals.first() {
+            let holders = rivals.iter().filter(|(_, data)| data == first);
+            let holders = holders.map(|(holder, _)| holder.spec.name.clone());
+            found.push((spec, Breach::Beside((*first).clone(), holders.collect())));
+        }
+        let crowded = crowded_data(state, spec).into_keys().next();
+        let replicas = crowded.map(SecondTask::Replicas);
+        let order = spec.data_of_start_first().map(SecondTask::StartFirst);
+        found.extend(
+            replicas
+                .into_iter()
+                .chain(order)
+                .map(|task| (spec, Breach::Own(task))),
+        );
+    }
+    found
+}
+
+/// Returns whether the upgrade from version 0.3 is complete. Before that, only a change that adds a writing task is
+/// rejected, because version 0.3 has rejected those that it recognized.
+pub(crate) fn applies_to_existing_specs(state: &State) -> bool {
+    let mut descriptions = state.nodes().filter_map(|node| node.description.as_ref());
+    !descriptions.any(|description| description.muster_version.starts_with("0.3."))
+}

@@ -1,0 +1,26 @@
+//! The reason and the next step of the problems with writers, in words.
+
+use crate::writer::SHARING_ADVICE;
+
+pub(super) fn second_writer(detail: &str) -> (String, String) {
+    (
+        format!("it writes to {detail}, and none of them declares that"),
+        format!("remove one of them, or mount the data read-only; {SHARING_ADVICE}"),
+    )
+}
+
+pub(super) fn replicas_share_data(data: &str) -> (String, String) {
+    (
+        format!("several of its tasks write to {data}, and it does not declare that"),
+        format!("keep one replica, or give each its own data; {SHARING_ADVICE}"),
+    )
+}
+
+pub(super) fn writer_starts_first(data: &str) -> (String, String) {
+    (
+        format!(
+            "it writes to {data}, so its old task stops first despite start-first, and its next deployment is rejected"
+        ),
+        format!("remove that order; {SHARING_ADVICE}"),
+    )
+}
