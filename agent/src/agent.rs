@@ -301,6 +301,7 @@ impl Agent {
             context.parents.clone(),
         );
         let monitor = HostMonitor {
+            volumes: context.volumes.clone(),
             link: Arc::default(),
             agent: handle.clone(),
             executor: config.executor.clone(),

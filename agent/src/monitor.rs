@@ -12,7 +12,10 @@ use muster_types::observation::{MonitorOrders, NodeObservation};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use crate::{Handle, dial::Dial, executor::Executor, networks::Networks, task::ContainerDirectory};
+use crate::{
+    Handle, dial::Dial, executor::Executor, networks::Networks, task::ContainerDirectory,
+    volumes::Volumes,
+};
 
 /// The values that the monitor and the session exchange.
 #[derive(Debug, Default)]
@@ -28,6 +31,7 @@ pub(crate) struct HostMonitor {
     pub(crate) executor: Arc<dyn Executor>,
     pub(crate) directory: Arc<ContainerDirectory>,
     pub(crate) networks: Networks,
+    pub(crate) volumes: Volumes,
     pub(crate) dial: Arc<dyn Dial>,
 }
 
@@ -38,6 +42,7 @@ impl HostMonitor {
             () = stop.cancelled() => {}
             () = self.watch_memory(), if !is_simulated => {}
             () = self.watch_disks(), if !is_simulated => {}
+            () = self.volumes.expire_removed_data(), if !is_simulated => {}
             () = self.watch_peers() => {}
             () = self.update_ingress() => {}
         }

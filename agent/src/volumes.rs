@@ -4,16 +4,18 @@ mod aliases;
 mod compose;
 mod delivery;
 mod directory;
+mod former;
 mod freeze;
 mod host_files;
 mod host_volumes;
-mod idle;
 mod jobs;
 mod missing;
 mod mounts;
 mod open_files;
 mod parts;
 mod process;
+mod removal;
+mod removed;
 mod sizes;
 mod survey;
 #[cfg(test)]
@@ -24,20 +26,19 @@ mod writers;
 
 use std::{io, path::PathBuf, sync::Arc};
 
-use muster_proto::v1::{
-    self,
-    volume_request::{Expire, Remove, Request},
-};
+use muster_proto::v1::{self, volume_request::Request};
 use muster_types::{
     assignment::Assignment,
     host_storage::{HostStorage, is_path},
+    id::UploadId,
     mount::{MountSource, VolumeOptions},
-    volume::{Claim, ExpectedContent, Marker},
+    volume::{Claim, ExpectedContent},
 };
 use tokio::sync::{Mutex, OwnedMutexGuard};
 
 use self::{
     directory::{VolumeDirectory, VolumeRejection},
+    former::FormerPlace,
     host_volumes::HostVolumes,
     sizes::Sizes,
     writers::Purpose,
@@ -110,9 +111,10 @@ impl Volumes {
             return self.claim_on_host(store, claim, storage, options).await;
         }
         let claiming = Arc::clone(&self.claiming).lock_owned().await;
+        let recovered = self.recovered_by(store, claim).await?;
         let (volume, is_new) = match store.find(&claim.name).await? {
             Some(volume) => (volume, false),
-            None if claim.content.has_data() => {
+            None if claim.content.has_data() && recovered.is_none() => {
                 return Err(rejected(claim, VolumeRejection::Missing));
             }
             None => (store.create(&claim.name, options).await?, true),
@@ -129,8 +131,27 @@ impl Volumes {
                 Err(rejected(claim, VolumeRejection::Missing))
             };
         };
-        self.claim_directory(claiming, VolumeDirectory::new(data), claim, is_new)
-            .await
+        self.claim_directory(
+            claiming,
+            VolumeDirectory::new(data),
+            claim,
+            is_new,
+            recovered,
+        )
+        .await
+    }
+
+    /// Returns the former data that the claim makes the current data. `volume recover` names it as an upload.
+    async fn recovered_by(
+        &self,
+        store: &dyn VolumeStore,
+        claim: &Claim,
+    ) -> Result<Option<(UploadId, FormerPlace)>> {
+        let ExpectedContent::Imported(id) = claim.content else {
+            return Ok(None);
+        };
+        let found = self.find_former(store, &claim.name, id).await?;
+        Ok(found.map(|place| (id, place)))
     }
 
     async fn claim_directory(
@@ -139,6 +160,7 @@ impl Volumes {
         directory: VolumeDirectory,
         claim: &Claim,
         is_new: bool,
+        recovered: Option<(UploadId, FormerPlace)>,
     ) -> Result<()> {
         let (present, wanted) = (directory.clone(), claim.clone());
         // A container follows its directory to the former data, which is deleted some day.
@@ -149,6 +171,13 @@ impl Volumes {
         let wanted = claim.clone();
         let claimed = blocking(move || {
             let _claiming = claiming;
+            if let Some((id, place)) = recovered {
+                directory.stage(&place.path(), id)?;
+                if let FormerPlace::Removed(item) = place {
+                    // A record without its files expires by itself.
+                    let _stays = item.delete();
+                }
+            }
             directory.claim(&wanted, is_new)
         });
         claimed
@@ -189,7 +218,8 @@ impl Volumes {
             },
         };
         let claiming = Arc::clone(&self.claiming).lock_owned().await;
-        self.claim_directory(claiming, directory, claim, false)
+        let recovered = self.recovered_by(store, claim).await?;
+        self.claim_directory(claiming, directory, claim, false, recovered)
             .await
     }
 
@@ -297,6 +327,7 @@ impl Volumes {
             _ => Vec::new(),
         };
         let (mut statuses, mut project, mut image) = (Vec::new(), None, None);
+        let mut former = Vec::new();
         let result = match request.request {
             Some(Request::Jobs(wanted)) => {
                 statuses = jobs.follow(wanted);
@@ -308,6 +339,10 @@ impl Volumes {
                 .await
                 .inspect(|found| jobs.remove_stale_scratch(found)),
             Some(Request::Remove(remove)) => self.remove(remove).await.map(|()| Vec::new()),
+            Some(Request::ListFormer(query)) => self.list_former(query).await.map(|found| {
+                former = found;
+                Vec::new()
+            }),
             Some(Request::FindProject(query)) => self.find_project(query).await.map(|found| {
                 project = Some(found);
                 Vec::new()
@@ -329,120 +364,9 @@ impl Volumes {
             running_tasks,
             project,
             image,
+            former,
             error,
         }
-    }
-
-    async fn expire(&self, Expire { remove, marker }: Expire) -> Result<()> {
-        let (Some(store), Some(remove), Some(Ok(marker))) = (
-            self.executor.volumes(),
-            remove,
-            marker.map(Marker::try_from),
-        ) else {
-            return Ok(());
-        };
-        let Some(data) = store
-            .find(&remove.name)
-            .await?
-            .and_then(|volume| volume.data)
-        else {
-            return Ok(());
-        };
-        let (directory, claiming) = (VolumeDirectory::new(data), Arc::clone(&self.claiming));
-        let walked = directory.clone();
-        let expiring =
-            move || (!walked.may_have_late_writes(marker)).then(|| walked.expiring(marker));
-        let Some(expiring) = blocking(expiring).await? else {
-            return Ok(());
-        };
-        self.check_deletion(&remove.name, expiring).await?;
-        let delete = move || {
-            let expired = {
-                let _claiming = claiming.blocking_lock();
-                directory.expire(marker)?
-            };
-            directory.delete_unchanged(&expired)?;
-            // No move may begin to write beside the data until the volume is removed.
-            Ok(Some(claiming.blocking_lock_owned()).filter(|_| directory.is_unused()))
-        };
-        match blocking(delete).await?.map_err(|error| of_disk(&error))? {
-            Some(_claiming) => self.remove(remove).await,
-            None => Ok(()),
-        }
-    }
-
-    async fn remove_former(
-        &self,
-        store: &dyn VolumeStore,
-        name: &str,
-        only_unchanged: bool,
-    ) -> Result<()> {
-        let Some(directory) = self.open(store, name).await? else {
-            return Ok(());
-        };
-        // What a claim sets aside during the checks stays.
-        let listed = directory.clone();
-        let former = blocking(move || listed.former()).await?;
-        if only_unchanged {
-            idle::check_unchanged(name, Some(directory.clone()), true).await?;
-        }
-        self.check_deletion(name, former.clone()).await?;
-        let deleted = blocking(move || former.iter().try_for_each(|path| directory.delete(path)));
-        deleted.await?.map_err(|error| of_disk(&error))
-    }
-
-    async fn remove(
-        &self,
-        Remove {
-            name,
-            only_former,
-            task_ids,
-            keeps_marker,
-            only_unchanged,
-        }: Remove,
-    ) -> Result<()> {
-        let Some(store) = self.executor.volumes() else {
-            return Ok(());
-        };
-        if only_former {
-            return self.remove_former(store, &name, only_unchanged).await;
-        }
-        if only_unchanged {
-            let directory = self.find(store, &name).await?;
-            idle::check_unchanged(&name, directory, false).await?;
-        }
-        if let Some(storage) = self.on_host.storage(&name)
-            && let Some(directory) = self.find_on_host(&name, &storage).await?
-        {
-            self.check_former(&name, &directory).await?;
-            blocking(move || {
-                if keeps_marker {
-                    directory.remove_former()
-                } else {
-                    directory.forget()
-                }
-            })
-            .await?
-            .map_err(|error| of_disk(&error))?;
-        }
-        if is_path(&name) {
-            return Ok(());
-        }
-        let tasks = task_ids.iter().filter_map(|task| task.parse().ok());
-        for container in tasks
-            .filter_map(|task| self.containers.get(task))
-            .collect::<Vec<_>>()
-        {
-            self.containers
-                .sink_readers
-                .finish(&*self.executor, &container)
-                .await;
-            self.executor.remove(&container).await?;
-        }
-        if let Some(data) = store.find(&name).await?.and_then(|volume| volume.data) {
-            self.check_removal(&name, &data).await?;
-        }
-        store.remove(&name).await
     }
 }
 

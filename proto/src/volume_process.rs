@@ -13,7 +13,11 @@ pub const PROCESS: &str = "volume-process";
 pub const SINGLE_FILE_MODE: u32 = 0o1700;
 
 /// A volume that is a mount point has other generations inside, whose names begin like this.
-pub const SET_ASIDE: [&str; 2] = [".muster-former-", ".muster-upload-"];
+pub const SET_ASIDE: [&str; 3] = [
+    ".muster-former-",
+    ".muster-former_removed-",
+    ".muster-upload-",
+];
 
 /// Maximum time for which containers are frozen. Their clients wait meanwhile.
 pub const FREEZE_MAX: Duration = Duration::from_secs(10);

@@ -17,6 +17,8 @@ pub struct NamedVolume {
     pub storage: Option<HostStorage>,
     /// Where the engine mounts such a volume on the host while a container has it.
     pub mount_point: Option<PathBuf>,
+    /// It has another driver than `local`.
+    pub has_plugin: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -58,6 +60,10 @@ pub trait VolumeStore: Send + Sync {
     fn shares_path(&self, _path: &Path) -> bool {
         true
     }
+
+    /// Returns the directory for removed data, which is on the file system of the volumes. It may not exist yet. Without
+    /// `creates`, the result is `None` if the engine would have to create something for it.
+    async fn former_directory(&self, creates: bool) -> Result<Option<PathBuf>>;
 
     /// Rejected while a container has the volume.
     async fn remove(&self, name: &str) -> Result<()>;

@@ -9,6 +9,7 @@ use std::{
     time::Duration,
 };
 
+use muster_proto::v1::volume_request::ListFormer;
 use muster_types::observation::{DiskUser, FullDisk};
 use tokio::{
     task::spawn_blocking,
@@ -30,11 +31,17 @@ const USER_BYTES_MIN: u64 = 1 << 20;
 const REST_FACTOR: u32 = 20;
 
 /// Bytes by device and user.
-type DiskUsers = BTreeMap<(u64, DiskUser), u64>;
+#[derive(Debug, Default)]
+struct DiskUsers {
+    current: BTreeMap<(u64, DiskUser), u64>,
+    /// By the name of the volume.
+    former: BTreeMap<(u64, String), u64>,
+}
 
 impl HostMonitor {
     pub(super) async fn watch_disks(&self) {
-        let (mut of_engine, mut users, mut due) = (Vec::new(), DiskUsers::new(), Instant::now());
+        let (mut of_engine, mut users, mut due) =
+            (Vec::new(), DiskUsers::default(), Instant::now());
         for pass in 0_u64.. {
             if pass.is_multiple_of(PASSES_PER_LOOKUP)
                 && let Ok(Some(dirs)) = timeout(INTERVAL, self.engine_directories()).await
@@ -51,7 +58,7 @@ impl HostMonitor {
             // The measurement can take minutes.
             self.publish(|all| &mut all.full_disks, with_users(&full, &users));
             if full.is_empty() {
-                (users, due) = (DiskUsers::new(), Instant::now());
+                (users, due) = (DiskUsers::default(), Instant::now());
             } else if due <= Instant::now() {
                 let began = Instant::now();
                 users = self
@@ -81,12 +88,13 @@ impl HostMonitor {
         full: &BTreeMap<u64, FullDisk>,
         of_containers: Option<u64>,
     ) -> DiskUsers {
-        let mut users = DiskUsers::new();
+        let mut users = DiskUsers::default();
         for (task, container) in self.directory.all() {
             if let Some(device) = of_containers.filter(|device| full.contains_key(device))
                 && let Ok(bytes) = self.executor.written_bytes(&container).await
             {
                 let sum = users
+                    .current
                     .entry((device, DiskUser::Service(task.service_name.clone())))
                     .or_default();
                 *sum = sum.saturating_add(bytes);
@@ -100,10 +108,19 @@ impl HostMonitor {
                 && let Some(device) = device(&data).filter(|device| full.contains_key(device))
                 && let Ok(Some(size)) = spawn_blocking(move || measure(&data, usize::MAX)).await
             {
-                users.insert(
+                users.current.insert(
                     (device, DiskUser::Volume(volume.name)),
                     size.allocated_bytes,
                 );
+            }
+        }
+        let former = self.volumes.list_former(ListFormer::default()).await;
+        for item in former.unwrap_or_default() {
+            let path = PathBuf::from(item.path);
+            if let Some(device) = device(&path).filter(|device| full.contains_key(device))
+                && let Ok(Some(size)) = spawn_blocking(move || measure(&path, usize::MAX)).await
+            {
+                *users.former.entry((device, item.volume)).or_default() += size.allocated_bytes;
             }
         }
         users
@@ -135,22 +152,27 @@ fn if_full(dir: &Path) -> Option<FullDisk> {
         used_percent,
         is_of_inodes: !lacks_space,
         users: Vec::new(),
+        former_data: Vec::new(),
     })
 }
 
 fn with_users(full: &BTreeMap<u64, FullDisk>, all: &DiskUsers) -> Vec<FullDisk> {
-    let disks = full.iter().map(|(device, disk)| {
-        let own = all
-            .iter()
-            .filter(|((on, _), bytes)| on == device && **bytes >= USER_BYTES_MIN);
-        let mut users =
-            Vec::from_iter(own.map(|((_, user), bytes)| (user.clone(), *bytes >> 20 << 20)));
-        users.sort_by_key(|(_, bytes)| Reverse(*bytes));
-        users.truncate(USERS_MAX);
-        FullDisk {
-            users,
-            ..disk.clone()
-        }
+    let disks = full.iter().map(|(device, disk)| FullDisk {
+        users: largest(&all.current, *device),
+        former_data: largest(&all.former, *device),
+        ..disk.clone()
     });
     disks.collect()
+}
+
+fn largest<User: Clone>(all: &BTreeMap<(u64, User), u64>, device: u64) -> Vec<(User, u64)> {
+    let on_device = all
+        .iter()
+        .filter(|((on, _), bytes)| *on == device && **bytes >= USER_BYTES_MIN);
+    let mut users: Vec<_> = on_device
+        .map(|((_, user), bytes)| (user.clone(), *bytes >> 20 << 20))
+        .collect();
+    users.sort_by_key(|(_, bytes)| Reverse(*bytes));
+    users.truncate(USERS_MAX);
+    users
 }

@@ -102,8 +102,6 @@ pub(crate) struct Actor {
     pub(super) has_lost_network: bool,
     /// Held from the preparation on, until the end of a start that follows at once.
     pub(super) permit: Option<OwnedSemaphorePermit>,
-    /// A preparation has got as far as the volumes, so the engine may have written to them.
-    pub(super) has_claimed_volumes: bool,
     /// Number of containers that were removed before they ran.
     pub(super) containers_lost: u32,
     /// Held until the exit of a task that must not run in isolation.
@@ -205,7 +203,6 @@ impl Actor {
             unhealthy: None,
             has_lost_network: false,
             permit: None,
-            has_claimed_volumes: false,
             containers_lost: 0,
             guarded,
             ordered_after,

@@ -177,7 +177,7 @@ impl Actor {
         let progress = |message| reporter.chat(message);
         let mut mounted = self.context.api_sockets.mounted_in(assignment);
         covers::fit(&mut mounted);
-        let (mut permit, mut has_claimed) = (None, false);
+        let mut permit = None;
         let prepared = async {
             executor::check(assignment)?;
             self.context.cleanup.fetch(assignment, &progress).await?;
@@ -195,7 +195,6 @@ impl Actor {
             permit = starts.acquire_owned().await.ok();
             let volumes = &self.context.volumes;
             volumes.claim_all(&self.assignment()).await?;
-            has_claimed = true;
             volumes
                 .provide(&mut mounted, &self.context.files, Moment::Preparation)
                 .await?;
@@ -209,7 +208,6 @@ impl Actor {
             () = stop.given() => None,
             result = prepared => Some(result),
         };
-        self.has_claimed_volumes |= has_claimed;
         self.permit = permit.filter(|_| matches!(result, Some(Ok(Preparation::Done(_)))));
         result
     }
@@ -519,7 +517,6 @@ impl Actor {
             }
             Some(_) | None => Vec::new(),
         };
-        self.release_volumes().await;
         self.reporter.finalize(outcome, log_tail).await;
         self.context.networks.finish(self.task());
         self.context.files.release(self.task());

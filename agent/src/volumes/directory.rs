@@ -4,12 +4,12 @@
 //! | Name | Content |
 //! |---|---|
 //! | `muster.json` | the marker, and whether a later generation has superseded it |
-//! | `idle-NAME` | nothing; it has the time of the [last use](idle) of the directory `NAME` |
+//! | `idle-NAME`, `missed-NAME` | nothing; these are [records](former) about the directory `NAME` |
 //! | `upload-ID` | an archive that is being unpacked or has been, or the complete copy of a move or a restore |
 //! | `upload-ID.ATTEMPT` | the staging directory of a job |
 //! | `next-ID-GENERATION` | data that takes the place of the present data once the marker names it |
 //! | `former-TIME[-ID-GENERATION]` | data that was set aside, and its marker if it may expire |
-//! | `former-TIME-changed` | the same for an outdated copy that has writes of its own |
+//! | `project-files` | the files that a [delivery](super::delivery) is replacing |
 //!
 //! The data of a [path of the host](super::host_volumes) has its marker elsewhere, and the other names begin with
 //! `.NAME.muster-`. A mount point cannot be renamed, so it has them inside, where they begin with `.muster-`.
@@ -17,7 +17,7 @@
 //! The write of the marker commits a replacement. Every claim completes the renames that follow it, so a crash
 //! at any step loses nothing. Everything here blocks.
 
-mod idle;
+mod former;
 mod swap;
 
 use std::{
@@ -80,7 +80,7 @@ struct MarkerFile {
     /// Start of the last pass of a move, in milliseconds since the Unix epoch. The copy has no later change.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     copied_at: Option<u64>,
-    /// If this generation sets an outdated copy aside: later changes of that are in no other copy.
+    /// If this generation sets the source of a move aside: the start of the last pass of that move.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     former_used_at: Option<u64>,
     /// Of the data at a path of the host.
@@ -283,8 +283,22 @@ impl VolumeDirectory {
     }
 
     /// Records that a later generation exists, if the data has this marker. No claim of it succeeds afterwards.
-    pub(super) fn supersede(&self, marker: Marker, successor: String) -> io::Result<()> {
+    /// `was_away` is true if that generation began without this node.
+    pub(super) fn supersede(
+        &self,
+        marker: Marker,
+        successor: String,
+        was_away: bool,
+    ) -> io::Result<()> {
         if let Some(file) = self.marker_file()?.filter(|file| file.marker() == marker) {
+            let has_files = || !host_files::is_empty(&self.data).unwrap_or_default();
+            if was_away
+                && file.successor.is_none()
+                && has_files()
+                && self.may_have_late_writes(marker)
+            {
+                self.record_missed_writes()?;
+            }
             self.write_marker(&MarkerFile {
                 successor: Some(successor),
                 ..file
@@ -337,8 +351,8 @@ impl VolumeDirectory {
         let last = self.as_last_claimed();
         let has_predecessor = last.as_ref().is_some_and(Self::has_predecessor);
         // Former data without a marker does not expire.
-        let is_source = self.marker_file()?.is_some_and(|it| it.copied_at.is_some());
-        let former = found.filter(|found| *found != claim.marker && is_source);
+        let copied_at = self.marker_file()?.and_then(|file| file.copied_at);
+        let former = found.filter(|found| *found != claim.marker && copied_at.is_some());
         if found != Some(claim.marker) {
             let is_of_host = !matches!(self.kind, Kind::Engine);
             if is_of_host && claim.content == ExpectedContent::Reset {
@@ -372,7 +386,7 @@ impl VolumeDirectory {
             self.record_claim()?;
             self.write_marker(&MarkerFile {
                 has_predecessor,
-                former_used_at: self.outdated_since(claim.marker),
+                former_used_at: copied_at,
                 ..MarkerFile::new(claim.marker)
             })?;
         } else if self.last_claim.is_some()
@@ -384,11 +398,9 @@ impl VolumeDirectory {
             self.write_marker(&file)?;
             self.record_claim()?;
         }
-        let is_other_data = found != Some(claim.marker) || next.is_dir();
         self.swap(&next, former)?;
-        if is_other_data {
-            self.record_use();
-        }
+        // Whatever is in place now is the current data.
+        self.dismiss_missed_writes(&self.data);
         if !self.is_intact() {
             return Err(VolumeRejection::Missing);
         }
@@ -521,16 +533,11 @@ impl VolumeDirectory {
             && self.entries(is_ours).is_empty()
     }
 
-    pub(super) fn remove_former(&self) -> io::Result<()> {
-        self.former().iter().try_for_each(|path| self.delete(path))
-    }
-
-    /// Removes what Muster has added to storage of the host.
+    /// Removes the records about storage of the host.
     pub(super) fn forget(&self) -> io::Result<()> {
         if !self.records.exists() {
             return Ok(());
         }
-        self.remove_former()?;
         fs::remove_dir_all(&self.records)
     }
 

@@ -59,6 +59,10 @@ impl HostVolumes {
         known.extend(storages);
     }
 
+    pub(super) fn names(&self) -> Vec<String> {
+        self.known.locked().keys().cloned().collect()
+    }
+
     pub(super) fn storage(&self, name: &str) -> Option<HostStorage> {
         self.known.locked().get(name).cloned()
     }

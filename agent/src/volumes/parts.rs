@@ -14,14 +14,16 @@ use muster_archive::tree::{Tree, TreeNode};
 use muster_files::{handle, path_of};
 use muster_types::{
     assignment::Assignment,
+    id::UploadId,
     mount::{Mount, MountSource, VolumeOptions, VolumePart},
     project::word,
+    volume::FormerOrigin,
 };
 use rustix::fs::{AtFlags, CWD, linkat};
 
-use super::{Volumes, blocking, delivery, of_disk};
+use super::{Volumes, blocking, delivery, of_disk, removed::RemovedData};
 use crate::{
-    executor::{ExecutorError, Result},
+    executor::{ExecutorError, Result, volumes::VolumeStore},
     files::Files,
 };
 
@@ -67,11 +69,13 @@ impl Volumes {
                 Arc::clone(&self.claiming).lock_owned().await,
                 options.part.clone(),
             );
-            let prepared = blocking(move || {
-                let _claiming = claiming;
-                prepare(&data, seed, part, moment)
-            });
-            let (found, source) = prepared.await?.map_err(|error| {
+            // An interrupted delivery may have left files, and their names must be free.
+            self.keep_project_files(store, name, &data).await?;
+            let delivered = data.clone();
+            let prepared = blocking(move || (prepare(&delivered, seed, part, moment), claiming));
+            let (prepared, _claiming) = prepared.await?;
+            self.keep_project_files(store, name, &data).await?;
+            let (found, source) = prepared.map_err(|error| {
                 ExecutorError::Failed(format!(
                     "volume {name} cannot be prepared: {}",
                     of_disk(&error)
@@ -97,6 +101,28 @@ impl Volumes {
             }));
         }
         Ok(warnings)
+    }
+
+    /// Adds the files that a delivery has set aside to the removed data.
+    async fn keep_project_files(
+        &self,
+        store: &dyn VolumeStore,
+        name: &str,
+        data: &Path,
+    ) -> Result<()> {
+        let files = delivery::set_aside_directory(data);
+        if !files.exists() {
+            return Ok(());
+        }
+        let Some(place) = store.former_directory(true).await? else {
+            return Ok(());
+        };
+        let name = name.to_owned();
+        let id = UploadId::from_bits(rand::random());
+        let added = blocking(move || {
+            RemovedData::new(place).add(id, &name, FormerOrigin::ProjectFiles, &files, None)
+        });
+        added.await?.map(drop).map_err(|error| of_disk(&error))
     }
 }
 

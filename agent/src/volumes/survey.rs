@@ -36,7 +36,6 @@ impl Volumes {
             supersessions,
             host_volumes,
             with_tasks: _,
-            outdated,
         } = survey;
         let Some(store) = self.executor.volumes() else {
             return Ok(Vec::new());
@@ -89,14 +88,6 @@ impl Volumes {
         let found = blocking(move || {
             let mut found = find_all(&host, of_engine, on_host);
             add_foreign_writers(&host, writers.as_deref(), &mut found);
-            // A request by name may be for a copy that `adopt` is about to make outdated.
-            for (volume, directory) in &found {
-                if let Some((directory, outdated)) = directory.as_ref().zip(outdated.as_ref())
-                    && (volume.marker.is_some() || !is_complete)
-                {
-                    directory.record_first_sight(outdated.since_ms.get(&volume.name).copied());
-                }
-            }
             found
         });
         let found = found.await?;
@@ -140,6 +131,7 @@ impl Volumes {
             name,
             marker,
             successor,
+            was_away,
         }: Supersession,
     ) -> Result<()> {
         let claiming = Arc::clone(&self.claiming).lock_owned().await;
@@ -149,7 +141,7 @@ impl Volumes {
         };
         let written = blocking(move || {
             let _claiming = claiming;
-            directory.supersede(marker, successor)
+            directory.supersede(marker, successor, was_away)
         });
         written.await?.map_err(|error| of_disk(&error))
     }
@@ -246,6 +238,7 @@ fn of_former_name(name: &str, directory: &VolumeDirectory) -> Option<v1::NodeVol
 fn describe(name: String, directory: VolumeDirectory) -> Option<Found> {
     let mut volume = v1::NodeVolume {
         name,
+        has_missed_writes: directory.has_any_missed_writes(),
         ..v1::NodeVolume::default()
     };
     match directory.copy()? {

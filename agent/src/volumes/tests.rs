@@ -49,6 +49,12 @@ fn used() -> (TempDir, PathBuf, VolumeDirectory) {
     (scratch, data, directory)
 }
 
+fn delete_former(directory: &VolumeDirectory) {
+    for path in directory.former() {
+        directory.delete(&path).expect("deleted");
+    }
+}
+
 fn former_rows(directory: &VolumeDirectory) -> Vec<String> {
     directory
         .former()
@@ -118,7 +124,7 @@ fn a_reset_sets_the_data_aside_once() {
         "second"
     );
     assert_eq!(former_rows(&directory), ["first"]);
-    directory.remove_former().expect("removed");
+    delete_former(&directory);
     assert!(directory.former().is_empty() && data.join("rows").exists());
 }
 
@@ -199,7 +205,7 @@ fn only_the_generation_that_a_move_has_left_behind_expires() {
     assert!(data.join("rows").exists());
     assert_eq!(expired(3), ["third"]);
     assert!(!directory.is_unused());
-    directory.remove_former().expect("removed");
+    delete_former(&directory);
     assert!(directory.is_unused());
 }
 
@@ -237,7 +243,7 @@ fn the_source_of_a_move_expires_only_if_it_is_known_to_be_unchanged() {
                 "write" => change_later(&data.join("rows")),
                 "claim" => directory.claim(&claim, false).expect("claimed"),
                 _ => directory
-                    .supersede(claim.marker, "host2".to_owned())
+                    .supersede(claim.marker, "host2".to_owned(), false)
                     .expect("recorded"),
             }
         }
@@ -250,89 +256,68 @@ fn the_source_of_a_move_expires_only_if_it_is_known_to_be_unchanged() {
 }
 
 #[test]
-fn a_change_after_the_last_use_is_somebody_elses() {
-    // The results are for the whole volume, and for its former data alone.
-    for (steps, wanted) in [
-        ("", (true, false)),
-        ("finish", (false, false)),
-        ("finish write", (true, false)),
-        ("finish write finish", (false, false)),
-        ("finish write claim survey", (true, false)),
-        ("finish write adopt", (false, false)),
-        ("finish write empty", (false, false)),
-        ("finish write pass supersede", (false, false)),
-        ("finish pass write supersede", (true, false)),
-        ("downgrade write finish", (true, false)),
-        ("downgrade write survey", (false, false)),
-        ("downgrade survey write", (true, false)),
-        ("downgrade write survey-left", (false, false)),
-        ("downgrade leave write survey-left", (true, false)),
-        ("downgrade survey-unknown", (true, false)),
-        ("finish survey-unknown", (false, false)),
-        ("write reset", (false, false)),
-        ("pass reset", (false, false)),
-        ("pass write reset", (true, true)),
-        ("finish supersede reset", (false, false)),
-        ("finish supersede write reset", (true, true)),
-        ("pass write crash reset", (true, true)),
-        ("pass crash write reset", (true, true)),
-        ("pass write crash return", (true, true)),
-        ("finish return", (false, false)),
-        ("finish write return", (true, true)),
-        ("finish unmark reset", (false, false)),
-        ("finish unmark write reset", (true, true)),
-        ("link reset link-again finish", (false, false)),
-        ("reset write-former finish", (true, true)),
-        ("reset write-former prune", (false, false)),
+fn a_copy_has_missed_writes_only_if_its_host_was_away_and_no_move_has_them() {
+    for (steps, has_missed_writes) in [
+        ("away", true),
+        ("present", false),
+        ("present away", false),
+        ("pass away", false),
+        ("pass write away", true),
+        ("empty away", false),
+        ("away reset", true),
+        ("away adopt", false),
+        ("away export", false),
+        ("away reset delete", false),
     ] {
-        let (scratch, data, directory) = used();
-        change_later(&data.join("rows"));
-        let own = claim(1, ExpectedContent::Marked);
-        let link = data.with_file_name("mounted-rows");
-        let next = |content| directory.claim(&claim(2, content), false).expect("claimed");
-        let now_ms = || u64::try_from(UNIX_EPOCH.elapsed().ok()?.as_millis()).ok();
-        let mut left_ms = None;
-        for step in steps.split_whitespace() {
+        let (_scratch, data, directory) = used();
+        let marker = claim(1, ExpectedContent::Marked).marker;
+        for step in steps.split(' ') {
             match step {
-                "finish" => directory.renew_use(),
-                "survey" => directory.record_first_sight(None),
-                "leave" => left_ms = now_ms(),
-                "survey-left" => directory.record_first_sight(left_ms.or_else(now_ms)),
-                "survey-unknown" => directory.record_first_sight(Some(0)),
-                "write" => change_later(&data.join("rows")),
-                "write-former" => change_later(&directory.former()[0].join("rows")),
-                "link" => fs::hard_link(data.join("rows"), &link).expect("a link"),
-                "link-again" => {
-                    fs::write(&link, "").expect("a file");
-                    change_later(&link);
-                }
-                "empty" => fs::remove_file(data.join("rows")).expect("removed"),
-                "claim" => directory.claim(&own, false).expect("claimed"),
-                "adopt" => next(ExpectedContent::Existing),
-                "reset" => next(ExpectedContent::Reset),
                 "pass" => directory.record_last_pass().expect("recorded"),
-                "return" => directory
+                "write" => change_later(&data.join("rows")),
+                "empty" => fs::remove_file(data.join("rows")).expect("removed"),
+                "reset" => directory
                     .claim(&claim(3, ExpectedContent::Reset), false)
                     .expect("claimed"),
-                "unmark" => fs::remove_file(data.with_file_name("muster.json")).expect("removed"),
-                "crash" => {
-                    // Undoing the renames leaves what a crash after the write of the marker does.
-                    next(ExpectedContent::Reset);
-                    let pending = format!("next-{}-2", own.marker.id);
-                    fs::rename(&data, data.with_file_name(pending)).expect("renamed");
-                    fs::rename(&directory.former()[0], &data).expect("renamed");
-                }
-                "prune" => directory.remove_former().expect("removed"),
-                "downgrade" => {
-                    fs::remove_file(scratch.path().join("db/idle-files")).expect("removed");
-                }
+                "adopt" => directory
+                    .claim(&claim(3, ExpectedContent::Existing), false)
+                    .expect("claimed"),
+                "export" => directory.dismiss_missed_writes(&data),
+                "delete" => delete_former(&directory),
                 _ => directory
-                    .supersede(own.marker, "host2".to_owned())
+                    .supersede(marker, "host2".to_owned(), step == "away")
                     .expect("recorded"),
             }
         }
-        let has_changed = |only_former| directory.changed_by_others(only_former).is_some();
-        assert_eq!((has_changed(false), has_changed(true)), wanted, "{steps}");
+        assert_eq!(
+            directory.has_any_missed_writes(),
+            has_missed_writes,
+            "{steps}"
+        );
+    }
+}
+
+#[test]
+fn former_data_can_become_the_current_data_again() {
+    for (_scratch, data, directory) in [used(), used_path(false), used_path(true)] {
+        let rows = if data.is_file() {
+            data.clone()
+        } else {
+            data.join("rows")
+        };
+        let before = fs::read_to_string(&rows).expect("there");
+        directory
+            .claim(&claim(2, ExpectedContent::Reset), false)
+            .expect("claimed");
+        fs::write(&rows, "second").expect("written");
+        let former = directory.former().pop().expect("former data");
+        let id = directory.id_of("db", &former);
+        directory.stage(&former, id).expect("staged");
+        directory
+            .claim(&claim(3, ExpectedContent::Imported(id)), false)
+            .expect("claimed");
+        assert_eq!(fs::read_to_string(&rows).expect("there"), before);
+        assert_eq!(directory.former().len(), 1);
     }
 }
 
@@ -349,12 +334,11 @@ fn former_data_without_a_record_is_compared_with_the_time_in_its_name() {
             let former = unnamed
                 .to_string_lossy()
                 .replace(&format!("upload-{UPLOAD}"), &name);
-            fs::rename(unnamed, former).expect("renamed");
-            assert_eq!(
-                directory.changed_by_others(true).is_some(),
-                is_kept,
-                "{name}"
-            );
+            fs::rename(unnamed, &former).expect("renamed");
+            directory
+                .delete_unchanged(&directory.former())
+                .expect("deleted");
+            assert_eq!(Path::new(&former).exists(), is_kept, "{name}");
         }
     }
 }
@@ -410,11 +394,11 @@ fn a_superseded_copy_is_mounted_only_as_a_new_generation() {
     let (_scratch, data, directory) = used();
     let [first, second] = [1, 2].map(|generation| claim(generation, ExpectedContent::Existing));
     directory
-        .supersede(second.marker, "host2".to_owned())
+        .supersede(second.marker, "host2".to_owned(), false)
         .expect("no change");
     directory.claim(&first, false).expect("claimed");
     directory
-        .supersede(first.marker, "host2".to_owned())
+        .supersede(first.marker, "host2".to_owned(), false)
         .expect("written");
     assert!(matches!(
         directory.claim(&first, false),
@@ -502,7 +486,7 @@ fn a_directory_or_a_file_of_the_host_is_set_aside_for_other_data() {
             ),
             (Vec::new(), is_file)
         );
-        directory.remove_former().expect("removed");
+        delete_former(&directory);
         assert_eq!(
             fs::read_dir(directory.data().with_file_name(""))
                 .expect("there")
@@ -556,7 +540,11 @@ fn a_reset_follows_no_link_that_a_task_has_planted() {
 fn files_that_were_written_to_a_superseded_path_are_not_the_volumes() {
     let (_scratch, rows, directory) = used_path(false);
     directory
-        .supersede(claim(1, ExpectedContent::Marked).marker, "host2".to_owned())
+        .supersede(
+            claim(1, ExpectedContent::Marked).marker,
+            "host2".to_owned(),
+            false,
+        )
         .expect("recorded");
     let upload = directory.upload(UPLOAD);
     fs::create_dir(&upload).expect("created");

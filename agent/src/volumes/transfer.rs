@@ -3,7 +3,7 @@
 use std::{
     fs,
     io::{self, BufReader, BufWriter, ErrorKind, Read, Write},
-    path::Path,
+    path::{Path, PathBuf},
 };
 
 use bytes::{Buf, Bytes};
@@ -21,7 +21,9 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::{Volumes, blocking, of_disk, writers::Purpose};
+use super::{
+    Volumes, blocking, directory::VolumeDirectory, former::FormerPlace, of_disk, writers::Purpose,
+};
 use crate::{
     containers::{Containers, rejected},
     executor::volumes::VolumeStore,
@@ -48,15 +50,11 @@ impl NodeVolumeData for VolumeData {
         request: Request<v1::ExportVolumeRequest>,
     ) -> Result<Response<Self::ExportStream>, Status> {
         self.containers.manager(&request)?;
-        let name = request.into_inner().name;
-        let found = self.volumes.open(self.store(&name)?, &name).await;
-        let found = found.map_err(|error| rejected(&error))?.ok_or_else(|| {
-            Status::not_found(format!(
-                "the node has no volume {name}, or one with a driver or options; \
-                 `muster volume inspect --pretty {name}` shows where it is"
-            ))
-        })?;
-        if found.data().is_file() {
+        let v1::ExportVolumeRequest {
+            name, former_id, ..
+        } = request.into_inner();
+        let (path, found) = self.find_exported(&name, &former_id).await?;
+        if path.is_file() {
             return Err(Status::failed_precondition(format!(
                 "{name} is a single file; copy it from its host"
             )));
@@ -64,9 +62,11 @@ impl NodeVolumeData for VolumeData {
         let (chunks, stream) = mpsc::channel(CHUNKS_MAX);
         std::thread::spawn(move || {
             let output = BufWriter::with_capacity(CHUNK_BYTES, Sender(chunks.clone()));
-            if let Err(error) = directory::export(found.data(), &SET_ASIDE, output) {
+            if let Err(error) = directory::export(&path, &SET_ASIDE, output) {
                 let text = format!("volume {name} cannot be read: {}", of_disk(&error));
                 let _ = chunks.blocking_send(Err(Status::failed_precondition(text)));
+            } else if let Some(found) = found {
+                found.dismiss_missed_writes(&path);
             }
         });
         Ok(Response::new(ReceiverStream::new(stream)))
@@ -102,6 +102,39 @@ impl VolumeData {
                 "the node simulates its containers, and has no data; choose another node",
             )
         })
+    }
+
+    /// Returns the path of the files, and the volume's directory if they are in it or beside it.
+    async fn find_exported(
+        &self,
+        name: &str,
+        former_id: &str,
+    ) -> Result<(PathBuf, Option<VolumeDirectory>), Status> {
+        let store = self.store(name)?;
+        if former_id.is_empty() {
+            let found = self.volumes.open(store, name).await;
+            let found = found.map_err(|error| rejected(&error))?.ok_or_else(|| {
+                Status::not_found(format!(
+                    "the node has no volume {name}, or one with a driver or options; \
+                     `muster volume inspect --pretty {name}` shows where it is"
+                ))
+            })?;
+            return Ok((found.data().to_owned(), Some(found)));
+        }
+        let missing = || {
+            Status::not_found(format!(
+                "the node has no such former data of volume {name}; `muster volume ls --former` lists it"
+            ))
+        };
+        let id = former_id.parse().map_err(|_invalid| missing())?;
+        let found = self.volumes.find_former(store, name, id).await;
+        match found
+            .map_err(|error| rejected(&error))?
+            .ok_or_else(missing)?
+        {
+            FormerPlace::Beside(directory, path) => Ok((path, Some(directory))),
+            FormerPlace::Removed(item) => Ok((item.data(), None)),
+        }
     }
 
     async fn receive(

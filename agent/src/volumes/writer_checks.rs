@@ -14,7 +14,6 @@ use tokio::time::timeout;
 
 use super::{
     Volumes, blocking,
-    directory::VolumeDirectory,
     open_files::{self, Process},
     writers::{Place, Purpose, Writer, Writers},
 };
@@ -62,13 +61,6 @@ impl Volumes {
             places.push((name.clone(), place, purpose));
         }
         self.check(places, OwnTasks::Ignored).await
-    }
-
-    /// The same before former data is deleted.
-    pub(super) async fn check_former(&self, name: &str, directory: &VolumeDirectory) -> Result<()> {
-        let directory = directory.clone();
-        let former = blocking(move || directory.former()).await?;
-        self.check_deletion(name, former).await
     }
 
     /// The same before a plain volume is deleted with all that is beside its `data`. The engine only knows of

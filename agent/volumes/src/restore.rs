@@ -147,7 +147,7 @@ fn check_room(job: &v1::VolumeJob, staging: &Path, bytes: u64) -> io::Result<()>
     }
     Err(io::Error::other(format!(
         "{error}, or give up the present data first: scale its services to 0, and run `muster volume reset {name}` and \
-         `muster volume prune`"
+         `muster volume rm --former --now {name}`"
     )))
 }
 

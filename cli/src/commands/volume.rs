@@ -3,12 +3,14 @@
 pub mod backups;
 pub mod create;
 pub mod export;
+mod former;
 pub mod import;
 pub mod inspect;
 pub mod ls;
 pub mod operation;
 pub mod progress;
 pub mod prune;
+pub mod recover;
 pub mod replace;
 pub mod rm;
 pub mod update;
@@ -37,6 +39,7 @@ pub enum Command {
     Ls(ls::Args),
     Move(operation::MoveArgs),
     Prune(prune::Args),
+    Recover(recover::Args),
     Reset(replace::ResetArgs),
     Restore(operation::RestoreArgs),
     #[command(visible_alias = "remove")]
@@ -60,6 +63,7 @@ pub async fn run(command: Command, context: &mut Context<'_>) -> Result<(), Erro
         Command::Inspect(args) => inspect::run(args, context).await,
         Command::Ls(args) => ls::run(args, context).await,
         Command::Prune(args) => prune::run(args, context).await,
+        Command::Recover(args) => recover::run(args, context).await,
         Command::Reset(args) => replace::reset(args, context).await,
         Command::Rm(args) => rm::run(args, context).await,
         Command::Update(args) => update::run(args, context).await,
@@ -75,7 +79,11 @@ impl Daemon {
     ) -> Result<Vec<v1::Volume>, Error> {
         let response = self
             .volumes()
-            .list_volumes(v1::ListClusterVolumesRequest { names, with_sizes })
+            .list_volumes(v1::ListClusterVolumesRequest {
+                names,
+                with_sizes,
+                with_former: false,
+            })
             .await?;
         Ok(response.into_inner().volumes)
     }

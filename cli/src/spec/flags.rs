@@ -13,7 +13,7 @@ use muster_types::{
     resources::{PIDS_MAX, ResourceRequirements},
     restart::{RestartCondition, RestartPolicy},
     service::{REPLICAS_MAX, ServiceSpec},
-    writer::PRIVATE_IPC_LABEL,
+    writer::{ON_ISOLATION_LABEL, PRIVATE_IPC_LABEL},
 };
 
 use super::{
@@ -60,6 +60,9 @@ pub struct CommonFlags {
     #[command(flatten)]
     pub rollback: RollbackFlags,
     /// Keep or stop the tasks on a node that loses contact with the managers (default keep)
+    ///
+    /// In a cluster of several nodes, the default is stop for a service that writes to shared
+    /// storage.
     ///
     /// With keep, the tasks continue next to their replacements on other nodes. With stop, they stop
     /// before their replacements start, so there are never two. The replacements then start
@@ -339,6 +342,16 @@ impl CommonFlags {
         self.analysis.apply(&mut spec.update);
         self.rollback.apply(&mut spec.rollback);
         set(&mut spec.task.on_isolation, self.on_isolation.as_ref());
+        // A spec cannot show that `keep` was chosen, and the managers have another default for some writers.
+        match self.on_isolation {
+            Some(OnIsolation::Keep) => {
+                _ = spec
+                    .labels
+                    .insert(ON_ISOLATION_LABEL.to_owned(), "keep".to_owned())
+            }
+            Some(OnIsolation::Stop) => _ = spec.labels.remove(ON_ISOLATION_LABEL),
+            None => {}
+        }
         set(&mut spec.endpoint.mode, self.endpoint_mode.as_ref());
         if let Some(max) = self.replicas_max_per_node {
             spec.task.placement.max_replicas_per_node = Some(max).filter(|&max| max > 0);

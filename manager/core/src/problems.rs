@@ -62,6 +62,8 @@ pub struct LeaderFacts<'a> {
     pub probers: &'a [NodeId],
     /// By the node and the volume that they write to.
     pub foreign_writers: &'a BTreeMap<NodeId, BTreeMap<String, ForeignWriter>>,
+    /// The volumes of which a node has former data with writes that the current data may lack.
+    pub missed_writes: &'a [(NodeId, String)],
     /// The name by which commands find each node of the state.
     pub node_names: &'a BTreeMap<NodeId, String>,
 }
@@ -92,6 +94,7 @@ pub fn list(state: &State, facts: &LeaderFacts<'_>) -> Vec<Problem> {
     problems.extend(of_volumes(state, facts, &down));
     problems.extend(writers::problems(state));
     problems.extend(of_foreign_writers(state, facts));
+    problems.extend(of_missed_writes(state, facts));
     problems.extend(of_inaccessible_volumes(state, facts, &down));
     problems.extend(of_backups(state));
     problems.extend(of_stores(state));
@@ -266,6 +269,22 @@ fn of_tokens(state: &State, now: Timestamp) -> impl Iterator<Item = Problem> {
 }
 
 /// A task waits for such a writer, or runs beside one that has started later.
+fn of_missed_writes(state: &State, facts: &LeaderFacts<'_>) -> Vec<Problem> {
+    let problems = facts.missed_writes.iter().filter_map(|(node, name)| {
+        let volume = state.volumes().get(name)?;
+        let node = facts.node_name(*node);
+        Some(Problem {
+            stack: volume.labels.get(STACK_LABEL).cloned(),
+            ..Problem::new(
+                SubjectKind::Volume,
+                name.clone(),
+                ProblemCause::VolumeMissedWrites { node },
+            )
+        })
+    });
+    problems.collect()
+}
+
 fn of_foreign_writers(state: &State, facts: &LeaderFacts<'_>) -> Vec<Problem> {
     let all = facts
         .foreign_writers

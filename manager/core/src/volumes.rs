@@ -12,7 +12,7 @@ pub mod owners;
 pub mod removal;
 pub(crate) mod sidecars;
 pub mod unreported;
-pub(crate) mod writers;
+pub mod writers;
 
 use std::{
     borrow::Cow,

@@ -123,6 +123,16 @@ impl Sessions {
         Some((seat.settings?, seat.volumes.clone()))
     }
 
+    /// Returns the volumes of which a node has former data with writes that the current data may lack.
+    pub(crate) fn missed_writes(&self) -> Vec<(NodeId, String)> {
+        let mut found = Vec::new();
+        for session in self.volumes().into_values().flatten() {
+            let names = session.latest().missed_writes.clone();
+            found.extend(names.into_iter().map(|name| (session.node, name)));
+        }
+        found
+    }
+
     /// Returns the writers for which a task would wait, by node and volume.
     pub(crate) fn foreign_writers(&self) -> BTreeMap<NodeId, BTreeMap<String, ForeignWriter>> {
         let sessions = self.volumes().into_values().flatten();

@@ -10,18 +10,17 @@ use std::{
 use muster_core::{
     command::{Command, VolumeCommand},
     formats::PROVENANCE,
-    state::State,
-    volumes::{host_storage, node_name, removal, unreported},
+    state::{LeftCopy, State},
+    volumes::{host_storage, node_name, of_task, unreported},
 };
 use muster_proto::v1::{
     self,
-    volume_request::{HostVolume, OutdatedCopies, Request, Supersession, Survey},
+    volume_request::{Expire, HostVolume, Remove, Request, Supersession, Survey},
 };
 use muster_types::{
     host_storage::HostStorage,
     id::{NodeId, TaskId},
     lock::MutexExt,
-    time::Timestamp,
     validate,
     volume::{Claim, ForeignWriter, Marker, Volume, VolumeCopy},
 };
@@ -89,6 +88,10 @@ pub(crate) struct LatestSurvey {
     pub(crate) foreign_writers: BTreeMap<String, ForeignWriter>,
     /// Writers beside which the data is not replaced.
     pub(crate) any_foreign_writers: BTreeMap<String, ForeignWriter>,
+    /// The volumes whose former data has writes that the current data may lack.
+    pub(crate) missed_writes: BTreeSet<String>,
+    /// Log index at the first survey of the session. The node has missed the generations up to there.
+    first_index: Option<u64>,
     /// The latest finished operation of the node that it knows to be finished.
     pub(crate) settled: Option<muster_types::id::OperationId>,
 }
@@ -98,7 +101,12 @@ impl LatestSurvey {
         for known in [&mut self.foreign_writers, &mut self.any_foreign_writers] {
             known.retain(|name, _| !names.is_empty() && !names.contains(name));
         }
+        self.missed_writes
+            .retain(|name| !names.is_empty() && !names.contains(name));
         for volume in found {
+            if volume.has_missed_writes {
+                self.missed_writes.insert(volume.name.clone());
+            }
             let entry = |writer: &v1::ForeignWriter| (volume.name.clone(), writer.into());
             self.foreign_writers
                 .extend(volume.foreign_writer.as_ref().map(entry));
@@ -121,12 +129,20 @@ fn awaited_from(state: &State, node: NodeId, names: &[String]) -> Vec<String> {
     awaited.map(|volume| volume.name.clone()).collect()
 }
 
-fn outdated_on(state: &State, node: NodeId) -> OutdatedCopies {
-    let copies = removal::earlier_copies(state, node);
-    let times =
-        copies.map(|(volume, since)| (volume.name.clone(), since.map_or(0, Timestamp::millis)));
-    OutdatedCopies {
-        since_ms: times.collect(),
+/// Returns the request that deletes the source of a move.
+pub(crate) fn expiry(state: &State, copy: &LeftCopy) -> Expire {
+    let finished = state.tasks_of_node(copy.node).filter(|task| {
+        !task.holds_resources() && of_task(state, task).any(|mounted| mounted.name == copy.name)
+    });
+    let remove = Remove {
+        name: copy.name.clone(),
+        task_ids: finished.map(|task| task.id.to_string()).collect(),
+        ..Remove::default()
+    };
+    Expire {
+        remove: Some(remove),
+        marker: Some(copy.marker.into()),
+        is_prune: false,
     }
 }
 
@@ -212,29 +228,14 @@ impl NodeVolumes {
                 .map(Volume::claim)
                 .collect()
         });
-        let superseded: Vec<(String, Marker, String)> = replica.read(|state| {
-            let earlier = state.volumes().to_supersede_on(self.node);
-            earlier
-                .filter(|(volume, _)| {
-                    state.uses_provenance() && (is_complete || names.contains(&volume.name))
-                })
-                .map(|(volume, marker)| {
-                    let successor = volume.node.map(|node| node_name(state, node));
-                    (volume.name.clone(), marker, successor.unwrap_or_default())
-                })
-                .collect()
-        });
-        let supersessions = superseded
-            .iter()
-            .map(|(name, marker, successor)| Supersession {
-                name: name.clone(),
-                marker: Some((*marker).into()),
-                successor: successor.clone(),
-            });
+        let superseded = replica.read(|state| self.supersessions(state, &names));
         let awaited = replica.read(|state| awaited_from(state, self.node, &names));
         let survey = Survey {
             host_volumes: replica.read(|state| self.host_volumes(state, &names, &claims)),
-            supersessions: supersessions.collect(),
+            supersessions: superseded
+                .iter()
+                .map(|(_, request)| request.clone())
+                .collect(),
             claims: claims
                 .iter()
                 .filter(|claim| claim.storage.is_none())
@@ -243,7 +244,6 @@ impl NodeVolumes {
             names: names.clone(),
             with_sizes,
             with_tasks: replica.read(|state| !state.volumes().unreported().is_empty()),
-            outdated: Some(replica.read(|state| outdated_on(state, self.node))),
         };
         {
             let mut latest = self.latest();
@@ -257,7 +257,7 @@ impl NodeVolumes {
             latest.superseded.extend(
                 superseded
                     .into_iter()
-                    .map(|(name, marker, _)| (name, marker)),
+                    .map(|(marker, request)| (request.name, marker)),
             );
         }
         let response = timeout(SURVEY_MAX, self.exchange(Request::Survey(survey))).await;
@@ -294,6 +294,29 @@ impl NodeVolumes {
             self.latest().surveyed_at = Some(Instant::now());
         }
         Ok(())
+    }
+
+    /// Returns the records that the node has yet to write, each with its marker. No names stand for all.
+    fn supersessions(&self, state: &State, names: &[String]) -> Vec<(Marker, Supersession)> {
+        let first_index = *self
+            .latest()
+            .first_index
+            .get_or_insert(state.applied().index);
+        let earlier = state.volumes().to_supersede_on(self.node);
+        let due = earlier.filter(|(volume, _)| {
+            state.uses_provenance() && (names.is_empty() || names.contains(&volume.name))
+        });
+        let requests = due.map(|(volume, marker)| {
+            let successor = volume.node.map(|node| node_name(state, node));
+            let request = Supersession {
+                name: volume.name.clone(),
+                marker: Some(marker.into()),
+                successor: successor.unwrap_or_default(),
+                was_away: volume.since.0 <= first_index,
+            };
+            (marker, request)
+        });
+        requests.collect()
     }
 
     async fn note_agent(&self, replica: &Replica, is_earlier: bool) -> Result<(), String> {

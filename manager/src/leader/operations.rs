@@ -38,7 +38,10 @@ use self::engine_images::EngineImageCopier;
 use super::{ids::RandomIds, images::show, leases::Leases};
 use crate::{
     ca::ClusterKey,
-    dispatcher::{sessions::Sessions, volume_requests::confirm_current},
+    dispatcher::{
+        sessions::Sessions,
+        volume_requests::{confirm_current, expiry},
+    },
     platform::{self, Platform, preflight::Preflight},
     replica::Replica,
     storage::backup,
@@ -389,7 +392,10 @@ impl OperationRunner {
         // The files at a path of the host stay, with the record that they are superseded.
         let is_kept = muster_core::volumes::host_storage::of(state, &copy.name).is_some();
         let session = session.filter(|_| !is_kept);
-        let (request, is_member) = (jobs::expiry(state, copy), state.node(copy.node).is_some());
+        let (request, is_member) = (
+            Request::Expire(expiry(state, copy)),
+            state.node(copy.node).is_some(),
+        );
         let (replica, sessions, copy) = (self.replica.clone(), self.sessions.clone(), copy.clone());
         round.requests.spawn(platform::inherit(async move {
             let is_gone = match session {

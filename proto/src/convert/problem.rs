@@ -115,6 +115,7 @@ causes! {
     VolumeSuperseded { node }
     VolumeInaccessible { node }
     VolumeWritersUnknown { node }
+    VolumeMissedWrites { node }
     SecondWriter { detail }
     ReplicasShareData { detail }
     WriterStartsFirst { detail }

@@ -131,3 +131,16 @@ impl TryFrom<&v1::NodeVolume> for VolumeCopy {
         })
     }
 }
+
+impl From<muster_types::volume::FormerOrigin> for v1::FormerOrigin {
+    fn from(origin: muster_types::volume::FormerOrigin) -> Self {
+        use muster_types::volume::FormerOrigin as Origin;
+        match origin {
+            Origin::Current => Self::Current,
+            Origin::Replaced => Self::Replaced,
+            Origin::OtherNode => Self::OtherNode,
+            Origin::Upload => Self::Upload,
+            Origin::ProjectFiles => Self::ProjectFiles,
+        }
+    }
+}

@@ -165,6 +165,12 @@ pub struct NodeDescription {
 }
 
 impl NodeDescription {
+    /// Returns whether the node still runs the release from which a cluster upgrades to this version.
+    #[must_use]
+    pub fn is_previous_release(&self) -> bool {
+        self.muster_version.starts_with("0.3.")
+    }
+
     /// Simulated containers use nothing of a host.
     #[must_use]
     pub fn is_simulated(&self) -> bool {

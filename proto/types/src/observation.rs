@@ -63,6 +63,9 @@ pub struct FullDisk {
     pub is_of_inodes: bool,
     /// With their bytes, the largest first.
     pub users: Vec<(DiskUser, u64)>,
+    /// The volumes that have former data there, with its bytes, the largest first.
+    #[serde(default)]
+    pub former_data: Vec<(String, u64)>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

@@ -232,6 +232,10 @@ pub enum ProblemCause {
         detail: String,
         process_id: Option<u32>,
     },
+    /// The node was away while the volume got other data. Its copy has writes that exist nowhere else.
+    VolumeMissedWrites {
+        node: String,
+    },
     /// The service writes to the data of another stack. `detail` names the data and those services.
     SecondWriter {
         detail: String,
@@ -435,6 +439,7 @@ impl ProblemCause {
             Self::VolumeUnconfirmed { .. } => "volume-unconfirmed",
             Self::VolumeConflict { .. } => "volume-conflict",
             Self::VolumeWritersUnknown { .. } => "volume-writers-unknown",
+            Self::VolumeMissedWrites { .. } => "volume-missed-writes",
             Self::SecondWriter { .. } => "second-writer",
             Self::ReplicasShareData { .. } => "replicas-share-data",
             Self::WriterStartsFirst { .. } => "writer-starts-first",
@@ -496,6 +501,7 @@ impl ProblemCause {
             | Self::VolumeSuperseded { node }
             | Self::VolumeInaccessible { node }
             | Self::VolumeWritersUnknown { node }
+            | Self::VolumeMissedWrites { node }
             | Self::VolumeForeignWriter { node, .. }
             | Self::VolumeMissing { node } => std::slice::from_ref(node),
             Self::NoLeader { .. }

@@ -4,6 +4,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     fmt,
     ops::Range,
+    time::Duration,
 };
 
 use serde::{Deserialize, Serialize};
@@ -94,6 +95,24 @@ impl ServiceSpec {
         let value = self.labels.get(SHARES_DATA_LABEL);
         value.is_some_and(|value| value == "true")
     }
+}
+
+/// Running time of a node for which it keeps the data that a command has removed.
+pub const REMOVED_DATA_KEPT: Duration = Duration::from_hours(7 * 24);
+
+/// How data has become former data.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum FormerOrigin {
+    /// It was the current data when its volume was removed.
+    Current,
+    /// Other data has taken its place on the same node.
+    Replaced,
+    /// Another node has got the current data.
+    OtherNode,
+    /// An import, a move or a restore has not finished it.
+    Upload,
+    /// A deployment has replaced or removed these files of a project.
+    ProjectFiles,
 }
 
 /// Something that writes to a volume, and is no task of its node.

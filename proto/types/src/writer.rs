@@ -19,6 +19,9 @@ use crate::{
 /// Label of a service whose tasks do not join the IPC namespace of their stack. `ipc: private` sets it.
 pub const PRIVATE_IPC_LABEL: &str = "muster.private_ipc";
 
+/// Label with the value `keep`, for a writer of shared storage that is not to stop when its node loses the managers.
+pub const ON_ISOLATION_LABEL: &str = "muster.on_isolation";
+
 /// The name under which a mount reaches data.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum DataName {
@@ -140,13 +143,14 @@ impl DataOwner {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SecondTask {
     #[error(
-        "several of its tasks would write to {0}; keep one replica, or give each its own data with \
-         {{{{.Task.Slot}}}} in the mount's source, or with the scope node and --replicas-max-per-node 1; {SHARING_ADVICE}"
+        "several of its tasks would write to {0}; keep one replica, mount it read-only, or give each its own data \
+         with {{{{.Task.Slot}}}} in the mount's source, or with the scope node and --replicas-max-per-node 1; \
+         {SHARING_ADVICE}"
     )]
     Replicas(DataName),
     #[error(
-        "with start-first, its old and its new task would both write to {0}; remove that order; \
-         {SHARING_ADVICE}"
+        "with start-first, its old and its new task would both write to {0}; remove that order, or mount it \
+         read-only; {SHARING_ADVICE}"
     )]
     StartFirst(DataName),
 }

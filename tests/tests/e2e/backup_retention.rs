@@ -117,9 +117,9 @@ volumes: {{{volume}: {{{settings}}}}}",
     );
     has(
         said("volume prune --force"),
-        "volume shop_db stays for a rollback",
+        "these volumes are unused, and stay: shop_db",
     );
-    has(said("volume prune --force --all"), "shop_db (");
+    said("volume rm shop_db");
     has(
         said("stack rollback --dry-run shop"),
         "volume shop_db starts empty",
@@ -154,11 +154,11 @@ fn a_volume_that_fills_over_half_of_its_disk_is_backed_up_and_restored() {
     fails(
         &lab,
         "volume restore db",
-        "`muster volume reset db` and `muster volume prune`",
+        "`muster volume reset db` and `muster volume rm --former --now db`",
     );
     lab.muster("service scale app=0");
     lab.muster("volume reset db");
-    lab.until_shown("volume prune --force", "the outdated copy of db");
+    lab.until_shown("volume rm --former --now db", "former data db@");
     lab.muster("volume restore db");
     lab.muster("service scale app=1");
     assert_eq!(lab.shell("app", "md5sum /v/rows"), sum);

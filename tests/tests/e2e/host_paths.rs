@@ -132,14 +132,17 @@ fn the_data_of_a_project_stays_with_its_tasks_through_a_release_a_drain_and_a_re
     lab.muster(&format!("volume restore {data}"));
     assert_eq!(lab.until_shell("shop_web", "cat /data/orders"), "first");
     lab.muster("stack rm shop");
-    lab.muster("volume prune --force --all");
+    lab.muster(&format!(
+        "volume rm {}",
+        lab.muster("volume ls --quiet").replace('\n', " ")
+    ));
     assert_eq!(lab.muster("volume ls --quiet"), "");
     let left = own.map(|dir| fs::read_to_string(dir.join("data/orders")).expect("it stays"));
     assert_eq!(left, ["first\n", "second\n"]);
 }
 
 #[muster_lab::test(full(embedded), lease = 10)]
-fn the_source_of_a_move_stays_superseded_after_a_prune() {
+fn the_source_of_a_move_stays_superseded_after_a_removal() {
     require!(busybox::present());
     let mut lab = BusyboxCluster::make(binary(), 2);
     let own = [0, 1].map(|host| separate(&mut lab, host));
@@ -155,7 +158,7 @@ fn the_source_of_a_move_stays_superseded_after_a_prune() {
     lab.muster(&format!("volume move {data}"));
     lab.until_shell("db", "echo two >/data/rows");
     lab.muster("service rm db");
-    lab.until_shown("volume prune --force", "the pin");
+    lab.muster(&format!("volume rm {data}"));
 
     lab.cluster[1].stop();
     lab.until_shown("node ls", "Down");
@@ -329,7 +332,8 @@ fn a_volume_on_a_disk_of_its_own_is_pinned_and_restored_only_while_that_is_empty
         listed.contains("rows") && !listed.contains(".muster-"),
         "{listed}"
     );
-    lab.muster("volume prune --force");
+    fails(&lab, "volume rm --former shop_db", "add --now");
+    lab.muster("volume rm --former --now shop_db");
     lab.muster("service scale shop_db=1");
     assert_eq!(
         lab.until_shell("shop_db", "cat /data/rows; ls -A /data; stat -c %u /data"),

@@ -42,6 +42,7 @@ mod engine_restart;
 mod exec;
 mod failover;
 mod foreign_containers;
+mod former_data;
 mod host_loss;
 mod host_paths;
 mod hosts;

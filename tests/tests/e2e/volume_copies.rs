@@ -114,7 +114,8 @@ fn a_copy_that_missed_its_successor_waits_and_two_with_writes_are_a_conflict() {
     fails(&lab, "volume adopt db", "--node NODE");
     lab.until_shown("volume inspect --pretty db", "(later generation)");
     lab.muster(&format!("volume adopt --node {old} db"));
-    lab.until_shown("volume prune --force", "the outdated copy of db");
+    assert_eq!(lab.muster("volume prune --force"), "");
+    lab.until_shown("volume rm --former db", "former data db@");
     lab.until_shown("status", "all is well");
 }
 
@@ -194,7 +195,7 @@ fn prune_keeps_the_last_copy_while_the_current_one_does_not_respond() {
     let mut lab = with_volume(2, 0);
     let [first, second] = [0, 1].map(|host| lab.cluster[host].node_id());
     lab.muster(&format!("volume move db --to {second}"));
-    lab.until_shown("volume inspect --pretty db", "(outdated)");
+    lab.until_shown("volume inspect --pretty db", "(former data)");
     lab.power_off(1);
     let pruned = lab.cluster[0].run(&["volume", "prune", "--force"]);
     assert_eq!(pruned.stdout, "", "{pruned:?}");
@@ -260,11 +261,15 @@ fn prune_keeps_what_has_changed_in_an_outdated_copy_before_the_upgrade() {
         lab.cluster.wait_ready(0);
     }
     lab.until_shown("volume inspect --pretty unknown", "Superseded");
-    lab.until_shown("volume prune --force", "has no record of its last task");
-    fails(&lab, "volume prune --force", "has changed since its last");
+    // That release has recorded no last pass of its moves.
+    fails(
+        &lab,
+        "volume prune --force",
+        "may have writes that exist nowhere else",
+    );
     let all = [&rows[0], &rows[1], &given_up];
-    assert_eq!(all.map(|file| file.exists()), [true, false, true]);
-    lab.muster("volume prune --force --all");
+    assert_eq!(all.map(|file| file.exists()), [true; 3]);
+    lab.muster("volume rm --former edited untouched unknown");
     assert_eq!(all.map(|file| file.exists()), [false; 3]);
 }
 

@@ -239,10 +239,10 @@ fn no_data_is_set_aside_frozen_or_pruned_under_a_container_of_compose() {
     assert_eq!(lab.until_shell("reader", "ls /v"), "");
 
     start(&lab, "last", "db:/v");
-    fails(&lab, "volume prune --force", "container last");
+    fails(&lab, "volume rm --former db", "container last");
     lab.until_shown("volume inspect --pretty db", "former-");
     kill(&lab, "last");
-    lab.muster("volume prune --force");
+    lab.muster("volume rm --former db");
     assert!(!lab.muster("volume inspect --pretty db").contains("former-"));
 
     // The engine only protects a volume that a container mounts by its name.
@@ -308,7 +308,8 @@ fn a_path_is_not_set_aside_or_pruned_while_a_container_reaches_it() {
         "rescue",
         &format!("{}:/v", former.expect("former data")),
     );
-    fails(&lab, "volume prune --force", "container rescue");
+    let removal = format!("volume rm --former {}", path.display());
+    fails(&lab, &removal, "container rescue");
 }
 
 #[muster_lab::test(full(embedded, docker))]
@@ -433,7 +434,7 @@ fn nothing_replaces_or_deletes_a_volume_that_a_program_of_the_host_writes_to() {
     lab.muster("service rm app");
     let beside = Path::new(&data).parent().expect("a parent");
     let writer = HostProgram::start(beside, "cd former-*; exec 3>>rows");
-    for command in ["volume prune --force", "volume rm db"] {
+    for command in ["volume rm --former db", "volume rm db"] {
         fails(&lab, command, &writer.shown());
     }
     shell(beside, "grep first former-*/rows");
@@ -455,7 +456,7 @@ fn no_data_is_deleted_under_a_task_that_mounts_it_by_its_path() {
     lab.muster("service scale app=0");
     lab.muster("volume reset db");
     lab.muster("service scale app=1");
-    fails(&lab, "volume prune --force", "service by-path");
+    fails(&lab, "volume rm --former db", "service by-path");
     lab.muster("service rm app");
     fails(&lab, "volume rm db", "service by-path");
     assert_eq!(lab.until_shell("by-path", "cat /v/rows"), "first");
@@ -490,30 +491,27 @@ fn a_task_waits_for_a_container_of_another_engine() {
 }
 
 #[muster_lab::test(full(embedded, docker))]
-fn prune_keeps_data_that_has_changed_since_its_last_task() {
+fn prune_takes_the_source_of_a_move_only_if_it_is_unchanged() {
     require!(busybox::present());
     let lab = with_volume(2, 0);
-    let (source, changed) = (directory(&lab, "db", 0), "has changed since its last task");
-    lab.muster(&format!("volume move db --to {}", lab.cluster[1].node_id()));
+    let [first, second] = [0, 1].map(|host| lab.cluster[host].node_id());
+    let source = directory(&lab, "db", 0);
+    lab.muster(&format!("volume move db --to {second}"));
     shell(Path::new(&source), "echo late >>rows");
-    fails(&lab, "volume prune --force", changed);
+    lab.until_shown("volume ls --former", "a day after the move");
+    fails(
+        &lab,
+        "volume prune --force",
+        "may have writes that exist nowhere else",
+    );
     shell(Path::new(&source), "grep late rows");
-    lab.muster(&format!("volume rm --node {} db", lab.cluster[0].node_id()));
+    lab.muster(&format!("volume rm --node {first} db"));
 
-    // The task's last write is at its stop.
-    let script =
-        "trap 'echo last >/v/rows; exit' TERM; touch /v/begun; while sleep 0.1; do :; done";
-    lab.create_with("own", "--mount source=own,target=/v IMAGE sh -c", &[script]);
-    lab.until_shell("own", "test -e /v/begun");
-    let data = directory(&lab, "db", 1);
-    remove_app(&lab);
-    lab.muster("service rm own");
-    shell(Path::new(&data), "echo nightly >>rows");
-    fails(&lab, "volume prune --force", changed);
-    assert_eq!(lab.muster("volume ls --format {{.Name}}"), "db");
-    shell(Path::new(&data), "grep nightly rows");
-    lab.muster("volume prune --force --all");
-    assert!(!Path::new(&data).exists());
+    let source = directory(&lab, "db", 1);
+    lab.muster(&format!("volume move db --to {first}"));
+    lab.until_shown("volume prune --force", "former data db@");
+    assert!(!Path::new(&source).exists());
+    assert_eq!(lab.until_shell("app", "cat /v/rows"), "first");
 }
 
 #[muster_lab::test(full(embedded, docker))]
@@ -580,10 +578,6 @@ fn a_daemon_that_cannot_see_other_processes_says_so_and_prunes_none_of_their_wri
 
     remove_app(&lab);
     shell(Path::new(&data), "echo unseen >>rows");
-    fails(
-        &lab,
-        "volume prune --force",
-        "has changed since its last task",
-    );
+    assert_eq!(lab.muster("volume prune --force"), "");
     lab.muster("volume rm db");
 }

@@ -120,10 +120,8 @@ fn a_volume_moves_through_an_archive_with_everything_that_its_files_have() {
         &format!("volume rm --node {first} files"),
         "has the current data",
     );
-    assert!(
-        lab.muster("volume prune --force")
-            .contains("the outdated copy of files")
-    );
+    assert_eq!(lab.muster("volume prune --force"), "");
+    lab.muster("volume rm --former files");
     assert!(!Path::new(&outdated).exists());
     until_read(&lab, "app", "rows");
     let current = directory(&lab, "files", 0);
@@ -298,10 +296,7 @@ fn a_renamed_service_and_a_scaled_one_keep_their_data() {
     lab.muster("service scale --quiet slots=1");
     lab.until_shown("volume ls --filter state=unused --quiet", "slot-2");
     assert_eq!(lab.muster("volume prune --force"), "");
-    assert!(
-        lab.muster("volume prune --all --force")
-            .starts_with("slot-2 ")
-    );
+    assert_eq!(lab.muster("volume rm slot-2"), "slot-2");
 }
 
 #[muster_lab::test(full(embedded, docker))]

@@ -205,7 +205,8 @@ fn a_node_holds_back_a_task_whose_mount_leads_to_the_data_of_another_stack() {
     laptop.ok("mkdir -p data/part; ln -s data/part link
         admin service create -q --name db --mount type=bind,source=$PWD/data,target=/data app:1
         admin service create -q --name kv --mount source=kv,target=/data app:1");
-    let volume = laptop.until("admin volume inspect --pretty kv | awk '$1 == \"Path:\" { print $2 }' | grep /");
+    let volume = laptop
+        .until("admin volume inspect --pretty kv | awk '$1 == \"Path:\" { print $2 }' | grep /");
     for (name, source, holder) in [
         ("linked", "$PWD/link", "db"),
         ("direct", volume.as_str(), "kv"),
@@ -282,4 +283,32 @@ fn writers_of_the_previous_release_keep_running_and_are_named_after_the_upgrade(
         "for name in tool workers web; do admin service update -q --label-add {LABEL} $name; done"
     ));
     laptop.until("admin status");
+}
+
+#[muster_lab::test(full(embedded), lease = 5)]
+fn a_cut_cable_gives_shared_storage_no_second_writer() {
+    require!(busybox::present());
+    let laptop = Laptop::new(binary(), &engine::real(), 1);
+    laptop.load_busybox(&["app:1"]);
+    let writer = "trap 'exit' TERM; while :; do hostname >>/data/rows; sleep 0.1; done";
+    laptop.write("writer", writer);
+    laptop.ok(
+        "mkdir shared; admin service create -q --name writer --constraint node.role==worker \
+        --stop-grace-period 1s --mount type=bind,source=$PWD/shared,target=/data \
+        --label muster.scope.$PWD/shared=shared app:1 sh -c \"$(<writer)\"",
+    );
+    let is_on = |host: usize| {
+        let node = laptop.cluster[host].node_id();
+        !laptop.ok(&format!("admin node ps -q {node}")).is_empty()
+    };
+    laptop.until("test -s shared/rows");
+    laptop.hosts.cut(if is_on(1) { 1 } else { 2 });
+    laptop.until(
+        "[ $(uniq shared/rows | wc -l) -gt 1 -a $(tail -n 20 shared/rows | uniq | wc -l) = 1 ]",
+    );
+    assert_eq!(laptop.ok("uniq shared/rows | wc -l"), "2");
+
+    let setting = "admin service inspect --pretty writer | grep -i 'on isolation' | xargs";
+    laptop.ok("admin service update -d --on-isolation keep writer; admin service update -d --env-add A=1 writer");
+    assert_eq!(laptop.ok(setting), "On isolation: keep");
 }

@@ -26,6 +26,10 @@ use muster_types::{
 use super::{failure, ownership};
 use crate::executor::{ExecutorError, Result, labels};
 
+/// The volume with the removed data of all others. The engine would take any other directory among its volumes for one
+/// too, and the daemon's unit cannot rename files to a place outside of them.
+const FORMER_VOLUME: &str = "muster.former-data";
+
 #[async_trait]
 impl VolumeStore for Docker {
     async fn list(&self) -> Result<Vec<NamedVolume>> {
@@ -38,7 +42,10 @@ impl VolumeStore for Docker {
             .map_err(failure::of_engine)?
             .volumes
             .unwrap_or_default();
-        Ok(volumes.into_iter().map(named).collect())
+        let of_users = volumes
+            .into_iter()
+            .filter(|volume| volume.name != FORMER_VOLUME);
+        Ok(of_users.map(named).collect())
     }
 
     async fn find(&self, name: &str) -> Result<Option<NamedVolume>> {
@@ -106,6 +113,18 @@ impl VolumeStore for Docker {
         !path.starts_with("/tmp") && !path.starts_with("/var/tmp")
     }
 
+    async fn former_directory(&self, creates: bool) -> Result<Option<std::path::PathBuf>> {
+        let volume = if creates {
+            Some(
+                self.create(FORMER_VOLUME, &VolumeOptions::default())
+                    .await?,
+            )
+        } else {
+            self.find(FORMER_VOLUME).await?
+        };
+        Ok(volume.and_then(|volume| volume.data))
+    }
+
     async fn remove(&self, name: &str) -> Result<()> {
         match self
             .client()
@@ -145,6 +164,7 @@ fn named(volume: Volume) -> NamedVolume {
         data: is_local.then(|| mount_point.clone()),
         storage: HostStorage::of_options(&volume.driver, &volume.options.into_iter().collect()),
         mount_point: Some(mount_point),
+        has_plugin: volume.driver != VolumeOptions::LOCAL,
     }
 }
 

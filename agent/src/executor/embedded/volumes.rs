@@ -27,6 +27,8 @@ use crate::executor::{ExecutorError, Result, inventory::VolumeDetails};
 const OPTIONS: &str = "options.json";
 /// Prefix of a volume's directory while it is deleted. No name of a volume begins like it.
 const DETACHED: &str = ".removed-";
+/// Directory with the removed data of all volumes.
+const FORMER: &str = ".former";
 
 #[derive(Debug)]
 pub(super) struct Volumes {
@@ -154,6 +156,7 @@ impl Volumes {
             data: options.is_local().then(|| self.files(name)),
             storage: HostStorage::of_options(&options.driver, &options.driver_options),
             mount_point: None,
+            has_plugin: false,
         }
     }
 
@@ -217,6 +220,10 @@ impl VolumeStore for EmbeddedExecutor {
 
     async fn foreign_mounts(&self) -> Result<Vec<ForeignMount>> {
         self.blocking(Inner::foreign_mounts).await?
+    }
+
+    async fn former_directory(&self, _creates: bool) -> Result<Option<PathBuf>> {
+        Ok(Some(self.0.volumes.dir.join(FORMER)))
     }
 
     async fn remove(&self, name: &str) -> Result<()> {

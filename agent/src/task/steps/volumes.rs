@@ -1,11 +1,10 @@
 //! The waits for a task's volumes: for the managers' word that they are the newest, and for
-//! other writers to stop. Also their release.
+//! other writers to stop.
 
 use std::time::Duration;
 
 use muster_types::{
     mount::{MountSource, plain_path},
-    task_state::TaskState,
     volume::Claim,
 };
 use tokio::time::Instant;
@@ -26,14 +25,6 @@ impl Actor {
             }
         }
         false
-    }
-
-    /// Precedes the report that the task has finished. A task that has only waited has not used its volumes.
-    pub(super) async fn release_volumes(&mut self) {
-        let state = self.reporter.status.state;
-        if !state.is_final() && (self.has_claimed_volumes || state >= TaskState::Ready) {
-            self.context.volumes.release(&self.assignment()).await;
-        }
     }
 
     async fn are_volumes_confirmed(&mut self) -> bool {

@@ -12,7 +12,10 @@ use muster_proto::volume_process::SINGLE_FILE_MODE;
 use muster_types::volume::{Claim, Marker};
 use rustix::fs::{Access, Mode, OFlags, XattrFlags};
 
-use super::{FORMER, Kind, MARKER, MarkerFile, VolumeDirectory, create_directory, idle, suffix};
+use super::{
+    FORMER, Kind, MARKER, MarkerFile, VolumeDirectory, create_directory, former::has_changed,
+    suffix,
+};
 use crate::volumes::{
     host_files::{self, Identity},
     measure,
@@ -184,11 +187,9 @@ impl VolumeDirectory {
             |path: &Path| fs::symlink_metadata(path).is_ok_and(|found| found.is_dir());
         if is_directory(next) {
             let used_at = self.marker_file()?.and_then(|file| file.former_used_at);
-            let end = if idle::has_changed(&self.data, used_at) {
-                idle::CHANGED.to_owned()
-            } else {
-                former.map(suffix).unwrap_or_default()
-            };
+            let unchanged =
+                former.filter(|_| used_at.is_some_and(|since| !has_changed(&self.data, since)));
+            let end = unchanged.map(suffix).unwrap_or_default();
             match single_file(next)
                 .filter(|_| matches!(self.kind, Kind::Path) && !self.is_mount_point())
             {
@@ -244,7 +245,7 @@ impl VolumeDirectory {
             fs::remove_file(link)?;
         }
         if former.exists() {
-            self.record_use_of(&former);
+            self.record_setting_aside(&former);
         }
         Ok(())
     }

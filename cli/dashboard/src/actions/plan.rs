@@ -250,7 +250,7 @@ async fn of_restore(
             volume.node_name
         ));
     }
-    lines.push("keep the former data on its node until volume prune".to_owned());
+    lines.push("keep the former data on its node until somebody removes it".to_owned());
     let shrunk = backup
         .shrunk_from_bytes
         .map(|bytes| format!("the backups before this one had {}", show::bytes(bytes)));

@@ -10,8 +10,10 @@ use muster_proto::v1::{self, volume::State};
 use muster_types::show;
 use tonic::Streaming;
 
+use super::former;
 use super::is_pinned;
 use crate::{
+    connect::Daemon,
     context::Context,
     error::Error,
     format::progress::Progress,
@@ -31,6 +33,9 @@ pub struct Args {
     /// Export the copy on this node (default: the current data)
     #[arg(long, value_name = "NODE")]
     pub node: Option<String>,
+    /// Export former data; VOLUME@ID names one item of `muster volume ls --former`
+    #[arg(long)]
+    pub former: bool,
     /// Write the archive to this file, like FILE
     #[arg(short, long, value_name = "FILE", conflicts_with = "file")]
     pub output: Option<PathBuf>,
@@ -53,29 +58,15 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
         ));
     }
     let daemon = context.connect().await?;
-    let volume = daemon.volume(&args.name).await?;
-    let node_id = match args.node {
-        Some(node) => daemon.node(&node).await?.id,
-        None => node_with_data(&volume)?,
+    let node = args.node.as_deref();
+    let (request, expected) = if args.former {
+        of_former_data(&daemon, &args.name, node, context.out).await?
+    } else {
+        of_volume(&daemon, &args.name, node, context.out).await?
     };
-    let expected = volume
-        .copies
-        .iter()
-        .find(|copy| copy.node_id == node_id)
-        .and_then(|copy| copy.size_bytes);
-    if volume.is_mounted {
-        let warning = format!(
-            "a task runs with volume {}, so its files may not fit together; stop it first for a consistent archive",
-            volume.name
-        );
-        context.out.warn(&[warning]);
-    }
-    let request = v1::ExportVolumeRequest {
-        name: volume.name.clone(),
-        node_id,
-    };
+    let name = request.name.clone();
     let export = Export {
-        name: &volume.name,
+        name: &name,
         expected,
         chunks: daemon.volume_data().export(request).await?.into_inner(),
     };
@@ -120,6 +111,64 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     File::open(directory)
         .and_then(|directory| directory.sync_all())
         .map_err(unwritable)
+}
+
+/// The request, and the expected size of the files.
+type ExportSource = (v1::ExportVolumeRequest, Option<u64>);
+
+async fn of_volume(
+    daemon: &Daemon,
+    name: &str,
+    node: Option<&str>,
+    out: &mut Out,
+) -> Result<ExportSource, Error> {
+    let volume = daemon.volume(name).await?;
+    let node_id = match node {
+        Some(node) => daemon.node(node).await?.id,
+        None => node_with_data(&volume)?,
+    };
+    let expected = volume
+        .copies
+        .iter()
+        .find(|copy| copy.node_id == node_id)
+        .and_then(|copy| copy.size_bytes);
+    if volume.is_mounted {
+        let warning = format!(
+            "a task runs with volume {}, so its files may not fit together; stop it first for a consistent archive",
+            volume.name
+        );
+        out.warn(&[warning]);
+    }
+    let request = v1::ExportVolumeRequest {
+        name: volume.name.clone(),
+        node_id,
+        former_id: String::new(),
+    };
+    Ok((request, expected))
+}
+
+async fn of_former_data(
+    daemon: &Daemon,
+    name: &str,
+    node: Option<&str>,
+    out: &mut Out,
+) -> Result<ExportSource, Error> {
+    let mut items = daemon.former_data_of(name, node, out).await?;
+    // `muster status` names this command for them.
+    if items.iter().any(|item| item.has_missed_writes) {
+        items.retain(|item| item.has_missed_writes);
+    }
+    let item = former::choose(name, items)?;
+    let request = v1::ExportVolumeRequest {
+        former_id: if former::is_copy_of_node(&item) {
+            String::new()
+        } else {
+            item.id
+        },
+        name: item.volume,
+        node_id: item.node_id,
+    };
+    Ok((request, item.size_bytes))
 }
 
 fn node_with_data(volume: &v1::Volume) -> Result<String, Error> {

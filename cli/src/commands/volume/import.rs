@@ -31,7 +31,7 @@ pub struct Args {
     /// Node for the data (default: the volume's node, or else this one)
     #[arg(long, value_name = "NODE")]
     pub node: Option<String>,
-    /// Import even if the volume has data; that data is set aside, not removed
+    /// Import even if the volume has data; that becomes former data
     #[arg(short, long)]
     pub force: bool,
     /// Read the archive from this file, like FILE

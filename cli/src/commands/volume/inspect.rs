@@ -177,7 +177,7 @@ fn pretty(volume: &v1::Volume, now: Timestamp) -> String {
     for copy in &volume.copies {
         let role = match (copy.is_current, copy.is_outdated) {
             (true, _) => " (current)",
-            (false, true) => " (outdated)",
+            (false, true) => " (former data)",
             (false, false) if copy.generation > volume.generation => " (later generation)",
             (false, false) => "",
         };
@@ -195,7 +195,7 @@ fn pretty(volume: &v1::Volume, now: Timestamp) -> String {
             lines.under("Superseded", by);
         }
         for former in &copy.former_paths {
-            lines.under("Set aside", former);
+            lines.under("Former data", former);
         }
     }
     lines.text()

@@ -3,7 +3,7 @@
 use muster_proto::v1;
 use muster_types::{service::STACK_LABEL, time::Timestamp};
 
-use super::{STATES, backups, is_pinned, progress, scope, size, size_bytes, state};
+use super::{STATES, backups, former, is_pinned, progress, scope, size, size_bytes, state};
 use crate::{
     context::Context,
     error::Error,
@@ -24,6 +24,7 @@ use crate::{
 #[command(after_help = "Examples:
   muster volume ls
   muster volume ls --filter node=host2
+  muster volume ls --former
   muster volume ls --filter state=unused --quiet")]
 pub struct Args {
     /// Show only volumes that match, by name, label, node, service, scope, state or dangling
@@ -33,6 +34,9 @@ pub struct Args {
     /// and labels must all match.
     #[arg(short, long, value_name = "KEY=VALUE")]
     pub filter: Vec<Filter>,
+    /// List former data instead: that of removed volumes, and what other data has replaced
+    #[arg(long)]
+    pub former: bool,
     #[command(flatten)]
     pub shape: ListFlags,
 }
@@ -57,6 +61,9 @@ const COLUMNS: &[Column] = &[
 const PROBLEMS_MAX: usize = 10;
 
 pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
+    if args.former {
+        return list_former(args, context).await;
+    }
     let filters = Filters::new(
         &args.filter,
         &[
@@ -109,6 +116,20 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
             .warn(&problems.take(PROBLEMS_MAX).collect::<Vec<_>>());
     }
     Ok(())
+}
+
+async fn list_former(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
+    let filters = Filters::new(&args.filter, &["name", "node"])?;
+    let daemon = context.connect().await?;
+    let mut items = daemon.former_data(Vec::new(), context.out).await?;
+    items.retain(|item| {
+        filters.any("name", |name| item.volume.starts_with(name))
+            && filters.any("node", |node| {
+                item.node_name == node || item.node_id == node
+            })
+    });
+    let table = former::table(&items, context.environment.now());
+    args.shape.print(&table, context.out)
 }
 
 fn passes(volume: &v1::Volume, filters: &Filters) -> bool {

@@ -86,7 +86,7 @@ pub struct BackupArgs {
 /// Restore volumes from their backups
 ///
 /// The backup is read beside the present data. Then the volume's tasks stop, and start again with the
-/// data of the backup. The former data stays on its node until `volume prune`. The volume need not
+/// data of the backup. The former data stays on its node until `volume rm --former`. The volume need not
 /// exist, and its node may be lost. Volumes that were backed up together are restored together.
 #[derive(clap::Args, Clone, Debug)]
 #[command(after_help = "Examples:

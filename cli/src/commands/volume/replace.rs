@@ -11,8 +11,8 @@ use crate::{
 
 /// Choose which node's data is the volume, and pin it there
 ///
-/// Tasks that run with another copy are replaced. The other copies stay until `volume prune` or
-/// `volume rm --node` removes them. `volume inspect --pretty` shows their sizes and times.
+/// Tasks that run with another copy are replaced. The other copies become former data,
+/// which `volume ls --former` lists.
 #[derive(clap::Args, Clone, Debug)]
 #[command(after_help = "Examples:
   muster volume adopt shop_db                    the copy that the service runs with
@@ -29,7 +29,7 @@ pub struct AdoptArgs {
 /// Give up the data of a volume, and let its next task start empty
 ///
 /// Use it when the data is lost with its node. It is rejected while a task runs with the volume on a
-/// node that is up. The former data is not removed, and is never mounted again.
+/// node that is up. The present data becomes former data, which stays until you remove it.
 #[derive(clap::Args, Clone, Debug)]
 #[command(after_help = "Examples:
   muster volume reset shop_db

@@ -3,6 +3,7 @@
 use muster_proto::v1;
 use tonic::Code;
 
+use super::former;
 use crate::{
     connect::{Daemon, retry},
     context::{BatchOutcome, Context},
@@ -10,18 +11,26 @@ use crate::{
     out::Out,
 };
 
-/// Remove volumes with their data, on all nodes
+/// Remove volumes on all nodes, and keep their data for seven days
 ///
-/// A volume that a service mounts is not removed. If its last tasks are still stopping, the command
-/// waits for them, up to 20s. The files of a bind mount, or of a volume on a path or a device, stay.
+/// `muster volume recover` brings a volume back in that time. A volume that a service mounts is not
+/// removed. If its last tasks are still stopping, the command waits for them, up to 20s. The files of
+/// a bind mount, or of a volume on a path or a device, stay.
 #[derive(clap::Args, Clone, Debug)]
 #[command(after_help = "Examples:
   muster volume rm shop_db
-  muster volume rm --node host3 shop_db          only an outdated copy")]
+  muster volume rm --former shop_db              only its former data
+  muster volume rm --former --now shop_db        the same for good, which frees the disk")]
 pub struct Args {
     /// Go on even if the node of the volume is down, and do not fail if it does not exist
     #[arg(short, long)]
     pub force: bool,
+    /// Remove only former data; VOLUME@ID names one item of `muster volume ls --former`
+    #[arg(long)]
+    pub former: bool,
+    /// Delete the data for good
+    #[arg(long)]
+    pub now: bool,
     /// Remove only the copy on this node, which must not be the current one
     #[arg(long, value_name = "NODE", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     pub node: Option<String>,
@@ -32,25 +41,81 @@ pub struct Args {
 
 pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     let daemon = context.connect().await?;
+    if !args.now {
+        daemon.check_keeps_removed_data().await?;
+    }
     let mut each = BatchOutcome::default();
     for name in &args.volumes {
-        let node = args.node.clone().unwrap_or_default();
-        let request = v1::DeleteVolumeRequest {
-            name: name.clone(),
-            node,
-            only_former: false,
-            force: args.force,
-            only_outdated: false,
-            only_unchanged: false,
-        };
-        let outcome = match remove(&daemon, &request, context.out).await {
-            Ok(()) => context.out.line(name),
-            Err(error) if args.force && error.code() == Some(Code::NotFound) => Ok(()),
-            Err(error) => Err(error),
+        let outcome = if args.former {
+            remove_former(&daemon, &args, name, context.out).await
+        } else {
+            remove_volume(&daemon, &args, name, context.out).await
         };
         each.note(outcome, context.out)?;
     }
     each.outcome()
+}
+
+async fn remove_volume(
+    daemon: &Daemon,
+    args: &Args,
+    name: &str,
+    out: &mut Out,
+) -> Result<(), Error> {
+    let request = v1::DeleteVolumeRequest {
+        name: name.to_owned(),
+        node: args.node.clone().unwrap_or_default(),
+        force: args.force,
+        now: args.now,
+        ..v1::DeleteVolumeRequest::default()
+    };
+    match remove(daemon, &request, out).await {
+        Ok(()) => out.line(name),
+        Err(error) if args.force && error.code() == Some(Code::NotFound) => Ok(()),
+        Err(error) => Err(error),
+    }
+}
+
+async fn remove_former(
+    daemon: &Daemon,
+    args: &Args,
+    name: &str,
+    out: &mut Out,
+) -> Result<(), Error> {
+    let mut items = daemon
+        .former_data_of(name, args.node.as_deref(), out)
+        .await?;
+    if items.is_empty() && !args.force {
+        return Err(former::none_found(name));
+    }
+    // The copy of a node takes the former data beside it along.
+    items.sort_by_key(former::is_copy_of_node);
+    for item in &items {
+        if item.remaining_ms.is_some() && !args.now {
+            out.note(format_args!(
+                "{} is removed already; --now deletes it for good",
+                former::describe(item)
+            ));
+            continue;
+        }
+        let is_copy = former::is_copy_of_node(item);
+        let request = v1::DeleteVolumeRequest {
+            name: item.volume.clone(),
+            node: item.node_id.clone(),
+            only_former: !is_copy,
+            former_id: if is_copy {
+                String::new()
+            } else {
+                item.id.clone()
+            },
+            force: args.force,
+            now: args.now,
+            only_unchanged: false,
+        };
+        remove(daemon, &request, out).await?;
+        out.line(former::describe(item))?;
+    }
+    Ok(())
 }
 
 pub(super) async fn remove(

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use muster_types::{node::NodeState, task::Task, volume::ExpectedContent};
+use muster_types::{node::NodeState, task::Task};
 
 use super::{backups, moves::VolumeGroup, verification};
 use crate::state::{OperationFailure, OperationKind, OperationStep, StepOutput, VolumeOperation};
@@ -266,23 +266,6 @@ fn check_target(view: ClusterView<'_>, row: &VolumeOperation) -> Result<(), Oper
 
 /// Returns the copies that moves have left behind for long enough, and whose volumes are intact.
 pub fn expired(view: ClusterView<'_>) -> impl Iterator<Item = &LeftCopy> {
-    let (known, operations) = (view.state.volumes(), view.state.operations());
-    operations.left_behind.iter().filter(move |copy| {
-        copy.since + LEFT_COPY_MAX <= view.now
-            && !copy.is_written
-            && !known.is_unconfirmed()
-            && !known.lacks_reports(&copy.name)
-            && operations.of_volume(&copy.name).is_none()
-            && known.get(&copy.name).is_some_and(|volume| {
-                volume.content == ExpectedContent::Marked
-                    && volume.generation > copy.marker.generation
-                    && !known.is_missing(volume)
-                    && !known.is_contested(volume)
-                    && (volume.node == Some(copy.node)
-                        || !crate::volumes::removal::is_used_on(view.state, volume, copy.node))
-                    && volume
-                        .node
-                        .is_some_and(|node| view.liveness.of(node) == NodeState::Ready)
-            })
-    })
+    let redundant = crate::volumes::removal::redundant_copies(view);
+    redundant.filter(move |copy| copy.since + LEFT_COPY_MAX <= view.now)
 }

@@ -100,6 +100,11 @@ fn disk(disk: &FullDisk) -> ProblemCause {
         DiskUser::Service(name) => format!("service {name} ({})", show::bytes(*bytes)),
         DiskUser::Volume(name) => format!("volume {name} ({})", show::bytes(*bytes)),
     });
+    let former = disk.former_data.iter();
+    let users = users
+        .chain(former.map(|(name, bytes)| {
+            format!("former data of volume {name} ({})", show::bytes(*bytes))
+        }));
     ProblemCause::DiskLow {
         detail: format!(
             "the disk of {} has used {} % of its {what}",

@@ -32,12 +32,12 @@ pub enum DataEffect {
     ProjectStartsEmpty { volume: String, stack: String },
     #[error(
         "volume {0} starts empty, because its data was removed; bring it back first with \
-         `muster volume restore {0}`"
+         `muster volume recover {0}`, or after seven days with `muster volume restore {0}`"
     )]
     StartsEmptyAgain(String),
     #[error(
         "volume {0} leaves its data behind: no service mounts it any more, and \
-         `muster volume prune` can remove it"
+         `muster volume rm {0}` removes it"
     )]
     LeavesData(String),
     #[error(

@@ -1,17 +1,20 @@
-//! Which data `volume prune` may remove.
+//! Which copies of a volume are former data, and which of those exist elsewhere too.
 
 use std::collections::BTreeSet;
 
 use muster_types::{
     id::NodeId,
+    node::NodeState,
     service::ServiceSpec,
     stack::RevisionStatus,
-    time::Timestamp,
     volume::{ExpectedContent, Volume, VolumeCopy},
 };
 
-use super::{drafted, of_service, of_task};
-use crate::state::State;
+use super::of_task;
+use crate::{
+    liveness::ClusterView,
+    state::{LeftCopy, State},
+};
 
 /// Returns whether the node has an earlier generation that no task has used since. While the volume's own
 /// data is in doubt, any copy may be the last one.
@@ -57,24 +60,35 @@ fn is_earlier(volume: &Volume, copy: VolumeCopy) -> bool {
     }
 }
 
-/// Returns the volumes of which the node has an earlier generation, each with the time at which a move has left that.
-pub fn earlier_copies(
-    state: &State,
-    node: NodeId,
-) -> impl Iterator<Item = (&Volume, Option<Timestamp>)> {
+/// Returns the volumes of which the node has an earlier generation, while another node has the current one.
+pub fn earlier_copies(state: &State, node: NodeId) -> impl Iterator<Item = &Volume> {
     let known = state.volumes();
-    let replaced = known.pinned().filter(|volume| volume.generation > 1);
-    replaced.filter_map(move |volume| {
-        let copy = known.copy(&volume.name, node)?;
-        let since = || {
-            let mut all = state.operations().left_behind.iter();
-            let left = all.find(|left| {
-                (&left.name, left.node) == (&volume.name, node)
-                    && copy.generation_of(volume) == Some(left.marker.generation)
-            });
-            Some(left?.since)
-        };
-        (volume.node != Some(node) && is_earlier(volume, copy)).then(|| (volume, since()))
+    known.pinned().filter(move |volume| {
+        let copy = known.copy(&volume.name, node);
+        volume.node != Some(node) && copy.is_some_and(|copy| is_earlier(volume, copy))
+    })
+}
+
+/// Returns the copies that moves have left behind, and whose writes the volume's intact data has too. Only these are
+/// deleted without being named: by `volume prune`, and a day after their move. The node checks that they are unchanged.
+pub fn redundant_copies(view: ClusterView<'_>) -> impl Iterator<Item = &LeftCopy> {
+    let state = view.state;
+    let known = state.volumes();
+    state.operations().left_behind.iter().filter(move |copy| {
+        !copy.is_written
+            && !known.is_unconfirmed()
+            && !known.lacks_reports(&copy.name)
+            && state.operations().of_volume(&copy.name).is_none()
+            && known.get(&copy.name).is_some_and(|volume| {
+                volume.content == ExpectedContent::Marked
+                    && volume.generation > copy.marker.generation
+                    && !known.is_missing(volume)
+                    && !known.is_contested(volume)
+                    && (volume.node == Some(copy.node) || !is_used_on(state, volume, copy.node))
+                    && volume
+                        .node
+                        .is_some_and(|node| view.liveness.of(node) == NodeState::Ready)
+            })
     })
 }
 
@@ -104,14 +118,4 @@ pub(crate) fn rollback_specs(state: &State) -> impl Iterator<Item = &ServiceSpec
             .map(|one| &one.spec)
     });
     of_services.chain(of_stacks)
-}
-
-/// Returns the volumes that they mount.
-#[must_use]
-pub fn of_rollbacks(state: &State) -> BTreeSet<String> {
-    let mut names = BTreeSet::new();
-    for spec in rollback_specs(state).filter(|spec| !spec.task.container.mounts.is_empty()) {
-        names.extend(of_service(state, &drafted(state, spec)).map(|one| one.name.into_owned()));
-    }
-    names
 }

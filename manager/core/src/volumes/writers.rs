@@ -13,12 +13,15 @@ use std::{
 
 use muster_types::{
     id::NodeId,
+    isolation::OnIsolation,
     mount::plain_path,
+    node::NodeDescription,
+    rollout::UpdateOrder,
     runs::ServiceRole,
     service::ServiceSpec,
     stack::Stack,
     volume::{Pinning, VolumeCopy},
-    writer::{DataName, DataOwner, SecondTask, WrittenData},
+    writer::{DataName, DataOwner, ON_ISOLATION_LABEL, SecondTask, WrittenData},
 };
 
 use super::{distinct_slots, drafted, of_service, slot_filler};
@@ -331,9 +334,51 @@ pub(crate) fn breaches(state: &State) -> Vec<(&ServiceSpec, Breach)> {
     found
 }
 
+/// Makes a writer of shared storage stop when its node is cut off, because its successor would start on another node.
+/// Returns the data for which it does that, if the `current` spec lacks the setting.
+///
+/// An update that replaces no task gets no new setting, so it still replaces none.
+pub fn stop_in_isolation(
+    state: &State,
+    current: Option<&ServiceSpec>,
+    spec: &mut ServiceSpec,
+    is_deployment: bool,
+) -> Option<DataName> {
+    if spec
+        .labels
+        .get(ON_ISOLATION_LABEL)
+        .is_some_and(|value| value == "keep")
+    {
+        spec.task.on_isolation = OnIsolation::Keep;
+        return None;
+    }
+    let replaces_tasks = match current {
+        Some(current) => {
+            is_deployment || current.task != spec.task || current.mode.replicas() == Some(0)
+        }
+        None => spec.runs.origin().is_none(),
+    };
+    // A global service has no successors on other nodes. The order start-first is rejected, or not followed.
+    let is_due = replaces_tasks
+        && spec.role == ServiceRole::Ordinary
+        && spec.task.on_isolation == OnIsolation::Keep
+        && !spec.shares_data()
+        && !spec.mode.is_global()
+        && ![spec.update.order, spec.rollback.order].contains(&UpdateOrder::StartFirst)
+        && state.nodes().nth(1).is_some();
+    if !is_due {
+        return None;
+    }
+    let mut written = observed_data(state, spec).into_iter();
+    let shared = written.find(|data| data.is_shared_storage)?;
+    spec.task.on_isolation = OnIsolation::Stop;
+    let is_new = current.is_none_or(|current| current.task.on_isolation == OnIsolation::Keep);
+    is_new.then_some(shared.name)
+}
+
 /// Returns whether the upgrade from version 0.3 is complete. Before that, only a change that adds a writing task is
 /// rejected, because version 0.3 has rejected those that it recognized.
 pub(crate) fn applies_to_existing_specs(state: &State) -> bool {
     let mut descriptions = state.nodes().filter_map(|node| node.description.as_ref());
-    !descriptions.any(|description| description.muster_version.starts_with("0.3."))
+    !descriptions.any(NodeDescription::is_previous_release)
 }

@@ -73,6 +73,7 @@ enum Step {
     Rename,
     Rollback,
     Remove,
+    RemoveVolumes,
     Prune,
     /// The managers have not noticed the loss yet.
     LoseHostAndPrune(u32),
@@ -101,6 +102,7 @@ fn step() -> impl Strategy<Value = Step> {
             Rename,
             Rollback,
             Remove,
+            RemoveVolumes,
             Prune,
             LoseHostAndPrune(host),
             Drain(host),
@@ -216,6 +218,7 @@ impl Operator {
                 id.into_iter()
                     .for_each(|id| _ = self.site.commit(Command::RemoveService { id }));
             }
+            Step::RemoveVolumes => self.remove_unused_volumes(),
             Step::Prune => self.prune(),
             Step::LoseHostAndPrune(host) => {
                 self.site.power_off(node_id(host));
@@ -365,58 +368,67 @@ impl Operator {
         }));
     }
 
+    /// No command has named this data, so all its writes must be on another host that is on.
     fn prune(&mut self) {
+        let redundant = removal::redundant_copies(self.site.view());
+        let redundant: Vec<_> = redundant
+            .filter(|copy| !is_path(&copy.name))
+            .cloned()
+            .collect();
+        for copy in redundant {
+            let name = &copy.name;
+            let current = self
+                .site
+                .state
+                .volumes()
+                .get(name)
+                .and_then(|volume| volume.node);
+            let is_confirmed = current.is_some_and(|node| !self.site.off.contains(&node));
+            if self.site.off.contains(&copy.node)
+                || !is_confirmed && self.rules != Rules::PruneUnconfirmed
+            {
+                continue;
+            }
+            let place = (copy.node, name.clone());
+            if self
+                .site
+                .disks
+                .get(&place)
+                .is_none_or(|disk| disk.marker != Some(copy.marker))
+            {
+                continue;
+            }
+            let removed = self.site.disks.remove(&place).expect("it is there");
+            if !removed.writes.is_subset(&self.site.reachable(name)) {
+                let node = copy.node;
+                self.site.violate(format!(
+                    "prune removes the last copy of {name} that is reachable, on {node}"
+                ));
+            }
+        }
+    }
+
+    /// The command names each volume.
+    fn remove_unused_volumes(&mut self) {
         for name in self.layout.names {
             let (state, down) = (self.site.state.clone(), self.site.down());
-            let Some(volume) = state.volumes().get(name) else {
-                continue;
-            };
-            let holders = Vec::from_iter(state.volumes().copies(name).map(|(node, _)| node));
+            let holders: Vec<NodeId> = state.volumes().copies(name).map(|(node, _)| node).collect();
             let users = volumes::users(&state).remove(name).unwrap_or_default();
             let names = state.nodes().map(|node| (node.id, String::new())).collect();
-            if volumes::obstacle(&state, &down, &names, name, &users).is_some() {
+            let is_removable = state.volumes().get(name).is_some()
+                && users.services.is_empty()
+                && volumes::obstacle(&state, &down, &names, name, &users).is_none()
+                && holders.iter().all(|node| !self.site.off.contains(node));
+            if !is_removable {
                 continue;
             }
-            if users.services.is_empty() {
-                if !removal::of_rollbacks(&state).contains(name)
-                    && holders.iter().all(|node| !self.site.off.contains(node))
-                {
-                    // The prompt names the volume.
-                    self.site.owed.remove(name);
-                    holders
-                        .iter()
-                        .for_each(|node| self.site.remove_volume(*node, name));
-                    self.site.commit(Command::Volumes(VolumeCommand::Remove {
-                        name: name.to_owned(),
-                    }));
-                }
-                continue;
+            self.site.owed.remove(name);
+            for node in holders {
+                self.site.remove_volume(node, name);
             }
-            let is_confirmed = !volume.content.has_data()
-                || volume
-                    .node
-                    .is_some_and(|node| !self.site.off.contains(&node));
-            for node in holders
-                .into_iter()
-                .filter(|node| removal::is_outdated(&state, &down, volume, *node))
-            {
-                if self.site.off.contains(&node)
-                    || !is_confirmed && self.rules != Rules::PruneUnconfirmed
-                {
-                    continue;
-                }
-                let removed = self
-                    .site
-                    .disks
-                    .remove(&(node, name.to_owned()))
-                    .expect("it was reported");
-                let owed = &removed.writes & &self.site.owed.get(name).cloned().unwrap_or_default();
-                if !owed.is_subset(&self.site.reachable(name)) {
-                    self.site.violate(format!(
-                        "prune removes the last copy of {name} that is reachable, on {node}"
-                    ));
-                }
-            }
+            let name = name.to_owned();
+            self.site
+                .commit(Command::Volumes(VolumeCommand::Remove { name }));
         }
     }
 
@@ -565,7 +577,7 @@ fn no_mistake_loses_data_that_its_command_did_not_name() {
 
 #[test]
 fn a_path_whose_node_follows_from_other_data_is_pinned_before_its_task_starts() {
-    use Step::{Deploy, Drain, Prune, Remove, Rename};
+    use Step::{Deploy, Drain, Remove, RemoveVolumes, Rename};
     let mut operator = Operator::new(
         Rules::Present,
         Layout {
@@ -573,7 +585,7 @@ fn a_path_whose_node_follows_from_other_data_is_pinned_before_its_task_starts() 
             has_log: true,
         },
     );
-    [Rename, Drain(1), Remove, Prune, Deploy]
+    [Rename, Drain(1), Remove, RemoveVolumes, Deploy]
         .into_iter()
         .for_each(|step| operator.take(step));
     assert_eq!(operator.site.violation, None);

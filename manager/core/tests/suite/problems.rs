@@ -76,6 +76,7 @@ impl TestCluster {
             dead_ports: &Default::default(),
             probers: &self.probers,
             foreign_writers: &self.foreign_writers,
+            missed_writes: &[],
             now: world.now,
             liveness: world.liveness(),
             voters: &self.voters,
@@ -641,6 +642,7 @@ fn observations_count_while_both_nodes_are_up() {
             path: "/var".to_owned(),
             used_percent: 91,
             is_of_inodes: false,
+            former_data: vec![("old".to_owned(), 1 << 30)],
             users: vec![(DiskUser::Service("hog".to_owned()), 2 << 30)],
         });
     });

@@ -139,9 +139,14 @@ pub(super) fn filter(
             with!(|view, it: StatsResponse| it.tasks.retain(|usage| view.has_task(&usage.task_id)))
         }
         Rpc::ListStacks => with!(|view, it: ListStacksResponse| view.stacks(&mut it.stacks)),
-        Rpc::ListVolumes => with!(|view, it: ListClusterVolumesResponse| it
-            .volumes
-            .retain_mut(|volume| view.volume(volume))),
+        Rpc::ListVolumes => with!(|view, it: ListClusterVolumesResponse| {
+            it.volumes.retain_mut(|volume| view.volume(volume));
+            if let Some(former) = &mut it.former {
+                former
+                    .items
+                    .retain(|item| view.token.covers(owners::of(view.state, &item.volume)));
+            }
+        }),
         Rpc::ListRoutes => with!(|view, it: ListRoutesResponse| it
             .routes
             .retain(|route| view.has_named(&route.service))),

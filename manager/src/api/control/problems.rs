@@ -37,7 +37,7 @@ impl Control {
         // The check visits every task, so it reads a copy and does not delay the log.
         let state = self.state_with_probed_nodes().await?;
         let of_losses = self.loss_problems(&state).await?;
-        self.refresh_foreign_writers().await;
+        self.refresh_volume_problems().await;
         Ok(Response::new(v1::ListProblemsResponse {
             problems: self
                 .handle
@@ -118,6 +118,7 @@ impl Handle {
             dead_ports: &self.sessions.dead_ports(),
             probers: &self.probers(),
             foreign_writers: &self.sessions.foreign_writers(),
+            missed_writes: &self.sessions.missed_writes(),
             routes: &self.route_table(state),
         };
         let mut problems = problems::list(state, &facts);

@@ -307,6 +307,7 @@ impl Control {
             known: known.as_ref(),
         };
         let mut admitted = admission::admit(host, spec, current, resolve).await?;
+        warnings.extend(self.stop_in_isolation(&mut admitted.spec, current, deployment.is_some()));
         // A single update names its mounts itself.
         if let Some(needs) = deployment {
             let named = admitted.spec.task.container.mounts.len();

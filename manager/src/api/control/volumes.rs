@@ -2,6 +2,7 @@
 
 mod admission;
 mod backup;
+mod former;
 mod labels;
 mod listing;
 mod operations;
@@ -53,10 +54,14 @@ impl Volumes for Control {
         &self,
         request: Request<v1::ListClusterVolumesRequest>,
     ) -> RpcResult<v1::ListClusterVolumesResponse> {
-        let v1::ListClusterVolumesRequest { names, with_sizes } = request.into_inner();
+        let v1::ListClusterVolumesRequest {
+            names,
+            with_sizes,
+            with_former,
+        } = request.into_inner();
         self.up_to_date().await?;
         // The plan of a stack makes this request. It must not prevent a rollback to the previous version.
-        let is_plan = !names.is_empty() && !with_sizes;
+        let is_plan = !names.is_empty() && !with_sizes && !with_former;
         if is_plan
             && self
                 .handle
@@ -93,7 +98,14 @@ impl Volumes for Control {
         if with_sizes {
             listing::add_details(&mut volumes, &sessions);
         }
-        Ok(Response::new(v1::ListClusterVolumesResponse { volumes }))
+        let mut former = None;
+        if with_former {
+            former = Some(self.list_former(&names).await);
+        }
+        Ok(Response::new(v1::ListClusterVolumesResponse {
+            volumes,
+            former,
+        }))
     }
 
     async fn create_volume(
@@ -288,10 +300,13 @@ impl Control {
         Ok(())
     }
 
-    /// A writer may have stopped since the last survey, as in a takeover from Compose.
-    pub(super) async fn refresh_foreign_writers(&self) {
+    /// A writer may have stopped since the last survey, as in a takeover from Compose. Missed writes may
+    /// have been exported.
+    pub(super) async fn refresh_volume_problems(&self) {
         let by_node = self.handle.sessions.foreign_writers().into_values();
         let mut names = BTreeSet::from_iter(by_node.flat_map(BTreeMap::into_keys));
+        let missed = self.handle.sessions.missed_writes().into_iter();
+        names.extend(missed.map(|(_, name)| name));
         self.handle
             .replica
             .read(|state| names.retain(|name| state.volumes().get(name).is_some()));

@@ -10,23 +10,17 @@ use muster_core::{
     },
     rejection::OperationError,
     state::{
-        BackupPart, BackupReason, BackupSubject, LeftCopy, Maintenance, OperationFailure,
-        OperationKind, OperationStep, RepositoryAccess, State, StepOutput, StoredBackup,
-        VolumeOperation,
+        BackupPart, BackupReason, BackupSubject, Maintenance, OperationFailure, OperationKind,
+        OperationStep, RepositoryAccess, State, StepOutput, StoredBackup, VolumeOperation,
     },
     volumes,
 };
 use muster_proto::v1::{
-    self,
-    stored_backup::Reason,
-    volume_job::Action,
-    volume_job_status::State as WireState,
+    self, stored_backup::Reason, volume_job::Action, volume_job_status::State as WireState,
     volume_operation::Step,
-    volume_request::{Expire, Remove, Request},
 };
 use muster_types::{
     backup::{BackupMethod, BackupPolicy, SettingsSource},
-    id::NodeId,
     schedule::TIME_ZONE_DEFAULT,
     task::Task,
     task_state::TaskState,
@@ -306,27 +300,6 @@ fn add_policy(
     };
     job.set_action(action);
     job.task_ids = tasks.iter().map(|task| task.id.to_string()).collect();
-}
-
-fn tasks_on<'a>(state: &'a State, node: NodeId, name: &'a str) -> impl Iterator<Item = &'a Task> {
-    state
-        .tasks_of_node(node)
-        .filter(move |task| volumes::of_task(state, task).any(|one| one.name == name))
-}
-
-pub(super) fn expiry(state: &State, copy: &LeftCopy) -> Request {
-    let finished = tasks_on(state, copy.node, &copy.name).filter(|task| !task.holds_resources());
-    let remove = Remove {
-        name: copy.name.clone(),
-        only_former: false,
-        keeps_marker: false,
-        only_unchanged: false,
-        task_ids: finished.map(|task| task.id.to_string()).collect(),
-    };
-    Request::Expire(Expire {
-        remove: Some(remove),
-        marker: Some(copy.marker.into()),
-    })
 }
 
 pub(super) fn failed(id: &str, error: &str) -> v1::VolumeJobStatus {

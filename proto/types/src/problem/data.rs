@@ -1,4 +1,4 @@
-//! The reason and the next step of the problems with writers, in words.
+//! The reason and the next step of the problems with writers and former data, in words.
 
 use crate::writer::SHARING_ADVICE;
 
@@ -22,5 +22,17 @@ pub(super) fn writer_starts_first(data: &str) -> (String, String) {
             "it writes to {data}, so its old task stops first despite start-first, and its next deployment is rejected"
         ),
         format!("remove that order; {SHARING_ADVICE}"),
+    )
+}
+
+pub(super) fn missed_writes(volume: &str, node: &str) -> (String, String) {
+    (
+        format!(
+            "node {node} was away while it got other data, and has former data with writes that exist nowhere else"
+        ),
+        format!(
+            "save them with `muster volume export --former --node {node} {volume} FILE`, or dismiss them with \
+             `muster volume rm --former --node {node} {volume}`"
+        ),
     )
 }

@@ -87,7 +87,7 @@ impl Problem {
                     [] => detail.clone(),
                     users => format!("{detail}; the largest users: {}", users.join(", ")),
                 },
-                "free space with `muster service rm`, `muster volume rm` or \
+                "free space with `muster service rm`, `muster volume rm --now` (with --former for former data) or \
                  `muster image prune --cluster`, or enlarge the disk"
                     .to_owned(),
             ),
@@ -338,6 +338,7 @@ impl Problem {
                      {SHARES_DATA_LABEL}=true"
                 ),
             ),
+            Cause::VolumeMissedWrites { node } => data::missed_writes(name, node),
             Cause::SecondWriter { detail } => data::second_writer(detail),
             Cause::ReplicasShareData { detail } => data::replicas_share_data(detail),
             Cause::WriterStartsFirst { detail } => data::writer_starts_first(detail),

@@ -48,7 +48,7 @@ pub(super) type Writes = BTreeSet<u32>;
 pub(super) struct Disk {
     pub(super) writes: Writes,
     /// `None` for the files that stay at a path after the removal of their volume.
-    marker: Option<Marker>,
+    pub(super) marker: Option<Marker>,
     is_superseded: bool,
     /// The host was up while the managers knew of a later generation.
     could_know: bool,

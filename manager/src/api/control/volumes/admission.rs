@@ -22,6 +22,7 @@ use muster_types::{
         ExpectedContent, Pinning, SCOPE_CLUSTER, SCOPE_LABEL, SHARES_DATA_LABEL, scope_label,
     },
     waiting::{VolumeObstacle, WaitingOn},
+    writer::ON_ISOLATION_LABEL,
 };
 use tonic::Status;
 
@@ -106,6 +107,25 @@ impl Control {
                     .collect()),
             }
         })
+    }
+
+    /// Gives a writer of shared storage its default. Returns a warning if that is new.
+    pub(in crate::api::control) fn stop_in_isolation(
+        &self,
+        spec: &mut ServiceSpec,
+        current: Option<&Service>,
+        is_deployment: bool,
+    ) -> Option<String> {
+        let current = current.map(|service| &service.spec);
+        let replica = &self.handle.replica;
+        let data = replica.read(|state| {
+            volumes::writers::stop_in_isolation(state, current, spec, is_deployment)
+        })?;
+        Some(format!(
+            "service {} writes to the shared storage {data}, so its task stops when its node loses the managers; the \
+             label {ON_ISOLATION_LABEL}=keep lets it run on beside its successor",
+            spec.name
+        ))
     }
 
     /// Has the next surveys look for the host storage that the service will pin.

@@ -1,6 +1,5 @@
 //! Volumes as users see them: pinned ones, and every other name under which a node has a volume.
 
-use muster_types::service::Service;
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
@@ -47,11 +46,6 @@ pub(super) fn volumes(state: &State, down: &BTreeSet<NodeId>, names: &[String]) 
         policies: backups::policies(state),
         state,
         down,
-        of_rollbacks: removal::of_rollbacks(state),
-        with_slot_volumes: state
-            .services()
-            .filter(|service| volumes::has_slot_volumes(state, service))
-            .collect(),
         nodes: state
             .nodes()
             .map(|node| (node.id, node_names.of(node)))
@@ -106,8 +100,6 @@ struct Listing<'a> {
     state: &'a State,
     down: &'a BTreeSet<NodeId>,
     nodes: BTreeMap<NodeId, String>,
-    with_slot_volumes: Vec<&'a Service>,
-    of_rollbacks: BTreeSet<String>,
 }
 
 impl Listing<'_> {
@@ -139,12 +131,6 @@ impl Listing<'_> {
                 .tasks
                 .iter()
                 .any(|task| task.status.state == TaskState::Running),
-            is_spare: users.services.is_empty()
-                && (self.of_rollbacks.contains(name)
-                    || self
-                        .with_slot_volumes
-                        .iter()
-                        .any(|service| volumes::is_of_a_slot(self.state, service, name))),
             copies,
             storage: storage(self.state, name)
                 .map_or(Storage::Unspecified, |(_, storage)| storage)

@@ -18,7 +18,7 @@ use muster_proto::{
 use muster_types::{host_storage::is_path, id::NodeId, validate, volume::VolumeCopy};
 use tonic::Status;
 
-use super::{Control, check_exists, chosen_node, volume_name};
+use super::{Control, check_exists, chosen_node, former::check_keeps_data, volume_name};
 use crate::{
     api::control::request::{Repetition, RequestContext},
     dispatcher::volume_requests::confirm_current,
@@ -46,6 +46,9 @@ impl Control {
         let name = &request.name;
         validate::volume_or_path(name).map_err(|error| status::malformed(&error))?;
         self.refresh(name).await?;
+        if request.only_unchanged {
+            return self.prune(&request).await.map(|()| Vec::new());
+        }
         let confirmation = if request.node.is_empty() || request.force {
             Ok(())
         } else {
@@ -64,9 +67,7 @@ impl Control {
         confirmation.map_err(|why| {
             Status::failed_precondition(format!(
                 "this may be the last copy of volume {name}, because {why}; try again once \
-                 `muster volume ls` shows no problem, or remove it all the same with \
-                 `muster volume rm --force --node {} {name}`",
-                targets.first().map_or("NODE", |target| &target.node_name)
+                 `muster volume ls` shows no problem, or add --force to remove it all the same"
             ))
         })?;
         let (mut reachable, mut warnings) = (Vec::new(), Vec::new());
@@ -87,6 +88,11 @@ impl Control {
                 .filter(|_| !down.contains(&target.node))
             {
                 Some(Some(session)) => {
+                    if !request.now {
+                        self.handle
+                            .replica
+                            .read(|state| check_keeps_data(state, target.node))?;
+                    }
                     reachable.push((session, target));
                     continue;
                 }
@@ -107,10 +113,10 @@ impl Control {
                 "the data of volume {name} stays on node {node}, which {why}"
             ));
         }
-        let part = match (request.only_former, request.only_outdated) {
-            (true, _) => "the former data of ",
-            (false, true) => "the outdated copy of ",
-            (false, false) => "",
+        let part = if request.only_former || !request.node.is_empty() {
+            "the former data of "
+        } else {
+            ""
         };
         // Any node may reject the removal, and the current data must not be gone by then.
         reachable.sort_by_key(|(_, target)| Some(target.node) == own);
@@ -168,7 +174,10 @@ fn targets(
 ) -> Result<Vec<RemovalTarget>, Status> {
     let (name, known) = (&request.name, state.volumes());
     super::check_idle(state, name)?;
-    check_exists(state, name)?;
+    // Former data outlives its volume.
+    if request.former_id.is_empty() {
+        check_exists(state, name)?;
+    }
     let users = volumes::users(state)
         .remove(name.as_str())
         .unwrap_or_default();
@@ -185,12 +194,6 @@ fn targets(
             }
             let is_outdated =
                 pinned.is_some_and(|volume| removal::is_outdated(state, down, volume, node));
-            if request.only_outdated && !is_outdated {
-                return Err(Status::failed_precondition(format!(
-                    "the copy of volume {name} on node {node_name} may be needed now, and stays; \
-                     `muster volume ls` shows its state"
-                )));
-            }
             if !is_outdated
                 && pinned.is_some_and(|volume| {
                     volume.node == Some(node) || copy == Some(VolumeCopy::Marked(volume.marker()))
@@ -198,7 +201,7 @@ fn targets(
             {
                 return Err(Status::failed_precondition(format!(
                     "node {node_name} has the current data of volume {name}; leave out --node to \
-                     remove the whole volume"
+                     remove the whole volume, or add --former to remove only its former data"
                 )));
             }
             [node].into()
@@ -254,7 +257,10 @@ fn targets(
         let request = Remove {
             name: name.clone(),
             only_former: request.only_former,
-            only_unchanged: request.only_unchanged,
+            only_unchanged: false,
+            now: request.now,
+            former_id: request.former_id.clone(),
+            is_former_copy: pinned.is_some_and(|volume| volume.node != Some(node)),
             task_ids: finished.collect(),
             keeps_marker: request.node.is_empty() && has_superseded_copy(state, name),
         };
