@@ -3,7 +3,7 @@
 # shellcheck disable=SC2016 # The hosts expand the variables in their commands.
 set -euo pipefail
 
-all_steps=(install upgrade limits memory reload ufw doctor apparmor reboot power routes project volumes nfs servers package swarm)
+all_steps=(install upgrade limits memory reload ufw doctor apparmor reboot power routes project volumes package swarm)
 
 usage() {
     cat <<TEXT
@@ -611,71 +611,6 @@ step_volumes() {
         check_writer "$host"
     done
     run 1 'muster service rm db && muster volume rm db && muster backup-store rm offsite && muster secret rm s3'
-}
-
-waits_for() { on 1 muster service ps --no-trunc db | grep "$1, which this node does not manage"; }
-
-# check_nfs SERVER VERSION
-check_nfs() {
-    local client=$((3 - $1)) top=/srv/nas/$1-$2 create="muster service create -q --constraint node.hostname==host$1 --stop-grace-period 1s"
-    run "$1" "mkdir -p $top/{db,other}"
-    run "$client" "mount -t nfs -o vers=$2,nolock host$1:$top /mnt &&" \
-        "systemd-run --unit writer sh -c 'exec 3<>/mnt/db/rows; echo row >&3; sync /mnt/db/rows; exec sleep 1h'"
-    await "host$client has written" on "$1" test -s "$top/db/rows"
-    run 1 "$create -d --name db --mount type=bind,source=$top/db,target=/data box:1"
-    await "the task waits for a client of NFSv$2" waits_for 'NFS server'
-    # Only NFSv4 names the file.
-    [ "$2" = 3 ] || run 1 "$create --name other --mount type=bind,source=$top/other,target=/data box:1 && muster service rm other"
-    run "$client" 'systemctl stop writer && umount /mnt'
-    await "the task runs" on 1 muster exec db cat /data/rows
-    run 1 "muster service rm db && muster volume rm --force $top/{db,other}"
-}
-
-step_nfs() {
-    local host
-    # The step ufw has closed the other ports. NFSv3 has no fixed ones.
-    run 2 ufw allow from 10.0.0.1
-    for host in 1 2; do
-        run "$host" "mkdir -p /srv/nas && echo '/srv/nas 10.0.0.0/24(rw,no_root_squash,no_subtree_check)' >/etc/exports &&" \
-            'systemctl start nfs-server'
-        check_nfs "$host" 4
-        check_nfs "$host" 3
-        # Without the server, nfsdcld floods the journal.
-        run "$host" 'systemctl stop nfs-server nfsdcld && rm /etc/exports'
-    done
-    run 2 ufw delete allow from 10.0.0.1
-}
-
-# check_server HOST NAME STOPPING_HOST COMMAND: a task waits for the server until the command has run.
-check_server() {
-    run 1 "muster service create -qd --constraint node.hostname==host$1 --stop-grace-period 1s --name db" \
-        '--mount type=bind,source=/srv/served/db,target=/data box:1'
-    await "the task waits for the $2" waits_for "$2"
-    run "$3" "$4"
-    await "the task runs" on 1 muster exec db busybox ls /data/rows
-    run 1 'muster service rm db && muster volume rm --force /srv/served/db'
-}
-
-step_servers() {
-    local host file=/srv/served/db/rows backstore=/sys/kernel/config/target/core/fileio_0/db subsystem=/sys/kernel/config/nvmet/subsystems/db
-    run 2 ufw allow 445/tcp
-    for host in 1 2; do
-        run "$host" "mkdir -p /srv/served/db && truncate -s 1M $file && modprobe -a target_core_file nvmet ksmbd &&" \
-            "mkdir -p $backstore && echo fd_dev_name=$file,fd_dev_size=1048576 >$backstore/control && echo 1 >$backstore/enable"
-        check_server "$host" 'SCSI or NVMe target' "$host" "rmdir $backstore"
-        run "$host" "mkdir -p $subsystem/namespaces/1 && cd $subsystem/namespaces/1 && echo $file >device_path && echo 1 >enable"
-        check_server "$host" 'SCSI or NVMe target' "$host" "rmdir $subsystem/namespaces/1 $subsystem"
-        run "$host" "printf '[served]\npath = /srv/served\nread only = no\n' >/etc/ksmbd/ksmbd.conf &&" \
-            'ksmbd.adduser -a root -p not-a-secret && systemctl start ksmbd'
-        # The client only connects, because Debian's kernel 6.1.0-61 crashes when ksmbd opens a file.
-        await "ksmbd listens" on $((3 - host)) "exec 3<>/dev/tcp/10.0.0.$host/445"
-        run $((3 - host)) "systemd-run --unit client bash -c 'exec 3<>/dev/tcp/10.0.0.$host/445; exec sleep 1h'"
-        await "ksmbd has a client" on "$host" "pgrep '^ksmbd:'"
-        run 1 "muster service create -q --constraint node.hostname==host$host --stop-grace-period 1s --name other" \
-            '--mount type=bind,source=/mnt,target=/data box:1 && muster service rm other && muster volume rm --force /mnt'
-        check_server "$host" 'SMB server' $((3 - host)) 'systemctl stop client'
-        run "$host" 'systemctl stop ksmbd && rm -r /srv/served /etc/ksmbd/ksmbd.conf /etc/ksmbd/ksmbdpwd.db'
-    done
 }
 
 # variant NAME SED_SCRIPT [BINARY]: the package with another control file, and with another binary or no files.

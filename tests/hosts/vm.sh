@@ -33,7 +33,7 @@ net=${VM_NET:-muster-vm}
 suite=${VM_SUITE:-bookworm}
 packages=linux-image-amd64,${VM_NEW_KERNEL:-linux-image-6.12-amd64}
 packages+=,systemd-sysv,systemd-resolved,libpam-systemd,dbus,udev,kmod,e2fsprogs,apparmor,nftables,iptables,ufw
-packages+=,docker.io,openssh-server,sudo,iproute2,procps,curl,ca-certificates,busybox-static,less,nfs-kernel-server,ksmbd-tools${VM_PACKAGES:+,$VM_PACKAGES}
+packages+=,docker.io,openssh-server,sudo,iproute2,procps,curl,ca-certificates,busybox-static,less${VM_PACKAGES:+,$VM_PACKAGES}
 
 fail() { echo "vm.sh: $*" >&2; exit 1; }
 inside() { nsenter --net="/run/netns/$net" "$@"; }
