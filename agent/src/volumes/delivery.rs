@@ -1,12 +1,11 @@
 //! Merges the files of a project into a volume that tasks write to.
 //!
-//! A record in the volume lists what was delivered, and moves and backups carry it along. An entry is replaced only
-//! while it is as it was delivered, so nothing that a task wrote is overwritten. The record names the
+//! A record in the volume lists what was delivered, and moves and backups carry it along. An entry is replaced or
+//! removed only while it is as it was delivered, so nothing that a task wrote is overwritten. The record names the
 //! changes before they are made, so a delivery that was interrupted is completed or undone by the next one.
 //!
-//! The first delivery may have brought data, such as uploads, that another checkout lacks. So its files are removed
-//! only from a directory that looks like configuration: they are text, and no task has written anything there. Later
-//! files always go, because a rollback has to undo them. Outside such a directory, a warning names them.
+//! Each file that a delivery replaces or removes is set aside first. Neither the name nor the content of a file decides
+//! anything.
 //!
 //! A task can replace any entry by a link at any time, so no link is followed. Everything here blocks.
 
@@ -22,7 +21,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use muster_archive::tree::{BYTES_MAX, NodeContent, Tree, TreeNode, is_binary};
+use muster_archive::tree::{BYTES_MAX, NodeContent, Tree, TreeNode};
 use muster_files::{handle, handle_below, path_of};
 use ring::digest::{SHA256, digest};
 use rustix::{
@@ -40,8 +39,9 @@ const RECORD: &str = ".muster.delivered";
 enum Fingerprint {
     Directory,
     Link(u128),
-    Text(u128),
-    Binary(u128),
+    /// Records of version 0.3 have two names for it.
+    #[serde(rename = "Text", alias = "Binary")]
+    File(u128),
     /// No archive has such an entry.
     Other,
 }
@@ -54,13 +54,7 @@ struct RecordFile {
     entries: Vec<(OsString, (Fingerprint, u32))>,
     /// Changes that may have been made since. `None` stands for a removal.
     pending: Vec<(OsString, Option<(Fingerprint, u32)>)>,
-    /// The entries that a delivery after the first has created.
-    #[serde(default)]
-    later: Vec<OsString>,
-    /// The project has got a file that a task had written before.
-    #[serde(default)]
-    was_written: bool,
-    /// The files that the last change has removed, if they may be data.
+    /// The files that the last change has removed.
     #[serde(default)]
     removed: Vec<OsString>,
 }
@@ -69,11 +63,7 @@ struct RecordFile {
 pub(super) enum DeliveryWarning {
     /// The volume has data that did not come from the project.
     OtherData,
-    /// Tasks have changed this binary file. It may be part of a database, whose files only fit each other.
-    Database(PathBuf),
     Changed(Vec<PathBuf>),
-    /// The project has lost these files of the first delivery, which may be data.
-    Missing(Vec<PathBuf>),
     Removed(Vec<PathBuf>),
 }
 
@@ -86,26 +76,14 @@ impl DeliveryWarning {
         };
         let what = match self {
             Self::OtherData => "has other data, so it got no files of the project".to_owned(),
-            Self::Database(path) => {
-                format!(
-                    "got no changes of the project, because a task has written its binary file {path:?}"
-                )
-            }
             Self::Changed(paths) => format!(
                 "keeps {}, which both a task and the project have changed",
                 named(paths)
             ),
             Self::Removed(paths) => {
                 return format!(
-                    "volume {volume} no longer has {}, which an earlier deployment added and this one lacks; if \
-                     that is a mistake, deploy from a checkout with all files",
-                    named(paths)
-                );
-            }
-            Self::Missing(paths) => {
-                return format!(
-                    "volume {volume} keeps {}, which the project lacks and which may be data; to remove files there, \
-                     use `muster exec` and then `muster service restart`",
+                    "volume {volume} no longer has {}, which an earlier deployment added and this one lacks; it is \
+                     former data for seven days, and a deployment from a checkout with all files brings it back",
                     named(paths)
                 );
             }
@@ -128,8 +106,7 @@ impl Fingerprint {
         match content {
             NodeContent::Directory => Self::Directory,
             NodeContent::Link(target) => Self::Link(sum(target.as_os_str().as_bytes())),
-            NodeContent::File(bytes) if is_binary(bytes) => Self::Binary(sum(bytes)),
-            NodeContent::File(bytes) => Self::Text(sum(bytes)),
+            NodeContent::File(bytes) => Self::File(sum(bytes)),
         }
     }
 }
@@ -138,12 +115,16 @@ pub(super) fn has_begun(data: &Path) -> bool {
     fs::symlink_metadata(data.join(RECORD)).is_ok()
 }
 
+/// Returns the directory that gets the files which a delivery replaces or removes. It exists only if it has some.
+pub(super) fn set_aside_directory(data: &Path) -> PathBuf {
+    data.with_file_name("project-files")
+}
+
 pub(super) fn deliver(data: &Path, tree: &Tree) -> io::Result<Vec<DeliveryWarning>> {
     let mut volume = DeliveryTarget {
-        later: BTreeSet::new(),
-        was_written: false,
         removed: Vec::new(),
         root: File::open(data)?,
+        aside: set_aside_directory(data),
         staging: data.with_file_name("delivery"),
     };
     let entries = tree
@@ -172,10 +153,6 @@ pub(super) fn deliver(data: &Path, tree: &Tree) -> io::Result<Vec<DeliveryWarnin
             volume.removed.push(path);
         }
     }
-    // An interrupted first delivery has no entries.
-    if let Some(file) = file.as_ref().filter(|file| !file.entries.is_empty()) {
-        volume.trace_origins(file, &new)?;
-    }
     let base = file.map(|file| volume.settle(file)).transpose()?;
     if base.as_ref().map_or(new.is_empty(), |base| *base == new) {
         return Ok(Vec::from_iter(volume.removals()));
@@ -201,9 +178,9 @@ struct DeliveryTarget {
     root: File,
     /// No task reaches it.
     staging: PathBuf,
-    /// The remaining fields are as in [`RecordFile`].
-    later: BTreeSet<PathBuf>,
-    was_written: bool,
+    /// See [`set_aside_directory`].
+    aside: PathBuf,
+    /// As in [`RecordFile`].
     removed: Vec<PathBuf>,
 }
 
@@ -219,26 +196,16 @@ impl DeliveryTarget {
         tree: &Tree,
     ) -> io::Result<Vec<DeliveryWarning>> {
         let paths: BTreeSet<PathBuf> = record.keys().chain(new.keys()).cloned().collect();
-        let missing = self.missing_data(&record, |path| {
-            !new.contains_key(path) && !self.later.contains(path)
-        })?;
         let (mut changes, mut conflicts) = (Vec::new(), Vec::new());
         for path in paths {
             let (before, after) = (record.get(&path).copied(), new.get(&path).copied());
             let [base, wanted] = [before, after].map(|entry| entry.map(|(content, _)| content));
-            let is_binary = [base, wanted]
-                .iter()
-                .any(|one| matches!(one, Some(Fingerprint::Binary(_))));
-            if before == after && !is_binary {
+            if before == after {
                 continue;
             }
             let present = self.fingerprint(&path)?;
             let is_written = present != base && present != wanted;
-            if is_written && is_binary && present.is_some() {
-                return Ok(vec![DeliveryWarning::Database(path)]);
-            }
             match after {
-                _ if before == after || missing.contains(&path) => {}
                 None if is_written => _ = record.remove(&path),
                 Some(_) if is_written && base != wanted => conflicts.push(path),
                 Some(entry) if is_written => _ = record.insert(path, entry),
@@ -246,12 +213,18 @@ impl DeliveryTarget {
             }
         }
         if !changes.is_empty() {
-            let is_removed = |path: &Path| !new.contains_key(path) && self.later.contains(path);
-            self.removed = Vec::from_iter(self.missing_data(&record, is_removed)?);
+            self.removed.clear();
         }
         for (number, (path, present)) in changes.iter().enumerate() {
             if let Some(node) = tree.0.get(path) {
                 self.stage(number, path, node, present.is_some())?;
+            }
+            let wanted = new.get(path).map(|(content, _)| *content);
+            if present.is_some_and(|present| present != Fingerprint::Directory)
+                && *present != wanted
+            {
+                self.set_aside(path)?;
+                self.removed.extend(wanted.is_none().then(|| path.clone()));
             }
         }
         let pending = changes
@@ -276,71 +249,24 @@ impl DeliveryTarget {
         }
         self.write_record(&record, Vec::new())?;
         let changed = (!conflicts.is_empty()).then_some(DeliveryWarning::Changed(conflicts));
-        let missing =
-            (!missing.is_empty()).then(|| DeliveryWarning::Missing(Vec::from_iter(missing)));
-        Ok(changed.into_iter().chain(missing).collect())
+        Ok(changed.into_iter().collect())
     }
 
-    /// Sets `later` and `was_written` for a delivery of `new`.
-    fn trace_origins(&mut self, file: &RecordFile, new: &Record) -> io::Result<()> {
-        self.was_written = file.was_written;
-        let known = BTreeSet::from_iter(file.entries.iter().map(|(path, _)| Path::new(path)));
-        let pending = BTreeSet::from_iter(file.pending.iter().map(|(path, _)| Path::new(path)));
-        let mut later = BTreeSet::from_iter(file.later.iter().map(PathBuf::from));
-        later.retain(|path| known.contains(&**path) || pending.contains(&**path));
-        for path in new.keys().filter(|path| !known.contains(path.as_path())) {
-            if self.fingerprint(path)?.is_none() {
-                later.insert(path.clone());
-            }
-            self.was_written |= !later.contains(path);
-        }
-        self.later = later;
-        Ok(())
-    }
-
-    /// Returns the unchanged files that the project has lost, unless they look like configuration.
-    fn missing_data(
-        &self,
-        record: &Record,
-        is_lost: impl Fn(&Path) -> bool,
-    ) -> io::Result<BTreeSet<PathBuf>> {
-        let (mut missing, mut has_binary) = (BTreeSet::new(), false);
-        for (path, (content, _)) in record {
-            if is_lost(path)
-                && *content != Fingerprint::Directory
-                && self.fingerprint(path)? == Some(*content)
-            {
-                has_binary |= matches!(content, Fingerprint::Binary(_));
-                missing.insert(path.clone());
-            }
-        }
-        if !missing.is_empty() && !has_binary && !self.was_written && self.has_only(record)? {
-            missing.clear();
-        }
-        Ok(missing)
-    }
-
-    /// Returns whether no task has written anything.
-    fn has_only(&self, record: &Record) -> io::Result<bool> {
-        if !self.has_all(record)? {
-            return Ok(false);
-        }
-        let directories = record
-            .iter()
-            .filter(|(_, (content, _))| *content == Fingerprint::Directory);
-        for path in directories
-            .map(|(path, _)| path.as_path())
-            .chain([Path::new("")])
-        {
-            let directory = handle_below(&self.root, path)?;
-            for entry in fs::read_dir(path_of(&directory))? {
-                let below = path.join(entry?.file_name());
-                if below != Path::new(RECORD) && !record.contains_key(&below) {
-                    return Ok(false);
-                }
-            }
-        }
-        Ok(true)
+    /// Copies an entry that is about to go. The record of the pending changes syncs it.
+    fn set_aside(&self, path: &Path) -> io::Result<()> {
+        let Some(Some(content)) = self.read(path)? else {
+            return Ok(());
+        };
+        let stat = handle_below(&self.root, path)?.metadata()?;
+        let node = TreeNode {
+            content,
+            mode: stat.mode() & 0o777,
+            uid: stat.uid(),
+            gid: stat.gid(),
+        };
+        let copy = self.aside.join(path);
+        fs::create_dir_all(copy.with_file_name(""))?;
+        nodes::create(&copy, &node)
     }
 
     /// An entry that replaces another one keeps its owner, whom a task may have chosen.
@@ -483,13 +409,10 @@ impl DeliveryTarget {
             .iter()
             .map(|(path, entry)| (path.into(), *entry))
             .collect();
-        let later = self.later.iter().map(Into::into).collect();
         let node = TreeNode {
             content: NodeContent::File(serde_json::to_vec(&RecordFile {
                 entries,
                 pending,
-                later,
-                was_written: self.was_written,
                 removed: self.removed.iter().map(Into::into).collect(),
             })?),
             mode: 0o644,
@@ -577,13 +500,19 @@ mod tests {
     #[test]
     fn a_delivery_never_overwrites_what_a_task_wrote() {
         let changed = |path: &str| Some(DeliveryWarning::Changed(vec![path.into()]));
-        let missing = |path: &str| Some(DeliveryWarning::Missing(vec![path.into()]));
+        let removed = |path: &str| Some(DeliveryWarning::Removed(vec![path.into()]));
         // The first delivery, the changes of a task and of the project, and the result of the second delivery.
         for (first, task, project, expected, skipped) in [
-            ("a=1 b=1", "", "a=2 -b d/ d/e=2", "a=2 d/ d/e=2", None),
-            ("a=1 b=1", "c=t", "a=2 -b", "a=2 b=1 c=t", missing("b")),
-            ("a=1 b=1", "a=t", "-b", "a=t b=1", missing("b")),
-            ("a=1 b=#1", "", "-b", "a=1 b=#1", missing("b")),
+            (
+                "a=1 b=1",
+                "",
+                "a=2 -b d/ d/e=2",
+                "a=2 d/ d/e=2",
+                removed("b"),
+            ),
+            ("a=1 b=1", "c=t", "a=2 -b", "a=2 c=t", removed("b")),
+            ("a=1 b=1", "a=t", "-b", "a=t", removed("b")),
+            ("a=1 b=#1", "", "-b", "a=1", removed("b")),
             ("a=1 b=#1", "-b", "-b", "a=1", None),
             ("a=1 b=1", "a=t", "b=2", "a=t b=2", None),
             ("a=1 b=1", "a=t", "a=2 b=2", "a=t b=2", changed("a")),
@@ -596,17 +525,11 @@ mod tests {
                 "d/ d/a=1 z=1",
                 "d/b=t",
                 "-d",
-                "d/ d/a=1 d/b=t z=1",
-                missing("d/a"),
+                "d/ d/b=t z=1",
+                removed("d/a"),
             ),
-            ("d/ d/a=1", "", "-d d=2", "d=2", None),
-            (
-                "d/ d/a=1",
-                "d/b=t",
-                "-d d=2",
-                "d/ d/a=1 d/b=t",
-                changed("d"),
-            ),
+            ("d/ d/a=1", "", "-d d=2", "d=2", removed("d/a")),
+            ("d/ d/a=1", "d/b=t", "-d d=2", "d/ d/b=t", changed("d")),
             ("a=1", "", "-a a/ a/b=2", "a/ a/b=2", None),
             (
                 "d/",
@@ -615,13 +538,7 @@ mod tests {
                 "d>../outside",
                 changed("d/a"),
             ),
-            (
-                "db=#1 a=1",
-                "db=#t",
-                "wal=#2 a=2",
-                "a=1 db=#t",
-                Some(DeliveryWarning::Database("db".into())),
-            ),
+            ("db=#1 a=1", "db=#t", "a=2", "a=2 db=#t", None),
             ("db=#1", "db=#t", "", "db=#t", None),
             ("logo=#1", "", "logo=#2", "logo=#2", None),
             (
@@ -662,33 +579,36 @@ mod tests {
     }
 
     #[test]
-    fn a_file_of_a_later_delivery_is_removed_also_from_data_and_named() {
+    fn a_file_that_is_replaced_or_removed_is_set_aside() {
         let dir = tempfile::tempdir().unwrap();
         let [source, data] = ["project", "data"].map(|name| dir.path().join(name));
         edit(&data, "");
-        for change in ["a=1", "plugin=#2", "a=2 own=t"] {
-            edit(&source, change);
-            assert_eq!(deliver(&data, &read(&source)).unwrap(), []);
-            edit(&data, "own=t");
-        }
-        let removed = || vec![DeliveryWarning::Removed(vec!["plugin".into()])];
-        for (change, warnings) in [
-            ("-plugin", removed()),
-            ("", removed()),
-            ("plugin=#2", Vec::new()),
-            ("-plugin a=3", removed()),
-            ("a=2", Vec::new()),
-        ] {
-            edit(&source, change);
-            assert_eq!(
-                deliver(&data, &read(&source)).unwrap(),
-                warnings,
-                "{change}"
-            );
-        }
-        edit(&source, "-own");
+        edit(
+            &source,
+            "changed=1 kept=1 up/ up/photo=#1 link>kept written=1",
+        );
         deliver(&data, &read(&source)).unwrap();
-        assert_eq!(show(&data), "a=2 own=t");
+        assert!(!set_aside_directory(&data).exists());
+        edit(&data, "written=t");
+        edit(&source, "changed=2 -up -link -written new=2");
+        let removed = vec!["link".into(), "up/photo".into()];
+        assert_eq!(
+            deliver(&data, &read(&source)).unwrap(),
+            [DeliveryWarning::Removed(removed)]
+        );
+        assert_eq!(show(&data), "changed=2 kept=1 new=2 written=t");
+        assert_eq!(
+            show(&set_aside_directory(&data)),
+            "changed=1 link>kept up/ up/photo=#1"
+        );
+    }
+
+    #[test]
+    fn a_record_of_the_previous_release_is_read() {
+        for name in ["Text", "Binary"] {
+            let read: Fingerprint = serde_json::from_str(&format!("{{\"{name}\": 7}}")).unwrap();
+            assert_eq!(read, Fingerprint::File(7));
+        }
     }
 
     #[test]
@@ -704,13 +624,11 @@ mod tests {
 
             let (root, staging) = (File::open(&data).unwrap(), dir.path().join("delivery"));
             edit(&staging, "3=");
-            let later = BTreeSet::new();
             let (volume, tree) = (
                 DeliveryTarget {
                     root,
                     staging,
-                    later,
-                    was_written: false,
+                    aside: set_aside_directory(&data),
                     removed: Vec::new(),
                 },
                 read(&new),
@@ -733,7 +651,7 @@ mod tests {
             edit(&data, "-gone a=2 d/");
 
             let wanted = read(&dir.path().join(next));
-            assert_eq!(deliver(&data, &wanted).unwrap(), []);
+            deliver(&data, &wanted).unwrap();
             let mut found = read(&data);
             found.0.remove(Path::new(RECORD));
             assert_eq!(found, wanted);
