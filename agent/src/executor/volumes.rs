@@ -61,8 +61,8 @@ pub trait VolumeStore: Send + Sync {
         true
     }
 
-    /// Returns the directory for removed data, which is on the file system of the volumes. It may not exist yet. Without
-    /// `creates`, the result is `None` if the engine would have to create something for it.
+    /// Returns the directory for removed data, which is on the file system of the volumes. It may not exist yet.
+    /// Without `creates`, the result is `None` if the engine would have to create something for it.
     async fn former_directory(&self, creates: bool) -> Result<Option<PathBuf>>;
 
     /// Rejected while a container has the volume.

@@ -23,7 +23,9 @@ fn a_removed_volume_comes_back_with_one_command() {
     let mut lab = with_volume(2, 1);
     lab.muster("service rm app");
     assert_eq!(lab.muster("volume prune --force"), "");
-    fails(&lab, "volume prune --force --all", "muster volume rm");
+    let all = lab.cluster[0].run(&["volume", "prune", "--force", "--all"]);
+    assert_eq!(all.status.code(), Some(2));
+    assert!(all.stderr.contains("muster volume rm"), "{all:?}");
     lab.muster("volume rm db");
     assert_eq!(lab.muster("volume ls --quiet"), "");
     assert_eq!(lab.muster(LIST), "db,removed volume,7 more days");
@@ -119,7 +121,12 @@ fn a_returned_host_with_writes_that_a_restore_lacks_is_a_problem() {
     lab.muster(&format!("volume move db --to {second}"));
     lab.until_shown("volume prune --force", "former data db@");
     assert_eq!(lab.muster(LIST), "db,returned host,until removed");
-    fails(&lab, "status", "muster volume export --former");
+    let status = lab.cluster[0].run(&["status"]);
+    assert_eq!(status.status.code(), Some(1));
+    assert!(
+        status.stdout.contains("muster volume export --former"),
+        "{status:?}"
+    );
 
     let archive = lab.hosts.dir().join("orders.tar");
     lab.muster(&format!(

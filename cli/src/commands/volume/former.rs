@@ -47,7 +47,8 @@ impl Daemon {
         };
         let response = self.volumes().list_volumes(request).await?.into_inner();
         let list = response.former.ok_or_else(|| {
-            Error::Failed("the leader runs a muster that does not list former data; upgrade the managers first".to_owned())
+            let reason = "the leader runs a muster that does not list former data";
+            Error::Failed(format!("{reason}; upgrade the managers first"))
         })?;
         if !list.silent_nodes.is_empty() {
             out.warn(&[format!(
@@ -69,8 +70,8 @@ impl Daemon {
         let response = self.volumes().list_volumes(request).await?.into_inner();
         response.former.map(drop).ok_or_else(|| {
             Error::Failed(
-                "nothing was changed: the leader runs a muster that keeps no removed data; upgrade the managers, or add \
-                 --now to delete the data for good"
+                "nothing was changed: the leader runs a muster that keeps no removed data; upgrade the managers, \
+                 or add --now to delete the data for good"
                     .to_owned(),
             )
         })

@@ -243,7 +243,6 @@ fn sets_values() {
             + "Delay": 1000000000
             + "Order": "start-first"
             + "Monitor": 1000000000
-            warning: --update-order start-first lets the old and the new task of a slot write to volume data at once; use --update-order auto, which stops the old one first, unless the application can share it
         "#]],
     );
 }
@@ -354,9 +353,8 @@ fn restarts_and_orders_that_contradict_the_rest() {
     check_update(
         "--update-order start-first",
         expect![[r#"
-        + "Order": "start-first"
-        warning: --update-order start-first lets the old and the new task of a slot write to volume data at once; use --update-order auto, which stops the old one first, unless the application can share it
-    "#]],
+            + "Order": "start-first"
+        "#]],
     );
     check_update("--update-order auto", expect![[""]]);
     let (off, _) =

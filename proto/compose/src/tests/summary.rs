@@ -20,7 +20,7 @@ fn each_kind_has_one_line_and_the_dangerous_ones_come_first() {
     let lines = Vec::from_iter(lines.iter().map(ToString::to_string));
     expect![[r#"
         compose.yml:4:29: error: services.c.cpuset: muster cannot enforce this: containers use all cores, up to the limit in cpus; remove it if the service may run without it
-        compose.yml:4:3: warning: services.c.volumes: the data in /var/lib/postgresql is in no volume, and is lost with each task; mount a named volume there
+        compose.yml:4:3: warning: services.c.volumes: the data in /data is lost with each task, because its volume has no name; name one if the data matters
         compose.yml:2:35: warning: the variables A and B are not set, so empty strings are used; set them, or write $$ for a dollar sign
         compose.yml:2:3654: warning: services.a.mac_address: this has no effect: the engine chooses the address of each container (also in another place)
         compose.yml:2:53: warning: services.a.environment: V000, V001, V002, V003, V004 and 595 more are not set in your environment, so the containers run without them, even if the image sets them; write a value, or "" for an empty one
