@@ -136,8 +136,10 @@ fn rules(spec: &ServiceSpec) -> Result {
         text,
     })?;
     placement::check(placement, *mode)?;
-    rollout::check("update", update, *on_isolation)?;
-    rollout::check("rollback", rollback, *on_isolation)?;
+    let stops_in_isolation =
+        *on_isolation == crate::isolation::OnIsolation::Stop && !spec.keeps_in_isolation();
+    rollout::check("update", update, stops_in_isolation)?;
+    rollout::check("rollback", rollback, stops_in_isolation)?;
     networks::check_attachments(networks)?;
     networks::check_host(spec)?;
     networks::check_none(spec)?;

@@ -213,6 +213,13 @@ impl ServiceSpec {
         written
     }
 
+    /// Returns whether the label [`ON_ISOLATION_LABEL`] overrules the setting for isolation.
+    #[must_use]
+    pub fn keeps_in_isolation(&self) -> bool {
+        let label = self.labels.get(ON_ISOLATION_LABEL);
+        label.is_some_and(|value| value == "keep")
+    }
+
     /// Returns how many of the service's tasks can write to the data at once, outside of a rollout.
     #[must_use]
     pub fn tasks_on(&self, data: &WrittenData) -> u32 {

@@ -3,7 +3,8 @@
 
 use muster_lab::require;
 use muster_tests::{
-    binary, busybox,
+    binary,
+    busybox::{self, BusyboxCluster},
     daemon::Engine,
     engine,
     laptop::{Laptop, NODES},
@@ -33,6 +34,24 @@ fn redis_file(service: &str, arguments: &str, deploy: &str) -> String {
     deploy: {{{deploy}}}
 volumes: {{data: {{name: kv}}}}"
     )
+}
+
+#[muster_lab::test(full(embedded))]
+fn a_writer_waits_for_the_task_of_a_service_that_has_given_up_the_data() {
+    require!(busybox::present());
+    let lab = BusyboxCluster::make(binary(), 1);
+    let slow =
+        "trap 'until [ -e /v/go ]; do sleep 0.1; done; exit' TERM; touch /v/up; sleep 999 & wait";
+    let mount = "--mount source=db,target=/v";
+    let flags = format!("{mount} --stop-grace-period 5m IMAGE sh -c");
+    lab.create_with("old", &flags, &[slow]);
+    lab.until_shell("old", "test -e /v/up");
+    let go = std::path::Path::new(&crate::volumes::directory(&lab, "db", 0)).join("go");
+    lab.muster("service scale --detach old=0");
+    lab.create("new", &format!("--detach {mount} IMAGE"));
+    lab.until_shown("service ps --no-trunc new", "until task old.1");
+    std::fs::write(go, "").expect("a file");
+    lab.until_shell("new", "test -e /v/go");
 }
 
 #[muster_lab::test(full(embedded, docker), lease = 15)]

@@ -17,7 +17,8 @@ pub fn denials(state: &State, change: &Change) -> Vec<Denial> {
     let mut changed = Vec::new();
     for (before, after) in change.services() {
         // Swarm has run these beside each other.
-        let is_imported = after.role == ServiceRole::Held || after.runs.origin().is_some();
+        let is_imported = after.role == ServiceRole::Held
+            || (after.runs.origin().is_some() && !change.is_rollback);
         let Some(writer) = Writer::of(state, after).filter(|_| !is_imported || before.is_some())
         else {
             continue;

@@ -34,8 +34,8 @@ use crate::{
 pub struct Pins<'a> {
     state: &'a State,
     bound: BTreeMap<String, NodeId>,
-    /// Tasks of removed services that may still write, by volume and node.
-    leaving: OnceCell<BTreeMap<(String, NodeId), &'a Task>>,
+    /// Tasks that may still write although their services have given up the volume.
+    leaving: OnceCell<volumes::writers::LeavingWriters<'a>>,
     has_silent_node: OnceCell<bool>,
     groups: OnceCell<Groups>,
     sidecars: OnceCell<BTreeMap<String, Vec<Cow<'a, Service>>>>,
@@ -220,8 +220,8 @@ impl<'a> Pins<'a> {
         node.filter(|node| self.state.node(*node).is_some())
     }
 
-    /// Fails while a task of a removed service may write to one of the volumes. A stack that is deployed again
-    /// must not start its database beside the one that still shuts down.
+    /// Fails while a task of another service that has given up one of the volumes may write to it. A stack that is
+    /// deployed again must not start its database beside the one that still shuts down.
     pub(super) fn check_writers(
         &self,
         service: &Service,
@@ -229,15 +229,19 @@ impl<'a> Pins<'a> {
         slot: Slot,
         node: NodeId,
     ) -> Result<(), WaitingOn> {
-        let leaving = self.leaving.get_or_init(|| leaving_writers(self.state));
-        if leaving.is_empty() {
-            return Ok(());
-        }
         for mounted in self
             .mounted(service, template, slot)
             .filter(|mounted| mounted.mount.is_exclusive())
         {
-            if let Some(task) = leaving.get(&(mounted.name.to_string(), node)) {
+            let leaving = self
+                .leaving
+                .get_or_init(|| volumes::writers::leaving(self.state));
+            let tasks = leaving.get(&(mounted.name.to_string(), node));
+            if let Some(task) = tasks
+                .into_iter()
+                .flatten()
+                .find(|task| task.service_id != service.id)
+            {
                 let obstacle = VolumeObstacle::Writer {
                     node: node_name(self.state, node),
                     task: task.name(),
@@ -544,22 +548,4 @@ fn labels(service: &Service, mounted: &MountedVolume<'_>) -> BTreeMap<String, St
             .map(|(key, stack)| (key.clone(), stack.clone())),
     );
     labels
-}
-
-fn leaving_writers(state: &State) -> BTreeMap<(String, NodeId), &Task> {
-    let removed = state
-        .tasks_by_service
-        .keys()
-        .filter(|id| state.service(**id).is_none());
-    let mut writers = BTreeMap::new();
-    for task in removed
-        .flat_map(|id| state.tasks_of_service(*id))
-        .filter(|task| task.holds_resources())
-    {
-        let written = volumes::of_task(state, task).filter(|mounted| mounted.mount.is_exclusive());
-        writers.extend(
-            written.filter_map(|mounted| Some(((mounted.name.into_owned(), task.node_id?), task))),
-        );
-    }
-    writers
 }

@@ -20,8 +20,9 @@ use muster_types::{
     runs::ServiceRole,
     service::ServiceSpec,
     stack::Stack,
+    task::Task,
     volume::{Pinning, VolumeCopy},
-    writer::{DataName, DataOwner, ON_ISOLATION_LABEL, SecondTask, WrittenData},
+    writer::{DataName, DataOwner, SecondTask, WrittenData},
 };
 
 use super::{distinct_slots, drafted, of_service, slot_filler};
@@ -344,11 +345,7 @@ pub fn stop_in_isolation(
     spec: &mut ServiceSpec,
     is_deployment: bool,
 ) -> Option<DataName> {
-    if spec
-        .labels
-        .get(ON_ISOLATION_LABEL)
-        .is_some_and(|value| value == "keep")
-    {
+    if spec.keeps_in_isolation() {
         spec.task.on_isolation = OnIsolation::Keep;
         return None;
     }
@@ -374,6 +371,39 @@ pub fn stop_in_isolation(
     spec.task.on_isolation = OnIsolation::Stop;
     let is_new = current.is_none_or(|current| current.task.on_isolation == OnIsolation::Keep);
     is_new.then_some(shared.name)
+}
+
+/// Tasks by the volume that they write to, and their node.
+pub(crate) type LeavingWriters<'a> = BTreeMap<(String, NodeId), Vec<&'a Task>>;
+
+/// Returns the tasks that may write to a volume although their service is no longer its writer: it is removed, has no
+/// replicas, or has given up the mount. Admission reads only specs, so it lets another writer take their place.
+pub(crate) fn leaving(state: &State) -> LeavingWriters<'_> {
+    let mut writers = LeavingWriters::new();
+    for id in state.tasks_by_service.keys() {
+        let spec = state.service(*id).map(|service| &service.spec);
+        if spec.is_some_and(ServiceSpec::shares_data) {
+            continue;
+        }
+        let running = spec.filter(|spec| spec.mode.replicas() != Some(0));
+        let kept = running.map_or(&[][..], |spec| &spec.task.container.mounts);
+        for task in state.tasks_of_service(*id) {
+            let Some(node) = task.node_id.filter(|_| task.holds_resources()) else {
+                continue;
+            };
+            for mounted in super::of_task(state, task) {
+                let source = mounted.mount.data_source();
+                let is_kept = kept
+                    .iter()
+                    .any(|mount| mount.is_exclusive() && mount.data_source() == source);
+                if mounted.mount.is_exclusive() && !is_kept {
+                    let key = (mounted.name.into_owned(), node);
+                    writers.entry(key).or_default().push(task);
+                }
+            }
+        }
+    }
+    writers
 }
 
 /// Returns whether the upgrade from version 0.3 is complete. Before that, only a change that adds a writing task is

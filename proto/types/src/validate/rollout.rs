@@ -2,20 +2,19 @@
 
 use super::{Result, SERVICE_WAIT_MAX, ValidationError, at_most};
 use crate::{
-    isolation::OnIsolation,
     rollout::{UpdateConfig, UpdateOrder},
     service::REPLICAS_MAX,
 };
 
 /// `kind` is `update` or `rollback`.
-pub(super) fn check(kind: &str, config: &UpdateConfig, on_isolation: OnIsolation) -> Result {
-    if (config.order, on_isolation) == (UpdateOrder::StartFirst, OnIsolation::Stop) {
+pub(super) fn check(kind: &str, config: &UpdateConfig, stops_in_isolation: bool) -> Result {
+    if config.order == UpdateOrder::StartFirst && stops_in_isolation {
         return Err(ValidationError::new(
             format!("{kind}.order"),
             format!(
                 "the {kind} order start-first runs two tasks of a slot at once, but --on-isolation stop allows only one"
             ),
-            "use the order auto or stop-first",
+            "use the order auto or stop-first, or add the label muster.on_isolation=keep",
         ));
     }
     if config.parallelism > REPLICAS_MAX {

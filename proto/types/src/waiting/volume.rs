@@ -41,7 +41,7 @@ pub enum VolumeObstacle {
         other: String,
         other_node: String,
     },
-    /// A task of a removed service still writes to the volume.
+    /// A task of a service that has given up the volume still writes to it.
     Writer {
         node: String,
         task: String,
@@ -157,8 +157,8 @@ impl VolumeObstacle {
             ),
             Self::Writer { node, task } => {
                 format!(
-                    "volume {name} on node {node} is in use until task {task} of a removed \
-                     service has stopped"
+                    "volume {name} on node {node} is in use until task {task} of its earlier \
+                     writer has stopped"
                 )
             }
             Self::OfOriginal => format!(
