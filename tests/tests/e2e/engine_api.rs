@@ -119,7 +119,8 @@ client.create_volume("kept", labels={"keep": ""})
 assert status(client.create_volume, "../a") == 400
 assert status(client.remove_volume, "data") == 409
 assert status(client.remove_volume, "missing") == 404
-assert client.prune_volumes(filters={"label!": "keep"})["VolumesDeleted"] == ["spare"]
+assert client.prune_volumes(filters={"label!": "keep"})["VolumesDeleted"] == []
+client.remove_volume("spare")
 client.exec_start(client.exec_create(web, "sh -c 'echo 123 >/data/file'"))
 usage = client.get(client.base_url + "/v1.52/system/df").json()["VolumeUsage"]
 assert (usage["TotalCount"], usage["ActiveCount"], usage["TotalSize"]) == (2, 1, 4), usage

@@ -16,11 +16,8 @@ use crate::{
     filters::Filters,
     response::{self, Outcome},
     value,
-    version::ApiVersion,
 };
 
-/// First version in which a prune removes named volumes only on request.
-const PRUNES_ANONYMOUS: ApiVersion = ApiVersion::new(42);
 /// Label of a volume that was created without a name.
 const ANONYMOUS: &str = "com.docker.volume.anonymous";
 
@@ -116,12 +113,19 @@ pub(super) async fn remove(api: &Api, call: &Call, name: &str) -> Outcome {
 
 pub(super) async fn prune(api: &Api, call: &Call) -> Outcome {
     let filters = Filters::of(call, &["label", "label!", "all"])?;
-    let takes_named = call.version < PRUNES_ANONYMOUS || !filters.passes_flag("all", false);
+    if !filters.passes_flag("all", false) {
+        return Err(ApiError::new(
+            StatusCode::BAD_REQUEST,
+            "a prune takes no volume with a name, because it may have a service's current data; list the unused \
+             volumes with `muster volume ls --filter state=unused`, and name them in `muster volume rm`"
+                .to_owned(),
+        ));
+    }
     let (mut removed, mut bytes) = (Vec::new(), 0);
     for volume in all(api, false).await? {
         // As in Docker, a volume with options stays. Its files are somewhere else.
-        let is_selected = (takes_named || volume.labels.contains_key(ANONYMOUS))
-            && filters.selects_labels(&volume.labels);
+        let is_selected =
+            volume.labels.contains_key(ANONYMOUS) && filters.selects_labels(&volume.labels);
         if volume.used || !volume.options.is_empty() || !is_selected {
             continue;
         }
