@@ -96,6 +96,13 @@ impl Volumes {
 
     /// Makes sure that the engine has the right data for each pinned volume of the task.
     pub(crate) async fn claim_all(&self, assignment: &Assignment) -> Result<()> {
+        // The managers reject this name, but placeholders can spell it on a node.
+        if options_of(assignment, muster_types::volume::FORMER_DATA_VOLUME).is_some() {
+            return Err(ExecutorError::Rejected(
+                "a mount names the volume in which muster keeps removed data; use another name"
+                    .to_owned(),
+            ));
+        }
         for claim in &assignment.volumes {
             let options = options_of(assignment, &claim.name);
             self.claim(claim, &options.unwrap_or_default()).await?;

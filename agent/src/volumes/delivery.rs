@@ -264,9 +264,20 @@ impl DeliveryTarget {
             uid: stat.uid(),
             gid: stat.gid(),
         };
-        let copy = self.aside.join(path);
-        fs::create_dir_all(copy.with_file_name(""))?;
-        nodes::create(&copy, &node)
+        // An earlier copy may be a link where this path has a directory.
+        fs::create_dir_all(&self.aside)?;
+        let mut above = File::open(&self.aside)?;
+        for name in path.parent().unwrap_or(path) {
+            match fs::create_dir(path_of(&above).join(name)) {
+                Err(error) if error.kind() != ErrorKind::AlreadyExists => return Err(error),
+                Ok(()) | Err(_) => above = handle(&above, name)?,
+            }
+            if !above.metadata()?.is_dir() {
+                return Err(ErrorKind::NotADirectory.into());
+            }
+        }
+        let name = path.file_name().ok_or(ErrorKind::NotFound)?;
+        nodes::create(&path_of(&above).join(name), &node)
     }
 
     /// An entry that replaces another one keeps its owner, whom a task may have chosen.

@@ -1,7 +1,7 @@
 //! Removes the data of a volume on this node.
 //!
-//! What a command removes becomes [removed data](super::removed), unless the command says `now`. Only two things are
-//! deleted without that: the unchanged source of a move, whose target has all its writes, and an abandoned upload.
+//! What a command removes becomes [removed data](super::removed), unless the command says `now`. Only the unchanged
+//! source of a move is deleted without that, because its target has all its writes.
 
 use std::{io, path::PathBuf, sync::Arc};
 
@@ -81,14 +81,14 @@ impl Volumes {
         let Some(store) = self.executor.volumes() else {
             return Ok(());
         };
-        if request.only_former {
-            return self.remove_former(store, &request).await;
-        }
         let name = &request.name;
         if request.only_unchanged {
             return Err(ExecutorError::Rejected(format!(
                 "it may have writes that exist nowhere else; remove it by its name with `muster volume rm {name}`"
             )));
+        }
+        if request.only_former {
+            return self.remove_former(store, &request).await;
         }
         if let Some(storage) = self.on_host.storage(name)
             && let Some(directory) = self.find_on_host(name, &storage).await?
@@ -135,7 +135,7 @@ impl Volumes {
             if !request.now {
                 let directory = VolumeDirectory::new(data.clone());
                 let listed = directory.clone();
-                let mut paths = blocking(move || listed.former()).await?;
+                let mut paths = blocking(move || listed.all_beside()).await?;
                 paths.push(data);
                 kept = self.keep(store, request, &directory, paths).await?;
             }
@@ -166,10 +166,7 @@ impl Volumes {
         };
         // What a claim sets aside during the checks stays.
         let listed = directory.clone();
-        let mut former = blocking(move || listed.former()).await?;
-        if request.only_unchanged {
-            former.retain(|path| directory.origin_of(path) == FormerOrigin::Upload);
-        }
+        let former = blocking(move || listed.former()).await?;
         self.dispose(store, request, &directory, former).await
     }
 
@@ -182,7 +179,7 @@ impl Volumes {
         paths: Vec<PathBuf>,
     ) -> Result<()> {
         self.check_deletion(&request.name, paths.clone()).await?;
-        if !request.now && !request.only_unchanged {
+        if !request.now {
             return self.keep(store, request, directory, paths).await.map(drop);
         }
         let directory = directory.clone();

@@ -169,6 +169,10 @@ impl RemovedData {
         let elapsed_ms = u64::try_from(elapsed.as_millis()).unwrap_or_default();
         let mut expired = Vec::new();
         for mut item in ids.iter().filter_map(|id| self.find(*id)) {
+            // Its disk is not mounted. Without the record, nobody would find the files again.
+            if item.record.place.is_some() && !item.has_data() {
+                continue;
+            }
             item.record.age_ms = item.record.age_ms.saturating_add(elapsed_ms);
             // On a full disk, the item stays longer.
             if let Err(error) = item.write() {
@@ -217,6 +221,11 @@ mod tests {
                 .iter()
                 .all(|item| item.has_data() && item.remaining() == DAY)
         );
+
+        let (beside, away) = (scratch.path().join("beside"), scratch.path().join("away"));
+        fs::rename(&beside, &away).expect("its disk is not mounted");
+        assert!(removed.age(&ids[1..], DAY).is_empty());
+        fs::rename(away, beside).expect("its disk is back");
 
         let expired = removed.age(&ids, DAY);
         assert_eq!(expired.len(), 2);

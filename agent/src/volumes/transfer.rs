@@ -51,8 +51,21 @@ impl NodeVolumeData for VolumeData {
     ) -> Result<Response<Self::ExportStream>, Status> {
         self.containers.manager(&request)?;
         let v1::ExportVolumeRequest {
-            name, former_id, ..
+            name,
+            former_id,
+            former_of,
+            ..
         } = request.into_inner();
+        let name = if former_id.is_empty() {
+            name
+        } else {
+            former_of
+        };
+        if name.is_empty() {
+            return Err(Status::failed_precondition(
+                "the request names no volume; to export former data, upgrade the manager that you are connected to",
+            ));
+        }
         let (path, found) = self.find_exported(&name, &former_id).await?;
         if path.is_file() {
             return Err(Status::failed_precondition(format!(

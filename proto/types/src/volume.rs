@@ -100,6 +100,9 @@ impl ServiceSpec {
 /// Running time of a node for which it keeps the data that a command has removed.
 pub const REMOVED_DATA_KEPT: Duration = Duration::from_hours(7 * 24);
 
+/// Docker Engine's volume with the removed data of all others. No spec or command may name it.
+pub const FORMER_DATA_VOLUME: &str = "muster.former-data";
+
 /// How data has become former data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FormerOrigin {

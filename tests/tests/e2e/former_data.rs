@@ -34,6 +34,13 @@ fn a_removed_volume_comes_back_with_one_command() {
     lab.power_on(1);
     lab.until_shown(LIST, "db,removed volume");
     assert_eq!(lab.muster("volume prune --force"), "");
+    let reserved = lab.cluster[0].run(&["volume", "create", "muster.former-data"]);
+    assert!(
+        reserved.stderr.contains("keeps removed data"),
+        "{reserved:?}"
+    );
+    let archive = lab.hosts.dir().join("db.tar");
+    lab.muster(&format!("volume export --former db {}", archive.display()));
     lab.muster("volume recover db");
     assert_eq!(lab.muster(LIST), "");
     lab.create("app", "--mount source=db,target=/v IMAGE");
@@ -134,13 +141,33 @@ fn a_returned_host_with_writes_that_a_restore_lacks_is_a_problem() {
         archive.display()
     ));
     let rows = Command::new("tar")
-        .arg("-xOf")
+        .args(["--wildcards", "-xOf"])
         .arg(archive)
+        .arg("*rows")
         .output()
         .expect("tar runs");
     assert_eq!(String::from_utf8_lossy(&rows.stdout), "first\norder\n");
     lab.until_shown("status", "all is well");
     assert_eq!(lab.muster(LIST), "db,replaced,until removed");
+}
+
+#[muster_lab::test(full(embedded))]
+fn the_removal_of_one_item_takes_no_other_one() {
+    require!(busybox::present());
+    let lab = with_volume(2, 0);
+    let [first, second] = [0, 1].map(|host| lab.cluster[host].node_id());
+    lab.muster("service scale app=0");
+    lab.muster(&format!("volume reset --node {first} db"));
+    lab.muster("service scale app=1");
+    lab.until_shell("app", "echo second >/v/rows");
+    lab.muster(&format!("volume move db --to {second}"));
+    let source = format!("db@{first}");
+    fails(
+        &lab,
+        &format!("volume rm --former --now {source}"),
+        "would take db@",
+    );
+    assert!(lab.muster(LIST).contains("db,replaced,until removed"));
 }
 
 #[muster_lab::test(full(embedded))]

@@ -21,14 +21,11 @@ use muster_types::{
     container::ContainerSpec,
     host_storage::HostStorage,
     mount::{MountSource, VolumeOptions},
+    volume::FORMER_DATA_VOLUME,
 };
 
 use super::{failure, ownership};
 use crate::executor::{ExecutorError, Result, labels};
-
-/// The volume with the removed data of all others. The engine would take any other directory among its volumes for one
-/// too, and the daemon's unit cannot rename files to a place outside of them.
-const FORMER_VOLUME: &str = "muster.former-data";
 
 #[async_trait]
 impl VolumeStore for Docker {
@@ -44,7 +41,7 @@ impl VolumeStore for Docker {
             .unwrap_or_default();
         let of_users = volumes
             .into_iter()
-            .filter(|volume| volume.name != FORMER_VOLUME);
+            .filter(|volume| volume.name != FORMER_DATA_VOLUME);
         Ok(of_users.map(named).collect())
     }
 
@@ -113,14 +110,16 @@ impl VolumeStore for Docker {
         !path.starts_with("/tmp") && !path.starts_with("/var/tmp")
     }
 
+    /// The engine would take any other directory among its volumes for one too, and the daemon's unit cannot rename
+    /// files to a place outside of them.
     async fn former_directory(&self, creates: bool) -> Result<Option<std::path::PathBuf>> {
         let volume = if creates {
             Some(
-                self.create(FORMER_VOLUME, &VolumeOptions::default())
+                self.create(FORMER_DATA_VOLUME, &VolumeOptions::default())
                     .await?,
             )
         } else {
-            self.find(FORMER_VOLUME).await?
+            self.find(FORMER_DATA_VOLUME).await?
         };
         Ok(volume.and_then(|volume| volume.data))
     }

@@ -126,6 +126,15 @@ impl VolumeDirectory {
         rest.split('-').nth(2)?.parse().ok()
     }
 
+    /// Returns the former data, and all data that is on its way in. An interrupted recovery has its only copy there.
+    pub(in crate::volumes) fn all_beside(&self) -> Vec<PathBuf> {
+        self.entries(|name| {
+            [FORMER, UPLOAD, "next-"]
+                .iter()
+                .any(|start| name.starts_with(start))
+        })
+    }
+
     pub(in crate::volumes) fn is_on_device(&self) -> bool {
         matches!(self.kind, Kind::Device { .. })
     }

@@ -64,7 +64,7 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     } else {
         of_volume(&daemon, &args.name, node, context.out).await?
     };
-    let name = request.name.clone();
+    let name = args.name.clone();
     let export = Export {
         name: &name,
         expected,
@@ -142,7 +142,7 @@ async fn of_volume(
     let request = v1::ExportVolumeRequest {
         name: volume.name.clone(),
         node_id,
-        former_id: String::new(),
+        ..v1::ExportVolumeRequest::default()
     };
     Ok((request, expected))
 }
@@ -159,15 +159,15 @@ async fn of_former_data(
         items.retain(|item| item.has_missed_writes);
     }
     let item = former::choose(name, items)?;
-    let request = v1::ExportVolumeRequest {
-        former_id: if former::is_copy_of_node(&item) {
-            String::new()
-        } else {
-            item.id
-        },
-        name: item.volume,
-        node_id: item.node_id,
+    let mut request = v1::ExportVolumeRequest {
+        node_id: item.node_id.clone(),
+        ..v1::ExportVolumeRequest::default()
     };
+    if former::is_copy_of_node(&item) {
+        request.name = item.volume;
+    } else {
+        (request.former_of, request.former_id) = (item.volume, item.id);
+    }
     Ok((request, item.size_bytes))
 }
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use muster_proto::v1::{self, FormerOrigin, volume::State};
+use muster_proto::v1::{self, volume::State};
 use muster_types::show;
 
 use super::{former, is_pinned, rm::remove};
@@ -19,7 +19,7 @@ const NAMES_MAX: usize = 8;
 
 /// Delete former data that exists elsewhere too
 ///
-/// That is the unchanged source of a move, and an abandoned upload. The source goes only if the node
+/// That is the unchanged source of a move. It goes only if the node
 /// with the current data confirms that at the same moment. This command takes no current data, and
 /// no copy with writes that exist nowhere else. Remove those by name with `muster volume rm`.
 #[derive(clap::Args, Clone, Debug)]
@@ -74,16 +74,14 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     let mut each = BatchOutcome::default();
     let mut done = BTreeSet::new();
     for item in &prunable {
-        let is_upload = item.origin() == FormerOrigin::Upload;
         let request = v1::DeleteVolumeRequest {
             name: item.volume.clone(),
             node: item.node_id.clone(),
-            only_former: is_upload,
             only_unchanged: true,
             ..v1::DeleteVolumeRequest::default()
         };
-        // One request takes all items of its kind on the node.
-        let kind = (&item.volume, &item.node_id, is_upload);
+        // One request takes all items of the volume on the node.
+        let kind = (&item.volume, &item.node_id);
         let mut outcome = Ok(());
         if !done.contains(&kind) {
             outcome = remove(&daemon, &request, context.out).await;

@@ -59,7 +59,10 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     };
     let node_name = replace(&daemon, &replacement, context.out).await?.node_name;
     let remaining = daemon.former_data(vec![name.clone()], context.out).await?;
-    if remaining.iter().any(|other| other.id == item.id) {
+    let recovered = daemon.list_volumes(vec![name.clone()], false).await?.pop();
+    let is_in_place =
+        recovered.is_some_and(|volume| volume.copies.iter().any(|copy| copy.is_current));
+    if !is_in_place || remaining.iter().any(|other| other.id == item.id) {
         return Err(Error::Failed(format!(
             "node {node_name} has not put the data in place yet, and keeps trying; \
              `muster volume inspect --pretty {name}` shows its state"

@@ -88,6 +88,7 @@ async fn remove_former(
     if items.is_empty() && !args.force {
         return Err(former::none_found(name));
     }
+    check_takes_no_other_item(daemon, &items, out).await?;
     // The copy of a node takes the former data beside it along.
     items.sort_by_key(former::is_copy_of_node);
     for item in &items {
@@ -114,6 +115,33 @@ async fn remove_former(
         };
         remove(daemon, &request, out).await?;
         out.line(former::describe(item))?;
+    }
+    Ok(())
+}
+
+/// Fails if the copy of a node would take former data along that is not among the items.
+async fn check_takes_no_other_item(
+    daemon: &Daemon,
+    items: &[v1::FormerData],
+    out: &mut Out,
+) -> Result<(), Error> {
+    for copy in items.iter().filter(|item| former::is_copy_of_node(item)) {
+        let all = daemon.former_data(vec![copy.volume.clone()], out).await?;
+        let unnamed = all.iter().find(|other| {
+            other.node_id == copy.node_id
+                && other.remaining_ms.is_none()
+                && items.iter().all(|item| item.id != other.id)
+        });
+        if let Some(other) = unnamed {
+            return Err(Error::Failed(format!(
+                "nothing was changed: {} would take {} along; remove that first, or remove all former data \
+                 there with `muster volume rm --former --node {} {}`",
+                former::reference(copy),
+                former::reference(other),
+                copy.node_id,
+                copy.volume
+            )));
+        }
     }
     Ok(())
 }

@@ -252,7 +252,10 @@ fn dispatch(check: &mut RequestCheck<'_>, message: &mut Bytes) -> Verdict {
         Rpc::PutBackupStore => with!(|it: PutBackupStoreRequest| check.name(&it.name)),
         Rpc::ReplaceOriginal => check.name("original")?,
         Rpc::DeleteBackupStore => with!(|it: DeleteBackupStoreRequest| check.name(&it.name)),
-        Rpc::Export => with!(|it: ExportVolumeRequest| check.volume(&it.name)),
+        Rpc::Export => with!(|it: ExportVolumeRequest| {
+            let is_former = !it.former_id.is_empty();
+            check.volume(if is_former { &it.former_of } else { &it.name })
+        }),
         Rpc::Upload => with!(|it: UploadVolumeRequest| check.volume(&it.name)),
         Rpc::UpdateAccessSettings => with!(|it: AccessSettings| {
             let changed = [

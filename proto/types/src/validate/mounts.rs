@@ -10,7 +10,7 @@ use crate::{
     },
     parse::QuotedInput,
     placeholder::PlaceholderValues,
-    volume::{SCOPE_CLUSTER, SCOPE_LABEL, SCOPES},
+    volume::{FORMER_DATA_VOLUME, SCOPE_CLUSTER, SCOPE_LABEL, SCOPES},
 };
 
 /// The kernel has to set up every mount before the container can start.
@@ -67,6 +67,7 @@ fn source(source: &MountSource, filled: &MountSource) -> Result {
 
 fn volume(name: &str, filled: &str) -> Result {
     placeholders::check(FIELD, name)?;
+    not_reserved(FIELD, filled)?;
     if name.is_empty() || is_volume_name(filled) {
         return Ok(());
     }
@@ -153,7 +154,19 @@ pub fn named_volume(name: &str, labels: &BTreeMap<String, String>) -> Result {
             to_do,
         ));
     }
+    not_reserved("name", name)?;
     labels::check("labels", "volume", labels)
+}
+
+fn not_reserved(field: &'static str, name: &str) -> Result {
+    if name != FORMER_DATA_VOLUME {
+        return Ok(());
+    }
+    Err(ValidationError::new(
+        field,
+        format!("muster keeps removed data under the name {FORMER_DATA_VOLUME}"),
+        "use another name; `muster volume ls --former` lists that data",
+    ))
 }
 
 fn volume_options(options: &VolumeOptions) -> Result {

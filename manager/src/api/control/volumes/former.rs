@@ -10,7 +10,7 @@ use muster_core::{
 };
 use muster_proto::v1::{
     self,
-    volume_request::{Expire, ListFormer, Remove, Request},
+    volume_request::{Expire, ListFormer, Request},
 };
 use muster_types::id::NodeId;
 use tokio::time::timeout;
@@ -58,8 +58,7 @@ impl Control {
                         && copy.name == item.volume
                         && Some(copy.marker.generation) == item.moved_generation
                 };
-                item.is_prunable = item.remaining_ms.is_none()
-                    && (item.origin() == v1::FormerOrigin::Upload || prunable.iter().any(is_moved));
+                item.is_prunable = item.remaining_ms.is_none() && prunable.iter().any(is_moved);
                 item.node_id = node.to_string();
                 item.node_name.clone_from(node_name);
                 if item.id.is_empty() {
@@ -96,7 +95,7 @@ impl Control {
         })
     }
 
-    /// Deletes a node's abandoned uploads of a volume, or else the copies that moves have left there.
+    /// Deletes the unchanged copies of a volume that moves have left on a node.
     pub(super) async fn prune(&self, request: &v1::DeleteVolumeRequest) -> Result<(), Status> {
         let name = &request.name;
         let replica = &self.handle.replica;
@@ -112,29 +111,19 @@ impl Control {
                 "the former data of volume {name} stays on node {node_name}: {why}"
             ))
         };
-        let requests = if request.only_former {
-            replica.read(|state| check_keeps_data(state, node))?;
-            vec![Request::Remove(Remove {
-                name: name.clone(),
-                only_former: true,
-                only_unchanged: true,
-                ..Remove::default()
-            })]
-        } else {
-            let confirmed = confirm_current(replica, &self.handle.sessions, name).await;
-            confirmed.map_err(|why| {
-                stays(&format!(
-                    "it may be the last copy, because {why}; try again later"
-                ))
-            })?;
-            let mut copies = self.prunable_copies();
-            copies.retain(|copy| copy.node == node && copy.name == *name);
-            let expire = |copy| Expire {
-                is_prune: true,
-                ..replica.read(|state| expiry(state, copy))
-            };
-            copies.iter().map(expire).map(Request::Expire).collect()
+        let confirmed = confirm_current(replica, &self.handle.sessions, name).await;
+        confirmed.map_err(|why| {
+            stays(&format!(
+                "it may be the last copy, because {why}; try again later"
+            ))
+        })?;
+        let mut copies = self.prunable_copies();
+        copies.retain(|copy| copy.node == node && copy.name == *name);
+        let expire = |copy| Expire {
+            is_prune: true,
+            ..replica.read(|state| expiry(state, copy))
         };
+        let requests: Vec<_> = copies.iter().map(expire).map(Request::Expire).collect();
         if requests.is_empty() {
             return Err(stays(&format!(
                 "it may have writes that exist nowhere else; if you do not need them, remove it with \
