@@ -162,7 +162,7 @@ fn a_full_target_changes_nothing_and_a_host_that_returns_keeps_its_copy_unused()
     lab.hosts.heal(1);
     lab.cluster[1].kill();
     lab.cluster[1].restart();
-    lab.until_shown("volume inspect --pretty db", "(outdated)");
+    lab.until_shown("volume inspect --pretty db", "(former data)");
     assert_eq!(lab.shell("app", "cat /v/rows"), "first");
     assert_eq!(
         fs::read_to_string(old.join("rows")).expect("a file"),

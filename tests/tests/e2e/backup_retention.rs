@@ -210,7 +210,7 @@ fn an_admin_sets_the_backups_of_a_volume_unless_labels_do() {
         "service update --label-add muster.backup.db.store=nas --label-add \
          muster.backup.db.schedule=@yearly app",
     );
-    let other = "--mount source=db,target=/v --label muster.backup.db.store=nas";
+    let other = "--mount source=db,target=/v,ro --label muster.backup.db.store=nas";
     fails(
         &lab,
         &format!("service create --name other {other} {}", lab.image),

@@ -87,7 +87,7 @@ fn files_travel_from_a_laptop_and_data_outlives_changes_moves_and_down() {
 
         sed -i s/1/2/ site.conf conf/*; rm conf/old; echo 2 >conf/new
         up | grep 'warning: service shop_db: volume shop_project.conf keeps "mine"'
-        up | grep 'keeps "old", which the project lacks'; admin exec shop_db rm /conf/old
+        up | grep 'no longer has "old"'; admin volume ls --former | grep shop_project.conf
         has web 'cat /etc/site.conf' 2
         has db 'cat /data/a /store/a /app.ini /conf/*' 'task task task task 2 2'
         admin stack rollback shop; has web 'cat /etc/site.conf' 1

@@ -195,10 +195,11 @@ fn the_source_of_a_move_is_superseded_under_every_name_of_its_path() {
     create("free", "", &named("renamed"));
     assert_eq!(lab.until_shell("free", "cat /data/rows"), "two");
     let source = lab.cluster[0].node_id();
+    let flags = format!("--constraint node.id=={source} --label muster.shares_data=true ");
     shell(&own[0], "mkdir release && ln -s ../data release/data");
     let link = bind.replace("project/data", "project/release/data");
     for (name, mount) in [("pg", bind), ("link", link), ("device", named("device"))] {
-        create(name, &format!("--constraint node.id=={source} "), &mount);
+        create(name, &flags, &mount);
         lab.until_shown(&format!("service ps --no-trunc {name}"), "was superseded");
     }
     lab.muster(&format!("volume adopt --node {source} device"));
@@ -332,7 +333,7 @@ fn a_volume_on_a_disk_of_its_own_is_pinned_and_restored_only_while_that_is_empty
         listed.contains("rows") && !listed.contains(".muster-"),
         "{listed}"
     );
-    fails(&lab, "volume rm --former shop_db", "add --now");
+    lab.muster("volume rm --former shop_db");
     lab.muster("volume rm --former --now shop_db");
     lab.muster("service scale shop_db=1");
     assert_eq!(

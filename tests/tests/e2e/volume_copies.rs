@@ -262,10 +262,12 @@ fn prune_keeps_what_has_changed_in_an_outdated_copy_before_the_upgrade() {
     }
     lab.until_shown("volume inspect --pretty unknown", "Superseded");
     // That release has recorded no last pass of its moves.
-    fails(
-        &lab,
-        "volume prune --force",
-        "may have writes that exist nowhere else",
+    let pruned = lab.cluster[0].run(&["volume", "prune", "--force"]);
+    assert!(
+        pruned
+            .stderr
+            .contains("may have writes that exist nowhere else"),
+        "{pruned:?}"
     );
     let all = [&rows[0], &rows[1], &given_up];
     assert_eq!(all.map(|file| file.exists()), [true; 3]);

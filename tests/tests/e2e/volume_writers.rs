@@ -70,7 +70,8 @@ fn a_backup_with_stop_waits_for_a_run_and_names_a_task_that_it_had_to_kill() {
 
     lab.create(
         "stubborn",
-        "--mount source=db,target=/v --stop-grace-period 1s --stop-signal SIGWINCH IMAGE",
+        "--label muster.shares_data=true --mount source=db,target=/v --stop-grace-period 1s \
+         --stop-signal SIGWINCH IMAGE",
     );
     let printed = lab.cluster[0].run(&["volume", "backup", "--method", "stop", "db"]);
     assert!(
@@ -403,7 +404,7 @@ fn nothing_replaces_or_deletes_a_volume_that_a_program_of_the_host_writes_to() {
     require!(busybox::present());
     let lab = with_volume(2, 0);
     add_directory(&lab);
-    let own = "--mount source=db,target=/v --stop-grace-period 1s IMAGE sh -c";
+    let own = "--label muster.shares_data=true --mount source=db,target=/v --stop-grace-period 1s IMAGE sh -c";
     lab.create_with("own", own, &["exec serve 3<>/v/own"]);
     let data = directory(&lab, "db", 0);
     let _reader = HostProgram::start(&data, "exec 3<rows");
@@ -449,7 +450,7 @@ fn no_data_is_deleted_under_a_task_that_mounts_it_by_its_path() {
     require!(busybox::present());
     let lab = with_volume(1, 0);
     let bind = format!(
-        "--mount type=bind,source={},target=/v",
+        "--label muster.shares_data=true --mount type=bind,source={},target=/v",
         directory(&lab, "db", 0)
     );
     lab.create("by-path", &format!("{bind} --stop-grace-period 1s IMAGE"));
@@ -487,6 +488,7 @@ fn a_task_waits_for_a_container_of_another_engine() {
         );
         drop(other);
         lab.until_shell(name, "true");
+        lab.muster(&format!("service rm {name}"));
     }
 }
 

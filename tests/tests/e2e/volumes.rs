@@ -190,6 +190,8 @@ fn a_task_waits_for_a_volume_that_is_gone_or_has_several_copies() {
         &format!("service update --constraint-add node.id=={first} app"),
         "change the constraint",
     );
+    rejected(&lab, "service scale --detach app=2", "muster.shares_data");
+    lab.muster("service update --label-add muster.shares_data=true app");
     let scaled = lab.cluster[0].run(&["service", "scale", "--detach", "app=2"]);
     assert!(
         scaled.stderr.contains("all 2 replicas run on node"),

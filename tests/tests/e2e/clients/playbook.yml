@@ -49,7 +49,7 @@
         command: sleep 1000
         replicas: 2
         env: {LEVEL: info}
-        labels: {team: a}
+        labels: {team: a, muster.shares_data: "true"}
         container_labels: {part: web}
         networks: [back]
         publish:
