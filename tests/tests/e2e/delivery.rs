@@ -422,7 +422,8 @@ fn a_stack_keeps_its_unpinned_volumes_after_its_removal() {
     let laptop = laptop(1);
     laptop.write(
         "compose.yml",
-        "services: {web: {image: 'box:1', volumes: ['cache:/cache'], deploy: {replicas: 2}}}\n\
+        "services: {web: {image: 'box:1', volumes: ['cache:/cache'], \
+         deploy: {replicas: 2, labels: {muster.shares_data: 'true'}}}}\n\
          volumes: {cache: {}}",
     );
     laptop.add_token("ci", "--role deployer --stack shop");

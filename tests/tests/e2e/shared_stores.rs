@@ -220,7 +220,8 @@ fn a_rehearsal_does_not_write_to_the_shared_storage_of_the_original() {
     let below = lab.hosts.dir().join("share/below");
     std::fs::create_dir(&below).expect("a directory");
     until(&format!(
-        "service create --detach --name below --mount type=bind,source={},target=/s {}",
+        "service create --detach --name below --label muster.shares_data=true \
+         --mount type=bind,source={},target=/s {}",
         below.display(),
         lab.image
     ));
@@ -248,7 +249,7 @@ fn a_rehearsal_from_a_file_keeps_off_the_paths_of_several_replicas() {
         std::fs::create_dir(format!("{dir}/{name}")).expect("a directory");
         let flags = format!(
             "--replicas 2 --mount type=bind,source={dir}/{name},target=/s \
-             --constraint node.id!={spare} IMAGE"
+             --label muster.shares_data=true --constraint node.id!={spare} IMAGE"
         );
         let script = "echo task >>/s/writers; exec serve";
         lab.create_with(name, &flags, &["sh", "-c", script]);

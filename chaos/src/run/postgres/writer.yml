@@ -10,4 +10,4 @@ services:
     secrets: [db_password]
     volumes: [{type: bind, source: "$NOTES", target: /notes, x-muster: {scope: shared}}]
     depends_on: [db]
-    deploy: {mode: global}
+    deploy: {mode: global, labels: {muster.shares_data: "true"}}

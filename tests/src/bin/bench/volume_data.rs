@@ -131,7 +131,7 @@ pub(crate) fn run(binary: &str, size: &VolumeDataOptions) -> anyhow::Result<()> 
             row.push(pair);
         }
         bench.muster(&format!("service rm {name}"));
-        bench.muster(&format!("volume rm {name}"));
+        bench.muster(&format!("volume rm --now {name}"));
     }
     for ((what, peer), row) in ROWS.iter().zip(&rows) {
         if !row.is_empty() {
@@ -213,7 +213,7 @@ impl Bench {
             output(Command::new("diff").arg("-rq").arg(&data).arg(result));
         }
         fs::remove_dir_all(copy)?;
-        self.muster(&format!("volume rm {restored}"));
+        self.muster(&format!("volume rm --now {restored}"));
         Ok(vec![
             first,
             (first.0, first.1 + init),

@@ -18,7 +18,7 @@ services:
     networks: [back]
     volumes: [{type: bind, source: "$HOME/notes", target: /notes, x-muster: {scope: shared}}]
     depends_on: [db]
-    deploy: {mode: global}
+    deploy: {mode: global, labels: {muster.shares_data: "true"}}
 "#;
 
 const FUNCTIONS: &str = r#"
