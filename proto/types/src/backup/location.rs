@@ -116,12 +116,21 @@ impl S3Credentials {
     ];
 
     /// Reads [`Self::VARIABLES`] from an environment file, a shell script or the first profile of
-    /// `~/.aws/credentials`.
+    /// `~/.aws/credentials`. A further profile is not read, because its keys belong to another account.
     pub fn parse(bytes: &[u8]) -> Result<Self, String> {
         let text = crate::parse::decode(bytes).unwrap_or_default();
+        let mut lines = Vec::new();
+        let mut has_profile = false;
+        for line in text.split(['\n', '\r']) {
+            let line = line.trim_start_matches('\u{feff}').trim();
+            if line.starts_with('[') && std::mem::replace(&mut has_profile, true) {
+                break;
+            }
+            lines.push(line);
+        }
         let value = |name: &str| {
-            text.split(['\n', '\r']).find_map(|line| {
-                let (key, value) = line.trim_start_matches('\u{feff}').trim().split_once('=')?;
+            lines.iter().find_map(|line| {
+                let (key, value) = line.split_once('=')?;
                 let value = value.split(" #").next()?.trim().trim_matches(['"', '\'']);
                 let key = key.trim_start_matches("export ").trim();
                 (key.eq_ignore_ascii_case(name) && !value.is_empty()).then(|| value.to_owned())
@@ -153,6 +162,18 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+
+    #[test]
+    fn credentials_come_from_one_profile() {
+        let first = "[default]\naws_access_key_id = a\naws_secret_access_key = b\n";
+        let second = "[work]\naws_secret_access_key = c\naws_session_token = d\nregion = e\n";
+        let credentials = S3Credentials::parse(format!("{first}{second}").as_bytes()).unwrap();
+        assert_eq!(credentials.secret_key, "b");
+        assert_eq!(credentials.session_token, None);
+        assert_eq!(credentials.region, None);
+        let incomplete = format!("[default]\naws_access_key_id = a\n{second}");
+        assert!(S3Credentials::parse(incomplete.as_bytes()).is_err());
+    }
 
     #[test]
     fn urls_become_those_of_restic() {
