@@ -20,6 +20,7 @@ mod images;
 mod inspect;
 mod ipc;
 mod launch;
+mod log_limit;
 mod logs;
 mod lookup;
 mod networks;
@@ -127,6 +128,8 @@ pub struct Docker {
     making_networks: tokio::sync::Mutex<()>,
     /// Held while a holder of an IPC namespace gets a member, or may be removed.
     ipc_holders: tokio::sync::Mutex<()>,
+    /// The engine reads its settings for logs only at its start.
+    default_log: tokio::sync::Mutex<Option<(EngineRun, bollard::models::HostConfigLogConfig)>>,
     idle_program: OnceLock<fn() -> &'static [u8]>,
 }
 
@@ -162,6 +165,7 @@ impl Docker {
             pulls: Semaphore::new(PULLS_MAX),
             making_networks: tokio::sync::Mutex::default(),
             ipc_holders: tokio::sync::Mutex::default(),
+            default_log: tokio::sync::Mutex::default(),
             idle_program: OnceLock::new(),
         }
     }

@@ -60,6 +60,7 @@ impl Docker {
             image_labels: config.labels.unwrap_or_default(),
         };
         let mut body = create::body(&setting, assignment, &limits, &local.name);
+        self.limit_log(&client, &run, &mut body).await?;
         let mut joining = None;
         if let Some(group) = assignment.ipc_group() {
             joining = Some(self.ipc_holders.lock().await);
