@@ -18,18 +18,27 @@ use crate::{
 
 pub(crate) async fn handle(api: &Api, request: Request<Incoming>) -> Outcome {
     let (parts, body) = request.into_parts();
-    let mut call = Call::new(parts.method.clone(), &parts.uri, parts.headers.clone())?;
-    if api.access == Access::ReadOnly && !reads(&call) {
+    let call = Call::new(parts.method.clone(), &parts.uri, parts.headers.clone())?;
+    if api.access == Access::Full {
+        return respond(api, call, Request::from_parts(parts, body)).await;
+    }
+    if !reads(&call) {
         let reason = "this socket is for reading only; use the daemon's other socket for changes";
         api.daemon
             .note_denial(&format!("{} {}", call.method, parts.uri.path()), reason)
             .await;
         return Err(ApiError::new(StatusCode::FORBIDDEN, reason));
     }
+    let path = call.path.clone();
+    let response = respond(api, call, Request::from_parts(parts, body)).await?;
+    crate::redaction::redact(&path, response).await
+}
+
+async fn respond(api: &Api, mut call: Call, request: Request<Incoming>) -> Outcome {
     if begins_with(&call, &OF_ENGINE) {
-        return engine::handle(api, call, Request::from_parts(parts, body)).await;
+        return engine::handle(api, call, request).await;
     }
-    call.body = body::read(body).await?;
+    call.body = body::read(request.into_body()).await?;
     let outcome = of_cluster(api, &call).await;
     outcome.map_err(|rejection| swarm::explain(api, &call, rejection))
 }
@@ -62,7 +71,7 @@ fn reads(call: &Call) -> bool {
             ..,
         ] if !is_plain => return false,
         ["containers", _, "logs"] | ["services" | "tasks", _, "logs"] => Rpc::ServiceLogs,
-        ["containers", _, "stats" | "top"] | ["system", "df"] | ["metrics", ..] => Rpc::Stats,
+        ["containers", _, "stats"] | ["system", "df"] | ["metrics", ..] => Rpc::Stats,
         ["containers", "json"]
         | ["containers", _, "json" | "changes"]
         | ["exec", _, "json"]
@@ -79,7 +88,7 @@ fn reads(call: &Call) -> bool {
         ["services", ..] => Rpc::ListServices,
         ["networks", ..] => Rpc::ListNetworks,
         ["secrets" | "configs", ..] => Rpc::ListFiles,
-        // The rest reads files of containers, or uses the cluster's registry credentials.
+        // The rest reads files or command lines of containers, or uses the cluster's registry credentials.
         _ => return false,
     };
     matches!(call.method, Method::GET | Method::HEAD)

@@ -7,8 +7,10 @@ use muster_core::{state::State, volumes::owners};
 use muster_proto::{rights::Rpc, v1};
 use muster_types::{
     access::{AccessRole, AccessToken, Grant, GrantKind},
+    backup,
     problem::Problem,
     route::wildcard_of,
+    runs::labels::HOOK_COMMAND,
     stack::owner,
 };
 use prost::Message;
@@ -203,6 +205,44 @@ fn redact_labels(labels: &mut BTreeMap<String, String>) {
         .iter_mut()
         .filter(|(key, _)| has_credentials(key))
         .for_each(|(_, value)| HIDDEN.clone_into(value));
+    for (key, value) in labels {
+        if key == HOOK_COMMAND {
+            // Clients parse it.
+            *value = format!("[{HIDDEN:?}]");
+        } else if key.starts_with(backup::LABEL_PREFIX) && key.ends_with("command") {
+            HIDDEN.clone_into(value);
+        }
+    }
+}
+
+/// A Compose file can put a variable anywhere in a command. A single empty word clears the image's entry point.
+fn redact_command(words: &mut Vec<String>) {
+    if words.iter().any(|word| !word.is_empty()) {
+        *words = vec![HIDDEN.to_owned()];
+    }
+}
+
+fn redact_commands(container: &mut v1::ContainerSpec) {
+    redact_command(&mut container.entrypoint);
+    redact_command(&mut container.args);
+    let policy = container
+        .health
+        .as_mut()
+        .and_then(|health| health.policy.as_mut());
+    let health_check = match policy {
+        Some(v1::health_policy::Policy::Check(check)) => Some(check),
+        Some(_) | None => None,
+    };
+    let checks = [
+        health_check,
+        container.ready_check.as_mut(),
+        container.primary_check.as_mut(),
+    ];
+    for check in checks.into_iter().flatten() {
+        if let Some(v1::health_check::Probe::Command(command)) = &mut check.probe {
+            redact_command(&mut command.argv);
+        }
+    }
 }
 
 fn redact_task(task: &mut Option<v1::TaskSpec>) {
@@ -214,6 +254,7 @@ fn redact_task(task: &mut Option<v1::TaskSpec>) {
             variable.replace_range(end + 1.., HIDDEN);
         }
     }
+    redact_commands(container);
     redact_labels(&mut container.labels);
     let of_volumes = container
         .mounts
