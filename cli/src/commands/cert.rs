@@ -74,10 +74,15 @@ pub enum Command {
         name: String,
     },
     /// Print the root certificate of the local authority, for clients to trust
-    #[command(after_help = "Examples:\n  muster cert root --constrained")]
+    ///
+    /// It counts only for private names and addresses, and for the hosts that use it at present.
+    #[command(after_help = "Examples:\n  muster cert root")]
     Root {
-        /// Limit its use to private names and addresses, and to the hosts that use it at present
+        /// Let it count for any name; a stolen manager can then pose as any site to its clients
         #[arg(long)]
+        any_name: bool,
+        /// Limit its use, which is the default
+        #[arg(long, hide = true)]
         constrained: bool,
     },
 }
@@ -166,9 +171,14 @@ pub async fn run(command: Command, context: &mut Context<'_>) -> Result<(), Erro
                 .note(format_args!("ordering a certificate for {name}"));
             print_validity(&ordered(&daemon, &name).await?, context)
         }
-        Command::Root { constrained } => {
+        Command::Root {
+            any_name,
+            constrained,
+        } => {
+            crate::flags::apart(("--any-name", any_name), &[("--constrained", constrained)])?;
+            let constrained = !any_name;
             if constrained {
-                daemon.check_provenance("--constrained").await?;
+                daemon.check_provenance("a root without --any-name").await?;
             }
             let request = v1::GetLocalRootRequest {
                 is_constrained: constrained,
@@ -177,7 +187,7 @@ pub async fn run(command: Command, context: &mut Context<'_>) -> Result<(), Erro
             context.out.note(if constrained {
                 format!("this root counts for {}", root.permitted.join(", "))
             } else {
-                "this root counts for any name; for browsers and laptops, add --constrained"
+                "this root counts for any name; for browsers and laptops, leave --any-name out"
                     .to_owned()
             });
             context.out.bytes(root.pem.as_bytes())

@@ -135,7 +135,7 @@ fn advice(kind: ExposedKind) -> (&'static str, &'static str) {
         ),
         ExposedKind::LocalRoot => (
             "the former local root on clients",
-            "remove it there, and install that of `muster cert root --constrained`",
+            "remove it there, and install that of `muster cert root`",
         ),
         ExposedKind::AcmeAccount => (
             "ACME account, whose key the authority does not change:",
