@@ -1,5 +1,6 @@
 //! Parses the whole command line and passes each command to its module.
 
+mod accept;
 mod completion;
 pub(crate) mod help;
 pub(crate) mod usage;
@@ -18,7 +19,7 @@ use crate::{
         standalone::{self, StandaloneCommands},
         stats, status, token, unlock_key, volume,
     },
-    connect::Host,
+    connect::{Consent, Host},
     context::Context,
     environment::CommandEnvironment,
     error::Error,
@@ -64,6 +65,8 @@ struct App {
     /// Whether the command removes something.
     #[arg(skip)]
     removes: bool,
+    #[arg(skip)]
+    consent: Consent,
     #[command(subcommand)]
     command: Command,
 }
@@ -188,7 +191,8 @@ pub fn run(
     }
     match parse(&mut words, out) {
         Ok(app) => {
-            let outcome = app.host(environment).and_then(|host| {
+            let outcome = app.host(environment).and_then(|mut host| {
+                host.consent = app.consent;
                 if let Some(name) = host.context.as_ref().filter(|_| app.removes) {
                     out.note(format_args!("in context {name}"));
                 }
@@ -211,7 +215,7 @@ fn exit_code(outcome: Result<(), Error>, out: &mut Out) -> u8 {
 
 /// Returns the command as declared, without the changes of [`flags::alike`].
 pub(crate) fn plain() -> clap::Command {
-    App::command()
+    accept::add_to(App::command())
 }
 
 /// Parses a valid line of a long-lived process without building the other commands, whose code and memory would
@@ -232,6 +236,7 @@ fn parse_long_lived(words: &[OsString]) -> Option<App> {
         host: None,
         context: None,
         removes: false,
+        consent: Consent::default(),
         command,
     })
 }
@@ -253,7 +258,13 @@ fn parse(words: &mut [OsString], out: &mut Out) -> Result<App, u8> {
     let warnings = usage::check(&command, &line).map_err(|error| exit_code(Err(error), out))?;
     let parsed = command
         .try_get_matches_from_mut(words.iter())
-        .and_then(|matches| App::from_arg_matches(&matches));
+        .and_then(|matches| {
+            let consent = accept::read(&matches).map(Consent::of_command);
+            Ok(App {
+                consent: consent.unwrap_or_default(),
+                ..App::from_arg_matches(&matches)?
+            })
+        });
     let app = parsed.map_err(|error| report_clap_error(error, &command, &line, out))?;
     out.warn(&warnings);
     let removes = line

@@ -1,6 +1,7 @@
 //! Connects to a daemon, by its socket, by ssh or with a token, and creates the clients. Only this module knows how to
 //! reach a daemon, and how to report that there is none.
 
+mod consent;
 pub(crate) mod context_file;
 mod dial;
 mod host;
@@ -28,6 +29,7 @@ use tonic::{
 use crate::error::{Error, cause};
 use dial::{DIAL_TIMEOUTS, DialError};
 
+pub use consent::Consent;
 pub use host::{Host, socket};
 use muster_proto::access_token::Bearer;
 pub use retrying::RetryingChannel;
@@ -58,14 +60,22 @@ const CONNECTION_WINDOW_BYTES: u32 = 256 << 20;
 #[derive(Clone, Debug)]
 pub struct Daemon {
     channel: Transport,
+    consent: Consent,
 }
 
 impl Daemon {
     /// Time after which a daemon that is silent on a new connection counts as starting or hanging.
     pub const SILENT_AFTER: Duration = DIAL_TIMEOUTS.silent_after;
 
-    /// All connections to one remote host are the same, because ssh servers throttle clients that open many.
     pub async fn connect(host: &Host) -> Result<Self, Error> {
+        Ok(Self {
+            consent: host.consent.clone(),
+            ..Self::open(host).await?
+        })
+    }
+
+    /// All connections to one remote host are the same, because ssh servers throttle clients that open many.
+    async fn open(host: &Host) -> Result<Self, Error> {
         let endpoint = Endpoint::from_static("http://muster")
             .timeout(RESPONSE_TIMEOUT)
             .http2_keep_alive_interval(PING_INTERVAL)
@@ -94,6 +104,7 @@ impl Daemon {
             channel: Transport::new(
                 channel.map_err(|error| tonic::Status::from_error(BoxError::from(error))),
             ),
+            consent: Consent::default(),
         }
     }
 
@@ -102,6 +113,7 @@ impl Daemon {
     pub fn of_service(service: HttpService) -> Self {
         Self {
             channel: Transport::new(service.map_err(|never| match never {})),
+            consent: Consent::default(),
         }
     }
 
@@ -119,6 +131,14 @@ impl Daemon {
                     request
                 },
             )),
+            consent: self.consent,
+        }
+    }
+
+    fn retrying(&self) -> RetryingChannel {
+        RetryingChannel {
+            transport: self.channel.clone(),
+            consent: self.consent.clone(),
         }
     }
 
@@ -129,27 +149,26 @@ impl Daemon {
 
     #[must_use]
     pub fn access(&self) -> v1::access_client::AccessClient<RetryingChannel> {
-        v1::access_client::AccessClient::new(RetryingChannel(self.channel.clone()))
+        v1::access_client::AccessClient::new(self.retrying())
             .max_decoding_message_size(RESPONSE_BYTES_MAX)
     }
 
     #[must_use]
     pub fn audit(&self) -> v1::audit_client::AuditClient<RetryingChannel> {
-        v1::audit_client::AuditClient::new(RetryingChannel(self.channel.clone()))
+        v1::audit_client::AuditClient::new(self.retrying())
             .max_decoding_message_size(RESPONSE_BYTES_MAX)
     }
 
     #[must_use]
     pub fn overview(&self) -> v1::overview_client::OverviewClient<RetryingChannel> {
-        v1::overview_client::OverviewClient::new(RetryingChannel(self.channel.clone()))
+        v1::overview_client::OverviewClient::new(self.retrying())
             .max_decoding_message_size(RESPONSE_BYTES_MAX)
     }
 
     /// Returns a client for requests about the cluster.
     #[must_use]
     pub fn control(&self) -> Control {
-        ControlClient::new(RetryingChannel(self.channel.clone()))
-            .max_decoding_message_size(RESPONSE_BYTES_MAX)
+        ControlClient::new(self.retrying()).max_decoding_message_size(RESPONSE_BYTES_MAX)
     }
 
     /// Returns a client for commands in containers. Its calls are not repeated.
@@ -160,8 +179,7 @@ impl Daemon {
 
     #[must_use]
     pub fn routes(&self) -> RoutesClient<RetryingChannel> {
-        RoutesClient::new(RetryingChannel(self.channel.clone()))
-            .max_decoding_message_size(RESPONSE_BYTES_MAX)
+        RoutesClient::new(self.retrying()).max_decoding_message_size(RESPONSE_BYTES_MAX)
     }
 
     /// Returns `None` if the daemon or the leader does not know routes.
@@ -187,14 +205,12 @@ impl Daemon {
     /// Returns a client for the volumes of the cluster.
     #[must_use]
     pub fn volumes(&self) -> VolumesClient<RetryingChannel> {
-        VolumesClient::new(RetryingChannel(self.channel.clone()))
-            .max_decoding_message_size(RESPONSE_BYTES_MAX)
+        VolumesClient::new(self.retrying()).max_decoding_message_size(RESPONSE_BYTES_MAX)
     }
 
     #[must_use]
     pub fn stacks(&self) -> StacksClient<RetryingChannel> {
-        StacksClient::new(RetryingChannel(self.channel.clone()))
-            .max_decoding_message_size(RESPONSE_BYTES_MAX)
+        StacksClient::new(self.retrying()).max_decoding_message_size(RESPONSE_BYTES_MAX)
     }
 
     /// Returns a client for the data of volumes. Its calls are not repeated.
@@ -206,8 +222,7 @@ impl Daemon {
     /// Returns a client for the events of the cluster.
     #[must_use]
     pub fn events(&self) -> EventsClient<RetryingChannel> {
-        EventsClient::new(RetryingChannel(self.channel.clone()))
-            .max_decoding_message_size(RESPONSE_BYTES_MAX)
+        EventsClient::new(self.retrying()).max_decoding_message_size(RESPONSE_BYTES_MAX)
     }
 
     /// Returns a client for the images of this host's engine.
@@ -224,7 +239,7 @@ impl Daemon {
 
     #[must_use]
     pub fn jobs(&self) -> v1::jobs_client::JobsClient<RetryingChannel> {
-        v1::jobs_client::JobsClient::new(RetryingChannel(self.channel.clone()))
+        v1::jobs_client::JobsClient::new(self.retrying())
             .max_decoding_message_size(RESPONSE_BYTES_MAX)
     }
 
@@ -232,7 +247,7 @@ impl Daemon {
     pub fn cluster_images(
         &self,
     ) -> v1::cluster_images_client::ClusterImagesClient<RetryingChannel> {
-        v1::cluster_images_client::ClusterImagesClient::new(RetryingChannel(self.channel.clone()))
+        v1::cluster_images_client::ClusterImagesClient::new(self.retrying())
             .max_decoding_message_size(RESPONSE_BYTES_MAX)
     }
 

@@ -4,6 +4,7 @@
 pub mod access_check;
 pub mod audit;
 pub mod authorization;
+mod consent;
 pub mod containers;
 pub mod control;
 pub mod events;

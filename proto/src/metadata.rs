@@ -28,3 +28,9 @@ pub const UNTOUCHED_METADATA: &str = "muster-untouched";
 /// Metadata of a rejection after which the call may be repeated, on the leader at that time. The
 /// manager that forwards calls removes it.
 pub const REPEAT_METADATA: &str = "muster-repeat";
+
+/// Metadata of a call: the [kinds of loss](muster_types::consent) that its author accepts.
+pub const ACCEPT_METADATA: &str = "muster-accept";
+
+/// Metadata of a rejection that has no other reason than missing consent: the kinds that the call must accept.
+pub const NEEDS_CONSENT_METADATA: &str = "muster-needs-consent";

@@ -189,7 +189,7 @@ impl Laptop {
             "admin cluster update --access-port 7443; admin token create {name} {flags} >{name}"
         ));
         self.ok(&format!(
-            "muster context add --token-file {name} {name} https://{{$HOST0,$HOST1,$HOST2}}:7443"
+            "muster context add --token-file {name} {name} $(printf 'https://%s:7443 ' $HOST0 $HOST1 $HOST2)"
         ));
         self.until(&format!(
             "for host in $(echo $HOST0 $HOST1 $HOST2 | cut -d' ' -f-$(admin node \

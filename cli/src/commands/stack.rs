@@ -5,6 +5,7 @@ pub mod build;
 pub mod check;
 pub mod config;
 pub mod deploy;
+pub(super) mod deployed;
 pub mod deployment;
 pub mod files;
 pub mod history;

@@ -32,6 +32,7 @@ pub struct Host {
     pub(crate) given_name: Option<String>,
     /// Keeps ssh from prompting.
     pub(crate) is_batch: bool,
+    pub consent: super::Consent,
     pub(super) connection: Arc<tokio::sync::OnceCell<Daemon>>,
 }
 

@@ -145,6 +145,10 @@ fn erase_last(line: &mut Vec<u8>) {
     {}
 }
 
+pub(crate) fn is_yes(reply: &str) -> bool {
+    ["y", "yes"].contains(&reply.trim().to_lowercase().as_str())
+}
+
 /// Prompts for confirmation before a prune. `objects` names what `--force` would remove.
 pub(crate) fn confirm(
     question: &str,
@@ -152,7 +156,7 @@ pub(crate) fn confirm(
     environment: &dyn CommandEnvironment,
 ) -> Result<(), Error> {
     match environment.prompt(question, Echo::Shown) {
-        Ok(Some(reply)) if ["y", "yes"].contains(&reply.trim().to_lowercase().as_str()) => Ok(()),
+        Ok(Some(reply)) if is_yes(&reply) => Ok(()),
         Ok(Some(_)) => Err(Error::Failed(
             "not confirmed, nothing was removed".to_owned(),
         )),
@@ -172,7 +176,7 @@ pub(crate) fn confirm_change(
     environment: &dyn CommandEnvironment,
 ) -> Result<(), Error> {
     match environment.prompt(question, Echo::Shown) {
-        Ok(Some(reply)) if ["y", "yes"].contains(&reply.trim().to_lowercase().as_str()) => Ok(()),
+        Ok(Some(reply)) if is_yes(&reply) => Ok(()),
         Ok(Some(_)) => Err(Error::Failed(
             "not confirmed, nothing was changed".to_owned(),
         )),

@@ -15,6 +15,8 @@ pub struct File {
     pub spec: FileSpec,
     /// The newest revision.
     pub revision: u64,
+    /// That revision comes from `secret update`.
+    pub is_rotated: bool,
 }
 
 /// The part of a secret or config that lists do not show.
@@ -36,6 +38,7 @@ impl TryFrom<v1::File> for File {
             updated_at: Timestamp::from_millis(file.updated_at),
             spec: required("a file's spec", file.spec)?,
             revision: file.revision,
+            is_rotated: file.is_rotated,
         })
     }
 }

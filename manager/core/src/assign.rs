@@ -18,7 +18,7 @@ use muster_types::{
     assignment::{Assignment, Backend, IngressService},
     cluster::ClusterSpec,
     endpoint::PublishMode,
-    id::{NodeId, TaskId},
+    id::{NodeId, ServiceId, TaskId},
     mount::Mount,
     node::{Node, NodeOrders, Role},
     observation::MonitorOrders,
@@ -28,7 +28,7 @@ use muster_types::{
     service::Service,
     service::ServiceSpec,
     stack,
-    task::Task,
+    task::{Task, TaskSpec},
     task_state::DesiredState,
     version::{Fence, TemplateVersion},
     writer::DataOwner,
@@ -230,7 +230,7 @@ pub fn assignment(state: &State, cluster: &ClusterSpec, task: &Task) -> Assignme
         fence: task.fence,
         desired: assigned_state(task),
         template: Arc::clone(&task.template),
-        limits: limits(cluster, &task.template.spec.resources),
+        limits: limits_in_service(state, cluster, task.service_id, &task.template.spec),
         networks: networks::assigned(state, task),
         volumes: volumes::pinned_at(state, task)
             .filter(|(_, pinning)| *pinning != Pinning::Never)
@@ -269,11 +269,52 @@ fn skips_image_check(state: &State, task: &Task) -> bool {
         })
 }
 
+/// Like [`limits_of_task`], but also for the jobs and runs of a project, whose tasks look like those of other stacks.
+#[must_use]
+pub fn limits_in_service(
+    state: &State,
+    cluster: &ClusterSpec,
+    service: ServiceId,
+    task: &TaskSpec,
+) -> Limits {
+    let job = state
+        .service(service)
+        .filter(|service| service.spec.mode.is_job());
+    let stack_name = job.and_then(|job| stack::owner(&job.spec.labels));
+    // The first deployment runs a job before it creates the services that depend on it.
+    let revision = stack_name.and_then(|name| state.stack(name)?.latest());
+    let is_of_project = revision.is_some_and(|revision| {
+        let mut services = revision.release.services.values();
+        services.any(|service| service.spec.is_of_project())
+    });
+    if is_of_project {
+        limits_in_project(cluster, &task.resources)
+    } else {
+        limits_of_task(cluster, task)
+    }
+}
+
+#[must_use]
+pub fn limits_of_task(cluster: &ClusterSpec, task: &TaskSpec) -> Limits {
+    if task.is_lenient {
+        limits_in_project(cluster, &task.resources)
+    } else {
+        limits(cluster, &task.resources)
+    }
+}
+
+/// A project of `muster up` gets no memory limit that its file lacks. The limit of all tasks protects the host.
+fn limits_in_project(cluster: &ClusterSpec, requested: &ResourceRequirements) -> Limits {
+    Limits {
+        memory_bytes: requested.limits.memory_bytes,
+        ..limits(cluster, requested)
+    }
+}
+
 /// Returns the effective limits of a task. Requested limits take precedence over the cluster's
 /// defaults. A default is never below a reservation: a task may always use the resources that are
 /// reserved for it.
-#[must_use]
-pub fn limits(cluster: &ClusterSpec, requested: &ResourceRequirements) -> Limits {
+fn limits(cluster: &ClusterSpec, requested: &ResourceRequirements) -> Limits {
     let memory_default = match cluster.default_memory_limit_bytes {
         0 => 0,
         bytes => bytes.max(requested.reservations.memory_bytes),

@@ -171,7 +171,7 @@ impl Change {
         })
     }
 
-    /// A rollback always passes, so it gets only warnings.
+    /// A rollback may close routes, so it gets no errors. It needs consent to open them.
     #[must_use]
     pub fn route_review(&self, state: &State) -> RouteReview {
         let mut review = review::of_services(
@@ -193,17 +193,24 @@ impl Change {
         review
     }
 
-    /// Returns what the updates of services do to their data.
+    /// Returns what the change does to the data of its services.
     #[must_use]
     pub fn data_effects(&self, state: &State) -> Vec<DataEffect> {
         let updates = self.services();
         let (before, after): (Vec<_>, Vec<_>) = updates
             .filter_map(|(before, after)| Some((before?, after)))
             .unzip();
-        if before.is_empty() {
-            return Vec::new();
+        if !before.is_empty() {
+            return effects::of_change(state, &before, &after, self.is_rollback);
         }
-        effects::of_change(state, &before, &after, self.is_rollback)
+        // A new service has no earlier data. Swarm has placed the volumes of an imported one.
+        let created = self.services().map(|(_, after)| after);
+        let created: Vec<_> = created
+            .filter(|spec| spec.runs.origin().is_none())
+            .collect();
+        let mut effects = effects::of_change(state, &[], &created, self.is_rollback);
+        effects.retain(|effect| matches!(effect, DataEffect::Scattered(_)));
+        effects
     }
 }
 

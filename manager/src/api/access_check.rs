@@ -73,8 +73,9 @@ where
 
     fn call(&mut self, request: http::Request<Body>) -> Self::Future {
         let has_token = matches!(request.extensions().get(), Some(Caller::Token(_)));
+        let accepted = super::consent::of_headers(request.headers());
         // The authorization table keeps tokens from the RPCs that have no row.
-        match rights::of_path(request.uri().path())
+        let call: Self::Future = match rights::of_path(request.uri().path())
             .filter(|right| has_token || right.effect != CallEffect::Read)
         {
             Some(right) => Arc::clone(&self.auditor).serve(
@@ -83,7 +84,8 @@ where
                 BoxedService::new(self.inner.clone()),
             ),
             None => Box::pin(self.inner.clone().oneshot(request)),
-        }
+        };
+        Box::pin(super::consent::scope(accepted, call))
     }
 }
 

@@ -22,6 +22,7 @@ async fn deploy(bench: &Bench, password: &str) -> Result<bool, Status> {
         files: vec![v1::StackFile {
             spec: secret.spec,
             content: secret.content,
+            keeps_content: false,
         }],
         resolve_images: ResolveImages::Always.into(),
         ..Default::default()

@@ -119,6 +119,8 @@ pub struct StackFile {
 pub enum ContentSource {
     /// Exists already.
     External,
+    /// The file is missing, so the secret keeps the content that it has in the cluster.
+    Deployed,
     /// The file that has the content. [`Stack::read_files`] replaces it with the content.
     Path(PathBuf),
     Bytes(Vec<u8>),
@@ -129,6 +131,7 @@ impl std::fmt::Debug for ContentSource {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             ContentSource::External => out.write_str("External"),
+            ContentSource::Deployed => out.write_str("Deployed"),
             ContentSource::Path(path) => out.debug_tuple("Path").field(path).finish(),
             ContentSource::Bytes(bytes) => write!(out, "Bytes({})", bytes.len()),
         }

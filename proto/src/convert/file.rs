@@ -101,6 +101,7 @@ impl From<&StoredFile> for v1::File {
             updated_at: domain.updated_at.millis(),
             spec: Some((&domain.spec).into()),
             revision: domain.newest().0,
+            is_rotated: domain.is_rotated(),
         }
     }
 }

@@ -96,6 +96,7 @@ causes! {
     JobFailed { tasks, detail }
     ReplicasMissing { tasks, detail }
     TasksUnready { tasks, detail }
+    OutOfMemory { tasks }
     NoPrimary {}
     TwoPrimaries { tasks }
     RolloutFailed { detail }

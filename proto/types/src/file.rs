@@ -100,6 +100,12 @@ impl StoredFile {
         self.restored.or_else(last).unwrap_or_default()
     }
 
+    /// Returns whether the newest revision comes from `secret update`.
+    #[must_use]
+    pub fn is_rotated(&self) -> bool {
+        self.rotated == Some(self.newest())
+    }
+
     #[must_use]
     pub fn newest_pin(&self) -> FilePin {
         FilePin {

@@ -13,6 +13,7 @@ pub mod backup;
 pub mod canary;
 pub mod cluster;
 pub mod cluster_image;
+pub mod consent;
 pub mod container;
 pub mod dns;
 pub mod election_timeout;

@@ -174,6 +174,10 @@ pub enum ProblemCause {
         tasks: Vec<String>,
         detail: String,
     },
+    /// Tasks were killed for lack of memory a short time ago, and their successors run with the same limit.
+    OutOfMemory {
+        tasks: Vec<String>,
+    },
     /// Tasks run, and none of them passes its primary check.
     NoPrimary,
     /// The first task gets the traffic.
@@ -424,6 +428,7 @@ impl ProblemCause {
             Self::JobFailed { .. } => "job-failed",
             Self::ReplicasMissing { .. } => "replicas-missing",
             Self::TasksUnready { .. } => "tasks-unready",
+            Self::OutOfMemory { .. } => "out-of-memory",
             Self::NoPrimary => "no-primary",
             Self::TwoPrimaries { .. } => "two-primaries",
             Self::RolloutFailed { .. } => "rollout-failed",
@@ -486,6 +491,7 @@ impl ProblemCause {
             | Self::JobFailed { tasks, .. }
             | Self::TasksUnready { tasks, .. }
             | Self::TwoPrimaries { tasks }
+            | Self::OutOfMemory { tasks }
             | Self::ReplicasMissing { tasks, .. } => tasks,
             Self::RootRotationBlocked { nodes }
             | Self::NodeUnreachable { nodes, .. }

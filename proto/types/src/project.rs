@@ -19,6 +19,13 @@ pub const FILES_LABEL: &str = "muster.takes_files";
 /// Label of the jobs of a project that has no other services. Nothing else shows that `muster up` has deployed them.
 pub const PROJECT_LABEL: &str = "muster.project";
 
+/// Label of a service that says what becomes of the data in its image's volumes: [`KEEP`] or [`SCRATCH`].
+pub const IMAGE_VOLUMES_LABEL: &str = "muster.image_volumes";
+/// Each slot gets a pinned volume. That is the default for one replica.
+pub const KEEP: &str = "keep";
+/// The data is deleted with its task.
+pub const SCRATCH: &str = "scratch";
+
 /// Maximum size of a file that a takeover compares with the project's.
 pub const FILE_BYTES_MAX: u64 = 1 << 20;
 
@@ -97,7 +104,9 @@ impl Mount {
 }
 
 impl ServiceSpec {
-    fn is_of_project(&self) -> bool {
+    /// Returns whether `muster up` has deployed the service. Of a project with other services, its jobs do not show it.
+    #[must_use]
+    pub fn is_of_project(&self) -> bool {
         self.task.is_lenient || self.labels.contains_key(PROJECT_LABEL)
     }
 

@@ -201,7 +201,7 @@ impl ImageBuilder {
                 ContentSource::Bytes(bytes) => command
                     .arg(format!("--secret=id={id},env={variable}"))
                     .env(variable, OsStr::from_bytes(bytes)),
-                ContentSource::External => continue,
+                ContentSource::External | ContentSource::Deployed => continue,
             };
         }
         if self.name == "docker" {

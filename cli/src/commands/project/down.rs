@@ -2,6 +2,10 @@
 
 use muster_compose::{Findings, Severity};
 use muster_proto::v1;
+use muster_types::{
+    consent::{Loss, LossKind},
+    stack::owner,
+};
 
 use super::{ProjectFlags, included_names};
 use crate::{
@@ -13,7 +17,8 @@ use crate::{
 /// Remove the stack of a Compose project, and keep all of its data
 ///
 /// Services and networks are removed, and so are the secrets and configs that the files define. Volumes and
-/// directories stay, and the next `muster up` continues on them.
+/// directories stay, and so do secrets whose content comes from `muster secret update`. The next `muster up` continues
+/// on them.
 #[derive(clap::Args, Clone, Debug)]
 #[command(after_help = "Examples:
   muster down
@@ -78,6 +83,23 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
             "stack {stack} is not deployed, so there is nothing to remove"
         ));
         return Ok(());
+    }
+    if context.host.socket().is_none() {
+        let services = crate::commands::stack::objects::services(&daemon).await?;
+        let mut specs = services.iter().map(|service| &service.spec);
+        let has_routes = specs.any(|spec| {
+            owner(&spec.labels) == Some(&stack)
+                && (!spec.endpoint.routes.is_empty() || spec.enables_traefik())
+        });
+        let loss = has_routes.then(|| Loss {
+            kind: LossKind::RemoveSite,
+            description: format!(
+                "stack {stack} serves routes in a remote cluster, and no rollback undoes its removal; check the \
+                 context and -p"
+            ),
+            owner: None,
+        });
+        context.host.consent.require(Vec::from_iter(loss)).await?;
     }
     rm::run(
         rm::Args {

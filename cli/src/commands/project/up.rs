@@ -13,6 +13,7 @@ use crate::{
         registry::auth_flag::AuthFlag,
         stack::{
             deploy::{ResolveImage, StackDeployment, check_context},
+            deployed,
             deployment::DeploymentFlags,
             files::{ComposeEnvironment, usable},
             objects,
@@ -92,7 +93,7 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     let (mut findings, inputs) = (Findings::default(), ComposeEnvironment(context.environment));
     let project = args.project.load(context.environment, &mut findings)?;
     let mut stack = project.stack(&project.compose_name, &mut findings);
-    stack.read_files(&inputs, &mut findings);
+    deployed::read_files(&mut stack, &mut findings, context).await;
     let builds = if args.no_build {
         build::Builds::new()
     } else {
@@ -111,7 +112,7 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     obstacles.extend(included_names::check_up(&project, &stack, &cluster, &daemon).await?);
     // Any other obstacle may be the reason why a volume is missing.
     if obstacles.is_empty() {
-        obstacles.extend(of_external_volumes(&stack, &cluster));
+        obstacles.extend(deployed::missing_external_volumes(&stack, &cluster.found));
     }
     obstacles.extend(of_other_profile(&project, &cluster).filter(|_| args.remove_orphans));
     if args.dry_run {
@@ -130,6 +131,8 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     }
     muster_compose::volumes::warn(&stack, &mut findings);
     usable(&findings, context.out)?;
+    let losses = deployed::emptied_variables(&stack, &findings, cluster.services.iter());
+    context.host.consent.require(losses).await?;
     for directory in placed.missing.iter().filter(|_| !args.dry_run) {
         // It shows the managers which node this is. The engine creates it if this user may not.
         let _ = std::fs::create_dir_all(directory);
@@ -155,21 +158,6 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
         return Ok(());
     }
     addresses::print(&project.compose_name, args.quiet, &daemon, context).await
-}
-
-/// Compose creates no external volume, so a typo in its name starts no empty database.
-fn of_external_volumes(stack: &Stack, cluster: &ClusterView) -> Option<String> {
-    let external = stack
-        .volumes
-        .values()
-        .filter(|one| one.is_external && !one.name.contains("{{"));
-    let missing = external.filter(|one| cluster.found.missing_volumes.contains(&one.name));
-    let missing = Vec::from_iter(missing.map(|one| one.name.as_str()));
-    Some(format!(
-        "no node has these external volumes: {}; check the names, or create each as in `muster volume create {}`",
-        missing.join(", "),
-        missing.first()?
-    ))
 }
 
 /// Returns the obstacle to --remove-orphans: Compose counts no service of the file as an orphan.

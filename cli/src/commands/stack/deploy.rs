@@ -18,8 +18,9 @@ use muster_types::{
 use prost::Message as _;
 
 use super::{
+    deployed,
     deployment::{Deployment, DeploymentFlags},
-    files::{ComposeEnvironment, FileFlags, usable},
+    files::{FileFlags, usable},
     objects, volume_notes,
 };
 use crate::connect::context_file::ContextFile;
@@ -91,11 +92,16 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
             matches!(args.resolve_image, ResolveImage::Never),
         )],
     )?;
-    let (stack, builds) = read(&args, context)?;
+    let mut findings = Findings::default();
+    let (stack, builds) = read(&args, &mut findings, context).await?;
     let daemon = context.connect().await?;
     let services = objects::services(&daemon).await?;
     project::check_is_no_project(&stack.name, services.iter().map(|service| &service.spec))
         .map_err(|error| Error::Failed(error.to_string()))?;
+    let specs = services.iter().map(|service| &service.spec);
+    deployed::check_external_volumes(&stack, specs.clone(), &daemon).await?;
+    let losses = deployed::emptied_variables(&stack, &findings, specs);
+    context.host.consent.require(losses).await?;
     if !args.build {
         context.out.warn(&unbuilt_images(&stack));
     }
@@ -235,8 +241,9 @@ fn spec(
                 bytes: bytes.clone(),
             }),
             // `read` has replaced each path with its content.
-            ContentSource::External | ContentSource::Path(_) => None,
+            ContentSource::External | ContentSource::Deployed | ContentSource::Path(_) => None,
         },
+        keeps_content: file.content == ContentSource::Deployed,
     });
     let resolve_images = match args.resolve_image {
         ResolveImage::Always => ResolveImages::Always,
@@ -253,23 +260,25 @@ fn spec(
     }
 }
 
-/// Reads the files without querying the cluster.
-fn read(args: &Args, context: &mut Context<'_>) -> Result<(Stack, Builds), Error> {
+/// Reads the files. It queries the cluster only for a secret whose file is missing.
+async fn read(
+    args: &Args,
+    findings: &mut Findings,
+    context: &mut Context<'_>,
+) -> Result<(Stack, Builds), Error> {
     check_name(&args.stack)?;
-    let mut findings = Findings::default();
     let project = args
         .files
-        .load(Some(&args.stack), context.environment, &mut findings);
-    let mut stack = project.stack(&args.stack, &mut findings);
-    stack.read_files(&ComposeEnvironment(context.environment), &mut findings);
-    muster_compose::volumes::warn(&stack, &mut findings);
+        .load(Some(&args.stack), context.environment, findings);
+    let mut stack = project.stack(&args.stack, findings);
+    deployed::read_files(&mut stack, findings, context).await;
+    muster_compose::volumes::warn(&stack, findings);
     let builds = if args.build {
-        args.files
-            .builds(&stack, context.environment, &mut findings)
+        args.files.builds(&stack, context.environment, findings)
     } else {
         Builds::new()
     };
-    usable(&findings, context.out)?;
+    usable(findings, context.out)?;
     check_context(&stack, context)?;
     Ok((stack, builds))
 }

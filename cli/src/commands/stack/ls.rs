@@ -47,6 +47,9 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     let mut stacks: BTreeMap<String, StackRow> = BTreeMap::new();
     // A deployment that stopped early may have left no service.
     for object in objects::all(&daemon).await? {
+        if object.kind == ObjectKind::RotatedSecret {
+            continue;
+        }
         let row = stacks.entry(object.stack).or_default();
         if let ObjectKind::Service { is_held, .. } = object.kind {
             row.services += 1;

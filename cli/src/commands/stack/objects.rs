@@ -12,8 +12,13 @@ use crate::{
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum ObjectKind {
-    Service { id: String, is_held: bool },
+    Service {
+        id: String,
+        is_held: bool,
+    },
     File(FileKind),
+    /// A secret whose content comes from `secret update`. It outlives its stack.
+    RotatedSecret,
     Network,
 }
 
@@ -45,7 +50,12 @@ pub(super) async fn all(daemon: &Daemon) -> Result<Vec<StackObject>, Error> {
             other => other?,
         };
         for file in files {
-            add(file.spec.labels, ObjectKind::File(kind), &file.spec.name);
+            let kind = if file.is_rotated {
+                ObjectKind::RotatedSecret
+            } else {
+                ObjectKind::File(kind)
+            };
+            add(file.spec.labels, kind, &file.spec.name);
         }
     }
     for network in daemon.networks().await? {

@@ -2,20 +2,20 @@
 
 use muster_proto::v1;
 
-use super::objects::{self, ObjectKind, StackObject};
+use super::objects::{self, ObjectKind};
 use crate::{
     commands::{file, network},
     connect::Daemon,
     context::{BatchOutcome, Context},
     error::Error,
-    out::Out,
     wait::routes::ClosedRoutes,
 };
 
 /// Remove stacks: their services, networks, secrets and configs
 ///
-/// Volumes are kept, and revisions are deleted. The command waits until networks, secrets and
-/// configs are free, which takes as long as the tasks need to stop.
+/// Volumes are kept, and so are secrets whose content comes from `muster secret update`. Revisions are
+/// deleted. The command waits until networks, secrets and configs are free, which takes as long as
+/// the tasks need to stop.
 #[derive(clap::Args, Clone, Debug)]
 #[command(after_help = "Examples:
   muster stack rm shop
@@ -52,8 +52,20 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
             each.note(Err(super::missing(stack)), context.out)?;
         }
         for object in own {
-            let removed = remove(object, &daemon, context.out).await;
-            let outcome = removed.and_then(|()| context.out.line(&object.name));
+            let name = &object.name;
+            let removed = match &object.kind {
+                ObjectKind::Service { id, .. } => remove_service(id, &daemon).await,
+                ObjectKind::Network => network::rm::remove(&daemon, name, context.out).await,
+                ObjectKind::File(kind) => file::rm::remove(&daemon, *kind, name, context.out).await,
+                ObjectKind::RotatedSecret => {
+                    context.out.note(format_args!(
+                        "secret {name} stays, because no file may have its content from `muster secret update`; \
+                         `muster secret rm {name}` removes it"
+                    ));
+                    continue;
+                }
+            };
+            let outcome = removed.and_then(|()| context.out.line(name));
             each.note(outcome, context.out)?;
         }
         let grants = daemon
@@ -87,10 +99,11 @@ pub(in crate::commands) async fn describe(
         .await?
         .into_iter()
         .filter(|object| object.stack == stack);
-    let mut lines = Vec::from_iter(own.map(|object| match object.kind {
-        ObjectKind::Service { .. } => format!("service {}", object.name),
-        ObjectKind::Network => format!("network {}", object.name),
-        ObjectKind::File(kind) => format!("{kind} {}", object.name),
+    let mut lines = Vec::from_iter(own.filter_map(|object| match object.kind {
+        ObjectKind::Service { .. } => Some(format!("service {}", object.name)),
+        ObjectKind::Network => Some(format!("network {}", object.name)),
+        ObjectKind::File(kind) => Some(format!("{kind} {}", object.name)),
+        ObjectKind::RotatedSecret => None,
     }));
     let revisions = objects::revisions(daemon, "").await?;
     lines.extend(
@@ -102,14 +115,8 @@ pub(in crate::commands) async fn describe(
     Ok(lines)
 }
 
-async fn remove(object: &StackObject, daemon: &Daemon, out: &mut Out) -> Result<(), Error> {
-    match &object.kind {
-        ObjectKind::Service { id, .. } => {
-            let request = v1::RemoveServiceRequest { id: id.clone() };
-            daemon.control().remove_service(request).await?;
-            Ok(())
-        }
-        ObjectKind::Network => network::rm::remove(daemon, &object.name, out).await,
-        ObjectKind::File(kind) => file::rm::remove(daemon, *kind, &object.name, out).await,
-    }
+async fn remove_service(id: &str, daemon: &Daemon) -> Result<(), Error> {
+    let request = v1::RemoveServiceRequest { id: id.to_owned() };
+    daemon.control().remove_service(request).await?;
+    Ok(())
 }

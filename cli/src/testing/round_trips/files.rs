@@ -27,6 +27,7 @@ fn file(kind: FileKind, name: &str) -> v1::File {
         updated_at: NOW.millis() - 3_600_000,
         spec: Some((&spec).into()),
         revision: 2,
+        is_rotated: false,
     }
 }
 

@@ -48,7 +48,7 @@ pub(super) fn forbidden(
     })
 }
 
-/// Takes from a stack's service what the cluster does not allow, because these keys had no effect in earlier versions.
+/// Takes from a service of `stack deploy` what the cluster does not allow, because Swarm ignores these keys.
 pub fn drop_forbidden(
     state: &State,
     before: Option<&ServiceSpec>,

@@ -207,7 +207,7 @@ fn replicas_where(
 /// Returns the new template, reduced to what it requires of a node beyond the old one. None if it
 /// needs another container.
 fn demands_beyond(cluster: &ClusterSpec, old: &Template, new: &Template) -> Option<Template> {
-    let limits = |template: &Template| assign::limits(cluster, &template.spec.resources);
+    let limits = |template: &Template| assign::limits_of_task(cluster, &template.spec);
     if !new.can_keep_container_of(old) || limits(old) != limits(new) {
         return None;
     }

@@ -42,6 +42,9 @@ const HANDOVER_MAX: Duration = Duration::from_secs(3);
 /// Time for which a service may have no ready task, also during an update, a move or a backup.
 const OFFLINE_MAX: Duration = Duration::from_secs(10);
 
+/// Time for which a kill for lack of memory is a problem.
+const MEMORY_KILL_SHOWN: Duration = Duration::from_hours(1);
+
 /// A cause, and its start if that is known.
 type Finding = (ProblemCause, Option<Timestamp>);
 
@@ -69,6 +72,9 @@ pub(super) fn problems(state: &State, facts: &LeaderFacts<'_>, down: &Down) -> V
         if findings.is_empty() {
             findings.extend(offline(state, service, &slots, &tasks, down, facts.now));
         }
+        if findings.is_empty() {
+            findings.extend(out_of_memory(service, &tasks, facts.now));
+        }
         findings.extend(primary(state, &tasks, down, facts.now));
         findings.extend(rollout(service));
         findings.extend(closed_ports(service, &ports));
@@ -80,6 +86,26 @@ pub(super) fn problems(state: &State, facts: &LeaderFacts<'_>, down: &Down) -> V
         problems.collect::<Vec<_>>()
     };
     state.services().flat_map(of_service).collect()
+}
+
+/// A task that starts again looks healthy, but has lost what it had in memory. An update ends the problem.
+fn out_of_memory(service: &Service, tasks: &[&Task], now: Timestamp) -> Option<Finding> {
+    let was_killed = |task: &&&Task| {
+        let evidence = task.status.evidence.as_ref();
+        evidence.is_some_and(|evidence| evidence.oom_killed)
+            && task.template_version == service.template_version
+            && now < task.status.at + MEMORY_KILL_SHOWN
+    };
+    // The failure of a job has a problem of its own.
+    let killed: Vec<_> = tasks
+        .iter()
+        .filter(was_killed)
+        .filter(|_| !service.spec.mode.is_job())
+        .collect();
+    let since = killed.iter().map(|task| task.status.at).min()?;
+    let names: BTreeSet<String> = killed.iter().map(|task| task.name()).collect();
+    let tasks = names.into_iter().collect();
+    Some((ProblemCause::OutOfMemory { tasks }, Some(since)))
 }
 
 /// Counts the services with a replica that is not ready, whether or not that is a problem yet.

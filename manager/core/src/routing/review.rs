@@ -23,6 +23,8 @@ const REDIRECTS_MAX: usize = 20;
 pub struct RouteReview {
     pub errors: BTreeSet<String>,
     pub warnings: BTreeSet<String>,
+    /// Routes that let in clients which they kept out: the name of the service, and a description.
+    pub opened: BTreeSet<(String, String)>,
     /// Names of the routes that no service has any more.
     pub removed: BTreeSet<String>,
     /// For each service, a route of its labels that is no longer open.
@@ -307,11 +309,21 @@ pub fn of_services(state: &State, changes: &BTreeMap<&str, Option<&ServiceSpec>>
 #[must_use]
 pub fn of_settings(state: &State, next: &RoutingSettings) -> RouteReview {
     let specs = Vec::from_iter(state.services().map(|service| &service.spec));
-    let mut review = compare(
-        &RuleSet::of(&specs, &state.routing().settings),
-        &RuleSet::of(&specs, next),
-    );
+    let before = RuleSet::of(&specs, &state.routing().settings);
+    let after = RuleSet::of(&specs, next);
+    let mut review = compare(&before, &after);
     if next.traefik_labels && !state.routing().settings.traefik_labels {
+        // Traefik's own configuration may protect an entry point, and no label shows that.
+        for (service, rule) in after.without(&before) {
+            let mut middlewares = rule.middlewares.iter();
+            if rule.closed.is_none() && !middlewares.any(|one| one.protection().is_some()) {
+                let description = format!(
+                    "{} becomes public, without any protection that Traefik's entry point gives it",
+                    rule.name()
+                );
+                review.opened.insert((service.clone(), description));
+            }
+        }
         review
             .warnings
             .extend(specs.into_iter().filter_map(unread_labels));
@@ -373,7 +385,9 @@ fn compare(before: &RuleSet, after: &RuleSet) -> RouteReview {
         if rule.matching != PathMatch::Segments && has_lost(&name) {
             review.lost.insert(service.clone(), name.clone());
         }
-        review.warnings.extend(lost_protections(&name, rule, &next));
+        for description in lost_protections(&name, rule, &next) {
+            review.opened.insert((service.clone(), description));
+        }
         review
             .removed
             .extend((!after.0.contains_key(&name)).then_some(name));
@@ -387,11 +401,10 @@ fn compare(before: &RuleSet, after: &RuleSet) -> RouteReview {
         let subject = format!("the route {} of service {service}", lost.unwrap_or(&name));
         if !before.0.contains_key(&name) {
             for wider in before.serving(&rule.host, &rule.path) {
-                review.warnings.extend(lost_protections(
-                    &name,
-                    wider,
-                    &Vec::from_iter(after.open(&name)),
-                ));
+                let next = Vec::from_iter(after.open(&name));
+                for description in lost_protections(&name, wider, &next) {
+                    review.opened.insert((service.clone(), description));
+                }
             }
         }
         if let Some(why) = &rule.closed {

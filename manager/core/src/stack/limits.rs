@@ -10,16 +10,19 @@ use crate::{assign, change::PlannedChange, state::State};
 pub(super) fn notes(state: &State, changes: &[PlannedChange]) -> Vec<PlanNote> {
     let (mut notes, mut unlimited) = (Vec::new(), BTreeMap::<u64, Vec<String>>::new());
     let has_limit = |spec: &ServiceSpec| spec.task.resources.limits.memory_bytes > 0;
+    let mut specs = changes.iter().filter_map(|change| change.after.as_deref());
+    let is_project = specs.any(ServiceSpec::is_of_project);
     for change in changes {
         let (before, Some(after)) = (change.before.as_deref(), change.after.as_deref()) else {
             continue;
         };
         notes.extend(before.into_iter().flat_map(|before| ports(before, after)));
         if let Some(cluster) = state.cluster()
+            && !is_project
             && !has_limit(after)
             && before.is_none_or(has_limit)
         {
-            let bytes = assign::limits(&cluster.spec, &after.task.resources).memory_bytes;
+            let bytes = assign::limits_of_task(&cluster.spec, &after.task).memory_bytes;
             unlimited.entry(bytes).or_default().push(after.name.clone());
         }
     }

@@ -1,4 +1,4 @@
-//! What a change of services does to their data, for plans and warnings.
+//! What a change of services does to their data. [`crate::admission::losses`] says which effects need consent.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,9 +15,6 @@ use super::{
     MountedVolume, drafted, is_of_a_slot, is_remote, node_name, of_service, of_task, owners,
 };
 use crate::{state::State, volumes::backup_settings};
-
-/// Maximum number of effects of one change.
-const EFFECTS_MAX: usize = 20;
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DataEffect {
@@ -70,6 +67,11 @@ pub enum DataEffect {
          `muster volume adopt`"
     )]
     KeepsOneNode(String),
+    #[error(
+        "volume {0} would have other data on each node of its replicas, and a replica that moves finds none; pin it \
+         with `muster volume create {0}` or the scope cluster, or choose the scope node"
+    )]
+    Scattered(String),
     #[error("volume {0} loses its scheduled backups; the earlier ones stay in the store")]
     LosesBackups(String),
     #[error(
@@ -103,6 +105,7 @@ impl DataEffect {
             | Self::PathLeavesData { .. }
             | Self::Unpinned(_)
             | Self::KeepsOneNode(_)
+            | Self::Scattered(_)
             | Self::LosesBackups(_)
             | Self::LacksBackupsOf { .. }
             | Self::KeepsFewerBackups { .. }
@@ -297,6 +300,29 @@ fn narrowed(state: &State, service: &Service) -> Vec<DataEffect> {
         .collect()
 }
 
+/// Finds the volumes that several replicas begin to write to, although nothing says where they are.
+fn scattered(state: &State, old: &[Service], new: &[Service]) -> Vec<DataEffect> {
+    let names = |services: &[Service], pinning: Pinning| -> BTreeSet<String> {
+        let mounted = services
+            .iter()
+            .flat_map(|service| of_service(state, service));
+        mounted
+            .filter(|one| one.pinning == pinning && one.mount.is_exclusive())
+            .filter(|one| one.storage.is_none() && !is_remote(state, one))
+            .map(|one| one.name.into_owned())
+            .collect()
+    };
+    let already_scattered = names(old, Pinning::IfPinned);
+    let pinned_by_change = names(new, Pinning::Always);
+    let mut undecided = names(new, Pinning::IfPinned);
+    undecided.retain(|name| {
+        state.volumes().get(name).is_none()
+            && !already_scattered.contains(name)
+            && !pinned_by_change.contains(name)
+    });
+    undecided.into_iter().map(DataEffect::Scattered).collect()
+}
+
 /// Returns the effects of a change in which `after` takes the place of `before`.
 #[must_use]
 pub fn of_change(
@@ -399,6 +425,9 @@ pub fn of_change(
     );
     let is_concerned = |name: &str| old_mounts.contains_key(name) || new_mounts.contains_key(name);
     effects.extend(on_backups(state, &new, others(), is_concerned));
-    effects.truncate(EFFECTS_MAX);
+    // A rollback returns to what has run before.
+    if !is_rollback {
+        effects.extend(scattered(state, &old, &new));
+    }
     effects
 }

@@ -1,5 +1,7 @@
 //! The one step between a change of services or stacks and its command: the admission, and the audit record.
 
+use std::collections::BTreeSet;
+
 use muster_core::{
     admission::{self, Denial},
     change::Change,
@@ -10,52 +12,109 @@ use muster_core::{
     state::State,
     volumes::effects::DataEffect,
 };
+use muster_proto::metadata::NEEDS_CONSENT_METADATA;
+use muster_types::consent::{Loss, LossKind, LossKinds};
 use tonic::{Code, Status};
 
 use super::Control;
-use crate::{replica::current_call, status};
+use crate::{api::consent, replica::current_call, status};
 
 /// Maximum number of reasons in an error. gRPC carries the message in a header of limited size.
 const REASONS_SHOWN_MAX: usize = 12;
 
-/// Judges the change for the current caller, and describes it in the call's audit record. Returns warnings.
-pub(super) fn admit(state: &State, change: &Change) -> Result<Vec<String>, Status> {
-    admission::admit(state, change, current_call::token().as_ref())
-        .map_err(|denials| denied(change.stack.is_some(), &denials))?;
-    let warnings = reviewed(change.route_review(state))?;
+/// Maximum number of warnings about the data of one change.
+const EFFECTS_SHOWN_MAX: usize = 20;
+
+/// What the earlier steps of an admission have found.
+#[derive(Debug, Default)]
+pub(super) struct Remarks {
+    /// Messages for the user, one sentence each.
+    pub(super) warnings: Vec<String>,
+    pub(super) losses: Vec<Loss>,
+}
+
+/// Judges the change for the current caller, and describes it in the call's audit record. A rejection has all reasons.
+///
+/// Returns the warnings besides the `effects`. An accepted loss is one of them.
+pub(super) fn admit(
+    state: &State,
+    change: &Change,
+    effects: &[DataEffect],
+    remarks: Remarks,
+) -> Result<Vec<String>, Status> {
+    let is_stack = change.stack.is_some();
+    let token = current_call::token();
+    let denials = admission::admit(state, change, token.as_ref()).err();
+    let denials = denials.unwrap_or_default();
+    // The other reasons may name objects that the token does not see.
+    if matches!(denials.first(), Some(Denial::Token { .. })) {
+        return Err(denied(is_stack, &denials));
+    }
+    let routes = change.route_review(state);
+    let mut losses = admission::losses::of_change(state, change, effects, &routes);
+    losses.extend(remarks.losses);
+    let (accepted, refused): (Vec<_>, Vec<_>) = losses
+        .into_iter()
+        .partition(|loss| consent::is_given(loss.kind));
+    if !denials.is_empty() && (!is_stack || routes.errors.is_empty() && refused.is_empty()) {
+        return Err(denied(is_stack, &denials));
+    }
+    let errors = denials.iter().map(ToString::to_string).chain(routes.errors);
+    reject(errors.collect(), &refused)?;
     current_call::describe(change.summary());
+
+    let mut warnings = Vec::from_iter(routes.warnings);
+    let of_effects: BTreeSet<String> = effects.iter().map(ToString::to_string).collect();
+    let descriptions = accepted.into_iter().map(|loss| loss.description);
+    warnings.extend(descriptions.filter(|description| !of_effects.contains(description)));
+    warnings.extend(remarks.warnings);
     Ok(warnings)
 }
 
+/// Like [`admit`], for a change of the cluster's settings for routes.
 pub(super) fn reviewed(review: RouteReview) -> Result<Vec<String>, Status> {
-    if review.errors.is_empty() {
-        Ok(Vec::from_iter(review.warnings))
-    } else {
-        Err(Status::failed_precondition(nothing_changed(
-            &Vec::from_iter(review.errors),
-        )))
+    let mut warnings = Vec::from_iter(review.warnings);
+    let mut refused = Vec::new();
+    for (_, description) in review.opened {
+        if consent::is_given(LossKind::OpenRoute) {
+            warnings.push(description);
+        } else {
+            refused.push(Loss {
+                kind: LossKind::OpenRoute,
+                description,
+                owner: None,
+            });
+        }
     }
+    reject(Vec::from_iter(review.errors), &refused)?;
+    Ok(warnings)
 }
 
-/// Like [`admit`], for the command about one object. Returns warnings about its effects.
-pub(super) fn admit_command(state: &State, command: &Command) -> Result<Vec<String>, Status> {
+/// Fails if there is any reason. If consent settles all of them, the status says so, and the client can ask for it.
+fn reject(mut errors: Vec<String>, refused: &[Loss]) -> Result<(), Status> {
+    if errors.is_empty() && refused.is_empty() {
+        return Ok(());
+    }
+    // Nobody may consent to a loss that the message leaves out.
+    let needs_only_consent = errors.is_empty() && refused.len() <= REASONS_SHOWN_MAX;
+    errors.extend(refused.iter().map(ToString::to_string));
+    let mut status = Status::failed_precondition(nothing_changed(&errors));
+    if needs_only_consent && let Ok(kinds) = LossKinds::of(refused).to_string().parse() {
+        status.metadata_mut().insert(NEEDS_CONSENT_METADATA, kinds);
+    }
+    Err(status)
+}
+
+/// Like [`admit`], for the command about one object. The warnings include its effects.
+pub(super) fn admit_command(
+    state: &State,
+    command: &Command,
+    remarks: Remarks,
+) -> Result<Vec<String>, Status> {
     let change = Change::of_command(state, command);
-    let of_routes = admit(state, &change)?;
     let effects = change.data_effects(state);
-    let replaced = change.services().filter_map(|(before, after)| {
-        let (secret, name) = (
-            admission::replaced_secret(state, before, after)?,
-            &after.name,
-        );
-        Some(format!(
-            "service {name} gets back content of secret {secret} that `muster secret update` has \
-             replaced; repeat that update if the content has leaked"
-        ))
-    });
-    Ok(data_warnings(state, &effects)
-        .chain(replaced)
-        .chain(of_routes)
-        .collect())
+    let warnings = admit(state, &change, &effects, remarks)?;
+    Ok(data_warnings(state, &effects).chain(warnings).collect())
 }
 
 /// Describes the effects that the current caller may see.
@@ -64,7 +123,7 @@ pub(super) fn data_warnings(state: &State, effects: &[DataEffect]) -> impl Itera
     let visible = effects
         .iter()
         .filter(move |effect| effect.is_visible(state, token.as_ref()));
-    visible.map(ToString::to_string)
+    visible.take(EFFECTS_SHOWN_MAX).map(ToString::to_string)
 }
 
 /// Applies the rules for everybody to a spec without its pins, so a denial does not wait for a registry.

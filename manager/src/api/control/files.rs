@@ -146,7 +146,7 @@ impl Control {
                 let services = state.services().map(|service| &service.spec);
                 super::routes::check_content(services, (spec.kind, &spec.name), &content.bytes)?;
             }
-            changes::admit_command(state, &command)
+            changes::admit_command(state, &command, changes::Remarks::default())
         })?;
         Ok(command)
     }

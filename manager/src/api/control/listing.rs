@@ -56,7 +56,9 @@ pub(super) fn service(
         .unwrap_or_default();
     Ok(v1::GetServiceResponse {
         service: Some(with_failures(state, down, service)),
-        limits: Some((&assign::limits(&cluster, &service.spec.task.resources)).into()),
+        limits: Some(
+            (&assign::limits_in_service(state, &cluster, service.id, &service.spec.task)).into(),
+        ),
         closed_ports: closed_ports::of_service(state, closed, service),
     })
 }

@@ -242,10 +242,15 @@ fn of_service(
         waiting,
         has_schedule: service.schedule().is_some(),
         nano_cpus_limit: limits.nano_cpus,
-        memory_bytes_limit: match (limits.memory_bytes, state.cluster()) {
-            (0, Some(cluster)) => cluster.spec.default_memory_limit_bytes,
-            (own, _) => own,
-        },
+        memory_bytes_limit: state.cluster().map_or(limits.memory_bytes, |cluster| {
+            muster_core::assign::limits_in_service(
+                state,
+                &cluster.spec,
+                service.id,
+                &service.spec.task,
+            )
+            .memory_bytes
+        }),
     }
 }
 

@@ -2,6 +2,7 @@
 
 mod credentials;
 mod image_declarations;
+mod image_volumes;
 mod network_warnings;
 mod settings;
 
@@ -24,7 +25,8 @@ use tonic::Status;
 use super::{
     Control,
     admission::{self, AdmissionHost, AdmittedSpec, Candidate, ResolvePolicy},
-    changes, files,
+    changes::{self, Remarks},
+    files,
     host_loss::LossAdmission,
     lookup, networks,
     older_clients::{self, KnownFields},
@@ -173,8 +175,9 @@ impl Control {
                 deployment: None,
             })
             .await?;
-        let spec = Box::new(admitted.spec);
-        self.admit_command(id, Command::CreateService { id, spec }, admitted.warnings)
+        let (spec, remarks) = admitted.split();
+        let spec = Box::new(spec);
+        self.admit_command(id, Command::CreateService { id, spec }, remarks)
     }
 
     pub(super) async fn admit_update(
@@ -246,23 +249,24 @@ impl Control {
                 deployment: None,
             })
             .await?;
-        let spec = Box::new(admitted.spec);
+        let (spec, remarks) = admitted.split();
+        let spec = Box::new(spec);
         let command = Command::UpdateService {
             id: current.id,
             version: current.version,
             spec,
         };
-        self.admit_command(current.id, command, admitted.warnings)
+        self.admit_command(current.id, command, remarks)
     }
 
     fn admit_command(
         &self,
         id: ServiceId,
         command: Command,
-        of_spec: Vec<String>,
+        remarks: Remarks,
     ) -> Result<Repetition<AdmittedChange>, Status> {
-        let admit = |state: &State| changes::admit_command(state, &command);
-        let warnings = [self.handle.replica.read(admit)?, of_spec].concat();
+        let admit = |state: &State| changes::admit_command(state, &command, remarks);
+        let warnings = self.handle.replica.read(admit)?;
         Ok(Repetition::New(AdmittedChange {
             id: Some(id),
             command,
@@ -308,21 +312,25 @@ impl Control {
         };
         let mut admitted = admission::admit(host, spec, current, resolve).await?;
         warnings.extend(self.stop_in_isolation(&mut admitted.spec, current, deployment.is_some()));
-        // A single update names its mounts itself.
+        let named = admitted.spec.task.container.mounts.len();
+        let before = current.map(|current| &current.spec);
         if let Some(needs) = deployment {
-            let named = admitted.spec.task.container.mounts.len();
-            let before = current.map(|current| &current.spec);
-            warnings.extend(
-                self.follow_image(&mut admitted.spec, before, &credentials, needs)
-                    .await?,
-            );
-            if admitted.spec.task.container.mounts.len() > named {
-                let mut further = self
-                    .admit_volumes(id, &admitted.spec, current, is_dry_run)
-                    .await?;
-                further.retain(|warning| !warnings.contains(warning));
-                warnings.extend(further);
-            }
+            let followed = self.follow_image(&mut admitted.spec, before, &credentials, needs);
+            warnings.extend(followed.await?);
+        }
+        // `muster up` has kept all volumes of its image by now.
+        if deployment.is_none() || !admitted.spec.task.is_lenient {
+            let kept = self.keep_image_volumes(&mut admitted.spec, before, &credentials);
+            let remarks = kept.await?;
+            warnings.extend(remarks.warnings);
+            admitted.losses.extend(remarks.losses);
+        }
+        if admitted.spec.task.container.mounts.len() > named {
+            let mut further = self
+                .admit_volumes(id, &admitted.spec, current, is_dry_run)
+                .await?;
+            further.retain(|warning| !warnings.contains(warning));
+            warnings.extend(further);
         }
         admitted.warnings.append(&mut warnings);
         admitted.warnings.extend(of_routes);
@@ -359,7 +367,7 @@ impl Control {
             let Service { id, version, .. } =
                 current(state, &request.id, Version(request.version))?;
             let command = Command::RollbackService { id, version };
-            let mut warnings = changes::admit_command(state, &command)?;
+            let mut warnings = changes::admit_command(state, &command, Remarks::default())?;
             let change = Change::of_command(state, &command);
             warnings.extend(self.exposure_warnings(state, state, &change));
             Ok(AdmittedChange {

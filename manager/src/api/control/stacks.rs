@@ -2,6 +2,7 @@
 //! loop does the rest.
 
 mod admission;
+mod contents;
 mod descriptions;
 mod project;
 pub(super) mod show;
@@ -210,7 +211,7 @@ impl Control {
         if !is_dry_run {
             self.check_managers().await?;
         }
-        let mut warnings = Vec::new();
+        let mut remarks = changes::Remarks::default();
         let (basis, known_services) = self.handle.replica.read(|state| {
             (
                 state.applied().index,
@@ -229,7 +230,7 @@ impl Control {
                 restores_secrets: restore_secrets,
             }),
             Some(Target::Spec(spec)) => DeployTarget::Spec(Box::new(
-                self.admit_stack(&stack, spec, is_dry_run, &mut warnings)
+                self.admit_stack(&stack, spec, is_dry_run, &mut remarks)
                     .await?,
             )),
         };
@@ -283,7 +284,7 @@ impl Control {
             .await
             .map_err(|error| Status::internal(error.to_string()))?;
         let mut plan = planned?;
-        warnings.extend(changes::admit(&state, &plan.change)?);
+        let mut warnings = changes::admit(&state, &plan.change, &plan.data_effects, remarks)?;
         if let Some(after) = &plan.result {
             warnings.extend(self.exposure_warnings(&state, after, &plan.change));
         }

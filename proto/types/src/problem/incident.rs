@@ -176,6 +176,7 @@ impl Problem {
             Cause::TasksUnplaced { .. } | Cause::NoEligibleNode { .. } => {
                 format!("{subject} cannot be placed")
             }
+            Cause::OutOfMemory { .. } => format!("{subject} ran out of memory"),
             Cause::CrashLoop { .. } => format!("{subject} keeps failing"),
             Cause::TasksUnhealthy { .. } => format!("{subject} fails its health check"),
             Cause::TasksGivenUp { .. } | Cause::JobFailed { .. } | Cause::RunFailed { .. } => {

@@ -222,6 +222,10 @@ impl Problem {
                 ),
                 format!("read `muster service ps --no-trunc {name}`"),
             ),
+            Cause::OutOfMemory { .. } => (
+                format!("{affected} {} killed for lack of memory in the last hour", verb("was", "were")),
+                "raise the service's memory limit, or free memory on its node".to_owned(),
+            ),
             Cause::TasksUnready { detail, .. } => (
                 with(
                     &format!("{affected} {} no traffic", verb("gets", "get")),

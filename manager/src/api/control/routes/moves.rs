@@ -69,7 +69,7 @@ pub(super) fn admit(
             .objects
             .extend(Change::of_service(Some(&service.spec), spec).objects);
     }
-    let warnings = changes::admit(state, &change)?;
+    let warnings = changes::admit(state, &change, &[], changes::Remarks::default())?;
     let updates = updates.map(|(service, spec)| (service.id, service.version, spec));
     Ok(Some((RoutingCommand::MoveRoute(updates.into()), warnings)))
 }

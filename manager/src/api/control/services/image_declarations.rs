@@ -71,7 +71,7 @@ impl Control {
     }
 
     /// Queries this host and the image's registry, and then all nodes.
-    async fn declarations(
+    pub(super) async fn declarations(
         &self,
         container: &ContainerSpec,
         credentials: &[RegistryCredentials],
@@ -86,6 +86,16 @@ impl Control {
             }
         }
         let Err(why) = found else { return found };
+        self.declarations_on_nodes(container)
+            .await
+            .map(Some)
+            .ok_or(why)
+    }
+
+    pub(super) async fn declarations_on_nodes(
+        &self,
+        container: &ContainerSpec,
+    ) -> Option<ImageDeclarations> {
         // The rest of the spec can have passwords.
         let only_image = ContainerSpec {
             pin: container.pin.clone(),
@@ -98,12 +108,11 @@ impl Control {
             .into_iter()
             .filter_map(|(_, response)| response.ok()?.image);
         // Without a pin, the nodes may have different images.
-        let merged = held.reduce(|mut all, one| {
+        held.reduce(|mut all, one| {
             all.volumes.extend(one.volumes);
             all.has_health_check &= one.has_health_check;
             all
-        });
-        merged.map(Some).ok_or(why)
+        })
     }
 }
 

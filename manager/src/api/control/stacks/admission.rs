@@ -1,4 +1,4 @@
-//! Validates the spec of a stack, admits its services as single ones are admitted, and encrypts new content.
+//! Validates the spec of a stack, and admits its services as single ones are admitted.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -10,23 +10,22 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use muster_core::{
     admission::{check_stack, privileges},
     images,
-    release::{DeployRequest, next_pin},
+    release::DeployRequest,
     state::State,
 };
 use muster_proto::v1::{self, stack_spec::ResolveImages};
 use muster_types::{
     cluster_image::ImageVariant,
     endpoint::Protocol,
-    file::FileSpec,
-    id::{FileId, ServiceId},
+    id::ServiceId,
     network::NetworkSpec,
     parse::QuotedInput,
     pin::{self, Resolution, ResolveError},
     project,
     registry::{CredentialsError, RegistryCredentials},
-    runs::{UnsetRolloutKeys, labels::FILE_ORIGIN},
+    runs::UnsetRolloutKeys,
     service::{Mode, STACK_LABEL, ServiceSpec},
-    stack::{self, OnFailure, ReleaseFile, ReleaseService, SERVICES_MAX},
+    stack::{self, OnFailure, ReleaseService, SERVICES_MAX},
     task::{SettingsLevel, TaskSpec},
     validate,
 };
@@ -36,9 +35,9 @@ use tonic::Status;
 use super::super::{
     Control,
     admission::{self, Candidate, DeploymentNeeds, ResolvePolicy},
-    changes, files,
+    changes::{self, Remarks},
 };
-use crate::{ca, platform::preflight::Preflight, status};
+use crate::{platform::preflight::Preflight, status};
 
 /// Number of services that are admitted at a time. Each may wait for a registry.
 const CONCURRENT_MAX: usize = 16;
@@ -53,12 +52,12 @@ pub(super) fn check_name(name: &str) -> Result<(), Status> {
     )))
 }
 
-fn invalid(problem: &str) -> Status {
+pub(super) fn invalid(problem: &str) -> Status {
     Status::invalid_argument(format!("nothing was changed: {problem}"))
 }
 
 /// Adds the object to an error about it.
-fn about(object: &str, error: &Status) -> Status {
+pub(super) fn about(object: &str, error: &Status) -> Status {
     Status::new(
         error.code(),
         format!("nothing was changed: {object}: {}", error.message()),
@@ -86,7 +85,7 @@ impl Control {
         stack: &str,
         spec: v1::StackSpec,
         is_dry_run: bool,
-        warnings: &mut Vec<String>,
+        remarks: &mut Remarks,
     ) -> Result<DeployRequest, Status> {
         // Swarm has the ports of a held stack, which would be the first error otherwise.
         let checked = self.handle.replica.read(|state| check_stack(state, stack));
@@ -122,7 +121,7 @@ impl Control {
             }
             request.networks.push(network);
         }
-        let is_project = services.iter().any(|(one, _)| one.spec.task.is_lenient);
+        let is_project = services.iter().any(|(one, _)| one.spec.is_of_project());
         for file in spec.files {
             if let (Some(named), Some(content)) = (&file.spec, &file.content) {
                 super::super::routes::check_content(
@@ -131,7 +130,7 @@ impl Control {
                     &content.bytes,
                 )?;
             }
-            self.admit_file(file, is_project, &mut request, warnings)?;
+            self.admit_file(file, is_project, &mut request, remarks)?;
         }
         self.handle.replica.read(|state| {
             let is_uploaded = |key: (muster_types::file::FileKind, &str)| {
@@ -148,6 +147,10 @@ impl Control {
         let admissions: Vec<_> = services
             .into_iter()
             .map(|(service, options)| {
+                let options = ServiceOptions {
+                    is_project,
+                    ..options
+                };
                 self.admit_service(service, options, resolve, &preflight, is_dry_run)
             })
             .collect();
@@ -158,8 +161,10 @@ impl Control {
         let mut reported = BTreeSet::new();
         for (service, of_service) in admitted {
             request.services.push(service);
-            warnings.extend(
+            remarks.losses.extend(of_service.losses);
+            remarks.warnings.extend(
                 of_service
+                    .warnings
                     .into_iter()
                     .filter(|warning| reported.insert(warning.clone())),
             );
@@ -174,7 +179,7 @@ impl Control {
         resolve: ResolvePolicy,
         preflight: &dyn Preflight,
         is_dry_run: bool,
-    ) -> Result<(ReleaseService, Vec<String>), Status> {
+    ) -> Result<(ReleaseService, Remarks), Status> {
         let name = service.spec.name.clone();
         let built = options.built.filter(|_| is_dry_run);
         let resolve = if options.resolves_image {
@@ -208,7 +213,10 @@ impl Control {
         }
         let before = current.as_ref().map(|current| &current.spec);
         let (resolve, kept, warnings) = self.handle.replica.read(|state| {
-            let dropped = privileges::drop_forbidden(state, before, &mut service.spec)
+            // Swarm ignores these keys. Compose follows them, so a project is rejected.
+            let dropped = (!options.is_project)
+                .then(|| privileges::drop_forbidden(state, before, &mut service.spec))
+                .flatten()
                 .map(|why| format!("some keys of service {name} have no effect, because {why}"));
             let (resolve, kept) = for_pushed_image(state, before, &service.spec, resolve);
             let (kept, warning) = kept.unzip();
@@ -240,76 +248,16 @@ impl Control {
         };
         let admitted = self.admit(candidate).await;
         let admitted = admitted.map_err(|error| about(&format!("service {name}"), &error))?;
-        service.spec = admitted.spec;
+        let (spec, mut remarks) = admitted.split();
+        service.spec = spec;
         if let Some(built) = built {
             service.spec.task.container.pin = Some(built.pin);
         } else if let Some(kept) = kept {
             service.spec.task.container.pin = kept.container.pin;
             service.spec.task.placement.platforms = kept.placement.platforms;
         }
-        Ok((service, [warnings, admitted.warnings].concat()))
-    }
-
-    /// Content that equals the newest revision keeps that revision.
-    fn admit_file(
-        &self,
-        file: v1::StackFile,
-        is_project: bool,
-        request: &mut DeployRequest,
-        warnings: &mut Vec<String>,
-    ) -> Result<(), Status> {
-        let spec = file
-            .spec
-            .ok_or_else(|| invalid("a secret or config has no spec; send one"))?;
-        let mut spec = FileSpec::try_from(spec).map_err(|error| status::malformed(&error))?;
-        let Some(content) = file.content else {
-            request.external_files.push((spec.kind, spec.name));
-            return Ok(());
-        };
-        spec.labels
-            .insert(STACK_LABEL.to_owned(), request.stack.clone());
-        let object = format!("{} {}", spec.kind, spec.name);
-        // Docker Compose mounts an empty file, as for a password that is not in use.
-        let checked = Some(&content).filter(|content| !(is_project && content.bytes.is_empty()));
-        files::checked(&spec, checked).map_err(|error| about(&object, &error))?;
-        if request
-            .files
-            .iter()
-            .any(|other| other.key() == (spec.kind, &spec.name))
-        {
-            return Err(invalid(&format!(
-                "the stack has {object} twice; rename one"
-            )));
-        }
-        let fresh = FileId::from_bits(self.handle.platform.random.wide_bits());
-        let (existing, next) = self.handle.replica.read(|state| {
-            let existing = state.file_named(spec.kind, &spec.name).cloned();
-            (existing, next_pin(state, &request.stack, &spec, fresh))
-        });
-        if let Some(id) = existing
-            .as_ref()
-            .and_then(|file| file.spec.labels.get(FILE_ORIGIN))
-        {
-            spec.labels.insert(FILE_ORIGIN.to_owned(), id.clone());
-        }
-        let pin = match existing {
-            Some(existing) if self.opened(&existing)? == content.bytes => existing.newest_pin(),
-            other => {
-                if other.is_some_and(|file| file.rotated == Some(file.newest())) {
-                    warnings.push(format!(
-                        "{object} gets the content of its file, in place of the one from `muster secret update`; \
-                         to keep that one, put it into the file and deploy again"
-                    ));
-                }
-                let sealed = ca::files::seal(&self.handle.config.cluster_key, next, &content.bytes);
-                request
-                    .new_contents
-                    .push((next, sealed.map_err(|error| files::broken(&error))?));
-                next
-            }
-        };
-        request.files.push(ReleaseFile { spec, pin });
-        Ok(())
+        remarks.warnings.splice(0..0, warnings);
+        Ok((service, remarks))
     }
 }
 
@@ -373,6 +321,8 @@ fn built_image(variants: Vec<v1::ImageVariant>) -> Option<Resolution> {
 
 /// What a request says about a service besides what its revision records.
 struct ServiceOptions {
+    /// The stack comes from `muster up`.
+    is_project: bool,
     login: Option<v1::Login>,
     /// An image that is not pushed yet.
     built: Option<Resolution>,
@@ -411,6 +361,7 @@ fn read_services(
             is_unfinished: false,
         };
         let options = ServiceOptions {
+            is_project: false,
             login: service.login,
             built: built_image(service.built),
             resolves_image: service.resolves_image,

@@ -1,0 +1,171 @@
+//! Defaults that keep data, limit logs, and hide passwords without any setting.
+
+use muster_lab::require;
+use muster_tests::{
+    binary,
+    busybox::{self, BusyboxCluster, ImageFiles},
+    engine,
+    laptop::Laptop,
+    released::{self, ReleasedBinary},
+};
+use serde_json::json;
+
+use crate::{backup_faults::fails, consent::QUICK};
+
+fn load_image_with_volume(lab: &BusyboxCluster) -> String {
+    lab.load(ImageFiles::default(), &json!({"Volumes": {"/store": {}}}))
+}
+
+#[muster_lab::test(full(embedded, docker))]
+fn the_volume_of_an_image_survives_an_update_on_every_way_to_deploy() {
+    require!(busybox::present());
+    let lab = BusyboxCluster::make(binary(), 2);
+    let image = load_image_with_volume(&lab);
+    lab.create("db", &image);
+    let file = lab.hosts.dir().join("compose.yml");
+    let deploy = |version: u32| {
+        let service = format!("image: '{image}', environment: [V={version}], deploy: {{{QUICK}}}");
+        std::fs::write(&file, format!("services: {{db: {{{service}}}}}")).expect("a file");
+        lab.muster(&format!("stack deploy -c {} shop", file.display()));
+    };
+    deploy(1);
+    for service in ["db", "shop_db"] {
+        lab.shell(service, "echo rows >/store/rows");
+    }
+    let tasks = lab.muster("stack ps -q shop");
+    deploy(1);
+    assert_eq!(lab.muster("stack ps -q shop"), tasks);
+    deploy(2);
+    lab.muster("service update --env-add V=2 db");
+    lab.muster("service rollback db");
+    for service in ["db", "shop_db"] {
+        assert_eq!(lab.until_shell(service, "cat /store/rows"), "rows");
+    }
+
+    let several = format!("service create --name several --replicas 2 {image}");
+    fails(&lab, &several, "muster.image_volumes=keep");
+    for (choice, count) in [("scratch", 2), ("keep", 4)] {
+        lab.create(
+            choice,
+            &format!("--replicas 2 --label muster.image_volumes={choice} {image}"),
+        );
+        assert_eq!(
+            lab.muster("volume ls --quiet --filter scope=cluster")
+                .lines()
+                .count(),
+            count
+        );
+    }
+}
+
+#[muster_lab::test(full(embedded))]
+fn no_update_deletes_the_volume_of_an_image_from_before_the_upgrade() {
+    require!(busybox::present());
+    let release = require!(ReleasedBinary::of(released::V0_3));
+    let mut lab = BusyboxCluster::make(release.path().to_str().expect("UTF-8"), 1);
+    let image = load_image_with_volume(&lab);
+    lab.create("db", &image);
+    lab.shell("db", "echo rows >/store/rows");
+    lab.cluster[0].stop();
+    lab.cluster[0].install(binary().as_ref());
+    lab.cluster[0].restart();
+    lab.cluster.wait_ready(0);
+
+    lab.muster("service update --label-add team=a db");
+    fails(
+        &lab,
+        "service update --env-add V=2 db",
+        "save the data with `muster cp`",
+    );
+    fails(&lab, "service restart db", "--accept empty-volume");
+    assert_eq!(lab.shell("db", "cat /store/rows"), "rows");
+
+    let saved = lab.hosts.dir().join("saved");
+    lab.muster(&format!("cp db:/store {}", saved.display()));
+    lab.muster("service update --accept empty-volume --env-add V=2 db");
+    lab.muster(&format!("cp {}/. db:/store", saved.display()));
+    lab.muster("service restart db");
+    assert_eq!(lab.until_shell("db", "cat /store/rows"), "rows");
+}
+
+#[muster_lab::test(full(embedded, docker))]
+fn readers_see_no_password_in_a_command() {
+    require!(busybox::present());
+    let laptop = Laptop::with_nodes(binary(), &engine::real(), 1, 1);
+    laptop.load_busybox(&["app:1"]);
+    laptop.add_token("ops", "--role operator");
+    laptop.ok("echo hunter2 | admin config create settings -
+        admin service create -q --name kv --update-monitor 1ms -e PASSWORD=hunter2 --label traefik.port=80 \
+            --health-cmd 'true hunter2' --health-interval 100ms app:1 sh -c 'exec serve' hunter2");
+    let read = r#"get() { curl -fsS -m 30 --unix-socket $(dirname $SOCKET0)/$1/docker.sock "http://docker/$2"; }
+        container=$(get . containers/json | grep -o '"Id": *"[^"]*"' | sed -n 1p | cut -d'"' -f4)
+        for path in services services/kv tasks containers/json containers/$container/json configs \
+            "events?since=0&until=$(date +%s)"; do get $directory $path; done"#;
+    let full = laptop.ok(&format!("directory=.; {read}"));
+    assert!(
+        full.contains("PASSWORD=hunter2") && full.contains("aHVudGVyMg"),
+        "{full}"
+    );
+    let redacted = laptop.ok(&format!("directory=read-only; {read}"));
+    assert!(
+        redacted.contains("PASSWORD=(hidden)") && redacted.contains("traefik.port"),
+        "{redacted}"
+    );
+    assert!(
+        !redacted.contains("hunter2") && !redacted.contains("aHVudGVyMg"),
+        "{redacted}"
+    );
+
+    let shown = laptop
+        .ok("muster --context ops service inspect kv; muster --context ops service restart kv");
+    assert!(
+        shown.contains("(hidden)") && !shown.contains("hunter2"),
+        "{shown}"
+    );
+    laptop.ok("admin service inspect kv | grep 'true hunter2'");
+}
+
+#[muster_lab::test(full(docker))]
+fn a_log_on_docker_engine_has_a_limit() {
+    require!(busybox::present());
+    let laptop = Laptop::with_nodes(binary(), &engine::real(), 1, 1);
+    laptop.load_busybox(&["app:1"]);
+    let options = laptop.ok("admin service create -q --name plain app:1 >/dev/null
+        admin service create -q --name own --log-driver json-file --log-opt max-size=1g app:1 >/dev/null
+        docker -H $DOCKER0 inspect -f '{{.HostConfig.LogConfig.Config}}' $(docker -H $DOCKER0 ps -aq)");
+    assert_eq!(options, "map[max-size:1g]\nmap[max-file:3 max-size:10m]");
+}
+
+#[muster_lab::test(full(embedded, docker))]
+fn a_project_gets_what_its_file_says_and_a_kill_for_memory_is_reported() {
+    require!(busybox::present());
+    let laptop = Laptop::with_nodes(binary(), &engine::real(), 1, 1);
+    laptop.load_busybox(&["app:1"]);
+    let file = |keys: &str| {
+        format!(
+            "name: shop
+services:
+  job: {{image: 'app:1', command: 'dd if=/dev/zero of=/dev/null bs=96M count=1'}}
+  web:
+    image: app:1
+    restart: always
+    command: sh -c 'until [ -e /tmp/go ]; do sleep 0.1; done; dd if=/dev/zero of=/dev/null bs=96M count=1 && exec serve'
+    depends_on: {{job: {{condition: service_completed_successfully}}}}
+    deploy: {{{QUICK}}}
+    {keys}"
+        )
+    };
+    laptop.write("compose.yml", &file("devices: [/dev/fuse]"));
+    laptop.fails("admin up", "the cluster does not allow devices");
+
+    laptop.write("compose.yml", &file(""));
+    laptop.ok("admin cluster update --default-memory-limit 32m; admin up; admin exec shop_web touch /tmp/go");
+    laptop.until("admin exec shop_web wget -qO- http://localhost/; admin status");
+
+    laptop.write("compose.yml", &file("mem_limit: 32m"));
+    laptop.ok("admin up; admin exec shop_web touch /tmp/go");
+    laptop.until("(admin status || true) | grep 'shop_web.1 was killed for lack of memory'");
+    laptop.write("compose.yml", &file("mem_limit: 256m"));
+    laptop.ok("admin up");
+    laptop.until("admin status");
+}
