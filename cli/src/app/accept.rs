@@ -6,7 +6,7 @@ use muster_types::consent::{LossKind, LossKinds};
 const ID: &str = "accept";
 
 /// The commands that have the flag.
-const COMMANDS: [&[&str]; 11] = [
+const COMMANDS: [&[&str]; 13] = [
     &["up"],
     &["down"],
     &["stack", "deploy"],
@@ -16,6 +16,8 @@ const COMMANDS: [&[&str]; 11] = [
     &["service", "scale"],
     &["service", "restart"],
     &["service", "rollback"],
+    &["secret", "update"],
+    &["config", "update"],
     &["route", "move"],
     &["cluster", "update"],
 ];

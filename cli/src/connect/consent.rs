@@ -13,6 +13,7 @@ use muster_types::{
 use crate::{
     environment::terminal::{self, Echo},
     error::Error,
+    out::Out,
 };
 
 pub(super) const DECLINED: &str = "not confirmed, nothing was changed";
@@ -65,8 +66,12 @@ impl Consent {
     }
 
     /// Fails unless the user accepts these losses, which only the client can see.
-    pub async fn require(&self, mut losses: Vec<Loss>) -> Result<(), Error> {
+    pub async fn require(&self, mut losses: Vec<Loss>, out: &mut Out) -> Result<(), Error> {
         let accepted = self.accepted();
+        let settled = losses.iter().filter(|loss| accepted.contains(loss.kind));
+        out.warn(&Vec::from_iter(
+            settled.map(|loss| loss.description.clone()),
+        ));
         losses.retain(|loss| !accepted.contains(loss.kind));
         let lines: Vec<String> = losses.iter().map(ToString::to_string).collect();
         let rejection = match lines.as_slice() {

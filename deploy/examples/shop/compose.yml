@@ -31,6 +31,8 @@ services:
       cache: {condition: service_healthy}
     deploy:
       replicas: 3
+      # The image declares a VOLUME, in which the API keeps nothing.
+      labels: {muster.image_volumes: scratch}
       resources:
         limits: {memory: 256M}
     x-muster:

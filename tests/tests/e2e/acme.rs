@@ -236,8 +236,12 @@ fn failures_are_explained_and_tls_alpn_takes_over_from_a_blocked_port_80() {
     // A CDN needs a handshake to pass the challenge on, and a load balancer sends no name.
     site.wait_listed("elsewhere.example.com missing");
     let node = site.hosts.address(1);
-    HttpsClient::new(&site.muster("cert root"), "elsewhere.example.com", node)
-        .wait_for("/.well-known/muster/health");
+    HttpsClient::new(
+        &site.muster("cert root --any-name"),
+        "elsewhere.example.com",
+        node,
+    )
+    .wait_for("/.well-known/muster/health");
     site.curl(&[&format!("https://{node}/.well-known/muster/health")]);
     fs::write(site.file("limit"), "").unwrap();
     let said = site.cluster[0].rejected(&["cert", "renew", "shop.example.com"]);

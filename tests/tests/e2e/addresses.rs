@@ -46,7 +46,8 @@ fn wait_problem(laptop: &Laptop, words: &str) {
 fn a_client_resolves_the_shop_through_a_power_cut() {
     require!(shop::present().and(knot::present()));
     let mut shop = Shop::prepare(binary());
-    assert!(shop.deploy("1.0.0").status.success());
+    let deployed = shop.deploy("1.0.0");
+    assert!(deployed.status.success(), "{deployed:?}");
     let cluster = &shop.site.cluster;
     let host_of = |service| {
         let tasks = |host: &usize| {

@@ -50,12 +50,12 @@ fn a_rollback_is_denied_what_the_direct_command_is_and_records_say_what_changed(
         muster service inspect shop_web | grep app:1
         muster stack history shop | grep 'rollback to 1.* olga '",
     );
-    for (content, is_undone) in [("leaked", true), ("new", false)] {
+    for (content, is_outdated) in [("leaked", true), ("new", false)] {
         let plan = laptop.ok(&format!(
             "echo {content} >key; BIND=/srv VERSION=1 admin stack deploy --dry-run -c compose.yml shop 2>&1"
         ));
-        let warning = "warning: secret shop_key gets the content of its file";
-        assert_eq!(plan.contains(warning), is_undone, "{plan}");
+        let warning = "warning: secret shop_key keeps the content from";
+        assert_eq!(plan.contains(warning), is_outdated, "{plan}");
     }
     laptop.fails(
         "muster stack rollback --restore-secrets shop 2",

@@ -104,11 +104,11 @@ volumes: {{{volume}: {{{settings}}}}}",
         "x-muster: {backup: {store: nas, schedule: '@yearly'}}",
     );
     has(
-        said("stack rollback shop"),
+        said("stack rollback --accept fewer-backups shop"),
         "volume shop_db loses its scheduled backups",
     );
     has(
-        deploy("shop", "data", ""),
+        deploy("--accept empty-volume shop", "data", ""),
         "volume shop_data starts empty, and the data of volume shop_db is not used",
     );
     has(
@@ -121,7 +121,7 @@ volumes: {{{volume}: {{{settings}}}}}",
     );
     said("volume rm shop_db");
     has(
-        said("stack rollback --dry-run shop"),
+        said("stack rollback --dry-run --accept empty-volume shop"),
         "volume shop_db starts empty",
     );
     has(
@@ -196,12 +196,13 @@ fn an_admin_sets_the_backups_of_a_volume_unless_labels_do() {
     assert_eq!(lab.muster("service ps --quiet app"), task);
     fails(&lab, "backup-store rm nas", "--backup-rm db");
     lab.until_shown(
-        "service update --dry-run --mount-rm /v --mount-add source=other,target=/v app",
+        "service update --dry-run --accept fewer-backups,empty-volume --mount-rm /v \
+         --mount-add source=other,target=/v app",
         "volume other gets none of the scheduled backups of db",
     );
 
     lab.until_shown(
-        "service update --dry-run --mount-add source=log,target=/log --label-add \
+        "service update --dry-run --accept fewer-backups --mount-add source=log,target=/log --label-add \
          muster.backup.db.store=nas app",
         "volume log does not get the same backups as db",
     );

@@ -104,7 +104,7 @@ fn empty_volumes_get_the_files_and_the_owner_of_the_image() {
     );
     lab.create(
         "backup",
-        "--health-cmd true --mount source=data,target=/backup IMAGE",
+        "--health-cmd true --label muster.shares_data=true --mount source=data,target=/backup IMAGE",
     );
     lab.create(
         "db",
@@ -218,7 +218,10 @@ fn data_in_a_volume_of_the_image_alone_gets_a_note() {
     );
     lab.create(
         "typo",
-        &format!("--health-cmd true --mount source=data,target=/var/lib/dbb {image}"),
+        &format!(
+            "--health-cmd true --label muster.image_volumes=scratch \
+             --mount source=other,target=/var/lib/dbb {image}"
+        ),
     );
     lab.create(
         "right",

@@ -42,6 +42,10 @@ volumes: {{data: {{name: 'shop_${{NAME:-first}}'}}}}"
             );
         }
     }
+    laptop.fails(
+        "admin service update --mount-add type=tmpfs,target=/v shop_db",
+        "--accept empty-volume",
+    );
     let at_terminal = |name: &str, reply: &str| {
         format!("echo {reply} | NAME={name} script -qec 'muster --context ci up' /dev/null")
     };
@@ -109,7 +113,7 @@ fn a_deployment_is_rejected_for_what_its_machine_or_the_cluster_lacks() {
         "compose.yml",
         &format!(
             "services:
-  db: {{image: 'app:1', environment: {{PASSWORD: '$PASSWORD'}}, volumes: ['db:/v'], deploy: {{{QUICK}}}}}
+  db: {{image: 'app:1', environment: {{URL: 'pg://app:$PASSWORD@db'}}, volumes: ['db:/v'], deploy: {{{QUICK}}}}}
 volumes: {{db: {{external: true}}}}"
         ),
     );
@@ -118,8 +122,8 @@ volumes: {{db: {{external: true}}}}"
     laptop.ok(&format!(
         "admin volume create db; {deploy}; PASSWORD=first {deploy}"
     ));
-    laptop.fails(deploy, "service shop_db loses the value of PASSWORD");
-    laptop.ok("admin service inspect shop_db | grep PASSWORD=first");
+    laptop.fails(deploy, "service shop_db loses the value of URL");
+    laptop.ok("admin service inspect shop_db | grep app:first@db");
     laptop.ok(&format!("{deploy} --accept empty-variable"));
 }
 
@@ -150,6 +154,15 @@ secrets: {{key: {{file: ./key}}}}"
     ));
     laptop.ok(&format!("{up} 2>&1 | grep 'keeps the content from'"));
     laptop.fails("admin service rollback shop_web", "--accept old-secret");
+    // The earlier content is then only in the history of the stack.
+    laptop.ok("for number in 1 2; do admin service update -q --env-add N=$number shop_web; done");
+    laptop.ok(&format!(
+        "{up} --accept old-secret 2>&1 | grep 'keeps the content from'"
+    ));
+    laptop.fails(
+        &format!("grep -v secrets compose.yml >without.yml; {up} -f without.yml --remove-orphans"),
+        "secret shop_key is removed",
+    );
     laptop.fails(&format!("echo edited >key; {up}"), "--accept old-secret");
     laptop.ok(&format!(
         "rm key; {up} --remove-orphans 2>&1 | grep 'keeps its deployed content'"

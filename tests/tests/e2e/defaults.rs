@@ -42,8 +42,17 @@ fn the_volume_of_an_image_survives_an_update_on_every_way_to_deploy() {
         assert_eq!(lab.until_shell(service, "cat /store/rows"), "rows");
     }
 
-    let several = format!("service create --name several --replicas 2 {image}");
-    fails(&lab, &several, "muster.image_volumes=keep");
+    // The volume has the same data under the name that `volume ls` shows.
+    lab.muster("service update --mount-add source=db.1.store,target=/store db");
+    assert_eq!(lab.until_shell("db", "cat /store/rows"), "rows");
+
+    lab.create("several", &format!("--replicas 2 {image}"));
+    fails(
+        &lab,
+        "service update --env-add V=2 several",
+        "muster.image_volumes=keep",
+    );
+    lab.muster("service update --env-add V=2 --label-add muster.image_volumes=scratch several");
     for (choice, count) in [("scratch", 2), ("keep", 4)] {
         lab.create(
             choice,
@@ -64,28 +73,44 @@ fn no_update_deletes_the_volume_of_an_image_from_before_the_upgrade() {
     let release = require!(ReleasedBinary::of(released::V0_3));
     let mut lab = BusyboxCluster::make(release.path().to_str().expect("UTF-8"), 1);
     let image = load_image_with_volume(&lab);
-    lab.create("db", &image);
-    lab.shell("db", "echo rows >/store/rows");
+    let file = lab.hosts.dir().join("compose.yml");
+    let service = format!("image: '{image}', secrets: [key], deploy: {{{QUICK}}}");
+    let text = format!("services: {{db: {{{service}}}}}\nsecrets: {{key: {{file: ./key}}}}");
+    std::fs::write(&file, text).expect("a file");
+    std::fs::write(lab.hosts.dir().join("key"), "first").expect("a file");
+    let deploy = format!("stack deploy -c {} shop", file.display());
+    lab.muster(&deploy);
+    lab.shell("shop_db", "echo rows >/store/rows");
     lab.cluster[0].stop();
     lab.cluster[0].install(binary().as_ref());
     lab.cluster[0].restart();
     lab.cluster.wait_ready(0);
 
-    lab.muster("service update --label-add team=a db");
-    fails(
-        &lab,
-        "service update --env-add V=2 db",
-        "save the data with `muster cp`",
-    );
-    fails(&lab, "service restart db", "--accept empty-volume");
-    assert_eq!(lab.shell("db", "cat /store/rows"), "rows");
+    let task = lab.muster("service ps --quiet shop_db");
+    lab.muster(&deploy);
+    lab.muster("service update --label-add team=a --reserve-memory 8m shop_db");
+    let rotate = format!("secret update shop_key {}", file.display());
+    for change in [
+        "service update --env-add V=2 shop_db",
+        "service update --mount-add source=named,target=/store shop_db",
+        "service update --label-add muster.image_volumes=keep shop_db",
+        "service restart shop_db",
+        "service scale shop_db=0",
+        &rotate,
+    ] {
+        fails(&lab, change, "save the data with `muster cp`");
+    }
+    assert_eq!(lab.muster("service ps --quiet shop_db"), task);
 
     let saved = lab.hosts.dir().join("saved");
-    lab.muster(&format!("cp db:/store {}", saved.display()));
-    lab.muster("service update --accept empty-volume --env-add V=2 db");
-    lab.muster(&format!("cp {}/. db:/store", saved.display()));
-    lab.muster("service restart db");
-    assert_eq!(lab.until_shell("db", "cat /store/rows"), "rows");
+    lab.muster(&format!("cp shop_db:/store {}", saved.display()));
+    lab.muster(
+        "service update --label-add muster.image_volumes=keep --accept empty-volume shop_db",
+    );
+    lab.muster(&format!("cp {}/. shop_db:/store", saved.display()));
+    fails(&lab, "service rollback shop_db", "--accept empty-volume");
+    lab.muster(&rotate);
+    assert_eq!(lab.until_shell("shop_db", "cat /store/rows"), "rows");
 }
 
 #[muster_lab::test(full(embedded, docker))]

@@ -424,7 +424,7 @@ fn a_stack_keeps_its_unpinned_volumes_after_its_removal() {
         "compose.yml",
         "services: {web: {image: 'box:1', volumes: ['cache:/cache'], \
          deploy: {replicas: 2, labels: {muster.shares_data: 'true'}}}}\n\
-         volumes: {cache: {}}",
+         volumes: {cache: {x-muster: {scope: node}}}",
     );
     laptop.add_token("ci", "--role deployer --stack shop");
     laptop.ok("admin image push --archive image.tar box:1; muster context use ci");

@@ -274,7 +274,7 @@ fn what_has_filled_the_disk_is_named_and_can_be_removed() {
         wait_status(&daemon, "100 % of its space");
         assert!(
             daemon
-                .rejected(&["service", "scale", "hog=2"])
+                .rejected(&["service", "update", "--env-add", "A=1", "hog"])
                 .contains("only removals")
         );
         if dir.is_empty() && repair == ["service rm hog"] {

@@ -275,7 +275,7 @@ fn different_files_wait_for_a_choice_and_a_directory_that_is_gone_is_not_created
         "names the source of no bind mount",
     );
     lab.muster(&format!(
-        "service update --label-add muster.scope.{data}=node db"
+        "service update --accept empty-volume --label-add muster.scope.{data}=node db"
     ));
     lab.muster(&format!(
         "node update --availability drain --wait {}",

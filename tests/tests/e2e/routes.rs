@@ -301,7 +301,7 @@ fn routes_change_without_new_tasks_and_mistakes_are_explained() {
     );
     muster(
         &site,
-        "cluster update --traefik-labels true --access-log true",
+        "cluster update --traefik-labels true --accept open-route --access-log true",
     );
     for said in [
         site.cluster[0].run(&["status"]).stdout,

@@ -139,7 +139,14 @@ fn a_secret_reaches_its_tasks_and_no_disk() {
     web.store("update", SECOND);
     web.wait_for(SECOND);
     web.check_disks();
-    web.cluster[0].ok(&["service", "rollback", "--quiet", "web"]);
+    web.cluster[0].ok(&[
+        "service",
+        "rollback",
+        "--quiet",
+        "--accept",
+        "old-secret",
+        "web",
+    ]);
     web.wait_for(FIRST);
 
     // The container and its files outlast the daemons.

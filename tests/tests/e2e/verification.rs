@@ -110,7 +110,10 @@ fn a_run_sees_no_data_of_production_through_a_directory_above_it() {
     // Neither a file nor a missing path takes a cover, and a path needs no pin for one.
     for (name, replicas) in [("code", 1), ("run", 2), ("absent", 0)] {
         let mount = format!("--mount type=bind,source={project}/{name},target=/{name}");
-        lab.create(name, &format!("--replicas {replicas} {mount} IMAGE"));
+        lab.create(
+            name,
+            &format!("--replicas {replicas} --label muster.shares_data=true {mount} IMAGE"),
+        );
     }
     lab.shell("app", "echo first | tee /v/rows /data/rows");
     lab.muster("volume backup db");

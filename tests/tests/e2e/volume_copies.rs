@@ -331,7 +331,7 @@ fn writes_to_a_former_copy_under_another_scope_are_a_conflict() {
     let source = format!("node.id=={}", lab.cluster[0].node_id());
     let update = "service update --mount-add source=db,target=/v";
     lab.muster(&format!(
-        "{update},volume-scope=node --constraint-add {source} app"
+        "{update},volume-scope=node --accept empty-volume --constraint-add {source} app"
     ));
     lab.shell("app", "echo wednesday >>/v/rows");
     lab.muster(&format!("{update} --detach --constraint-rm {source} app"));

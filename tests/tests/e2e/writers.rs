@@ -105,7 +105,7 @@ fn redis_gets_no_second_writer_on_any_path() {
     );
 
     // The stack has left the volume, and another one has taken it.
-    laptop.ok("sed 's/name: kv/name: other/' renamed.yml | admin stack deploy -c - shop");
+    laptop.ok("sed 's/name: kv/name: other/' renamed.yml | admin stack deploy --accept empty-volume -c - shop");
     laptop.ok("admin stack deploy -c tuned.yml staging");
     for command in ["stack rollback shop", "service rollback shop_cache"] {
         laptop.fails(&format!("admin {command}"), "kv beside service staging_kv");

@@ -1,8 +1,8 @@
 //! Hides from clients of the read-only socket what a viewer's token hides: the values of variables, commands, the
 //! content of configs, and the options of drivers.
 //!
-//! Docker Engine writes some of these responses, so the JSON is changed, whichever route has made it. Labels stay as
-//! they are, because proxies read their settings there.
+//! Docker Engine writes some of these responses, so the JSON is changed, whichever route has made it. Labels stay,
+//! because proxies read their settings there, except those with the commands of hooks and backups.
 
 use std::io;
 
@@ -86,7 +86,13 @@ fn redact_value(value: &mut Value) {
 
 fn redact_field(key: &str, field: &mut Value) {
     match (key, field) {
-        ("Labels" | "Attributes", _) => {}
+        ("Labels" | "Attributes", Value::Object(labels)) => {
+            for (name, value) in labels {
+                if name.starts_with("muster.") && name.ends_with("command") {
+                    *value = HIDDEN.into();
+                }
+            }
+        }
         ("Env", Value::Array(variables)) => {
             for variable in variables {
                 if let Some((name, _)) = variable.as_str().and_then(|text| text.split_once('=')) {
@@ -149,7 +155,7 @@ mod tests {
                 "Env": ["PASSWORD=hunter2"],
                 "Cmd": ["hunter2"],
                 "Healthcheck": {"Test": ["CMD-SHELL", "redis-cli -a hunter2"]},
-                "Labels": {"Command": "stays", "traefik.enable": "true"}
+                "Labels": {"Command": "stays", "muster.backup.db.command": "dump hunter2"}
             }
         }]);
         redact_value(&mut value);

@@ -99,7 +99,11 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
             ),
             owner: None,
         });
-        context.host.consent.require(Vec::from_iter(loss)).await?;
+        context
+            .host
+            .consent
+            .require(Vec::from_iter(loss), context.out)
+            .await?;
     }
     rm::run(
         rm::Args {

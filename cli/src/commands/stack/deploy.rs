@@ -101,7 +101,7 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     let specs = services.iter().map(|service| &service.spec);
     deployed::check_external_volumes(&stack, specs.clone(), &daemon).await?;
     let losses = deployed::emptied_variables(&stack, &findings, specs);
-    context.host.consent.require(losses).await?;
+    context.host.consent.require(losses, context.out).await?;
     if !args.build {
         context.out.warn(&unbuilt_images(&stack));
     }

@@ -58,7 +58,7 @@ pub(in crate::commands) async fn read_files(
     stack.read_files(&inputs, findings);
 }
 
-/// Returns a loss for each service in which a variable loses its value while the files use variables that are not set.
+/// Returns a loss for each service in which a variable loses text while the files use variables that are not set.
 pub(in crate::commands) fn emptied_variables<'a>(
     stack: &Stack,
     findings: &Findings,
@@ -85,14 +85,16 @@ pub(in crate::commands) fn emptied_variables<'a>(
         let mut emptied = Vec::new();
         for (name, value) in variables(before) {
             let next = variables(after).find(|(other, _)| *other == name);
-            let is_empty = next.map_or(unset.contains(name), |(_, next)| next.is_empty());
-            if is_empty && !value.is_empty() {
+            let next = next
+                .map(|(_, next)| next)
+                .or(unset.contains(name).then_some(""));
+            if next.is_some_and(|next| lacks_parts_of(next, value)) {
                 emptied.push(name.to_owned());
             }
         }
         if !emptied.is_empty() {
             let description = format!(
-                "service {} loses the value of {}; set {unset_names} in your environment or in an env file",
+                "service {} loses the value of {}, or a part of it; set {unset_names} in your environment or in an env file",
                 after.name,
                 show::listed(&emptied, NAMES_MAX)
             );
@@ -104,6 +106,12 @@ pub(in crate::commands) fn emptied_variables<'a>(
         }
     }
     losses
+}
+
+/// An unset variable becomes an empty string, also inside a longer value such as a URL.
+fn lacks_parts_of(next: &str, deployed: &str) -> bool {
+    let mut rest = deployed.chars();
+    next.len() < deployed.len() && next.chars().all(|letter| rest.any(|other| other == letter))
 }
 
 fn variables(spec: &ServiceSpec) -> impl Iterator<Item = (&str, &str)> {

@@ -6,12 +6,14 @@
 
 use muster_types::{
     consent::{Loss, LossKind},
+    file::FileKind,
+    project::{IMAGE_VOLUMES_LABEL, SCRATCH},
     service::{Service, ServiceSpec},
 };
 
 use super::replaced_secret;
 use crate::{
-    change::Change,
+    change::{Change, ObjectKind, Operation},
     routing::review::RouteReview,
     state::State,
     volumes::{drafted, effects::DataEffect, of_service},
@@ -27,7 +29,7 @@ pub fn of_change(
 ) -> Vec<Loss> {
     let mut losses = Vec::new();
     for effect in effects {
-        let Some((kind, volume)) = kind_of(state, effect) else {
+        let Some((kind, volume)) = kind_of(state, change, effect) else {
             continue;
         };
         let concerned = change.services().filter(|(before, after)| {
@@ -37,6 +39,13 @@ pub fn of_change(
         losses.extend(unless_accepted(change, kind, concerned, effect.to_string()));
     }
     for (service, description) in &routes.opened {
+        // Swarm has served the routes of an imported service.
+        let is_imported = change
+            .services()
+            .any(|(before, after)| before.is_none() && after.runs.origin().is_some());
+        if is_imported && !change.is_rollback {
+            continue;
+        }
         let concerned = change
             .services()
             .filter(|(_, after)| after.name == *service);
@@ -64,11 +73,39 @@ pub fn of_change(
             ));
         }
     }
+    losses.extend(removed_secrets(state, change));
+    losses
+}
+
+/// Finds the secrets that a deployment prunes, although their content comes from `secret update`.
+fn removed_secrets(state: &State, change: &Change) -> Vec<Loss> {
+    let mut losses = Vec::new();
+    for object in &change.objects {
+        if object.kind == ObjectKind::File(FileKind::Secret)
+            && object.operation == Operation::Remove
+            && let Some(secret) = state.file_named(FileKind::Secret, &object.name)
+            && secret.is_rotated()
+            && !LossKind::OldSecret.is_accepted_by(&secret.spec.labels)
+        {
+            losses.push(Loss {
+                kind: LossKind::OldSecret,
+                description: format!(
+                    "secret {} is removed, and no file may have its content from `muster secret update`",
+                    object.name
+                ),
+                owner: None,
+            });
+        }
+    }
     losses
 }
 
 /// Returns the kind of the loss, and the volume that has it.
-fn kind_of<'a>(state: &State, effect: &'a DataEffect) -> Option<(LossKind, &'a str)> {
+fn kind_of<'a>(
+    state: &State,
+    change: &Change,
+    effect: &'a DataEffect,
+) -> Option<(LossKind, &'a str)> {
     match effect {
         DataEffect::StartsEmptyBeside { volume, former }
         | DataEffect::PathStartsEmpty {
@@ -86,15 +123,34 @@ fn kind_of<'a>(state: &State, effect: &'a DataEffect) -> Option<(LossKind, &'a s
         | DataEffect::Unpinned(volume)
         | DataEffect::KeepsOneNode(volume)
         | DataEffect::Scattered(volume) => Some((LossKind::EmptyVolume, volume)),
+        DataEffect::LeavesData(volume) | DataEffect::PathLeavesData { path: volume, .. } => {
+            let is_needed = change.services().any(|(before, after)| {
+                let is_scratch = after
+                    .labels
+                    .get(IMAGE_VOLUMES_LABEL)
+                    .is_some_and(|choice| choice == SCRATCH);
+                !is_scratch
+                    && before.is_some_and(|before| still_needs(state, before, after, volume))
+            });
+            is_needed.then_some((LossKind::EmptyVolume, volume))
+        }
         DataEffect::LosesBackups(volume)
         | DataEffect::LacksBackupsOf { volume, .. }
         | DataEffect::KeepsFewerBackups { volume, .. } => Some((LossKind::FewerBackups, volume)),
         // An admin has made the store read-only, and the change does not alter that.
-        DataEffect::ReadOnlyStore { .. }
-        | DataEffect::ProjectStartsEmpty { .. }
-        | DataEffect::LeavesData(_)
-        | DataEffect::PathLeavesData { .. } => None,
+        DataEffect::ReadOnlyStore { .. } | DataEffect::ProjectStartsEmpty { .. } => None,
     }
+}
+
+/// Returns whether the service goes on using the path of the volume. It does if it mounts something else there, or if
+/// its image has declared the path, because then no user has removed the mount on purpose.
+fn still_needs(state: &State, before: &ServiceSpec, after: &ServiceSpec, volume: &str) -> bool {
+    let service = drafted(state, before);
+    of_service(state, &service).any(|mounted| {
+        mounted.name == volume
+            && (before.keeps(mounted.mount)
+                || after.task.container.has_target(&mounted.mount.target))
+    })
 }
 
 fn mounts(state: &State, service: &Service, volume: &str) -> bool {

@@ -257,7 +257,11 @@ fn left_targets(
         };
         let left = of_service(state, service).filter(|one| {
             let mut mounts = next.task.container.mounts.iter();
-            one.mount.is_exclusive()
+            // A name with a placeholder and its value are the same volume.
+            let has_same_name = of_service(state, &drafted(state, next))
+                .any(|new| new.name == one.name && new.mount.is_at(&one.mount.target));
+            !has_same_name
+                && one.mount.is_exclusive()
                 && state
                     .volumes()
                     .get(&one.name)

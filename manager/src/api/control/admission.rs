@@ -6,7 +6,6 @@ use std::time::Duration;
 use muster_core::{formats::PLATFORMS, state::State};
 use muster_proto::v1;
 use muster_types::{
-    consent::Loss,
     endpoint::{PortConfig, PublishMode},
     id::ServiceId,
     parse,
@@ -21,7 +20,6 @@ use prost::Message as _;
 use tokio::time::timeout;
 use tonic::Status;
 
-use super::changes::Remarks;
 use crate::{platform::preflight::Preflight, status};
 
 /// Maximum time to resolve an image. An unreachable registry must not hold up a service whose image
@@ -76,17 +74,6 @@ pub(super) struct AdmittedSpec {
     pub(super) spec: ServiceSpec,
     /// Messages for the user, one sentence each.
     pub(super) warnings: Vec<String>,
-    pub(super) losses: Vec<Loss>,
-}
-
-impl AdmittedSpec {
-    pub(super) fn split(self) -> (ServiceSpec, Remarks) {
-        let remarks = Remarks {
-            warnings: self.warnings,
-            losses: self.losses,
-        };
-        (self.spec, remarks)
-    }
 }
 
 /// Converts and validates the spec of a request.
@@ -141,11 +128,7 @@ pub(super) async fn admit(
         let unchanged = kept.map(|kept| kept.placement.platforms.clone());
         *sent = of_image.or(unchanged).unwrap_or_default();
     }
-    Ok(AdmittedSpec {
-        spec,
-        warnings,
-        losses: Vec::new(),
-    })
+    Ok(AdmittedSpec { spec, warnings })
 }
 
 fn resolution_of(task: &TaskSpec) -> Option<Resolution> {

@@ -33,6 +33,15 @@ pub(super) struct Remarks {
     pub(super) losses: Vec<Loss>,
 }
 
+impl Remarks {
+    pub(super) fn of_losses(losses: Vec<Loss>) -> Self {
+        Self {
+            warnings: Vec::new(),
+            losses,
+        }
+    }
+}
+
 /// Judges the change for the current caller, and describes it in the call's audit record. A rejection has all reasons.
 ///
 /// Returns the warnings besides the `effects`. An accepted loss is one of them.

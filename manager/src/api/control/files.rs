@@ -1,7 +1,7 @@
 //! Secrets and configs: creation, new revisions, removal and display. Content is encrypted before it
 //! is proposed, and only configs are shown.
 
-use muster_core::{apply, command::Command, rejection::Rejection, state::State};
+use muster_core::{apply, change::Change, command::Command, rejection::Rejection, state::State};
 use muster_proto::v1;
 use muster_types::{
     file::{ContentChange, FileKind, FilePin, FileSpec, StoredFile},
@@ -13,7 +13,12 @@ use muster_types::{
 };
 use tonic::{Request, Response, Status};
 
-use super::{Control, RpcResult, changes, lookup, request::Repetition};
+use super::{
+    Control, RpcResult,
+    changes::{self, Remarks},
+    lookup,
+    request::Repetition,
+};
 use crate::{
     ca::{SealError, files},
     status,
@@ -97,6 +102,11 @@ impl Control {
             Repetition::Done(version) => version,
             Repetition::New(file) => {
                 let command = self.admit_file_update(&file, &request)?;
+                let replica = &self.handle.replica;
+                let change = replica.read(|state| Change::of_command(state, &command));
+                let remarks = Remarks::of_losses(self.losses_in_containers(&change).await);
+                warnings
+                    .extend(replica.read(|state| changes::admit(state, &change, &[], remarks))?);
                 warnings.extend(self.content_warning(&file, &request));
                 self.prepare_for_logic(&file.spec, request.content.as_ref())
                     .await?;
@@ -146,7 +156,7 @@ impl Control {
                 let services = state.services().map(|service| &service.spec);
                 super::routes::check_content(services, (spec.kind, &spec.name), &content.bytes)?;
             }
-            changes::admit_command(state, &command, changes::Remarks::default())
+            changes::admit_command(state, &command, Remarks::default())
         })?;
         Ok(command)
     }

@@ -175,8 +175,11 @@ impl Control {
                 deployment: None,
             })
             .await?;
-        let (spec, remarks) = admitted.split();
-        let spec = Box::new(spec);
+        let spec = Box::new(admitted.spec);
+        let remarks = Remarks {
+            warnings: admitted.warnings,
+            losses: Vec::new(),
+        };
         self.admit_command(id, Command::CreateService { id, spec }, remarks)
     }
 
@@ -249,8 +252,12 @@ impl Control {
                 deployment: None,
             })
             .await?;
-        let (spec, remarks) = admitted.split();
-        let spec = Box::new(spec);
+        let change = Change::of_service(Some(&current.spec), &admitted.spec);
+        let remarks = Remarks {
+            warnings: admitted.warnings,
+            losses: self.losses_in_containers(&change).await,
+        };
+        let spec = Box::new(admitted.spec);
         let command = Command::UpdateService {
             id: current.id,
             version: current.version,
@@ -318,13 +325,8 @@ impl Control {
             let followed = self.follow_image(&mut admitted.spec, before, &credentials, needs);
             warnings.extend(followed.await?);
         }
-        // `muster up` has kept all volumes of its image by now.
-        if deployment.is_none() || !admitted.spec.task.is_lenient {
-            let kept = self.keep_image_volumes(&mut admitted.spec, before, &credentials);
-            let remarks = kept.await?;
-            warnings.extend(remarks.warnings);
-            admitted.losses.extend(remarks.losses);
-        }
+        let kept = self.keep_image_volumes(&mut admitted.spec, before, &credentials);
+        warnings.extend(kept.await?);
         if admitted.spec.task.container.mounts.len() > named {
             let mut further = self
                 .admit_volumes(id, &admitted.spec, current, is_dry_run)
@@ -363,11 +365,24 @@ impl Control {
         context: RequestContext,
         request: v1::RollbackServiceRequest,
     ) -> Result<Repetition<AdmittedChange>, Status> {
+        // A rollback of another version than this one is rejected below.
+        let expected = self.handle.replica.read(|state| {
+            let Service { id, version, .. } =
+                current(state, &request.id, Version(request.version)).ok()?;
+            Some(Change::of_command(
+                state,
+                &Command::RollbackService { id, version },
+            ))
+        });
+        let losses = self
+            .losses_in_containers(&expected.unwrap_or_default())
+            .await;
         let inspect = |state: &State| {
             let Service { id, version, .. } =
                 current(state, &request.id, Version(request.version))?;
             let command = Command::RollbackService { id, version };
-            let mut warnings = changes::admit_command(state, &command, Remarks::default())?;
+            let mut warnings =
+                changes::admit_command(state, &command, Remarks::of_losses(losses.clone()))?;
             let change = Change::of_command(state, &command);
             warnings.extend(self.exposure_warnings(state, state, &change));
             Ok(AdmittedChange {

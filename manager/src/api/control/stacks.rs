@@ -47,6 +47,18 @@ enum DeployTarget {
     Rollback(RollbackRequest),
 }
 
+impl DeployTarget {
+    fn may_have_writers(&self) -> bool {
+        match self {
+            Self::Spec(request) => {
+                let mut specs = request.services.iter().map(|service| &service.spec);
+                specs.any(|spec| !spec.written_data().is_empty())
+            }
+            Self::Rollback(_) => true,
+        }
+    }
+}
+
 #[tonic::async_trait]
 impl Stacks for Control {
     async fn plan_stack(
@@ -238,15 +250,8 @@ impl Control {
             DeployTarget::Spec(_) => self.await_loss_check().await?.filter(|_| !is_dry_run),
             DeployTarget::Rollback(_) => None,
         };
-        let may_have_writers = match &goal {
-            DeployTarget::Spec(request) => {
-                let mut specs = request.services.iter().map(|service| &service.spec);
-                specs.any(|spec| !spec.written_data().is_empty())
-            }
-            DeployTarget::Rollback(_) => true,
-        };
         let admission = match admission {
-            None if may_have_writers && !is_dry_run => self.await_turn().await?,
+            None if goal.may_have_writers() && !is_dry_run => self.await_turn().await?,
             admission => admission,
         };
         let state = self.state_to_simulate();
@@ -284,6 +289,9 @@ impl Control {
             .await
             .map_err(|error| Status::internal(error.to_string()))?;
         let mut plan = planned?;
+        remarks
+            .losses
+            .extend(self.losses_in_containers(&plan.change).await);
         let mut warnings = changes::admit(&state, &plan.change, &plan.data_effects, remarks)?;
         if let Some(after) = &plan.result {
             warnings.extend(self.exposure_warnings(&state, after, &plan.change));

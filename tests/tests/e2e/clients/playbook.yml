@@ -49,7 +49,7 @@
         command: sleep 1000
         replicas: 2
         env: {LEVEL: info}
-        labels: {team: a, muster.shares_data: "true"}
+        labels: {team: a, muster.shares_data: "true", muster.accept: empty-volume}
         container_labels: {part: web}
         networks: [back]
         publish:

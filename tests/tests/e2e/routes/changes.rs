@@ -77,7 +77,8 @@ fn options_outlast_a_rollback_and_the_last_release_cannot_skip_them() {
         grep 'authentication by s_auth' $DATA1/agent/error.log"
     ));
     laptop.ok(&format!(
-        "sed -i /forward_auth/d compose.yml; {deploy} |& grep 'no longer protected by forward-auth'"
+        "sed -i /forward_auth/d compose.yml
+        {deploy} --accept open-route |& grep 'no longer protected by forward-auth'"
     ));
     laptop.until(&format!("{CURL} -f https://a.test/"));
     laptop.ok("admin stack rollback s; admin service scale -q s_auth=1");
@@ -292,11 +293,11 @@ fn a_change_says_beforehand_what_it_closes_and_opens() {
             "this closes the route a.test",
         ),
         (
-            &format!("{update} --route-add p.test/a:80,sticky --dry-run"),
+            &format!("{update} --accept open-route --route-add p.test/a:80,sticky --dry-run"),
             "no longer protected by allow",
         ),
         (
-            &format!("{update} --route-rm p.test/a"),
+            &format!("{update} --accept open-route --route-rm p.test/a"),
             "no longer protected by allow",
         ),
         (

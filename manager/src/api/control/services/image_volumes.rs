@@ -1,8 +1,12 @@
 //! Keeps the data in an image's `VOLUME` from one task to the next, for a service that does not come from `muster up`.
 //!
-//! One replica gets a pinned volume. A service with several has to say whether it needs the data, because a volume for
-//! each slot would tie all of them to their nodes. A change that replaces no task adds no volume, so it restarts none.
+//! One replica gets a pinned volume. Several get none unless their label asks for it, because a volume for each slot
+//! would tie all of them to their nodes.
+//!
+//! A service that already runs without such a volume has that data in its containers. It gets no volume until its label
+//! asks for one, so no task restarts for that. Each change that replaces its tasks is a loss.
 
+use muster_core::change::Change;
 use muster_types::{
     consent::{Loss, LossKind},
     container::ContainerSpec,
@@ -16,27 +20,28 @@ use muster_types::{
 };
 use tonic::Status;
 
-use super::super::{Control, changes::Remarks};
+use super::super::Control;
 
 /// Maximum number of directories in a message. The others are counted.
 const TARGETS_MAX: usize = 4;
 
 impl Control {
+    /// Returns warnings.
     pub(super) async fn keep_image_volumes(
         &self,
         spec: &mut ServiceSpec,
         before: Option<&ServiceSpec>,
         credentials: &[RegistryCredentials],
-    ) -> Result<Remarks, Status> {
-        let mut remarks = Remarks::default();
+    ) -> Result<Vec<String>, Status> {
+        let mut warnings = Vec::new();
         let choice = read_choice(spec)?;
         let Mode::Replicated { replicas } = spec.mode else {
-            return Ok(remarks);
+            return Ok(warnings);
         };
         // The import has checked the volumes of Swarm's containers.
         let is_imported = before.is_none() && spec.runs.origin().is_some();
-        if spec.role != ServiceRole::Ordinary || is_imported {
-            return Ok(remarks);
+        if spec.role != ServiceRole::Ordinary || spec.task.is_lenient || is_imported {
+            return Ok(warnings);
         }
         if choice == Some(SCRATCH) {
             let kept = kept_mounts(spec);
@@ -44,68 +49,79 @@ impl Control {
                 .container
                 .mounts
                 .retain(|mount| !kept.contains(mount));
-            return Ok(remarks);
+            return Ok(warnings);
         }
         for mount in before.map(kept_mounts).unwrap_or_default() {
             if !spec.task.container.has_target(&mount.target) {
                 spec.task.container.mounts.push(mount);
             }
         }
-        let is_unchanged = before.is_some_and(|before| {
-            before.task.container == spec.task.container
-                && before.task.force_update == spec.task.force_update
-                && before.task.placement.constraints == spec.task.placement.constraints
-                && before.task.networks == spec.task.networks
-                && before.task.resources == spec.task.resources
-                && read_choice(before).is_ok_and(|earlier| earlier == choice)
-        });
-        if is_unchanged {
-            return Ok(remarks);
+        if before.is_some_and(|before| has_same_directories(before, spec)) {
+            return Ok(warnings);
         }
-        let targets = self
+        let mut targets = self
             .unmounted_volumes(&spec.task.container, credentials)
             .await;
+        if let Some(before) = before.filter(|before| has_undeclared_data(before))
+            && choice.is_none()
+            && !targets.is_empty()
+        {
+            let in_containers = self
+                .unmounted_volumes(&before.task.container, credentials)
+                .await;
+            targets.retain(|target| !in_containers.contains(target));
+        }
         if targets.is_empty() {
-            return Ok(remarks);
+            return Ok(warnings);
         }
 
         let name = spec.name.clone();
         let directories = show::listed(&targets, TARGETS_MAX);
         if replicas > 1 && choice.is_none() {
-            let description = format!(
-                "service {name} has several replicas, and each loses the data in {directories}, a VOLUME of its \
-                 image, with its task; give it the label {IMAGE_VOLUMES_LABEL}={KEEP} for a pinned volume in each \
-                 slot, or {IMAGE_VOLUMES_LABEL}={SCRATCH} if it does not need that data"
-            );
-            remarks
-                .losses
-                .extend(Loss::of_service(LossKind::EmptyVolume, spec, description));
-            return Ok(remarks);
-        }
-        if let Some(before) = before.filter(|before| has_undeclared_data(before)) {
-            let in_containers = self
-                .unmounted_volumes(&before.task.container, credentials)
-                .await;
-            if targets.iter().any(|target| in_containers.contains(target)) {
-                let description = format!(
-                    "service {name} has data in {directories}, a VOLUME of its image, that is deleted with its \
-                     present task, and its pinned volume starts empty; save the data with `muster cp`, or give it \
-                     the label {IMAGE_VOLUMES_LABEL}={SCRATCH} if it does not need that data"
-                );
-                remarks
-                    .losses
-                    .extend(Loss::of_service(LossKind::EmptyVolume, spec, description));
-            }
+            warnings.push(format!(
+                "service {name} has several replicas, and each keeps {directories}, a VOLUME of its image, only as \
+                 long as its task runs; its next update needs the label {IMAGE_VOLUMES_LABEL}={KEEP} for a pinned \
+                 volume in each slot, or {IMAGE_VOLUMES_LABEL}={SCRATCH} if it does not need that data"
+            ));
+            return Ok(warnings);
         }
         for target in &targets {
             let mount = spec.kept_volume(target);
             spec.task.container.mounts.push(mount);
         }
-        remarks.warnings.push(format!(
+        warnings.push(format!(
             "service {name} keeps {directories}, a VOLUME of its image, in a volume that is pinned to its node; the \
              label {IMAGE_VOLUMES_LABEL}={SCRATCH} turns that off"
         ));
-        Ok(remarks)
+        Ok(warnings)
+    }
+
+    /// Returns a loss for each service whose containers have such data, and are replaced by the change.
+    pub(in crate::api::control) async fn losses_in_containers(&self, change: &Change) -> Vec<Loss> {
+        let updates = change
+            .services()
+            .filter_map(|(before, after)| Some((before?, after)));
+        let updates: Vec<_> = updates.collect();
+        let mut losses = Vec::new();
+        for (before, after) in updates {
+            if !has_undeclared_data(before) || is_scratch(after) || keeps_containers(before, after)
+            {
+                continue;
+            }
+            let targets = self.unmounted_volumes(&before.task.container, &[]).await;
+            if targets.is_empty() {
+                continue;
+            }
+            let description = format!(
+                "service {} has data in {}, a VOLUME of its image, that is deleted with its present tasks; if it \
+                 does not need that data, give it the label {IMAGE_VOLUMES_LABEL}={SCRATCH}; otherwise save the data \
+                 with `muster cp`, and give it the label {IMAGE_VOLUMES_LABEL}={KEEP} for a volume that starts empty",
+                after.name,
+                show::listed(&targets, TARGETS_MAX)
+            );
+            losses.extend(Loss::of_service(LossKind::EmptyVolume, after, description));
+        }
+        losses
     }
 
     /// Returns the directories that the image declares as volumes, and that have no mount. An image that neither its
@@ -150,7 +166,40 @@ fn kept_mounts(spec: &ServiceSpec) -> Vec<Mount> {
     mounts.filter(|mount| spec.keeps(mount)).cloned().collect()
 }
 
-/// Returns whether the service has tasks, and nobody has said that their data is scratch space.
+fn is_scratch(spec: &ServiceSpec) -> bool {
+    matches!(read_choice(spec), Ok(Some(SCRATCH)))
+}
+
+/// Returns whether the containers of the service can have data that nobody has called scratch space.
 fn has_undeclared_data(spec: &ServiceSpec) -> bool {
-    spec.mode.replicas() != Some(0) && !matches!(read_choice(spec), Ok(Some(SCRATCH)))
+    let has_replicas = matches!(spec.mode, Mode::Replicated { replicas } if replicas > 0);
+    has_replicas && spec.role == ServiceRole::Ordinary && !spec.task.is_lenient && !is_scratch(spec)
+}
+
+/// Returns whether the image, the label and the mounts leave no directory to decide on.
+fn has_same_directories(before: &ServiceSpec, after: &ServiceSpec) -> bool {
+    let old = &before.task.container;
+    let new = &after.task.container;
+    old.image == new.image
+        && old.pin == new.pin
+        && old.mounts.iter().all(|mount| new.has_target(&mount.target))
+        && before.labels.get(IMAGE_VOLUMES_LABEL) == after.labels.get(IMAGE_VOLUMES_LABEL)
+}
+
+fn keeps_containers(before: &ServiceSpec, after: &ServiceSpec) -> bool {
+    let mut next = after.template();
+    // A request may leave out the revisions of secrets and configs, which then stay.
+    for mount in next
+        .spec
+        .container
+        .files
+        .iter_mut()
+        .filter(|mount| mount.pin.is_none())
+    {
+        let mut earlier = before.task.container.files.iter();
+        mount.pin = earlier
+            .find(|old| old.kind == mount.kind && old.name == mount.name)
+            .and_then(|old| old.pin);
+    }
+    after.mode.replicas() != Some(0) && next.can_keep_container_of(&before.template())
 }

@@ -161,10 +161,8 @@ impl Control {
         let mut reported = BTreeSet::new();
         for (service, of_service) in admitted {
             request.services.push(service);
-            remarks.losses.extend(of_service.losses);
             remarks.warnings.extend(
                 of_service
-                    .warnings
                     .into_iter()
                     .filter(|warning| reported.insert(warning.clone())),
             );
@@ -179,7 +177,7 @@ impl Control {
         resolve: ResolvePolicy,
         preflight: &dyn Preflight,
         is_dry_run: bool,
-    ) -> Result<(ReleaseService, Remarks), Status> {
+    ) -> Result<(ReleaseService, Vec<String>), Status> {
         let name = service.spec.name.clone();
         let built = options.built.filter(|_| is_dry_run);
         let resolve = if options.resolves_image {
@@ -248,16 +246,14 @@ impl Control {
         };
         let admitted = self.admit(candidate).await;
         let admitted = admitted.map_err(|error| about(&format!("service {name}"), &error))?;
-        let (spec, mut remarks) = admitted.split();
-        service.spec = spec;
+        service.spec = admitted.spec;
         if let Some(built) = built {
             service.spec.task.container.pin = Some(built.pin);
         } else if let Some(kept) = kept {
             service.spec.task.container.pin = kept.container.pin;
             service.spec.task.placement.platforms = kept.placement.platforms;
         }
-        remarks.warnings.splice(0..0, warnings);
-        Ok((service, remarks))
+        Ok((service, [warnings, admitted.warnings].concat()))
     }
 }
 

@@ -19,7 +19,7 @@ use super::{
     super::{Control, changes::Remarks, files},
     admission::{about, invalid},
 };
-use crate::{api::consent, ca, status};
+use crate::{ca, status};
 
 impl Control {
     pub(super) fn admit_file(
@@ -72,7 +72,13 @@ impl Control {
             }
             (Some(existing), None) => existing.newest_pin(),
             (Some(existing), Some(content))
-                if self.keeps_newest(&existing, &spec, &content.bytes, remarks)? =>
+                if self.keeps_newest(
+                    &existing,
+                    &request.stack,
+                    &spec,
+                    &content.bytes,
+                    remarks,
+                )? =>
             {
                 existing.newest_pin()
             }
@@ -92,6 +98,7 @@ impl Control {
     fn keeps_newest(
         &self,
         existing: &StoredFile,
+        stack: &str,
         spec: &FileSpec,
         content: &[u8],
         remarks: &mut Remarks,
@@ -104,10 +111,11 @@ impl Control {
             return Ok(false);
         }
         let object = format!("secret {}", spec.name);
-        if !consent::is_given(kind) && self.has_revision_with(existing, content)? {
+        // Consent does not bring it back, because it may have been given for another secret.
+        if self.has_revision_with(existing, stack, content)? {
             remarks.warnings.push(format!(
                 "{object} keeps the content from `muster secret update`, because its file has an earlier one; update \
-                 or delete the file, or bring its content back with --accept {kind}"
+                 or delete the file, or bring its content back with `muster secret update`"
             ));
             return Ok(true);
         }
@@ -122,8 +130,15 @@ impl Control {
         Ok(false)
     }
 
-    fn has_revision_with(&self, file: &StoredFile, content: &[u8]) -> Result<bool, Status> {
-        for (revision, sealed) in &file.revisions {
+    fn has_revision_with(
+        &self,
+        file: &StoredFile,
+        stack: &str,
+        content: &[u8],
+    ) -> Result<bool, Status> {
+        let replica = &self.handle.replica;
+        let of_history = replica.read(|state| state.stack(stack)?.contents.get(&file.id).cloned());
+        for (revision, sealed) in file.revisions.iter().chain(of_history.iter().flatten()) {
             let pin = FilePin {
                 file_id: file.id,
                 revision: *revision,
