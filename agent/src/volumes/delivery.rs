@@ -509,6 +509,25 @@ mod tests {
     }
 
     #[test]
+    fn no_file_is_set_aside_through_a_link() {
+        let scratch = tempfile::tempdir().unwrap();
+        let [data, project, outside] =
+            ["data", "project", "outside"].map(|name| scratch.path().join(name));
+        edit(&data, "");
+        edit(&outside, "");
+        edit(&project, "d/ d/f=1");
+        deliver(&data, &read(&project)).unwrap();
+        edit(
+            &set_aside_directory(&data),
+            &format!("d>{}", outside.display()),
+        );
+        edit(&project, "d/f=2");
+        assert!(deliver(&data, &read(&project)).is_err());
+        assert_eq!(show(&outside), "");
+        assert_eq!(show(&data), "d/ d/f=1");
+    }
+
+    #[test]
     fn a_delivery_never_overwrites_what_a_task_wrote() {
         let changed = |path: &str| Some(DeliveryWarning::Changed(vec![path.into()]));
         let removed = |path: &str| Some(DeliveryWarning::Removed(vec![path.into()]));

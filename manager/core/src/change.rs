@@ -9,6 +9,7 @@ mod summary;
 use muster_types::{
     file::{ContentChange, FileKind, FilePin},
     network::NetworkSpec,
+    runs::ServiceRole,
     service::{Service, ServiceSpec},
 };
 
@@ -205,13 +206,16 @@ impl Change {
         }
         // A new service has no earlier data. Swarm has placed the volumes of an imported one.
         let created = self.services().map(|(_, after)| after);
-        let created: Vec<_> = created
-            .filter(|spec| spec.runs.origin().is_none())
-            .collect();
+        let created: Vec<_> = created.filter(|spec| !is_of_import(spec)).collect();
         let mut effects = effects::of_change(state, &[], &created, self.is_rollback);
         effects.retain(|effect| matches!(effect, DataEffect::Scattered(_)));
         effects
     }
+}
+
+/// Returns whether a new service with this spec is the copy of one that Swarm runs or has run.
+pub(crate) fn is_of_import(spec: &ServiceSpec) -> bool {
+    spec.role == ServiceRole::Held || spec.runs.origin().is_some()
 }
 
 /// Returns the services that use another revision of the file, each with its spec for `newest`. A job keeps its

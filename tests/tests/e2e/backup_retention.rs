@@ -222,10 +222,10 @@ fn an_admin_sets_the_backups_of_a_volume_unless_labels_do() {
         &update("--backup-rm"),
         "the labels of service app set",
     );
-    lab.muster("service rollback app");
+    lab.muster("service rollback --accept fewer-backups app");
     lab.until_shown(settings, "* * * * * (UTC),last=3");
     lab.muster(&update("--backup-rm"));
-    lab.muster("service rollback app");
+    lab.muster("service rollback --accept fewer-backups app");
     lab.muster("service rm app");
     lab.until_shown(
         "volume inspect --pretty db",

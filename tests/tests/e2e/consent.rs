@@ -46,6 +46,7 @@ volumes: {{data: {{name: 'shop_${{NAME:-first}}'}}}}"
         "admin service update --mount-add type=tmpfs,target=/v shop_db",
         "--accept empty-volume",
     );
+    laptop.fails("ALWAYS=typo muster --context ci up", "has the unknown kind");
     let at_terminal = |name: &str, reply: &str| {
         format!("echo {reply} | NAME={name} script -qec 'muster --context ci up' /dev/null")
     };

@@ -121,6 +121,7 @@ fn readers_see_no_password_in_a_command() {
     laptop.add_token("ops", "--role operator");
     laptop.ok("echo hunter2 | admin config create settings -
         admin service create -q --name kv --update-monitor 1ms -e PASSWORD=hunter2 --label traefik.port=80 \
+            --route kv.test:80,request-header=authorization=hunter2 \
             --health-cmd 'true hunter2' --health-interval 100ms app:1 sh -c 'exec serve' hunter2");
     let read = r#"get() { curl -fsS -m 30 --unix-socket $(dirname $SOCKET0)/$1/docker.sock "http://docker/$2"; }
         container=$(get . containers/json | grep -o '"Id": *"[^"]*"' | sed -n 1p | cut -d'"' -f4)

@@ -254,7 +254,7 @@ fn what_has_filled_the_disk_is_named_and_can_be_removed() {
         (
             "/data",
             "volume data",
-            &["service rm hog", "volume rm data"],
+            &["service rm hog", "volume rm --now data"],
         ),
     ];
     for (dir, user, repair) in cases {

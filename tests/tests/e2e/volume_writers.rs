@@ -500,7 +500,7 @@ fn prune_takes_the_source_of_a_move_only_if_it_is_unchanged() {
     let source = directory(&lab, "db", 0);
     lab.muster(&format!("volume move db --to {second}"));
     shell(Path::new(&source), "echo late >>rows");
-    lab.until_shown("volume ls --former", "a day after the move");
+    lab.until_shown("volume ls --former", "a day, if unchanged");
     fails(
         &lab,
         "volume prune --force",

@@ -16,13 +16,15 @@ pub(super) fn apparmor(engine: EngineKind) -> Option<Finding> {
     }
 }
 
+fn has_profile() -> (Severity, String) {
+    let message = format!("new containers get the AppArmor profile {PROFILE} (untested on Ubuntu)");
+    (Severity::Ok, message)
+}
+
 fn apparmor_of_docker() -> Option<Finding> {
     let (severity, message) = match load_for_docker() {
         Ok(false) => return None,
-        Ok(true) => (
-            Severity::Ok,
-            format!("new containers get the AppArmor profile {PROFILE} (untested on Ubuntu)"),
-        ),
+        Ok(true) => has_profile(),
         Err(error) => (
             Severity::Warning,
             format!(
@@ -36,10 +38,7 @@ fn apparmor_of_docker() -> Option<Finding> {
 
 fn apparmor_of_embedded() -> Option<Finding> {
     let (severity, message) = match is_enabled().then(load)?.map(|()| probe()) {
-        Ok(Ok(Confinement::Plain)) => (
-            Severity::Ok,
-            format!("new containers get the AppArmor profile {PROFILE} (untested on Ubuntu)"),
-        ),
+        Ok(Ok(Confinement::Plain)) => has_profile(),
         Ok(Ok(Confinement::Stacked(label))) => (
             Severity::Warning,
             format!(

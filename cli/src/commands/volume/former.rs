@@ -189,10 +189,7 @@ fn kept(item: &v1::FormerData) -> String {
             let days = usize::try_from(remaining.as_secs() / DAY.as_secs()).unwrap_or_default();
             show::counted(days, "more day")
         }
-        None if item.is_prunable && item.origin() == FormerOrigin::Upload => {
-            "until prune".to_owned()
-        }
-        None if item.is_prunable => "a day after the move".to_owned(),
+        None if item.is_prunable => "a day, if unchanged".to_owned(),
         None => "until removed".to_owned(),
     }
 }

@@ -89,7 +89,11 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
         if outcome.is_ok() {
             done.insert(kind);
         }
-        let outcome = outcome.and_then(|()| context.out.line(former::describe(item)));
+        let outcome = outcome.and_then(|()| {
+            context
+                .out
+                .line(format_args!("{} is deleted", former::describe(item)))
+        });
         each.note(outcome, context.out)?;
     }
     each.outcome()

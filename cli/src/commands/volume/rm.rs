@@ -70,7 +70,14 @@ async fn remove_volume(
         ..v1::DeleteVolumeRequest::default()
     };
     match remove(daemon, &request, out).await {
-        Ok(()) => out.line(name),
+        Ok(()) => {
+            if !args.now {
+                out.note(format_args!(
+                    "removed data stays for seven days; `muster volume ls --former` lists it"
+                ));
+            }
+            out.line(name)
+        }
         Err(error) if args.force && error.code() == Some(Code::NotFound) => Ok(()),
         Err(error) => Err(error),
     }
@@ -114,7 +121,12 @@ async fn remove_former(
             only_unchanged: false,
         };
         remove(daemon, &request, out).await?;
-        out.line(former::describe(item))?;
+        let fate = if args.now {
+            "is deleted"
+        } else {
+            "stays for seven more days"
+        };
+        out.line(format_args!("{} {fate}", former::describe(item)))?;
     }
     Ok(())
 }

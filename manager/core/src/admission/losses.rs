@@ -13,7 +13,7 @@ use muster_types::{
 
 use super::replaced_secret;
 use crate::{
-    change::{Change, ObjectKind, Operation},
+    change::{Change, ObjectKind, Operation, is_of_import},
     routing::review::RouteReview,
     state::State,
     volumes::{drafted, effects::DataEffect, of_service},
@@ -42,7 +42,7 @@ pub fn of_change(
         // Swarm has served the routes of an imported service.
         let is_imported = change
             .services()
-            .any(|(before, after)| before.is_none() && after.runs.origin().is_some());
+            .any(|(before, after)| before.is_none() && is_of_import(after));
         if is_imported && !change.is_rollback {
             continue;
         }

@@ -11,6 +11,7 @@ use muster_types::{
     problem::Problem,
     route::wildcard_of,
     runs::labels::HOOK_COMMAND,
+    service::ServiceSpec,
     stack::owner,
 };
 use prost::Message;
@@ -172,6 +173,7 @@ pub(super) fn filter(
 pub(super) fn redact(spec: &mut v1::ServiceSpec, token: &AccessToken) {
     if token.role < AccessRole::Deployer {
         spec.as_written = None;
+        redact_routes(spec);
         redact_labels(&mut spec.labels);
         redact_task(&mut spec.task);
     }
@@ -197,6 +199,25 @@ fn variables(spec: &mut v1::ServiceSpec) -> &mut [String] {
     container
         .map(|container| container.env.as_mut_slice())
         .unwrap_or_default()
+}
+
+/// A header for the task can carry credentials.
+fn redact_routes(spec: &mut v1::ServiceSpec) {
+    let mut options = spec
+        .routing
+        .iter()
+        .flat_map(|routing| &routing.route_options);
+    if options.all(String::is_empty) {
+        return;
+    }
+    let parsed = ServiceSpec::try_from(spec.clone()).ok();
+    spec.routing = parsed.and_then(|mut parsed| {
+        let routes = parsed.endpoint.routes.iter_mut();
+        for value in routes.flat_map(|route| route.options.request_headers.values_mut()) {
+            HIDDEN.clone_into(value);
+        }
+        v1::ServiceSpec::from(&parsed).routing
+    });
 }
 
 fn redact_labels(labels: &mut BTreeMap<String, String>) {

@@ -6,9 +6,11 @@ use std::time::Duration;
 use muster_core::{formats::PLATFORMS, state::State};
 use muster_proto::v1;
 use muster_types::{
+    consent::{ACCEPT_LABEL, LossKind, LossKinds},
     endpoint::{PortConfig, PublishMode},
     id::ServiceId,
     parse,
+    parse::QuotedInput,
     pin::{ImagePin, Resolution, ResolveError},
     registry::{Registry, RegistryCredentials},
     runs::labels::{HELD, reserved},
@@ -88,10 +90,26 @@ pub(super) fn read_spec(wire: Option<v1::ServiceSpec>) -> Result<ServiceSpec, St
     if wire.labels.get(HELD).is_some_and(|value| value != "true") {
         return Err(Status::invalid_argument(reserved(HELD)));
     }
+    if let Some(list) = wire.labels.get(ACCEPT_LABEL) {
+        check_accepted_kinds(list)?;
+    }
     let bytes = wire.encoded_len();
     let spec = ServiceSpec::try_from(wire).map_err(|error| status::malformed(&error))?;
     validate::service_spec(&spec, bytes).map_err(|error| status::malformed(&error))?;
     Ok(spec)
+}
+
+fn check_accepted_kinds(list: &str) -> Result<(), Status> {
+    let mut names = list.split(',').map(str::trim);
+    let Some(unknown) = names.find(|name| !name.is_empty() && LossKinds::parse(name).0.is_empty())
+    else {
+        return Ok(());
+    };
+    Err(Status::invalid_argument(format!(
+        "the label {ACCEPT_LABEL} has the unknown kind {}; choose from {}",
+        QuotedInput(unknown),
+        LossKinds(LossKind::ALL.into())
+    )))
 }
 
 /// `current` is the service that is updated.

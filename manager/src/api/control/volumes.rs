@@ -353,7 +353,7 @@ fn check_exists(state: &State, name: &str) -> Result<(), Status> {
         return Ok(());
     }
     Err(Status::not_found(format!(
-        "no volume {name}; `muster volume ls` lists them"
+        "no volume {name}; `muster volume ls` lists them, and with --former the data of removed ones"
     )))
 }
 

@@ -246,6 +246,17 @@ fn no_path_starts_a_second_writer_on_the_data_of_another_stack() {
 }
 
 #[test]
+fn start_first_goes_with_the_label_that_ends_the_stop_in_isolation() {
+    let mut spec = spec("web");
+    spec.task.on_isolation = muster_types::isolation::OnIsolation::Stop;
+    spec.update.order = muster_types::rollout::UpdateOrder::StartFirst;
+    assert!(muster_types::validate::service_spec(&spec, 0).is_err());
+    spec.labels
+        .insert("muster.on_isolation".to_owned(), "keep".to_owned());
+    assert_eq!(muster_types::validate::service_spec(&spec, 0), Ok(()));
+}
+
+#[test]
 fn data_stays_with_a_stack_that_may_return_to_it() {
     let mut world = world();
     world.deploy(&StackFile::new(&["shop_db pinned=a"]));

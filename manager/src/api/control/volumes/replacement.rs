@@ -336,6 +336,7 @@ impl Replacement<'_> {
             let has_members = self
                 .state
                 .service(task.service_id)
+                .filter(|service| service.spec.mode.replicas() > Some(1))
                 .is_some_and(|one| volumes::has_slot_volumes(self.state, one));
             let step = if has_members {
                 "to replace a lost member, use the volume that `muster status` names; otherwise stop all members"
