@@ -35,6 +35,9 @@ fn web(secret: &str) -> ServiceSpec {
     let mut spec = replicated("web", "app:1", 1);
     let mount = FileMount::new(FileKind::Secret, secret);
     spec.task.container.files.push(mount);
+    // A rollback brings back content that an update has replaced.
+    spec.labels
+        .insert("muster.accept".to_owned(), "old-secret".to_owned());
     spec
 }
 

@@ -57,8 +57,9 @@ async fn read_default(client: &Client, image: Option<String>) -> Result<HostConf
             v: true,
             ..RemoveContainerOptions::default()
         };
-        let removed = client.remove_container(&id, Some(options)).await;
-        removed.map_err(failure::of_engine)?;
+        if let Err(error) = client.remove_container(&id, Some(options)).await {
+            tracing::warn!(container = id, %error, "cannot remove a container that never started");
+        }
         let log = container?.host_config.and_then(|config| config.log_config);
         Ok(log.unwrap_or_default())
     });

@@ -94,7 +94,8 @@ pub(in crate::commands) fn emptied_variables<'a>(
         }
         if !emptied.is_empty() {
             let description = format!(
-                "service {} loses the value of {}, or a part of it; set {unset_names} in your environment or in an env file",
+                "service {} loses the value of {}, or a part of it; set {unset_names} in your environment or \
+                 in an env file",
                 after.name,
                 show::listed(&emptied, NAMES_MAX)
             );

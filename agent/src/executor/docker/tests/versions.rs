@@ -109,7 +109,7 @@ async fn an_image_is_found_after_its_tag_has_moved() {
     let requests = fake.requests();
     let (_, body) = requests
         .iter()
-        .find(|(request, _)| request.ends_with("/containers/create"))
+        .rfind(|(request, _)| request.ends_with("/containers/create"))
         .expect("created");
     assert_eq!(body["Image"], HERE);
     assert!(!fake.was_requested("/images/create"), "{requests:?}");
@@ -179,7 +179,12 @@ async fn a_container_whose_restriction_the_engine_has_dropped_is_removed() {
         error.to_string().contains("read-only file system"),
         "{error}"
     );
-    assert!(fake.was_requested("DELETE /v1.53/containers/c1"));
+    // The first container only shows the engine's settings for logs.
+    let requests = fake.requests();
+    let removals = requests
+        .iter()
+        .filter(|(request, _)| request.contains("DELETE /v1.53/containers/c1"));
+    assert_eq!(removals.count(), 2, "{requests:?}");
 }
 
 /// Returns an engine with a container that exited with 0 in the default network `first`. The
