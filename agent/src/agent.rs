@@ -302,6 +302,7 @@ impl Agent {
         );
         let monitor = HostMonitor {
             volumes: context.volumes.clone(),
+            confinement: context.confinement.clone(),
             link: Arc::default(),
             agent: handle.clone(),
             executor: config.executor.clone(),

@@ -387,6 +387,11 @@ pub trait Executor: fmt::Debug + Send + Sync + 'static {
         progress: &(dyn Fn(String) + Send + Sync),
     ) -> Result<PreparedContainer>;
 
+    /// Fails if the host's rules for confined tasks would not apply to the task's container.
+    async fn check_confinement(&self, _assignment: &Assignment) -> Result<()> {
+        Ok(())
+    }
+
     /// Starts the container. Returns once its process runs, with the address at which this host
     /// reaches it. After any error except [`ExecutorError::Unavailable`] the process has not run.
     async fn start(&self, container: &ContainerId) -> Result<Option<IpAddr>>;

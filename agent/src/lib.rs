@@ -15,6 +15,7 @@ mod volumes;
 
 mod api_sockets;
 mod cleanup;
+mod confinement;
 mod containers;
 mod credentials;
 mod description;

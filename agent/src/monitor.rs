@@ -1,8 +1,9 @@
-//! Measures this node's memory, disks and paths to other nodes, and keeps memory for the host.
+//! Measures this node's memory, disks, firewalls and paths to other nodes, and keeps memory for the host.
 //!
 //! The loops are separate, so a slow disk delays no probe. The session sends their results to the leader.
 
 mod disks;
+mod exposed_ports;
 mod memory;
 mod probes;
 
@@ -13,8 +14,8 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    Handle, dial::Dial, executor::Executor, networks::Networks, task::ContainerDirectory,
-    volumes::Volumes,
+    Handle, confinement::Confinement, dial::Dial, executor::Executor, networks::Networks,
+    task::ContainerDirectory, volumes::Volumes,
 };
 
 /// The values that the monitor and the session exchange.
@@ -32,6 +33,7 @@ pub(crate) struct HostMonitor {
     pub(crate) directory: Arc<ContainerDirectory>,
     pub(crate) networks: Networks,
     pub(crate) volumes: Volumes,
+    pub(crate) confinement: Confinement,
     pub(crate) dial: Arc<dyn Dial>,
 }
 
@@ -42,6 +44,8 @@ impl HostMonitor {
             () = stop.cancelled() => {}
             () = self.watch_memory(), if !is_simulated => {}
             () = self.watch_disks(), if !is_simulated => {}
+            () = self.watch_exposed_ports(), if !is_simulated => {}
+            () = self.confinement.run(), if !is_simulated => {}
             () = self.volumes.expire_removed_data(), if !is_simulated => {}
             () = self.watch_peers() => {}
             () = self.update_ingress() => {}

@@ -159,6 +159,10 @@ impl Networks {
         (networks, client)
     }
 
+    pub(crate) fn node(&self) -> NodeId {
+        self.node
+    }
+
     pub(crate) fn wanted(&self) -> watch::Receiver<DesiredView> {
         self.wanted.subscribe()
     }

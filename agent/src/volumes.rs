@@ -8,6 +8,7 @@ mod former;
 mod freeze;
 mod host_files;
 mod host_volumes;
+mod image_volumes;
 mod jobs;
 mod missing;
 mod mounts;
@@ -335,6 +336,7 @@ impl Volumes {
         };
         let (mut statuses, mut project, mut image) = (Vec::new(), None, None);
         let mut former = Vec::new();
+        let mut kept = Vec::new();
         let result = match request.request {
             Some(Request::Jobs(wanted)) => {
                 statuses = jobs.follow(wanted);
@@ -350,6 +352,10 @@ impl Volumes {
                 former = found;
                 Vec::new()
             }),
+            Some(Request::KeepImageVolumes(request)) => {
+                kept = self.keep_image_volumes(&request.task_ids).await;
+                Ok(Vec::new())
+            }
             Some(Request::FindProject(query)) => self.find_project(query).await.map(|found| {
                 project = Some(found);
                 Vec::new()
@@ -372,6 +378,7 @@ impl Volumes {
             project,
             image,
             former,
+            kept,
             error,
         }
     }

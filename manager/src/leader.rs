@@ -9,6 +9,7 @@ mod agenda;
 mod backoff;
 pub(crate) mod discovery;
 pub(crate) mod ids;
+pub(crate) mod image_volumes;
 pub(crate) mod images;
 mod last_seen;
 pub(crate) mod operations;

@@ -11,6 +11,7 @@ use std::{collections::BTreeMap, time::Duration};
 use muster_core::{
     command::AccessCommand,
     notifications::{BATCH_MAX, Notification, ProblemTracker, announcement},
+    state::State,
 };
 use muster_types::{
     access::{Webhook, WebhookFormat},
@@ -36,15 +37,17 @@ pub(crate) async fn run(handle: Handle, stop: CancellationToken) {
         loop {
             lead(&handle).await;
             sleep(CHECK_INTERVAL).await;
-            if handle
-                .replica
-                .read(|state| state.access().webhooks.is_empty())
-            {
+            if !handle.replica.read(has_receivers) {
                 drop(changes.changed().await);
             }
         }
     })
     .await;
+}
+
+/// A rehearsal must neither raise an alarm nor send the heartbeats of its original.
+fn has_receivers(state: &State) -> bool {
+    !state.access().webhooks.is_empty() && !state.is_confined()
 }
 
 async fn lead(handle: &Handle) {
@@ -54,12 +57,7 @@ async fn lead(handle: &Handle) {
         JoinSet::new(),
     );
     let mut running: BTreeMap<String, (Duration, AbortHandle)> = BTreeMap::new();
-    while term.is_some()
-        && handle.replica.leading() == term
-        && handle
-            .replica
-            .read(|state| !state.access().webhooks.is_empty())
-    {
+    while term.is_some() && handle.replica.leading() == term && handle.replica.read(has_receivers) {
         // Before the state is read, so it has what the finished deliveries have recorded.
         while jobs.try_join_next().is_some() {}
         running.retain(|_, (_, job)| !job.is_finished());

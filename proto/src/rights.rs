@@ -49,6 +49,7 @@ rights! {
     Access/CreateToken: Admin, Change, "token create";
     Access/ListTokens: Admin, Read, "token ls";
     Access/RemoveToken: Admin, Change, "token rm";
+    Access/ConfirmToken: Admin, Change, "token confirm";
     Access/CreateLogin: Viewer, Change, "dashboard link";
     Access/OpenSession: Viewer, Change, "dashboard login";
     Access/CloseSession: Viewer, Change, "dashboard logout";

@@ -15,6 +15,7 @@
 mod bypass;
 mod changes;
 pub mod clients;
+pub mod confinement;
 mod container;
 mod desired;
 mod entries;

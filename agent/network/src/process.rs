@@ -167,6 +167,9 @@ impl DaemonSocket {
 /// does this too, but it may not run.
 pub async fn remove_networks(node: NodeId) -> Result<(), PlumbingError> {
     tunnels::remove_devices(node);
+    if let Err(error) = crate::plumbing::confinement::lift(node).await {
+        debug!(%error, "no confinement was lifted");
+    }
     match Plumbing::open(node).await {
         Ok(mut plumbing) => plumbing.remove_all().await,
         // The host lacks `nft` or the process lacks the rights, so there have never been networks.

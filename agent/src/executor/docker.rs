@@ -350,6 +350,10 @@ impl Executor for Docker {
         stopped.await.map_err(failure::of_container)
     }
 
+    async fn check_confinement(&self, assignment: &Assignment) -> Result<()> {
+        networks::check_confinement(assignment, self.client().await?.client_version())
+    }
+
     async fn remove(&self, container: &ContainerId) -> Result<()> {
         let client = self.client().await?;
         removal::remove(&client, container).await?;

@@ -1,10 +1,13 @@
 //! Named volumes of an engine. Both engines keep the files of a volume in a directory whose parent belongs to this
 //! volume alone, and remove the parent with the volume.
 
-use std::path::{Path, PathBuf};
+use std::{
+    collections::BTreeMap,
+    path::{Path, PathBuf},
+};
 
 use async_trait::async_trait;
-use muster_types::{host_storage::HostStorage, mount::VolumeOptions};
+use muster_types::{assignment::Assignment, host_storage::HostStorage, mount::VolumeOptions};
 
 use super::{ContainerId, Result};
 
@@ -37,6 +40,12 @@ pub fn is_unnamed(name: &str) -> bool {
     name.len() == 64 && name.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 
+/// Returns the file beside the `data` of an unnamed volume that says that it outlives its container.
+#[must_use]
+pub fn kept_record(data: &Path) -> PathBuf {
+    data.with_file_name("muster.kept")
+}
+
 #[async_trait]
 pub trait VolumeStore: Send + Sync {
     /// Docker Engine also lists [unnamed volumes](is_unnamed).
@@ -64,6 +73,14 @@ pub trait VolumeStore: Send + Sync {
     /// Returns the directory for removed data, which is on the file system of the volumes. It may not exist yet.
     /// Without `creates`, the result is `None` if the engine would have to create something for it.
     async fn former_directory(&self, creates: bool) -> Result<Option<PathBuf>>;
+
+    /// Makes the volumes that only the image declares outlive the task's container, which keeps running. Returns their
+    /// names by their targets. A second call returns the same.
+    async fn keep_image_volumes(
+        &self,
+        assignment: &Assignment,
+        container: &ContainerId,
+    ) -> Result<BTreeMap<String, String>>;
 
     /// Rejected while a container has the volume.
     async fn remove(&self, name: &str) -> Result<()>;

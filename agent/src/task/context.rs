@@ -27,6 +27,7 @@ use crate::{
     api_sockets::ApiSockets,
     cleanup::{ImageCleanup, ImageLedger},
     clock::Clock,
+    confinement::Confinement,
     executor::{ContainerId, Executor, FoundContainer},
     files::Files,
     ingress,
@@ -138,6 +139,13 @@ impl ContainerDirectory {
     /// Includes the containers that have exited.
     pub(crate) fn all(&self) -> Vec<(Arc<Assignment>, ContainerId)> {
         self.matching(|_| true)
+    }
+
+    /// Includes the tasks that are about to start, and those that have finished.
+    pub(crate) fn has_confined_task(&self) -> bool {
+        let containers = self.locked();
+        let mut assignments = containers.values().filter_map(DirectoryEntry::assignment);
+        assignments.any(|assignment| assignment.is_confined)
     }
 
     /// Includes the containers that are about to start.
@@ -257,6 +265,7 @@ pub(crate) struct Context {
     pub(crate) networks: Networks,
     pub(crate) files: Files,
     pub(crate) volumes: Volumes,
+    pub(crate) confinement: Confinement,
     pub(crate) shutdown: Arc<ShutdownState>,
     pub(crate) api_sockets: ApiSockets,
     pub(crate) cleanup: ImageCleanup,
@@ -288,6 +297,7 @@ impl Context {
                 Arc::clone(&directory),
                 host_volumes_dir,
             ),
+            confinement: Confinement::new(networks.node(), Arc::clone(&directory)),
             cleanup: ImageCleanup::new(executor.clone(), directory.clone(), files.clone(), images),
             api_sockets,
             executor,

@@ -4,6 +4,7 @@
 //!
 //! [`supervise`] is for the time in which the container runs.
 
+mod confinement;
 mod covers;
 mod files;
 mod sidecar;
@@ -271,6 +272,7 @@ impl Actor {
         };
         // The host may have been started since the preparation.
         if !self.has_files().await
+            || !self.is_confined_as_ordered().await
             || !self.has_no_alias().await
             || !self.may_use_volumes().await
             || !self.is_safe_to_start().await

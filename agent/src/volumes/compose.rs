@@ -30,7 +30,7 @@ use super::{Volumes, blocking, directory::VolumeDirectory, mounts::Mounts};
 use crate::executor::{
     ExecutorError, Result,
     docker::{Docker, compose},
-    volumes::{NamedVolume, VolumeStore, is_unnamed},
+    volumes::{NamedVolume, VolumeStore, is_unnamed, kept_record},
 };
 
 /// Maximum number of projects in the record. Those without containers go first.
@@ -105,7 +105,7 @@ impl ComposeRecord {
 }
 
 impl Volumes {
-    /// Lists the engine's volumes. One without a name counts once `muster up` may take it over.
+    /// Lists the engine's volumes. One without a name counts once `muster up` may take it over, or a service keeps it.
     pub(super) async fn list(&self, store: &dyn VolumeStore) -> Result<Vec<NamedVolume>> {
         let mut volumes = store.list().await?;
         let Some(socket) = store.docker_socket() else {
@@ -134,7 +134,10 @@ impl Volumes {
             volumes.retain(|one| {
                 !is_unnamed(&one.name)
                     || wanted.contains(&*one.name)
-                    || one.data.iter().any(is_marked)
+                    || one
+                        .data
+                        .iter()
+                        .any(|data| is_marked(data) || kept_record(data).exists())
             });
             volumes
         })

@@ -292,6 +292,7 @@ impl<'a> Part<'a> {
         let reason = match job.reason() {
             Reason::Schedule => repository::SCHEDULE,
             Reason::Demand => repository::DEMAND,
+            Reason::Default => repository::DEFAULT,
             Reason::Unspecified => "",
         };
         let tags = [

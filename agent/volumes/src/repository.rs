@@ -37,6 +37,7 @@ pub(crate) const MOMENT: &str = "moment";
 /// Values of the tag `reason`.
 pub(crate) const SCHEDULE: &str = "schedule";
 pub(crate) const DEMAND: &str = "demand";
+pub(crate) const DEFAULT: &str = "default";
 
 /// restic's size of a pack. The library's grows with the repository, and several are in memory at once.
 const PACK_SIZE: &str = "16MiB";
@@ -340,6 +341,7 @@ pub(crate) fn describe(snapshot: &SnapshotFile) -> v1::StoredBackup {
     let reason = match tag(snapshot, "reason") {
         Some(SCHEDULE) => Reason::Schedule,
         Some(DEMAND) => Reason::Demand,
+        Some(DEFAULT) => Reason::Default,
         Some(_) | None => Reason::Unspecified,
     };
     v1::StoredBackup {

@@ -6,7 +6,7 @@ use muster_types::consent::{LossKind, LossKinds};
 const ID: &str = "accept";
 
 /// The commands that have the flag.
-const COMMANDS: [&[&str]; 13] = [
+const COMMANDS: [&[&str]; 17] = [
     &["up"],
     &["down"],
     &["stack", "deploy"],
@@ -20,6 +20,10 @@ const COMMANDS: [&[&str]; 13] = [
     &["config", "update"],
     &["route", "move"],
     &["cluster", "update"],
+    &["backup-store", "update"],
+    &["backup-store", "rm"],
+    &["cert", "rm"],
+    &["dns-zone", "rm"],
 ];
 
 pub(super) fn add_to(command: Command) -> Command {

@@ -6,7 +6,7 @@ use std::{
 };
 
 use muster_proto::v1::{self, certificate_info::Issuer};
-use muster_types::{parse, problem::Problem, time::Timestamp};
+use muster_types::{consent::LossKind, parse, problem::Problem, time::Timestamp};
 
 use crate::{
     commands::route,
@@ -56,7 +56,7 @@ pub enum Command {
         after_help = "Examples:\n  muster cert rm '*.example.com'"
     )]
     Rm {
-        /// Do not wait until its hosts have automatic ones
+        /// Do not wait until its hosts have automatic ones, and accept that they may have none
         #[arg(short, long)]
         force: bool,
         /// Name of the certificate in `muster cert ls`
@@ -147,20 +147,7 @@ pub async fn run(command: Command, context: &mut Context<'_>) -> Result<(), Erro
             context.out.warn(&added.get_ref().warnings);
             print_validity(added.get_ref(), context)
         }
-        Command::Rm { force, name } => {
-            if !force {
-                order_successors(&daemon, &name, context).await?;
-            }
-            let removed = daemon
-                .routes()
-                .remove_certificate(v1::CertificateRequest {
-                    name: name.clone(),
-                    beside_own: false,
-                })
-                .await?;
-            context.out.warn(&removed.get_ref().warnings);
-            context.out.line(name)
-        }
+        Command::Rm { force, name } => remove(&daemon, name, force, context).await,
         Command::Renew { detach, name } => {
             renew(&daemon, &name).await?;
             if detach {
@@ -211,6 +198,26 @@ async fn renew(daemon: &Daemon, host: &str) -> Result<(), Error> {
     };
     daemon.routes().renew_certificate(request).await?;
     Ok(())
+}
+
+async fn remove(
+    daemon: &Daemon,
+    name: String,
+    force: bool,
+    context: &mut Context<'_>,
+) -> Result<(), Error> {
+    if force {
+        context.host.consent.accept(LossKind::NoCertificate);
+    } else {
+        order_successors(daemon, &name, context).await?;
+    }
+    let request = v1::CertificateRequest {
+        name: name.clone(),
+        beside_own: false,
+    };
+    let removed = daemon.routes().remove_certificate(request).await?;
+    context.out.warn(&removed.get_ref().warnings);
+    context.out.line(name)
 }
 
 async fn order_successors(

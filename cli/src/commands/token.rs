@@ -55,6 +55,17 @@ Roles:
         after_help = "Examples:\n  muster token ls\n  muster token ls --format json"
     )]
     Ls(ListFlags),
+    /// Let tokens work again that a restore has suspended
+    ///
+    /// A backup cannot know which tokens were removed after it. Confirm those that you still need, and remove the others.
+    #[command(
+        after_help = "Examples:\n  muster token confirm ci\n  muster token confirm ci support"
+    )]
+    Confirm {
+        /// Names of tokens
+        #[arg(required = true, value_name = "NAME")]
+        names: Vec<String>,
+    },
     /// Remove tokens, and end their sessions and streams
     #[command(
         visible_alias = "remove",
@@ -137,8 +148,26 @@ pub async fn run(command: Command, context: &mut Context<'_>) -> Result<(), Erro
                 .collect();
             shape.print(&List::new(COLUMNS, rows), context.out)
         }
+        Command::Confirm { names } => confirm(&daemon, names, context).await,
         Command::Rm { names } => remove(&daemon, &names, context).await,
     }
+}
+
+async fn confirm(
+    daemon: &Daemon,
+    names: Vec<String>,
+    context: &mut Context<'_>,
+) -> Result<(), Error> {
+    let mut each = BatchOutcome::default();
+    for name in names {
+        let confirmed = async {
+            let request = v1::AccessObjectName { name: name.clone() };
+            daemon.access().confirm_token(request).await?;
+            context.out.line(name)
+        };
+        each.note(confirmed.await, context.out)?;
+    }
+    each.outcome()
 }
 
 /// After sudo, a caller's name ends with that of the person.
@@ -231,7 +260,12 @@ fn row(token: &v1::AccessToken, now: Timestamp) -> Vec<String> {
     vec![
         token.id.clone(),
         token.name.clone(),
-        if token.is_session { "session" } else { "token" }.to_owned(),
+        match (token.is_session, token.is_suspended) {
+            (true, _) => "session",
+            (false, true) => "suspended token",
+            (false, false) => "token",
+        }
+        .to_owned(),
         AccessRole::try_from(token.role())
             .map(|role| role.to_string())
             .unwrap_or_default(),

@@ -6,7 +6,7 @@ use std::{
 };
 
 use muster_types::{
-    consent::{Loss, LossKinds},
+    consent::{Loss, LossKind, LossKinds},
     lock::MutexExt as _,
 };
 
@@ -41,6 +41,11 @@ impl Consent {
             accepted: Arc::new(Mutex::new(accepted)),
             may_prompt: io::stdin().is_terminal() && io::stderr().is_terminal(),
         }
+    }
+
+    /// Accepts the kind of loss that another flag of the command stands for.
+    pub fn accept(&self, kind: LossKind) {
+        self.accepted.locked().0.insert(kind);
     }
 
     pub(super) fn accepted(&self) -> LossKinds {

@@ -31,6 +31,7 @@ pub fn cluster(cluster: &Cluster) -> Value {
             },
             "EncryptionConfig": {"AutoLockManagers": cluster.locks_managers},
             "RequiredPractices": spec.requirement_names(),
+            "BackupsOptional": spec.are_backups_optional,
         },
         "DefaultAddrPool": [spec.address_pool.range.to_string()],
         "SubnetSize": spec.address_pool.prefix,

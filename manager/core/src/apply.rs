@@ -13,12 +13,14 @@ mod dns;
 mod execute;
 mod file;
 mod image;
+mod image_volumes;
 mod job;
 mod keys;
 mod network;
 mod node;
 mod operation;
 mod report;
+mod revocation;
 mod routing;
 mod run;
 mod service;
@@ -85,7 +87,7 @@ pub fn apply_with_events(
     state.stamped = stamp.at;
     if entry.format >= LAST_SEEN && entry.format > state.newest_entry {
         state.newest_entry = entry.format;
-        backup_settings::follow_labels(state);
+        backup_settings::follow_labels_in_format_16(state);
         owners::follow_mounts(state);
     }
     if is_new_leader {
@@ -96,11 +98,15 @@ pub fn apply_with_events(
     }
     let mut touched = TouchedObjects::default();
     let before = events::PriorRows::of(state, &entry.command);
+    let is_revocation = revocation::is_in(state, &entry.command);
     let outcome = match dispatch(state, stamp, &entry.command, &mut touched) {
         Ok(outcome) => {
             state.files.collect();
+            if is_revocation {
+                revocation::note(state);
+            }
             if std::mem::take(&mut touched.backup_labels) {
-                backup_settings::follow_labels(state);
+                backup_settings::follow_labels_in_format_16(state);
                 owners::follow_mounts(state);
             }
             touched.nodes_with_data(state, stamp.version());

@@ -241,6 +241,9 @@ pub fn assignment(state: &State, cluster: &ClusterSpec, task: &Task) -> Assignme
         data_owner: writes.then(|| data_owner(state, spec, task)),
         has_private_ipc: spec.is_some_and(ServiceSpec::has_private_ipc),
         skips_image_check: skips_image_check(state, task),
+        is_confined: task
+            .node_id
+            .is_some_and(|node| volumes::original::confines(state, node)),
         no_new_privileges: (task.template.spec.container.no_new_privileges)
             .unwrap_or(cluster.no_new_privileges),
     }

@@ -16,6 +16,7 @@ use std::collections::BTreeMap;
 
 use muster_types::{
     assignment::TaskReport,
+    backup,
     cluster::ClusterSpec,
     file::{ContentChange, FileSpec, SealedContent},
     id::{ClusterId, FileId, NetworkId, NodeId, RequestId, ServiceId, TaskId, TokenId},
@@ -33,7 +34,7 @@ use serde::{Deserialize, Serialize};
 pub use self::{
     access::{AccessChange, AccessCommand},
     keys::KeyCommand,
-    operations::OperationCommand,
+    operations::{OperationCommand, SettingsChange},
     routing::{DnsCommand, RoutingCommand},
     runs::{ImageCommand, PruneScope, RunCommand},
     stacks::{BeginDeployment, KnownServices, ReleaseSource, Schedule, StackCommand, StepEvent},
@@ -42,7 +43,7 @@ pub use self::{
 use crate::action::Action;
 use crate::formats::{
     ACCESS, DEPARTURES, DOCKER_API, FILES, FIRST_RELEASE, JOBS, LAST_SEEN, NETWORKS, PLATFORMS,
-    PROVENANCE, ROUTES, RUNS, STACKS,
+    PROVENANCE, ROUTES, RUNS, SAFE_DEFAULTS, STACKS,
 };
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -333,6 +334,16 @@ impl Command {
         reports: Vec::new(),
     };
 
+    fn needs_safe_defaults(&self) -> bool {
+        if let Command::UpdateCluster { spec, .. } = self {
+            return spec.are_backups_optional;
+        }
+        if let Command::Access(command) = self {
+            return matches!(**command, AccessCommand::ConfirmToken { .. });
+        }
+        services::any(self, |spec| backup::decline_default(&spec.labels))
+    }
+
     /// Returns the lowest log format that has this command. A cluster accepts the command once all
     /// its managers read that format.
     #[must_use]
@@ -340,6 +351,7 @@ impl Command {
         match self {
             Command::AdoptFormat(format) => PLATFORMS.max(*format),
             Command::Volumes(command) => command.format(),
+            command if command.needs_safe_defaults() => SAFE_DEFAULTS,
             Command::NoteMemory(_) | Command::Keys(_) => PROVENANCE,
             Command::Access(command) if command.needs_provenance() => PROVENANCE,
             Command::UpdateCluster { spec, .. }

@@ -3,7 +3,7 @@
 /// Newest log format that this version reads. It is raised when managers that read only the formats
 /// before it could misread an entry, whether or not their version was released. An entry of a newer
 /// format stops a manager with a clear message. It is never skipped. ADR 7 lists the formats.
-pub const LOG_FORMAT: u16 = 16;
+pub const LOG_FORMAT: u16 = 17;
 
 /// Newest format that the first release reads. Its own entries have formats 1 to 3.
 pub const FIRST_RELEASE: u16 = 3;
@@ -61,3 +61,8 @@ pub const RUNS: u16 = 15;
 /// the stacks of unpinned volumes. Settings of [`muster_types::task::SettingsLevel::Restrictions`], and nodes that
 /// know them.
 pub const PROVENANCE: u16 = 16;
+
+/// Default backups and the settings that decline them, suspended tokens, the confinement of a restored cluster, and
+/// image volumes that are pinned where they are. From the first such entry on, commands carry the backup settings of
+/// labels, and a revocation backs up the state.
+pub const SAFE_DEFAULTS: u16 = 17;

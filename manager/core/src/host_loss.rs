@@ -140,24 +140,28 @@ fn of_data(state: &State, lost: &BTreeSet<NodeId>) -> impl Iterator<Item = LossE
     });
     there.map(|volume| {
         let record = operations.record(&BackupSubject::Volume(volume.name.clone()));
-        let cause =
-            match record.and_then(|record| Some((record.success.as_ref()?, record.is_damaged))) {
-                Some((_, true)) => LossCause::BackupDamaged,
-                Some(((at, store), false)) => {
-                    let location = operations
-                        .stores
-                        .get(store)
-                        .map(|store| StoreLocation::parse(&store.url));
-                    let is_directory = matches!(location, Some(Ok(StoreLocation::Directory(_))));
-                    LossCause::Backup {
-                        at: *at,
-                        is_directory,
-                    }
+        let holder = record.and_then(|record| record.on_disk_of);
+        let is_lost_too = holder.is_some_and(|node| lost.contains(&node));
+        let cause = match record
+            .and_then(|record| Some((record.success.as_ref()?, record.is_damaged)))
+        {
+            Some((_, true)) => LossCause::BackupDamaged,
+            Some(((_, store), false)) if is_lost_too => LossCause::BackupOnSameHost(store.clone()),
+            Some(((at, store), false)) => {
+                let location = operations
+                    .stores
+                    .get(store)
+                    .map(|store| StoreLocation::parse(&store.url));
+                let is_directory = matches!(location, Some(Ok(StoreLocation::Directory(_))));
+                LossCause::Backup {
+                    at: *at,
+                    is_directory,
                 }
-                None => LossCause::NoBackup {
-                    has_store: operations.has_writable_store(),
-                },
-            };
+            }
+            None => LossCause::NoBackup {
+                has_store: operations.has_writable_store(),
+            },
+        };
         LossEffect {
             subject: LossSubject::Volume(volume.name.clone()),
             stack: owner(&volume.labels).map(str::to_owned),

@@ -17,6 +17,7 @@
 //!   releases the volume, and its tasks start again where they were. [`returns`] undoes a move afterwards.
 
 pub mod backups;
+pub mod default_backups;
 pub mod driver;
 pub mod groups;
 pub mod moves;

@@ -4,6 +4,7 @@
 //! counts as a problem when the times in its rows show that it has lasted. The time of a call is
 //! linear in the size of the state.
 
+mod backups;
 mod causes;
 mod log_sink;
 mod nodes;
@@ -32,7 +33,6 @@ use muster_types::{
 
 use crate::{
     liveness::Liveness,
-    operations::backups,
     progress::Down,
     state::{BackupSubject, State},
     volumes,
@@ -64,6 +64,8 @@ pub struct LeaderFacts<'a> {
     pub foreign_writers: &'a BTreeMap<NodeId, BTreeMap<String, ForeignWriter>>,
     /// The volumes of which a node has former data with writes that the current data may lack.
     pub missed_writes: &'a [(NodeId, String)],
+    /// The measured sizes in bytes of pinned volumes.
+    pub volume_sizes: &'a BTreeMap<String, u64>,
     /// The name by which commands find each node of the state.
     pub node_names: &'a BTreeMap<NodeId, String>,
 }
@@ -96,8 +98,7 @@ pub fn list(state: &State, facts: &LeaderFacts<'_>) -> Vec<Problem> {
     problems.extend(of_foreign_writers(state, facts));
     problems.extend(of_missed_writes(state, facts));
     problems.extend(of_inaccessible_volumes(state, facts, &down));
-    problems.extend(of_backups(state));
-    problems.extend(of_stores(state));
+    problems.extend(backups::problems(state, facts));
     problems.extend(crate::images::problems(state, &down));
     problems.extend(state.services().filter_map(crate::runs::problem));
     problems.extend(crate::notifications::problems(state));
@@ -350,76 +351,6 @@ fn of_inaccessible_volumes(state: &State, facts: &LeaderFacts<'_>, down: &Down) 
             )
         })
     });
-    problems.collect()
-}
-
-fn of_stores(state: &State) -> impl Iterator<Item = Problem> {
-    let stores = state.operations().stores.values();
-    stores
-        .filter(|store| store.is_inherited && !store.is_read_only)
-        .map(|store| {
-            let store = store.name.clone();
-            Problem::new(
-                SubjectKind::Cluster,
-                "",
-                ProblemCause::StoreInherited { store },
-            )
-        })
-}
-
-fn of_backups(state: &State) -> Vec<Problem> {
-    let policies = backups::policies(state);
-    let problems = state
-        .operations()
-        .records()
-        .filter_map(|(subject, record)| {
-            let (cause, since) = match (&record.failure, record.attempt.clone()) {
-                (Some(failure), Some((at, store))) => (
-                    ProblemCause::BackupFailed {
-                        store,
-                        detail: failure.to_string(),
-                    },
-                    Some(at),
-                ),
-                (_, _) => {
-                    let (policy, _) = policies.get(&subject).filter(|_| record.is_overdue)?;
-                    (
-                        ProblemCause::BackupOverdue {
-                            store: policy.store.clone(),
-                        },
-                        backups::awaited_since(record),
-                    )
-                }
-            };
-            let cause = match (&subject, cause) {
-                (BackupSubject::Verification(_), ProblemCause::BackupFailed { store, detail }) => {
-                    ProblemCause::VerificationFailed { store, detail }
-                }
-                (BackupSubject::Verification(_), ProblemCause::BackupOverdue { store }) => {
-                    ProblemCause::VerificationFailed {
-                        store,
-                        detail: "it is overdue".to_owned(),
-                    }
-                }
-                (_, cause) => cause,
-            };
-            let (kind, name) = match subject {
-                BackupSubject::State(_) => (SubjectKind::Cluster, String::new()),
-                BackupSubject::Volume(name) | BackupSubject::Verification(name) => {
-                    (SubjectKind::Volume, name)
-                }
-            };
-            let stack = state
-                .volumes()
-                .get(&name)
-                .and_then(|volume| volume.labels.get(STACK_LABEL))
-                .cloned();
-            Some(Problem {
-                stack,
-                since,
-                ..Problem::new(kind, name, cause)
-            })
-        });
     problems.collect()
 }
 

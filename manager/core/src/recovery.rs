@@ -18,7 +18,7 @@ use muster_types::{
 use crate::state::RAFT_ID_BITS;
 use crate::{
     apply, effect,
-    formats::{LOG_FORMAT, PROVENANCE},
+    formats::{LOG_FORMAT, PROVENANCE, SAFE_DEFAULTS},
     rejection::Rejection,
     state::{LogPosition, State},
 };
@@ -72,7 +72,10 @@ pub fn recovered(
     apply::interrupt_operations(&mut state);
     if crate::volumes::need_provenance(&state) {
         state.newest_entry = state.newest_entry.max(PROVENANCE);
-        crate::volumes::backup_settings::follow_labels(&mut state);
+        crate::volumes::backup_settings::follow_labels_in_format_16(&mut state);
+    }
+    if state.is_confined() {
+        state.newest_entry = state.newest_entry.max(SAFE_DEFAULTS);
     }
     if state.uses_volumes() {
         let are_needed = crate::volumes::are_needed(&state);
@@ -146,10 +149,7 @@ pub fn recovered(
 /// [`recovered`] must follow.
 pub fn inherit(state: &mut State) {
     crate::routing::dns::set_inherited(state, true);
-    // They may have been ended since.
-    std::sync::Arc::make_mut(&mut state.access)
-        .tokens
-        .retain(|_, token| token.kind == muster_types::access::TokenKind::Token);
+    suspend_access(state);
     std::sync::Arc::make_mut(&mut state.keys).is_account_inherited =
         state.uses_provenance() && state.routing().account.is_some();
     // The last stage only makes this backup.
@@ -159,12 +159,22 @@ pub fn inherit(state: &mut State) {
     for store in state.operations_mut().stores.values_mut() {
         store.is_inherited |= !store.is_read_only;
     }
-    state.operations_mut().original = crate::volumes::original::of_saved(state);
+    state.operations_mut().original = Some(crate::volumes::original::of_saved(state));
 }
 
-/// Removes the access tokens and join tokens of a backup, which cannot know which of them were removed later.
-pub fn revoke_tokens(state: &mut State) {
+/// A backup cannot know what was revoked after it. Sessions end, join tokens are replaced, and access tokens wait for an
+/// admin.
+fn suspend_access(state: &mut State) {
     state.tokens.clear();
+    let access = std::sync::Arc::make_mut(&mut state.access);
+    access
+        .tokens
+        .retain(|_, token| token.kind == muster_types::access::TokenKind::Token);
+    access.suspended = access.tokens.keys().copied().collect();
+}
+
+/// Removes the access tokens of a backup, which [`inherit`] would only suspend.
+pub fn revoke_tokens(state: &mut State) {
     std::sync::Arc::make_mut(&mut state.access).tokens.clear();
 }
 

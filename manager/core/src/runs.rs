@@ -182,7 +182,7 @@ impl RunAgenda {
                 at,
             });
         }
-        if progress.is_paused {
+        if progress.is_paused || state.is_confined() {
             return None;
         }
         let Some(cursor) = progress.cursor.as_ref().filter(|cursor| {

@@ -32,8 +32,8 @@ pub use self::{
         OperationSpec, OperationStep, RepositoryAccess, StepOutput, StoredBackup, VolumeOperation,
     },
     operations::{
-        BackupRecord, BackupStore, BackupSubject, LeftCopy, Operations, OriginalCluster,
-        VerifiedBackup, VolumeDrain,
+        BackupRecord, BackupStore, BackupSubject, DefaultBackups, LeftCopy, Operations,
+        OriginalCluster, VerifiedBackup, VolumeDrain,
     },
     requests::CommandOutcome,
     routing::{
@@ -72,7 +72,7 @@ use self::{
     files::Files,
     task_table::TaskTable,
 };
-use crate::formats::{FILES, JOBS, LAST_SEEN, LOG_FORMAT, NETWORKS};
+use crate::formats::{FILES, JOBS, LAST_SEEN, LOG_FORMAT, NETWORKS, SAFE_DEFAULTS};
 
 /// Lower bits of a Raft id, which distinguish the managers of one incarnation. No incarnation has
 /// more managers than these bits can number.
@@ -264,6 +264,25 @@ impl State {
     #[must_use]
     pub fn uses_provenance(&self) -> bool {
         self.newest_entry >= crate::formats::PROVENANCE
+    }
+
+    #[must_use]
+    pub fn uses_safe_defaults(&self) -> bool {
+        self.newest_entry >= SAFE_DEFAULTS
+    }
+
+    /// Returns whether the last node runs this version, so its defaults apply to what exists.
+    #[must_use]
+    pub fn is_upgraded(&self) -> bool {
+        self.nodes().all(|node| node.log_format >= SAFE_DEFAULTS)
+    }
+
+    /// Returns whether this cluster was restored, and may be a rehearsal. Its schedules and webhooks then rest, and
+    /// its containers reach nothing outside of their networks.
+    #[must_use]
+    pub fn is_confined(&self) -> bool {
+        let original = self.operations.original.as_ref();
+        original.is_some_and(|original| original.confines)
     }
 
     #[must_use]

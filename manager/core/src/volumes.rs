@@ -4,6 +4,7 @@ pub mod backup_settings;
 pub mod constrained;
 pub mod effects;
 pub mod host_storage;
+pub mod image_volumes;
 mod needed_formats;
 pub(crate) mod operation_tasks;
 pub(crate) mod original;

@@ -161,6 +161,7 @@ mod tests {
             data_owner: None,
             has_private_ipc: false,
             skips_image_check: false,
+            is_confined: false,
         }
     }
 

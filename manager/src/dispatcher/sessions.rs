@@ -133,6 +133,17 @@ impl Sessions {
         found
     }
 
+    /// Returns the sizes in bytes that the nodes have measured of their pinned volumes.
+    pub(crate) fn volume_sizes(&self, state: &muster_core::state::State) -> BTreeMap<String, u64> {
+        let sessions = self.volumes();
+        let sizes = state.volumes().pinned().filter_map(|volume| {
+            let session = sessions.get(&volume.node?)?.as_ref()?;
+            let bytes = session.latest().details.get(&volume.name)?.size_bytes?;
+            Some((volume.name.clone(), bytes))
+        });
+        sizes.collect()
+    }
+
     /// Returns the writers for which a task would wait, by node and volume.
     pub(crate) fn foreign_writers(&self) -> BTreeMap<NodeId, BTreeMap<String, ForeignWriter>> {
         let sessions = self.volumes().into_values().flatten();

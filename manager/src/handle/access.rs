@@ -51,7 +51,7 @@ pub(crate) struct AccessMemory {
     pub(crate) loss_admission: tokio::sync::Mutex<bool>,
 }
 
-/// Returns the token unless it was removed or has expired.
+/// Returns the token unless it was removed, has expired or is suspended.
 pub(crate) fn valid_token(
     state: &State,
     id: TokenId,
@@ -63,6 +63,13 @@ pub(crate) fn valid_token(
             token.name,
             token.expires_at.unwrap_or(now)
         ))),
+        Some(token) if state.access().suspended.contains(&id) => {
+            Err(Status::unauthenticated(format!(
+                "token {0} is suspended since the cluster was restored; have an admin run \
+                 `muster token confirm {0}` on a manager",
+                token.name
+            )))
+        }
         Some(token) => Ok(token),
         None => Err(unknown_token()),
     }

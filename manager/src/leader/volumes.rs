@@ -6,8 +6,9 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use muster_core::{
-    command::{Command, VolumeCommand},
+    command::{Command, OperationCommand, VolumeCommand},
     formats::{PROVENANCE, VOLUMES},
+    operations::default_backups,
     state::State,
     volumes,
 };
@@ -75,10 +76,15 @@ impl Surveyor {
     async fn check(&mut self) {
         let command = if self.replica.read(State::uses_volumes) {
             let confirmation = self.survey().map(Command::Volumes);
-            confirmation.or_else(|| {
-                self.lacks_provenance()
-                    .then_some(Command::AdoptFormat(PROVENANCE))
-            })
+            confirmation
+                .or_else(|| {
+                    self.lacks_provenance()
+                        .then_some(Command::AdoptFormat(PROVENANCE))
+                })
+                .or_else(|| {
+                    let are_due = self.replica.read(default_backups::are_due);
+                    are_due.then(|| OperationCommand::BeginDefaultBackups.into())
+                })
         } else {
             self.needs_volumes()
                 .then_some(Command::Volumes(VolumeCommand::Begin))

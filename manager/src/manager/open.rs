@@ -373,6 +373,8 @@ pub(super) async fn start(
     tasks.spawn(platform.run(batching.run(stop.clone())));
     tasks.spawn(platform.run(root_rotation::run(replica.clone(), stop.clone())));
     let sessions = Sessions::default();
+    let image_volumes = leader::image_volumes::run(replica.clone(), sessions.clone(), stop.clone());
+    tasks.spawn(platform.run(image_volumes));
     tasks.spawn(platform.run(leader::volumes::run(
         replica.clone(),
         sessions.clone(),

@@ -175,6 +175,9 @@ pub(crate) fn read(
     warnings: &mut Vec<String>,
 ) -> Result<domain::container::ContainerSpec, SpecError> {
     let written = &template.container_spec;
+    if now.is_none_or(|(shown, _)| shown.privileges != written.privileges) {
+        check_restrictions(written)?;
+    }
     without_effect(written, warnings);
     let some = |text: &String| (!text.is_empty()).then(|| text.clone());
     let mounts = now.map(|(s, b)| (&s.mounts, &b.mounts));
@@ -281,6 +284,25 @@ fn no_new_privileges(written: &ContainerSpec, before: Option<bool>) -> Option<bo
         None if has_all_fields => before,
         choice => choice,
     }
+}
+
+/// Rejects the privileges that would restrict a container, because they have no effect.
+fn check_restrictions(written: &ContainerSpec) -> Result<(), SpecError> {
+    let Some(privileges) = &written.privileges else {
+        return Ok(());
+    };
+    let label = &privileges["SELinuxContext"];
+    let name = if says_something(label) && label["Disable"] != true {
+        "SELinuxContext"
+    } else if privileges["Seccomp"]["Mode"] == "custom" {
+        "Seccomp"
+    } else {
+        return Ok(());
+    };
+    Err(SpecError::Unsupported(format!(
+        "Privileges.{name} would have no effect, so the container would be less restricted than it says; remove it \
+         to run with the engine's default profiles"
+    )))
 }
 
 fn without_effect(written: &ContainerSpec, warnings: &mut Vec<String>) {

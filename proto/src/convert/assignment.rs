@@ -46,6 +46,7 @@ impl From<&Assignment> for v1::Assignment {
             data_owner: domain.data_owner.clone().map(|owner| owner.0),
             has_private_ipc: domain.has_private_ipc,
             skips_image_check: domain.skips_image_check,
+            is_confined: domain.is_confined,
         }
     }
 }
@@ -74,6 +75,7 @@ impl TryFrom<v1::Assignment> for Assignment {
             data_owner: wire.data_owner.map(DataOwner),
             has_private_ipc: wire.has_private_ipc,
             skips_image_check: wire.skips_image_check,
+            is_confined: wire.is_confined,
         })
     }
 }

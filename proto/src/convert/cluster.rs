@@ -28,6 +28,7 @@ impl From<&ClusterSpec> for v1::ClusterSpec {
                     .collect(),
             }),
             must_survive_host_loss: Some(domain.must_survive_host_loss),
+            are_backups_optional: Some(domain.are_backups_optional),
             as_written: Some(domain.as_written.0.clone()),
             no_new_privileges: Some(domain.no_new_privileges),
         }
@@ -60,6 +61,7 @@ impl TryFrom<v1::ClusterSpec> for ClusterSpec {
                 .map(|practice| field::choice::<v1::Practice, _>("required", practice))
                 .collect::<Result<_>>()?,
             must_survive_host_loss: wire.must_survive_host_loss.unwrap_or(false),
+            are_backups_optional: wire.are_backups_optional.unwrap_or(false),
             as_written: field::as_written(wire.as_written.unwrap_or_default())?,
             no_new_privileges: wire.no_new_privileges.unwrap_or(true),
         })

@@ -112,6 +112,11 @@ causes! {
     BackupFailed { store, detail }
     BackupOverdue { store }
     StoreInherited { store }
+    BackupMissing {}
+    BackupAnnounced { store, size_bytes, begins_at }
+    ClusterConfined {}
+    TokenSuspended { token }
+    PortExposed { nodes, detail, firewall }
     VerificationFailed { store, detail }
     VolumeSuperseded { node }
     VolumeInaccessible { node }

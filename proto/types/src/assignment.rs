@@ -65,6 +65,9 @@ pub struct Assignment {
     /// The health check of the image does not apply.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub skips_image_check: bool,
+    /// The task may connect to nothing outside of its networks, because its cluster may be a rehearsal of a restore.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_confined: bool,
 }
 
 impl Assignment {

@@ -30,6 +30,9 @@ pub const LABEL_KEYS: [&str; 8] = [
     "verify_command",
 ];
 
+/// The schedule with which a volume declines the default backups.
+pub const NO_SCHEDULE: &str = "none";
+
 /// Label of the container in which a backup is verified. Such a container has no network.
 pub const VERIFICATION_LABEL: &str = "muster.verification";
 
@@ -81,6 +84,8 @@ pub enum SettingsSource {
     },
     /// An admin, who may have named a service.
     Request { service: Option<String> },
+    /// Nobody. It is never stored.
+    Default,
 }
 
 impl SettingsSource {
@@ -90,12 +95,14 @@ impl SettingsSource {
         match self {
             Self::Labels { service, .. } => Some(service),
             Self::Request { service } => service.as_deref(),
+            Self::Default => None,
         }
     }
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupPolicy {
+    /// Empty if the settings only decline the default backups.
     pub store: String,
     pub schedule: Option<Schedule>,
     pub method: BackupMethod,
@@ -103,6 +110,12 @@ pub struct BackupPolicy {
     /// An operation has no copy of it.
     #[serde(default, skip_serializing_if = "VerificationPolicy::is_empty")]
     pub verification: VerificationPolicy,
+    /// The schedule is [`NO_SCHEDULE`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub declines_default: bool,
+    /// The volume gets the default backups, because no schedule of its own is in effect.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_default: bool,
 }
 
 /// When a backup is restored for a trial, and what checks it then.
@@ -139,6 +152,14 @@ pub fn label(volume: &str, key: &str) -> String {
     )
 }
 
+/// Returns whether the labels decline the default backups of some volume.
+#[must_use]
+pub fn decline_default(labels: &BTreeMap<String, String>) -> bool {
+    labels.iter().any(|(key, value)| {
+        key.starts_with(LABEL_PREFIX) && key.ends_with(".schedule") && value == NO_SCHEDULE
+    })
+}
+
 impl BackupPolicy {
     /// Returns `None` if the labels have no setting for the volume.
     pub fn from_labels(
@@ -167,10 +188,13 @@ impl BackupPolicy {
         }
         let schedules = [&self.schedule, &self.verification.schedule].map(Option::as_ref);
         let [own_cron, own_verify_cron] = schedules.map(|own| Some(own?.cron.as_str()));
-        let (cron, verify_cron) = (or(cron, own_cron), or(verify_cron, own_verify_cron));
-        let own_zone = schedules[0]
-            .or(schedules[1])
-            .filter(|_| cron.or(verify_cron).is_some());
+        let cron = or(
+            cron,
+            own_cron.or(self.declines_default.then_some(NO_SCHEDULE)),
+        );
+        let verify_cron = or(verify_cron, own_verify_cron);
+        let has_schedule = cron.is_some_and(|cron| cron != NO_SCHEDULE) || verify_cron.is_some();
+        let own_zone = schedules[0].or(schedules[1]).filter(|_| has_schedule);
         let mut policy = Self::parse([
             or(store, Some(&self.store)),
             cron,
@@ -208,6 +232,8 @@ impl BackupPolicy {
             verify_cron,
             verify_command,
         ] = values;
+        let declines_default = cron == Some(NO_SCHEDULE);
+        let cron = cron.filter(|_| !declines_default);
         if zone.is_some() && cron.or(verify_cron).is_none() {
             return Err("a time zone needs a schedule; add one, or remove time_zone".to_owned());
         }
@@ -224,11 +250,16 @@ impl BackupPolicy {
                 .transpose()?
                 .unwrap_or_default(),
         };
-        let store = store.filter(|store| !store.is_empty());
+        let store = store.unwrap_or_default();
+        if store.is_empty() && (!declines_default || verification.schedule.is_some()) {
+            return Err(
+                "it names no store; add one that `muster backup-store ls` lists".to_owned(),
+            );
+        }
         Ok(Self {
-            store: store
-                .ok_or("it names no store; add one that `muster backup-store ls` lists")?
-                .to_owned(),
+            store: store.to_owned(),
+            declines_default,
+            is_default: false,
             schedule: schedule(cron)?,
             verification,
             method: BackupMethod::parse(method, command)?,
@@ -243,8 +274,10 @@ impl BackupPolicy {
     /// Returns whether volumes with these policies are backed up at the same moments.
     #[must_use]
     pub fn is_in_step_with(&self, other: &Self) -> bool {
-        (&self.store, &self.schedule, &self.method)
-            == (&other.store, &other.schedule, &other.method)
+        self.store == other.store
+            && self.schedule == other.schedule
+            && self.method == other.method
+            && self.is_default == other.is_default
     }
 }
 
@@ -420,6 +453,13 @@ mod tests {
     }
 
     #[test]
+    fn declining_the_default_backups_needs_no_store() {
+        let declined = policy(&[("schedule", NO_SCHEDULE)]).unwrap().unwrap();
+        assert!(declined.declines_default && declined.schedule.is_none());
+        assert!(policy(&[("schedule", NO_SCHEDULE), ("verify_schedule", "@daily")]).is_err());
+    }
+
+    #[test]
     fn a_change_keeps_the_other_settings() {
         let parsed = |text: &str| {
             let pairs = text.split(' ').filter_map(|pair| pair.split_once('='));
@@ -435,6 +475,13 @@ mod tests {
                 "schedule=@weekly time_zone=Europe/Berlin",
             ),
             (zoned, ("schedule", ""), ""),
+            (zoned, ("schedule", "none"), "schedule=none"),
+            (
+                "schedule=none",
+                ("method", "stop"),
+                "schedule=none method=stop",
+            ),
+            ("schedule=none", ("schedule", ""), ""),
             ("command=dump", ("method", "stop"), "method=stop"),
             ("command=dump", ("command", ""), ""),
             ("method=stop", ("command", ""), "method=stop"),

@@ -47,6 +47,9 @@ pub struct ClusterSpec {
     /// A gap in `cluster check` is a problem, and a change that opens one is rejected.
     #[serde(default, skip_serializing_if = "is_off")]
     pub must_survive_host_loss: bool,
+    /// Data that has no backups, because there is no store for them, is no problem.
+    #[serde(default, skip_serializing_if = "is_off")]
+    pub are_backups_optional: bool,
     #[serde(default, skip_serializing_if = "AsWritten::is_empty")]
     pub as_written: AsWritten,
     /// Default of services that do not choose. It is on in clusters from before this setting.
@@ -127,6 +130,7 @@ impl Default for ClusterSpec {
             address_pool: AddressPool::default(),
             required: BTreeSet::new(),
             must_survive_host_loss: false,
+            are_backups_optional: false,
             as_written: AsWritten::default(),
             no_new_privileges: false,
         }

@@ -19,7 +19,9 @@ pub enum LossKind {
     FewerBackups,
     /// A route lets in clients that it kept out.
     OpenRoute,
-    /// A secret loses the content that `secret update` has given it.
+    /// A host loses the certificate that clients accept, or the means to renew it.
+    NoCertificate,
+    /// A secret loses the content that `secret update` has given it, or gets content that may have leaked.
     OldSecret,
     /// A variable loses its value, because the deploying machine lacks it.
     EmptyVariable,
@@ -28,10 +30,11 @@ pub enum LossKind {
 }
 
 impl LossKind {
-    pub const ALL: [Self; 6] = [
+    pub const ALL: [Self; 7] = [
         Self::EmptyVolume,
         Self::FewerBackups,
         Self::OpenRoute,
+        Self::NoCertificate,
         Self::OldSecret,
         Self::EmptyVariable,
         Self::RemoveSite,
@@ -43,6 +46,7 @@ impl LossKind {
             Self::EmptyVolume => "empty-volume",
             Self::FewerBackups => "fewer-backups",
             Self::OpenRoute => "open-route",
+            Self::NoCertificate => "no-certificate",
             Self::OldSecret => "old-secret",
             Self::EmptyVariable => "empty-variable",
             Self::RemoveSite => "remove-site",
@@ -104,6 +108,16 @@ pub struct Loss {
 }
 
 impl Loss {
+    /// Returns a loss for which no label can give consent.
+    #[must_use]
+    pub fn new(kind: LossKind, description: String) -> Self {
+        Self {
+            kind,
+            description,
+            owner: None,
+        }
+    }
+
     /// Returns the loss of a service, unless its labels accept it.
     #[must_use]
     pub fn of_service(

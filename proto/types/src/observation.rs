@@ -10,6 +10,7 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 use crate::{
+    endpoint::Protocol,
     id::{NodeId, ServiceId},
     log_sink::{LogSinkOrders, LogSinkReport},
 };
@@ -40,10 +41,21 @@ pub struct NodeObservation {
     pub memory_peaks: BTreeMap<ServiceId, u64>,
     pub memory_shortage: Option<MemoryShortage>,
     pub full_disks: Vec<FullDisk>,
+    pub exposed_ports: BTreeSet<ExposedPort>,
     pub unreachable: BTreeMap<NodeId, TrafficPath>,
     /// The peers that have been reached, or are unreachable. Nothing is known yet of the others.
     pub probed: BTreeSet<NodeId>,
     pub log_sink: LogSinkReport,
+}
+
+/// A port in host mode that is open at all addresses, although a firewall of the host denies it.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct ExposedPort {
+    pub service: ServiceId,
+    pub port: u16,
+    pub protocol: Protocol,
+    /// Name of the firewall.
+    pub firewall: String,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -6,6 +6,8 @@
 mod data;
 mod display;
 mod incident;
+mod kind;
+mod protection;
 mod text;
 
 pub use self::incident::Incident;
@@ -202,6 +204,12 @@ pub enum ProblemCause {
         port: ClosedPort,
         nodes: Vec<String>,
     },
+    /// The port in host mode that `detail` names is open to everybody, although the firewall denies it.
+    PortExposed {
+        nodes: Vec<String>,
+        detail: String,
+        firewall: String,
+    },
     VolumeNodeDown {
         node: String,
         /// The services whose constraints leave the volume no other node that is up.
@@ -269,6 +277,20 @@ pub enum ProblemCause {
     /// A scheduled backup has not reached the store in time.
     BackupOverdue {
         store: String,
+    },
+    /// The volume has data, and the cluster has no store that it may write to.
+    BackupMissing,
+    /// The volume is from before the upgrade, and its default backups have not begun yet.
+    BackupAnnounced {
+        store: String,
+        size_bytes: Option<u64>,
+        begins_at: Timestamp,
+    },
+    /// The cluster was restored, and does nothing that the outside would notice.
+    ClusterConfined,
+    /// The token came with a restored state, which cannot know whether it was removed later.
+    TokenSuspended {
+        token: String,
     },
     /// The cluster was restored, and nobody has said whether it replaces the original.
     StoreInherited {
@@ -395,90 +417,6 @@ impl SubjectKind {
 }
 
 impl ProblemCause {
-    /// Returns the name of the cause for scripts. Released names never change.
-    #[must_use]
-    pub fn kind(&self) -> &'static str {
-        match self {
-            Self::NoLeader { .. } => "no-leader",
-            Self::QuorumAtRisk { .. } => "quorum-at-risk",
-            Self::RootRotationBlocked { .. } => "root-rotation-blocked",
-            Self::NodeDown => "node-down",
-            Self::EngineUnavailable { .. } => "engine-unavailable",
-            Self::NetworksUnavailable { .. } => "networks-unavailable",
-            Self::NodeDegraded { .. } => "node-degraded",
-            Self::NodeUnknown => "node-unknown",
-            Self::NodeUnreachable { .. } => "node-unreachable",
-            Self::MemoryLow { .. } => "memory-low",
-            Self::HostLossRisk { .. } => "host-loss-risk",
-            Self::DiskLow { .. } => "disk-low",
-            Self::ServiceOffline { .. } => "service-offline",
-            Self::ManagerLocked => "manager-locked",
-            Self::ManagerUnreachable => "manager-unreachable",
-            Self::ManagerDiskFull => "manager-disk-full",
-            Self::CertificateNotRenewed { .. } => "certificate-not-renewed",
-            Self::DrainStuck { .. } => "drain-stuck",
-            Self::DeploymentFailed { .. } => "deployment-failed",
-            Self::DeploymentRolledBack { .. } => "deployment-rolled-back",
-            Self::RollbackFailed { .. } => "rollback-failed",
-            Self::TasksUnplaced { .. } => "tasks-unplaced",
-            Self::NoEligibleNode { .. } => "no-eligible-node",
-            Self::CrashLoop { .. } => "crash-loop",
-            Self::TasksUnhealthy { .. } => "tasks-unhealthy",
-            Self::TasksGivenUp { .. } => "tasks-given-up",
-            Self::JobFailed { .. } => "job-failed",
-            Self::ReplicasMissing { .. } => "replicas-missing",
-            Self::TasksUnready { .. } => "tasks-unready",
-            Self::OutOfMemory { .. } => "out-of-memory",
-            Self::NoPrimary => "no-primary",
-            Self::TwoPrimaries { .. } => "two-primaries",
-            Self::RolloutFailed { .. } => "rollout-failed",
-            Self::RolloutPaused => "rollout-paused",
-            Self::CanaryWaiting { .. } => "canary-waiting",
-            Self::RolledBack { .. } => "rolled-back",
-            Self::PortClosed { .. } => "port-closed",
-            Self::VolumeNodeDown { .. } => "volume-node-down",
-            Self::VolumeNodeRemoved { .. } => "volume-node-removed",
-            Self::VolumeMissing { .. } => "volume-missing",
-            Self::VolumeSuperseded { .. } => "volume-superseded",
-            Self::VolumeInaccessible { .. } => "volume-inaccessible",
-            Self::VolumeUnconfirmed { .. } => "volume-unconfirmed",
-            Self::VolumeConflict { .. } => "volume-conflict",
-            Self::VolumeWritersUnknown { .. } => "volume-writers-unknown",
-            Self::VolumeMissedWrites { .. } => "volume-missed-writes",
-            Self::SecondWriter { .. } => "second-writer",
-            Self::ReplicasShareData { .. } => "replicas-share-data",
-            Self::WriterStartsFirst { .. } => "writer-starts-first",
-            Self::VolumeForeignWriter { .. } => "volume-foreign-writer",
-            Self::BackupFailed { .. } => "backup-failed",
-            Self::BackupOverdue { .. } => "backup-overdue",
-            Self::VerificationFailed { .. } => "verification-failed",
-            Self::StoreInherited { .. } => "store-inherited",
-            Self::RouteClosed { .. } => "route-closed",
-            Self::RouteRefused { .. } => "route-refused",
-            Self::RouteExposed { .. } => "route-exposed",
-            Self::RoutePortClosed { .. } => "route-port-closed",
-            Self::RoutesUnsupported => "routes-unsupported",
-            Self::AcmeNotConfigured { .. } => "acme-not-configured",
-            Self::WildcardNotCertified { .. } => "wildcard-not-certified",
-            Self::ZoneInherited { .. } => "zone-inherited",
-            Self::AddressNotUpdated { .. } => "address-not-updated",
-            Self::AddressConflict { .. } => "address-conflict",
-            Self::AddressUnserved { .. } => "address-unserved",
-            Self::AddressUnreachable { .. } => "address-unreachable",
-            Self::AddressStale { .. } => "address-stale",
-            Self::OrderFailed { .. } => "order-failed",
-            Self::OwnCertificateExpires { .. } => "own-certificate-expires",
-            Self::WebhookFailed { .. } => "webhook-failed",
-            Self::LogSinkFailed { .. } => "log-sink-failed",
-            Self::LogsDropped { .. } => "logs-dropped",
-            Self::KeyRotationUnfinished => "key-rotation-unfinished",
-            Self::TokenExpires { .. } => "token-expires",
-            Self::RunFailed { .. } => "run-failed",
-            Self::ImageUnavailable { .. } => "image-unavailable",
-            Self::Unknown => "unknown",
-        }
-    }
-
     /// Returns the names of all tasks or nodes that the reason speaks of.
     #[must_use]
     pub fn affected(&self) -> &[String] {
@@ -499,6 +437,7 @@ impl ProblemCause {
             | Self::LogSinkFailed { nodes, .. }
             | Self::LogsDropped { nodes, .. }
             | Self::PortClosed { nodes, .. }
+            | Self::PortExposed { nodes, .. }
             | Self::RoutePortClosed { nodes, .. }
             | Self::VolumeUnconfirmed { nodes }
             | Self::VolumeConflict { nodes } => nodes,
@@ -540,6 +479,10 @@ impl ProblemCause {
             | Self::BackupFailed { .. }
             | Self::BackupOverdue { .. }
             | Self::VerificationFailed { .. }
+            | Self::BackupMissing
+            | Self::BackupAnnounced { .. }
+            | Self::ClusterConfined
+            | Self::TokenSuspended { .. }
             | Self::StoreInherited { .. }
             | Self::RouteClosed { .. }
             | Self::RouteExposed { .. }

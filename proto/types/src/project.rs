@@ -7,7 +7,8 @@ use std::collections::BTreeMap;
 
 use crate::{
     mount::{Mount, MountSource, VolumeOptions, plain_path},
-    service::ServiceSpec,
+    runs::ServiceRole,
+    service::{Mode, ServiceSpec},
     stack::owner,
 };
 
@@ -30,7 +31,7 @@ pub const SCRATCH: &str = "scratch";
 pub const FILE_BYTES_MAX: u64 = 1 << 20;
 
 /// Maximum number of characters of a source in a name.
-const WORD_MAX: usize = 40;
+pub const WORD_MAX: usize = 40;
 
 /// The rejection of `stack deploy` for a stack of `muster up`.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -114,22 +115,42 @@ impl ServiceSpec {
     /// without a name.
     #[must_use]
     pub fn kept_volume(&self, target: &str) -> Mount {
+        let word = word(&plain_path(target), WORD_MAX);
+        self.kept_in(format!("{}.{{{{.Task.Slot}}}}.{word}", self.name), target)
+    }
+
+    /// Like [`Self::kept_volume`], for data that is in the volume `name` already.
+    #[must_use]
+    pub fn kept_in(&self, name: String, target: &str) -> Mount {
         let target = plain_path(target);
         let source = unnamed_source(&self.name, &target);
         let options = VolumeOptions {
             labels: BTreeMap::from([(SOURCE_LABEL.to_owned(), source)]),
             ..VolumeOptions::default()
         };
-        let name = format!(
-            "{}.{{{{.Task.Slot}}}}.{}",
-            self.name,
-            word(&target, WORD_MAX)
-        );
         Mount {
             source: MountSource::Volume { name, options },
             target,
             read_only: false,
         }
+    }
+
+    /// Returns whether the containers of the service can have data in an image's volume that nobody has called scratch
+    /// space.
+    #[must_use]
+    pub fn may_have_undeclared_data(&self) -> bool {
+        let has_replicas = matches!(self.mode, Mode::Replicated { replicas } if replicas > 0);
+        has_replicas
+            && self.role == ServiceRole::Ordinary
+            && !self.task.is_lenient
+            && !self.has_scratch_volumes()
+    }
+
+    /// Returns whether the data in the image's volumes is deleted with its task on purpose.
+    #[must_use]
+    pub fn has_scratch_volumes(&self) -> bool {
+        let choice = self.labels.get(IMAGE_VOLUMES_LABEL);
+        choice.is_some_and(|choice| choice == SCRATCH)
     }
 
     /// Returns whether the mount stands for a volume without a name.

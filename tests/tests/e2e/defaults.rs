@@ -1,6 +1,6 @@
 //! Defaults that keep data, limit logs, and hide passwords without any setting.
 
-use muster_lab::require;
+use muster_lab::{require, wait};
 use muster_tests::{
     binary,
     busybox::{self, BusyboxCluster, ImageFiles},
@@ -10,7 +10,7 @@ use muster_tests::{
 };
 use serde_json::json;
 
-use crate::{backup_faults::fails, consent::QUICK};
+use crate::{backup_faults::fails, backup_stores::add_directory, consent::QUICK};
 
 fn load_image_with_volume(lab: &BusyboxCluster) -> String {
     lab.load(ImageFiles::default(), &json!({"Volumes": {"/store": {}}}))
@@ -67,50 +67,72 @@ fn the_volume_of_an_image_survives_an_update_on_every_way_to_deploy() {
     }
 }
 
-#[muster_lab::test(full(embedded))]
-fn no_update_deletes_the_volume_of_an_image_from_before_the_upgrade() {
+#[muster_lab::test(full(embedded, docker))]
+fn the_upgrade_pins_the_volume_of_an_image_where_it_is() {
     require!(busybox::present());
     let release = require!(ReleasedBinary::of(released::V0_3));
-    let mut lab = BusyboxCluster::make(release.path().to_str().expect("UTF-8"), 1);
+    let mut lab = BusyboxCluster::make(release.path().to_str().expect("UTF-8"), 2);
     let image = load_image_with_volume(&lab);
     let file = lab.hosts.dir().join("compose.yml");
-    let service = format!("image: '{image}', secrets: [key], deploy: {{{QUICK}}}");
-    let text = format!("services: {{db: {{{service}}}}}\nsecrets: {{key: {{file: ./key}}}}");
-    std::fs::write(&file, text).expect("a file");
-    std::fs::write(lab.hosts.dir().join("key"), "first").expect("a file");
-    let deploy = format!("stack deploy -c {} shop", file.display());
-    lab.muster(&deploy);
-    lab.shell("shop_db", "echo rows >/store/rows");
-    lab.cluster[0].stop();
-    lab.cluster[0].install(binary().as_ref());
-    lab.cluster[0].restart();
-    lab.cluster.wait_ready(0);
-
-    let task = lab.muster("service ps --quiet shop_db");
-    lab.muster(&deploy);
-    lab.muster("service update --label-add team=a --reserve-memory 8m shop_db");
-    let rotate = format!("secret update shop_key {}", file.display());
-    for change in [
-        "service update --env-add V=2 shop_db",
-        "service update --mount-add source=named,target=/store shop_db",
-        "service update --label-add muster.image_volumes=keep shop_db",
-        "service restart shop_db",
-        "service scale shop_db=0",
-        &rotate,
-    ] {
-        fails(&lab, change, "save the data with `muster cp`");
+    let deploy = |lab: &BusyboxCluster, version: u32| {
+        let service = format!("image: '{image}', environment: [V={version}], deploy: {{{QUICK}}}");
+        std::fs::write(&file, format!("services: {{db: {{{service}}}}}")).expect("a file");
+        lab.muster(&format!("stack deploy -c {} shop", file.display()));
+    };
+    deploy(&lab, 1);
+    deploy(&lab, 2);
+    lab.create("db", &format!("--restart-delay 100ms {image}"));
+    lab.create("several", &format!("--replicas 2 {image}"));
+    let services = ["db", "shop_db"];
+    for service in services {
+        lab.shell(service, "echo before >/store/rows");
     }
-    assert_eq!(lab.muster("service ps --quiet shop_db"), task);
+    let running = "service ps --quiet --filter desired-state=running db shop_db several";
+    let tasks = lab.muster(running);
+    for host in [1, 0] {
+        lab.cluster[host].stop();
+        lab.cluster[host].install(binary().as_ref());
+        lab.cluster[host].restart();
+        lab.cluster.wait_ready(0);
+    }
+    wait::until("two pinned volumes", || {
+        let pinned = lab.muster("volume ls --quiet --filter scope=cluster");
+        (pinned.lines().count() == 2).then_some(()).ok_or(pinned)
+    });
+    deploy(&lab, 2);
+    assert_eq!(lab.muster(running), tasks);
 
-    let saved = lab.hosts.dir().join("saved");
-    lab.muster(&format!("cp shop_db:/store {}", saved.display()));
-    lab.muster(
-        "service update --label-add muster.image_volumes=keep --accept empty-volume shop_db",
+    // The running tasks go on writing to the volumes, which are backed up like any other.
+    add_directory(&lab);
+    for service in services {
+        lab.shell(service, "echo after >>/store/rows");
+    }
+    for volume in lab
+        .muster("volume ls --quiet --filter scope=cluster")
+        .lines()
+    {
+        lab.muster(&format!("volume backup {volume}"));
+    }
+    lab.muster("cluster update --task-history-limit 0");
+    let crashed = lab.muster("service ps --quiet db");
+    drop(lab.try_shell("db", "kill 1"));
+    wait::until("the removal of the crashed task", || {
+        let tasks = lab.muster("service ps --quiet db");
+        (!tasks.contains(&crashed)).then_some(()).ok_or(tasks)
+    });
+    lab.muster("stack rollback shop");
+    deploy(&lab, 3);
+    lab.muster("service update --env-add V=2 db");
+    let other = lab.cluster[1].node_id();
+    lab.muster(&format!("node update --availability drain --wait {other}"));
+    for service in services {
+        assert_eq!(lab.until_shell(service, "cat /store/rows"), "before\nafter");
+    }
+    fails(
+        &lab,
+        "service update --env-add V=2 several",
+        "save the data with `muster cp`",
     );
-    lab.muster(&format!("cp {}/. shop_db:/store", saved.display()));
-    fails(&lab, "service rollback shop_db", "--accept empty-volume");
-    lab.muster(&rotate);
-    assert_eq!(lab.until_shell("shop_db", "cat /store/rows"), "rows");
 }
 
 #[muster_lab::test(full(embedded, docker))]

@@ -1,11 +1,13 @@
 //! `muster doctor` on broken hosts, and containers behind a firewall like ufw.
 
+use crate::default_backups::until_problems;
 use muster_lab::{
     hosts::{self, Hosts},
     require, wait,
 };
 use muster_tests::{
     binary,
+    busybox::{self, BusyboxCluster},
     site::{self, HostCluster},
 };
 
@@ -50,6 +52,32 @@ fn wait_findings(site: &HostCluster, host: usize, expected: &[&str]) {
             Err(printed)
         }
     });
+}
+
+#[muster_lab::test(full(embedded, docker))]
+fn a_port_in_host_mode_that_the_firewall_denies_is_a_problem() {
+    require!(busybox::present());
+    let lab = BusyboxCluster::make(binary(), 1);
+    let restore = format!("printf %s '{UFW}' | iptables-restore --noflush");
+    shell(&lab.hosts, 0, &restore);
+    let port = |number: u16| format!("published={number},target=80,mode=host");
+    lab.create("allowed", &format!("--publish {} IMAGE", port(8080)));
+    lab.create(
+        "local",
+        &format!("--publish {},host_ip=127.0.0.1 IMAGE", port(8081)),
+    );
+    lab.create("db", &format!("--publish {} IMAGE", port(5432)));
+    let said = until_problems(&lab, &["port-exposed db"]);
+    assert!(
+        said.contains("port 5432/tcp is open to everybody") && said.contains("ufw"),
+        "{said}"
+    );
+    shell(
+        &lab.hosts,
+        0,
+        "iptables -A ufw-user-input -p tcp --dport 5432 -j ACCEPT",
+    );
+    until_problems(&lab, &[]);
 }
 
 #[muster_lab::test(full(embedded))]

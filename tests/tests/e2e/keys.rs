@@ -187,7 +187,7 @@ fn a_rotation_and_a_restore_name_the_credentials_that_return() {
 
     sign_in(&laptop, "admin", "roots");
     laptop.ok("admin backup --passphrase-file ann state; admin leave --force
-        admin restore --advertise-addr $HOST0 --passphrase-file ann state 2>&1 | grep 'these tokens: ci;'");
+        admin restore --advertise-addr $HOST0 --passphrase-file ann state 2>&1 | grep 'after the backup: ci;'");
     sign_in(&laptop, "admin", "later");
     assert!(!is_signed_in(&laptop, "roots"));
 

@@ -290,6 +290,8 @@ fn the_readme_leads_from_three_hosts_to_a_project_with_https_and_backups() {
     assert_eq!(shell.run_section(SERVICE).len(), 1);
     assert_eq!(shell.run_section(PROJECT).len(), 1);
     assert!(shell.run(0, "muster service ls").contains("5/5"));
+    let said = shell.run(0, "muster status");
+    assert!(said.starts_with("all is well"), "{said}");
     shell.run(0, "muster volume backup shop_db");
 }
 

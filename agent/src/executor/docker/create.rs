@@ -37,9 +37,10 @@ use crate::{
 pub(super) const SHARED_NETWORK: &str = "container:";
 
 fn labels(setting: &HostEnvironment<'_>, assignment: &Assignment) -> HashMap<String, String> {
-    let is_in_default_network =
-        assignment.networks.is_empty() && assignment.template.spec.container.has_own_network();
-    let run = setting.run.label().filter(|_| !is_in_default_network);
+    let run = setting
+        .run
+        .label()
+        .filter(|_| !networks::is_on_default_bridge(assignment));
     // An image that was committed from a task's container has its labels. They can be emptied, but not removed.
     let inherited = setting
         .image_labels

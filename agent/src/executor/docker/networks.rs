@@ -18,7 +18,7 @@ use bollard::{
     },
     query_parameters::{InspectNetworkOptions, ListContainersOptions, ListNetworksOptions},
 };
-use muster_network::plumbing::remove_leftover_bridge;
+use muster_network::plumbing::{confinement, remove_leftover_bridge};
 use muster_types::{
     assignment::Assignment,
     id::NetworkId,
@@ -31,7 +31,7 @@ use crate::executor::{Connection, ExecutorError, Identity, Result, labels};
 /// States in which a container is or will be attached to its networks. Tasks that have finished are kept
 /// for their logs and need no network.
 const ATTACHED: [&str; 4] = ["created", "restarting", "running", "paused"];
-/// Engine 25 and newer accept several networks at the creation of a container.
+/// Engine 25 and newer accept several networks at the creation of a container, each with an Ethernet address.
 const SEVERAL_NETWORKS_SINCE: ClientVersion = ClientVersion {
     major_version: 1,
     minor_version: 44,
@@ -196,6 +196,15 @@ pub(super) fn endpoint(network: &AssignedNetwork) -> EndpointSettings {
 /// Returns the networks with which the container is created: as many as the engine accepts. Engines 28.0 to 29.2
 /// ignore the Ethernet address for a network that is connected later.
 pub(super) fn at_creation(assignment: &Assignment, api: ClientVersion) -> Option<NetworkingConfig> {
+    if assignment.is_confined && is_on_default_bridge(assignment) {
+        let endpoint = EndpointSettings {
+            mac_address: Some(confinement::ethernet_address(assignment.task_id)),
+            ..EndpointSettings::default()
+        };
+        return Some(NetworkingConfig {
+            endpoints_config: Some(HashMap::from([("bridge".to_owned(), endpoint)])),
+        });
+    }
     let count = if api >= SEVERAL_NETWORKS_SINCE {
         usize::MAX
     } else {
@@ -206,6 +215,20 @@ pub(super) fn at_creation(assignment: &Assignment, api: ClientVersion) -> Option
     (!assignment.networks.is_empty()).then(|| NetworkingConfig {
         endpoints_config: Some(endpoints.collect()),
     })
+}
+
+pub(super) fn is_on_default_bridge(assignment: &Assignment) -> bool {
+    assignment.networks.is_empty() && assignment.template.spec.container.has_own_network()
+}
+
+/// On the default bridge, only its Ethernet address distinguishes a confined task from other containers.
+pub(super) fn check_confinement(assignment: &Assignment, api: ClientVersion) -> Result<()> {
+    if is_on_default_bridge(assignment) && api < SEVERAL_NETWORKS_SINCE {
+        return Err(ExecutorError::Rejected(
+            "it is in no network, and Docker Engine is older than version 25".to_owned(),
+        ));
+    }
+    Ok(())
 }
 
 /// Attaches a container to the networks that it is not in yet. An earlier attempt may have got part

@@ -5,19 +5,24 @@ use std::time::Duration;
 use bollard::{Docker as Client, query_parameters::RemoveContainerOptions};
 use tokio::time::{Instant, sleep};
 
-use super::failure;
-use crate::executor::{ContainerId, Result};
+use super::{failure, inspected, volumes};
+use crate::executor::{ContainerId, ExecutorError, Result};
 
 /// Maximum wait for a removal that another client has begun.
 const REMOVAL_MAX: Duration = Duration::from_secs(30);
 const REMOVAL_POLL: Duration = Duration::from_millis(100);
 
 pub(super) async fn remove(client: &Client, container: &ContainerId) -> Result<()> {
+    let has_kept_volume = match inspected(client, &container.0).await {
+        Ok(found) => volumes::unnamed(&found).any(|volume| volume.is_kept()),
+        Err(ExecutorError::Gone) => return Ok(()),
+        Err(error) => return Err(error),
+    };
     let deadline = Instant::now() + REMOVAL_MAX;
     loop {
-        // Anonymous volumes have no owner once the container is gone.
+        // Other anonymous volumes have no owner once the container is gone. The engine removes all of them or none.
         let options = RemoveContainerOptions {
-            v: true,
+            v: !has_kept_volume,
             force: true,
             link: false,
         };

@@ -5,19 +5,28 @@
 //! place (moby `daemon/volume/service/store.go`, `create`). Such a task is rejected here.
 
 use super::Docker;
-use crate::executor::volumes::{ForeignMount, NamedVolume, VolumeStore};
+use crate::executor::{
+    ContainerId,
+    volumes::{ForeignMount, NamedVolume, VolumeStore, is_unnamed, kept_record},
+};
 use async_trait::async_trait;
 use bollard::{
     models::VolumeCreateRequest,
     query_parameters::{ListContainersOptions, ListVolumesOptions, RemoveVolumeOptions},
 };
-use std::{collections::HashMap, path::Path};
+use std::{
+    collections::{BTreeMap, HashMap},
+    fs::File,
+    io,
+    path::Path,
+};
 
 use bollard::{
     Docker as Client,
-    models::{ContainerSummary, Volume, VolumeScopeEnum},
+    models::{ContainerInspectResponse, ContainerSummary, Volume, VolumeScopeEnum},
 };
 use muster_types::{
+    assignment::Assignment,
     container::ContainerSpec,
     host_storage::HostStorage,
     mount::{MountSource, VolumeOptions},
@@ -91,7 +100,7 @@ impl VolumeStore for Docker {
                 .flatten()
                 .filter(|mount| mount.rw == Some(true));
             found.extend(written.map(|mount| ForeignMount {
-                container_id: crate::executor::ContainerId(id.clone()),
+                container_id: ContainerId(id.clone()),
                 container: name.to_owned(),
                 volume: mount.name.clone(),
                 has_plugin: mount.driver.as_ref().is_some_and(|name| name != "local"),
@@ -124,6 +133,24 @@ impl VolumeStore for Docker {
         Ok(volume.and_then(|volume| volume.data))
     }
 
+    /// The engine cannot rename a volume, so it keeps the name that the engine has given it.
+    async fn keep_image_volumes(
+        &self,
+        assignment: &Assignment,
+        container: &ContainerId,
+    ) -> Result<BTreeMap<String, String>> {
+        let found = self.inspected(&container.0).await?;
+        let spec = &assignment.template.spec.container;
+        let mut kept = BTreeMap::new();
+        for volume in unnamed(&found).filter(|volume| !spec.has_target(volume.target)) {
+            record_as_kept(volume.data).map_err(|error| {
+                ExecutorError::Failed(format!("cannot keep volume {}: {error}", volume.name))
+            })?;
+            kept.insert(volume.target.to_owned(), volume.name.to_owned());
+        }
+        Ok(kept)
+    }
+
     async fn remove(&self, name: &str) -> Result<()> {
         match self
             .client()
@@ -140,6 +167,37 @@ impl VolumeStore for Docker {
             Err(error) => Err(failure::of_engine(error)),
         }
     }
+}
+
+/// A container's volume whose name the engine has chosen.
+pub(super) struct UnnamedVolume<'a> {
+    name: &'a str,
+    target: &'a str,
+    data: &'a Path,
+}
+
+impl UnnamedVolume<'_> {
+    pub(super) fn is_kept(&self) -> bool {
+        kept_record(self.data).exists()
+    }
+}
+
+pub(super) fn unnamed(
+    container: &ContainerInspectResponse,
+) -> impl Iterator<Item = UnnamedVolume<'_>> {
+    container.mounts.iter().flatten().filter_map(|mount| {
+        Some(UnnamedVolume {
+            name: mount.name.as_deref().filter(|name| is_unnamed(name))?,
+            target: mount.destination.as_deref()?,
+            data: Path::new(mount.source.as_deref()?),
+        })
+    })
+}
+
+fn record_as_kept(data: &Path) -> io::Result<()> {
+    let record = kept_record(data);
+    File::create(&record)?;
+    File::open(record.with_file_name(""))?.sync_all()
 }
 
 pub(super) fn name_of(container: &ContainerSummary) -> &str {

@@ -1,19 +1,23 @@
 //! The mounts of a task's container.
 
-use std::path::Path;
+use std::{collections::BTreeMap, os::unix::ffi::OsStrExt, path::Path};
 
 use muster_engine::{Mount, MountSource};
 use muster_images::Config;
 use muster_types::{
     assignment::Assignment,
     mount::{self, Propagation},
+    project,
 };
 
-use super::{Inner, define::rejected, volumes::Volumes};
+use super::{Inner, define::rejected, of_disk, volumes::Volumes};
 use crate::{
-    executor::{Result, anonymous_volumes},
+    executor::{ExecutorError, Result, anonymous_volumes},
     files,
 };
+
+/// Start of the name of a directory of the container that stands for a volume of its image.
+const IMAGE_VOLUME: &str = "image-volume-";
 
 pub(super) fn all(inner: &Inner, assignment: &Assignment, config: &Config) -> Result<Vec<Mount>> {
     let spec = &assignment.template.spec.container;
@@ -35,7 +39,7 @@ pub(super) fn all(inner: &Inner, assignment: &Assignment, config: &Config) -> Re
     for (number, target) in declared.into_iter().enumerate() {
         mounts.push(Mount {
             source: MountSource::Volume {
-                dir: own.join(format!("image-volume-{number}")),
+                dir: own.join(format!("{IMAGE_VOLUME}{number}")),
                 copies: true,
             },
             target,
@@ -50,6 +54,33 @@ pub(super) fn all(inner: &Inner, assignment: &Assignment, config: &Config) -> Re
         });
     }
     Ok(mounts)
+}
+
+/// Moves the volumes of the image from the container's directory to named ones. Its mounts follow their directories.
+/// Returns the names by their targets.
+pub(super) fn keep_image_volumes(
+    inner: &Inner,
+    assignment: &Assignment,
+    container: &str,
+) -> Result<BTreeMap<String, String>> {
+    let definition = inner.containers.definition(container).map_err(of_disk)?;
+    let prefix = inner.containers.dir(container).join(IMAGE_VOLUME);
+    let mut kept = BTreeMap::new();
+    for mount in definition.ok_or(ExecutorError::Gone)?.mounts {
+        if let MountSource::Volume { dir, .. } = &mount.source
+            && dir
+                .as_os_str()
+                .as_bytes()
+                .starts_with(prefix.as_os_str().as_bytes())
+        {
+            // With the task's id, no other volume of the cluster has the name.
+            let word = project::word(&mount.target, project::WORD_MAX);
+            let name = format!("{}.{}.{word}", assignment.service_name, assignment.task_id);
+            inner.volumes.adopt(&name, dir)?;
+            kept.insert(mount.target, name);
+        }
+    }
+    Ok(kept)
 }
 
 fn bind(path: &Path) -> MountSource {

@@ -3,7 +3,7 @@
 //! The first container that uses a volume decides its options. A later one that names others is
 //! rejected, because its application would write to another place than its user thinks.
 
-use super::{EmbeddedExecutor, Inner};
+use super::{EmbeddedExecutor, Inner, mounts};
 use crate::executor::{
     inventory::Inventory,
     volumes::{ForeignMount, NamedVolume, VolumeStore},
@@ -11,17 +11,17 @@ use crate::executor::{
 use async_trait::async_trait;
 use muster_files::{Durability, write_atomically};
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     fs, io,
     path::{Path, PathBuf},
     time::UNIX_EPOCH,
 };
 
 use muster_engine::MountSource;
-use muster_types::{host_storage::HostStorage, mount::VolumeOptions};
+use muster_types::{assignment::Assignment, host_storage::HostStorage, mount::VolumeOptions};
 
 use super::of_disk;
-use crate::executor::{ExecutorError, Result, inventory::VolumeDetails};
+use crate::executor::{ContainerId, ExecutorError, Result, inventory::VolumeDetails};
 
 /// File with the options of a volume.
 const OPTIONS: &str = "options.json";
@@ -80,6 +80,19 @@ impl Volumes {
             )));
         }
         self.known(name, options).map_err(of_disk)
+    }
+
+    /// Creates a volume from a directory on the same file system, unless it has been moved there already.
+    pub(super) fn adopt(&self, name: &str, files: &Path) -> Result<()> {
+        self.create(name, &VolumeOptions::default())?;
+        if !self.files(name).exists() {
+            fs::rename(files, self.files(name)).map_err(of_disk)?;
+        }
+        for dir in [self.dir.join(name), self.dir.clone()] {
+            let synced = fs::File::open(dir).and_then(|dir| dir.sync_all());
+            synced.map_err(of_disk)?;
+        }
+        Ok(())
     }
 
     /// Returns the source of a mount. Creates the volume if it does not exist.
@@ -224,6 +237,17 @@ impl VolumeStore for EmbeddedExecutor {
 
     async fn former_directory(&self, _creates: bool) -> Result<Option<PathBuf>> {
         Ok(Some(self.0.volumes.dir.join(FORMER)))
+    }
+
+    async fn keep_image_volumes(
+        &self,
+        assignment: &Assignment,
+        container: &ContainerId,
+    ) -> Result<BTreeMap<String, String>> {
+        let assignment = assignment.clone();
+        let container = container.0.clone();
+        self.blocking(move |inner| mounts::keep_image_volumes(inner, &assignment, &container))
+            .await?
     }
 
     async fn remove(&self, name: &str) -> Result<()> {

@@ -590,5 +590,6 @@ pub(crate) fn assignment(number: u128, env: &[&str]) -> Assignment {
         data_owner: None,
         has_private_ipc: false,
         skips_image_check: false,
+        is_confined: false,
     }
 }

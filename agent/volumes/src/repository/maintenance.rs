@@ -10,7 +10,7 @@ use rustic_core::{
 };
 
 use super::{
-    DEMAND, MOMENT, describe, is_dump,
+    DEFAULT, DEMAND, MOMENT, describe, is_dump,
     retention::{self, Role},
     size, snapshots, tag,
 };
@@ -176,6 +176,7 @@ pub(crate) fn retain(
         one.id != newest.id
             && tag(one, "owner") == Some(&job.owner)
             && is_dump(one) == is_dump(newest)
+            && has_same_retention(job, one)
     });
     let local = |one: &SnapshotFile| {
         one.time
@@ -205,6 +206,11 @@ pub(crate) fn retain(
     repository.delete_snapshots(&Vec::from_iter(
         forgotten.filter(|one| !is_protected(one)).map(|one| one.id),
     ))
+}
+
+/// Nobody has chosen the retention of the default backups, so it removes no others. A schedule counts them as its own.
+fn has_same_retention(job: &v1::VolumeJob, snapshot: &SnapshotFile) -> bool {
+    job.reason() != Reason::Default || tag(snapshot, "reason") == Some(DEFAULT)
 }
 
 /// Removes the data that no snapshot needs. While another program uses the repository, that is left to a later backup.

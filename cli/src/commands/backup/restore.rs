@@ -40,6 +40,9 @@ const QUEUE_MAX: usize = 8;
 /// Tasks on other nodes keep running. The new manager contacts the nodes at their addresses from
 /// the backup, and they continue as part of the cluster. Former managers continue as workers.
 ///
+/// Until one of them returns, or until `muster cluster update --replace-original`, the cluster counts as a
+/// rehearsal: its schedules and webhooks rest, and its containers reach nothing outside of their networks.
+///
 /// The restore is rejected while managers from the backup still run. It cannot detect managers that
 /// joined after the backup: stop their daemons first.
 #[derive(clap::Args, Clone, Debug)]
@@ -69,9 +72,7 @@ pub struct Args {
     /// lost. Stop managers that joined after the backup yourself.
     #[arg(long)]
     pub force: bool,
-    /// Start without the access tokens and join tokens of the backup
-    ///
-    /// Use it if a token was removed after the backup was made.
+    /// Remove the access tokens of the backup, which are otherwise suspended until `muster token confirm`
     #[arg(long)]
     pub revoke_tokens: bool,
     /// A file made by `muster backup`
@@ -106,6 +107,9 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
         .list_backup_stores(v1::ListBackupStoresRequest {})
         .await;
     let listed = listed.map(Response::into_inner).unwrap_or_default();
+    if listed.is_confined {
+        warn_of_decision(ProblemCause::ClusterConfined, context);
+    }
     if listed.avoids_shared_storage {
         context.out.warn(&[
             "tasks that may write to shared storage wait until another node of the backup returns; \
@@ -118,15 +122,7 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
         .into_iter()
         .filter(|store| store.is_inherited && !store.is_read_only)
     {
-        let problem = Problem::new(
-            SubjectKind::Cluster,
-            "",
-            ProblemCause::StoreInherited { store: store.name },
-        );
-        let (reason, next_step) = problem.reason_and_next_step();
-        context.out.warn(&[format!(
-            "this cluster needs a decision: {reason}; {next_step}"
-        )]);
+        warn_of_decision(ProblemCause::StoreInherited { store: store.name }, context);
     }
     if let Ok(listed) = daemon
         .routes()
@@ -143,20 +139,29 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
                 .into_inner()
                 .tokens
                 .into_iter()
+                .filter(|token| token.is_suspended)
                 .map(|token| token.name),
         )[..]
     {
         context.out.warn(&[format!(
-            "the backup has these tokens: {}; run `muster token rm` for each that was removed after it",
+            "these tokens are suspended, because they may have been removed after the backup: {}; run \
+             `muster token confirm` or `muster token rm` for each",
             names.join(", ")
         )]);
     }
     context.out.note(if args.revoke_tokens {
         "the access tokens and join tokens of the backup are revoked"
     } else {
-        "if a join token was replaced after the backup, run `muster join-token --rotate ROLE` again"
+        "the join tokens of the backup are revoked"
     });
     join_token::print_instructions(&daemon, Role::Manager, context).await
+}
+
+fn warn_of_decision(cause: ProblemCause, context: &mut Context<'_>) {
+    let (reason, next_step) = Problem::new(SubjectKind::Cluster, "", cause).reason_and_next_step();
+    context.out.warn(&[format!(
+        "this cluster needs a decision: {reason}; {next_step}"
+    )]);
 }
 
 /// Says which data a restored or recovered state waits for, and which it cannot wait for.

@@ -106,6 +106,14 @@ fn pretty(cluster: &Cluster) -> Lines {
         limit(spec.default_pids_limit, |pids| pids.to_string()),
     );
     lines.under(
+        "Backups",
+        if spec.are_backups_optional {
+            "optional"
+        } else {
+            "required"
+        },
+    );
+    lines.under(
         "No new privileges",
         if spec.no_new_privileges { "on" } else { "off" },
     );

@@ -122,6 +122,11 @@ pub struct Args {
     /// survives-host-loss rejects changes and scaling after which a lost node stops a service.
     #[arg(long, value_name = "PRACTICES", value_parser = PracticeList::parse)]
     pub require: Option<PracticeList>,
+    /// Whether data without a store for its backups is a problem: required (default) or optional
+    ///
+    /// Once the cluster has a store, each volume without a schedule gets a daily backup in both cases.
+    #[arg(long, value_name = "CHOICE", hide_possible_values = true)]
+    pub backups: Option<BackupRequirement>,
     /// Port at which managers accept tokens over TLS, or none (default)
     #[arg(long, value_name = "PORT", value_parser = access_port)]
     pub access_port: Option<u16>,
@@ -150,12 +155,18 @@ pub struct Args {
     /// generic-resources, privileged, security-opt, pid and ipc
     #[arg(long, value_name = "LIST", value_parser = privileges)]
     pub allow_privileges: Option<String>,
-    /// This cluster was restored, and the original is gone for good: continue its backups, and
-    /// write to its shared storage and its DNS zones
+    /// This cluster was restored, and the original is gone for good: let containers reach the outside, continue
+    /// its schedules, webhooks and backups, and write to its shared storage and its DNS zones
     #[arg(long)]
     pub replace_original: bool,
     #[command(flatten)]
     pub routing: super::routing::RoutingFlags,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub enum BackupRequirement {
+    Required,
+    Optional,
 }
 
 /// The practices of one flag. They have their own type, because clap expects a repeated flag for a
@@ -344,6 +355,7 @@ impl Args {
             || self.address_pool.is_some()
             || self.address_pool_mask_length.is_some()
             || self.require.is_some()
+            || self.backups.is_some()
     }
 
     /// Returns the settings with the given flags applied.
@@ -367,6 +379,9 @@ impl Args {
             },
             required: before.required,
             must_survive_host_loss: before.must_survive_host_loss,
+            are_backups_optional: self.backups.map_or(before.are_backups_optional, |choice| {
+                choice == BackupRequirement::Optional
+            }),
             as_written: before.as_written,
             no_new_privileges: self
                 .default_no_new_privileges

@@ -66,6 +66,7 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
             match backup.reason() {
                 Reason::Schedule => "schedule",
                 Reason::Demand => "demand",
+                Reason::Default => "default",
                 Reason::Unspecified => "-",
             }
             .to_owned(),

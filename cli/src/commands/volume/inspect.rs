@@ -82,6 +82,7 @@ fn object(volume: &v1::Volume) -> Value {
             "Keep": set(&backup.keep),
             "LabelsOf": set(&backup.labels_of),
             "Paused": backup.is_paused,
+            "DefaultStore": set(&backup.default_store),
             "NextAt": backup.next_at.map(time),
             "SucceededAt": backup.succeeded_at.map(time),
             "Error": set(&backup.error),
@@ -152,16 +153,23 @@ fn pretty(volume: &v1::Volume, now: Timestamp) -> String {
             .under("Store", &backup.store)
             .under("Method", &backup.method)
             .under("Schedule", &backup.schedule);
-        let next = backup
+        let paused = backup.is_paused.then(|| {
+            format!(
+                "paused until service {} mounts the volume",
+                backup.labels_of
+            )
+        });
+        let next = paused.or(backup
             .next_at
-            .map(|at| Timestamp::from_millis(at).to_string())
-            .or(backup.is_paused.then(|| {
-                format!(
-                    "paused until service {} mounts the volume",
-                    backup.labels_of
-                )
-            }));
+            .map(|at| Timestamp::from_millis(at).to_string()));
+        let default = (!backup.default_store.is_empty()).then(|| {
+            format!(
+                "a daily snapshot to store {}, while it has no schedule in effect",
+                backup.default_store
+            )
+        });
         lines
+            .under("Default", default.unwrap_or_default())
             .under("Next", next.unwrap_or_default())
             .under("Keep", &backup.keep)
             .under("Labels of", &backup.labels_of)

@@ -12,11 +12,12 @@ use crate::{context::Context, error::Error};
 #[command(after_help = "Examples:
   muster volume update --backup-store offsite --backup-schedule @daily --backup-keep daily=7 shop_db shop_redo
   muster volume update --verify-schedule @weekly shop_db
+  muster volume update --backup-schedule none shop_cache
   muster volume update --backup-rm shop_db")]
 pub struct Args {
     #[command(flatten)]
     pub backup: BackupFlags,
-    /// Remove the backup settings; the backups stay in their store
+    /// Return to the default, a daily snapshot; the earlier backups stay in their store
     #[arg(long)]
     pub backup_rm: bool,
     /// Names or ids of volumes
@@ -29,7 +30,7 @@ pub struct BackupFlags {
     /// Backup store (default: the only one)
     #[arg(long, value_name = "STORE")]
     pub backup_store: Option<String>,
-    /// When to back up, as in cron, such as "0 3 * * *" or @daily (default: only on demand)
+    /// When to back up, as in cron, such as "0 3 * * *" or @daily, or none (default: a daily snapshot)
     #[arg(long, value_name = "SCHEDULE")]
     pub backup_schedule: Option<String>,
     /// Time zone of both schedules, such as Europe/Berlin (default: UTC)

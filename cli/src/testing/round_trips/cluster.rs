@@ -127,6 +127,7 @@ fn only_named_settings_are_changed() {
         heartbeat_ms: 2_000,
         keep_for_ms: Some(30_000),
         must_survive_host_loss: Some(false),
+        are_backups_optional: Some(false),
         lease_ms: 10_000,
         default_memory_limit_bytes: 0,
         default_pids_limit: 64,

@@ -7,7 +7,6 @@
 use muster_types::{
     consent::{Loss, LossKind},
     file::FileKind,
-    project::{IMAGE_VOLUMES_LABEL, SCRATCH},
     service::{Service, ServiceSpec},
 };
 
@@ -87,14 +86,11 @@ fn removed_secrets(state: &State, change: &Change) -> Vec<Loss> {
             && secret.is_rotated()
             && !LossKind::OldSecret.is_accepted_by(&secret.spec.labels)
         {
-            losses.push(Loss {
-                kind: LossKind::OldSecret,
-                description: format!(
-                    "secret {} is removed, and no file may have its content from `muster secret update`",
-                    object.name
-                ),
-                owner: None,
-            });
+            let description = format!(
+                "secret {} is removed, and no file may have its content from `muster secret update`",
+                object.name
+            );
+            losses.push(Loss::new(LossKind::OldSecret, description));
         }
     }
     losses
@@ -125,11 +121,7 @@ fn kind_of<'a>(
         | DataEffect::Scattered(volume) => Some((LossKind::EmptyVolume, volume)),
         DataEffect::LeavesData(volume) | DataEffect::PathLeavesData { path: volume, .. } => {
             let is_needed = change.services().any(|(before, after)| {
-                let is_scratch = after
-                    .labels
-                    .get(IMAGE_VOLUMES_LABEL)
-                    .is_some_and(|choice| choice == SCRATCH);
-                !is_scratch
+                !after.has_scratch_volumes()
                     && before.is_some_and(|before| still_needs(state, before, after, volume))
             });
             is_needed.then_some((LossKind::EmptyVolume, volume))

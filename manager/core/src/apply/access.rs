@@ -103,6 +103,13 @@ pub(super) fn apply(
             access
                 .tokens
                 .retain(|_, session| session.parent != Some(*id));
+            access.suspended.remove(id);
+        }
+        AccessCommand::ConfirmToken { id } => {
+            if !access.tokens.contains_key(id) {
+                return Err(AccessError::NoToken(id.to_string()));
+            }
+            access.suspended.remove(id);
         }
         AccessCommand::Grant { stack, grants } => {
             check_room(

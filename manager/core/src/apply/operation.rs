@@ -71,15 +71,17 @@ pub(super) fn apply(
         // Tasks may wait for the decision about a store.
         OperationCommand::PutStore { store, is_update } => {
             stores::put(state, store, *is_update)?;
-            touched.every_service(state.services.keys().copied());
+            volume::touch_all(state, touched);
         }
         OperationCommand::ReplaceOriginal => {
             stores::replace_original(state);
             crate::routing::dns::set_inherited(state, false);
-            touched.every_service(state.services.keys().copied());
+            volume::touch_all(state, touched);
         }
         OperationCommand::RemoveStore { name } => stores::remove(state, name)?,
         OperationCommand::SetBackups(changes) => stores::set_backups(state, changes)?,
+        OperationCommand::FollowLabels(changes) => stores::follow_labels(state, changes),
+        OperationCommand::BeginDefaultBackups => stores::begin_default_backups(state, stamp.at),
         OperationCommand::SetCursor {
             subject,
             before,

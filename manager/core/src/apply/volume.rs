@@ -38,7 +38,16 @@ pub(super) fn apply(
                 .for_each(|name| state.volumes_mut().accept(name));
             touch_all(state, touched);
         }
-        VolumeCommand::NoteReturn { node } => stop_awaiting(state, *node, touched),
+        VolumeCommand::NoteReturn { node } => {
+            stop_awaiting(state, *node, touched);
+            // Version 0.3 waits for a report.
+            if state.uses_safe_defaults() {
+                note_node_of_original(state, *node, touched);
+            }
+        }
+        VolumeCommand::KeepImageVolumes { task, volumes } => {
+            super::image_volumes::keep(state, stamp, *task, volumes, touched)?;
+        }
         VolumeCommand::Report { node, changes } => {
             check_node(state, Some(*node))?;
             report(state, stamp, *node, changes, touched);
@@ -110,7 +119,16 @@ pub(super) fn apply(
     Ok(stamp.version())
 }
 
-fn touch_all(state: &State, touched: &mut TouchedObjects) {
+/// If a node of the original has changed over, this cluster is no rehearsal.
+fn note_node_of_original(state: &mut State, node: NodeId, touched: &mut TouchedObjects) {
+    let original = state.operations().original.as_ref();
+    if original.is_some_and(|original| original.nodes.contains(&node)) {
+        state.operations_mut().original = None;
+        touch_all(state, touched);
+    }
+}
+
+pub(super) fn touch_all(state: &State, touched: &mut TouchedObjects) {
     touched.every_service(state.services.keys().copied());
     touched.nodes.extend(state.nodes.keys());
 }
@@ -276,12 +294,7 @@ fn report(
         .nodes
         .extend(names.filter_map(|name| known.get(name)?.node));
     state.volumes_mut().note(node, changes);
-    // A node of the original has changed over, so this cluster is no rehearsal.
-    let original = state.operations().original.as_ref();
-    if original.is_some_and(|original| original.nodes.contains(&node)) {
-        state.operations_mut().original = None;
-        touched.every_service(state.services.keys().copied());
-    }
+    note_node_of_original(state, node, touched);
     for (name, copy) in changes {
         // A running task has pinned the path before its node had looked at it.
         let is_unmarked = |volume: &Volume| {

@@ -36,6 +36,10 @@ pub enum AccessCommand {
     RemoveToken {
         id: TokenId,
     },
+    /// Ends the suspension that a restore has begun.
+    ConfirmToken {
+        id: TokenId,
+    },
     Grant {
         stack: String,
         grants: BTreeSet<Grant>,
@@ -97,7 +101,7 @@ impl AccessCommand {
             Self::AddWebhook { webhook, .. } => {
                 !webhook.stacks.is_empty() || webhook.format > WebhookFormat::Heartbeat
             }
-            Self::NoteUse { .. } | Self::MuteWebhook { .. } => true,
+            Self::NoteUse { .. } | Self::MuteWebhook { .. } | Self::ConfirmToken { .. } => true,
             Self::OpenSession { .. }
             | Self::RemoveToken { .. }
             | Self::Grant { .. }

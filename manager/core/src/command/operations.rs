@@ -10,7 +10,7 @@ use muster_types::{
 use serde::{Deserialize, Serialize};
 
 use super::{Command, VolumeCommand};
-use crate::formats::{OPERATIONS, PROVENANCE};
+use crate::formats::{OPERATIONS, PROVENANCE, SAFE_DEFAULTS};
 use crate::state::{
     BackupStore, BackupSubject, LeftCopy, OperationFailure, OperationKind, OperationSpec,
     OperationStep, StepOutput,
@@ -63,11 +63,40 @@ pub enum OperationCommand {
     NoteOverdue(BackupSubject),
     /// Undoes a move whose target rejects the tasks. Void if one of them may have run there.
     Return(OperationId),
+    /// Stores what the labels of services say about the backups of these volumes. A volume that no longer has the
+    /// settings `before` is skipped.
+    FollowLabels(Vec<SettingsChange>),
+    /// The last node knows the default backups.
+    BeginDefaultBackups,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct SettingsChange {
+    pub volume: String,
+    pub before: Option<BackupSettings>,
+    pub after: Option<BackupSettings>,
 }
 
 impl OperationCommand {
     pub(super) fn format(&self) -> u16 {
         let is_newer = match self {
+            Self::FollowLabels(_) | Self::BeginDefaultBackups => return SAFE_DEFAULTS,
+            Self::Begin(spec)
+                if spec
+                    .backup_parts()
+                    .iter()
+                    .any(|part| part.policy.is_default || part.policy.declines_default) =>
+            {
+                return SAFE_DEFAULTS;
+            }
+            Self::SetBackups(changes)
+                if changes
+                    .iter()
+                    .filter_map(|(_, settings)| settings.as_ref())
+                    .any(|settings| settings.policy.declines_default) =>
+            {
+                return SAFE_DEFAULTS;
+            }
             Self::Begin(spec) => match &spec.kind {
                 OperationKind::Move { .. } => false,
                 OperationKind::Backup { reason, others, .. } => {

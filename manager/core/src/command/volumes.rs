@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 
 use muster_types::{
-    id::{NodeId, VolumeId},
+    id::{NodeId, TaskId, VolumeId},
     volume::{ExpectedContent, VolumeCopy},
 };
 use serde::{Deserialize, Serialize};
 
-use crate::formats::{PROVENANCE, VOLUMES};
+use crate::formats::{PROVENANCE, SAFE_DEFAULTS, VOLUMES};
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum VolumeCommand {
@@ -53,6 +53,12 @@ pub enum VolumeCommand {
     NoteReturn {
         node: NodeId,
     },
+    /// Gives the task's service the volumes in which its node keeps the data of the image's volumes, by their targets.
+    /// The task keeps running. Rejected unless it is still the service's only one.
+    KeepImageVolumes {
+        task: TaskId,
+        volumes: BTreeMap<String, String>,
+    },
 }
 
 impl VolumeCommand {
@@ -65,6 +71,7 @@ impl VolumeCommand {
         };
         match self {
             Self::Operation(command) => command.format(),
+            Self::KeepImageVolumes { .. } => SAFE_DEFAULTS,
             Self::Report { changes, .. } if changes.iter().any(is_newer) => PROVENANCE,
             Self::NoteAgent { .. } | Self::Accept { .. } | Self::NoteReturn { .. } => PROVENANCE,
             Self::Begin

@@ -85,6 +85,8 @@ pub enum LossCause {
         has_store: bool,
     },
     BackupDamaged,
+    /// Has the name of the store.
+    BackupOnSameHost(String),
     Backup {
         at: Timestamp,
         is_directory: bool,
@@ -244,6 +246,11 @@ impl LossCause {
                 "it has no backup, so its data would be lost with the disk".to_owned()
             }
             Self::BackupDamaged => "its backups are damaged".to_owned(),
+            Self::BackupOnSameHost(store) => {
+                format!(
+                    "store {store} is a directory of the same host, so its backups would be lost with it"
+                )
+            }
             Self::Backup { at, is_directory } => {
                 let place = if *is_directory {
                     ", and in a directory, which must not be on that host's disk"
@@ -315,6 +322,10 @@ impl LossCause {
                     "run `muster volume backup {name}`, and make sure that the volume has a schedule"
                 )
             }
+            Self::BackupOnSameHost(_) => format!(
+                "add a store on S3 or on a network file system with `muster backup-store add NAME URL`, and make it \
+                 the store of {name}"
+            ),
             Self::BackupDamaged => format!(
                 "back it up to another store with `muster volume backup --store STORE {name}`"
             ),

@@ -14,6 +14,7 @@ use muster_types::{
 };
 
 use super::{
+    default_backups::{self, DefaultBackup},
     groups, moves,
     verification::{self, VerificationRequest},
 };
@@ -51,7 +52,7 @@ const CLOCK_STEP_MAX: Duration = Duration::from_hours(3);
 /// The policies that are in effect.
 pub type Policies = BTreeMap<BackupSubject, (BackupPolicy, SettingsSource)>;
 
-/// Returns the policies of all writable stores, and of the volumes with data.
+/// Returns the policies of all writable stores, and of the volumes with data and settings.
 #[must_use]
 pub fn policies(state: &State) -> Policies {
     let mut policies = Policies::new();
@@ -108,6 +109,21 @@ pub fn policies(state: &State) -> Policies {
             BackupSubject::State(store.name.clone()),
             (policy, SettingsSource::Request { service: None }),
         );
+    }
+    policies
+}
+
+/// Returns the [`policies`] that the leader follows. The default backups take the place of those without a schedule.
+#[must_use]
+pub fn scheduled_policies(state: &State, now: Timestamp) -> Policies {
+    let mut policies = policies(state);
+    for (name, default) in default_backups::all(state, now) {
+        if let DefaultBackup::Daily(policy) = default {
+            policies.insert(
+                BackupSubject::Volume(name),
+                (policy, SettingsSource::Default),
+            );
+        }
     }
     policies
 }
@@ -311,11 +327,11 @@ fn lacks_supersession(view: ClusterView<'_>, store: &str) -> bool {
             .any(|(node, _)| state.volumes().to_supersede_on(node).next().is_some())
 }
 
-fn lacks_keys(state: &State, subject: &BackupSubject) -> bool {
+/// Returns whether the store's latest state has former keys, or access that has been revoked.
+fn lacks_access(state: &State, subject: &BackupSubject) -> bool {
     let record = state.operations().record(subject);
-    state
-        .keys()
-        .needs_backup_after(record.and_then(|record| record.attempt.as_ref()))
+    let attempt = record.and_then(|record| record.attempt.as_ref());
+    record.is_some_and(|record| record.lacks_revocation) || state.keys().needs_backup_after(attempt)
 }
 
 /// Returns whether a scheduled run has failed, and the time for its next attempt has come.
@@ -364,7 +380,8 @@ pub fn due(view: ClusterView<'_>, ids: &mut dyn IdSource) -> Vec<OperationComman
         liveness,
         now,
     } = view;
-    let (operations, policies) = (state.operations(), policies(state));
+    let operations = state.operations();
+    let policies = scheduled_policies(state, now);
     // An operation that waits for a disruption budget must not hold up the backups of other services.
     let working = operations
         .active
@@ -384,7 +401,7 @@ pub fn due(view: ClusterView<'_>, ids: &mut dyn IdSource) -> Vec<OperationComman
     let cursor_of = |subject: &BackupSubject| operations.record(subject)?.cursor.as_ref();
     let mut all = Vec::from_iter(all);
     all.sort_by_key(|subject| cursor_of(subject).map(|cursor| cursor.next));
-    let mut commands = Vec::new();
+    let mut commands = backup_settings::changes(state);
     for subject in all {
         let (policy, cursor) = (
             policies.get(&subject).map(|(policy, _)| policy),
@@ -395,7 +412,7 @@ pub fn due(view: ClusterView<'_>, ids: &mut dyn IdSource) -> Vec<OperationComman
             ScheduleCursor::new(&cursor.schedule, now + CLOCK_STEP_MAX).next < cursor.next
         };
         if cursor.map(|cursor| &cursor.schedule) != schedule || cursor.is_some_and(is_ahead) {
-            let after = schedule.map(|schedule| ScheduleCursor::new(schedule, now));
+            let after = policy.and_then(|policy| default_backups::first_cursor(policy, now));
             commands.push(OperationCommand::SetCursor {
                 subject,
                 before: cursor.cloned(),
@@ -413,7 +430,7 @@ pub fn due(view: ClusterView<'_>, ids: &mut dyn IdSource) -> Vec<OperationComman
         let is_needed = matches!(
             &subject,
             BackupSubject::State(store)
-                if lacks_state(state, store) || lacks_supersession(view, store) || lacks_keys(state, &subject)
+                if lacks_state(state, store) || lacks_supersession(view, store) || lacks_access(state, &subject)
         );
         if (cursor.due(now).is_some() || is_needed || is_retry_due(view, &subject, policy))
             && let Some(spec) = scheduled(

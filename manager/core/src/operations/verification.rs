@@ -116,7 +116,7 @@ fn service<'a>(
     // A stack that chooses the command must not get the secrets of another.
     let (stack, named) = match source {
         Some(SettingsSource::Labels { stack, .. }) => (Some(stack.as_deref()), named),
-        Some(SettingsSource::Request { .. }) | None => {
+        Some(SettingsSource::Request { .. } | SettingsSource::Default) | None => {
             let volume = state.volumes().get(name);
             (
                 volume.map(|volume| owner(&volume.labels)),

@@ -1,4 +1,4 @@
-//! Problems that nodes have measured: memory, disks, and the paths between them.
+//! Problems that nodes have measured: memory, disks, firewalls, and the paths between them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,6 +8,7 @@ use muster_types::{
     observation::{DiskUser, FullDisk, MemoryShortage, TrafficPath},
     problem::{Problem, ProblemCause, SubjectKind},
     show,
+    stack::owner,
 };
 
 use super::LeaderFacts;
@@ -67,7 +68,37 @@ pub(super) fn problems(state: &State, facts: &LeaderFacts<'_>) -> Vec<Problem> {
         causes.push((id, ProblemCause::NodeUnreachable { nodes, detail }));
     }
     let problem = |(node, cause)| Problem::new(SubjectKind::Node, facts.node_name(node), cause);
-    causes.into_iter().map(problem).collect()
+    let mut problems: Vec<Problem> = causes.into_iter().map(problem).collect();
+    problems.extend(of_exposed_ports(state, facts));
+    problems
+}
+
+fn of_exposed_ports(state: &State, facts: &LeaderFacts<'_>) -> Vec<Problem> {
+    let mut ports = BTreeMap::<_, (&str, Vec<String>)>::new();
+    for node in state.nodes().filter(|node| is_up(facts.liveness, node.id)) {
+        let observed = facts.liveness.observation(node.id);
+        for exposed in observed.iter().flat_map(|observed| &observed.exposed_ports) {
+            let key = (exposed.service, exposed.port, exposed.protocol);
+            let (_, nodes) = ports.entry(key).or_insert((&exposed.firewall, Vec::new()));
+            nodes.push(facts.node_name(node.id));
+        }
+    }
+    let mut problems = Vec::new();
+    for ((service, port, protocol), (firewall, nodes)) in ports {
+        let Some(service) = state.service(service) else {
+            continue;
+        };
+        let cause = ProblemCause::PortExposed {
+            nodes,
+            detail: format!("{port}/{protocol}"),
+            firewall: firewall.to_owned(),
+        };
+        problems.push(Problem {
+            stack: owner(&service.spec.labels).map(str::to_owned),
+            ..Problem::new(SubjectKind::Service, &service.spec.name, cause)
+        });
+    }
+    problems
 }
 
 fn memory(state: &State, node: &Node, shortage: Option<MemoryShortage>) -> Option<String> {

@@ -22,6 +22,9 @@ pub struct AccessState {
     /// By stack. They outlive the stack.
     pub grants: BTreeMap<String, BTreeSet<Grant>>,
     pub webhooks: BTreeMap<String, Webhook>,
+    /// The tokens of a restored state that no admin has confirmed.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub suspended: BTreeSet<TokenId>,
 }
 
 /// A self-signed certificate of the access port.

@@ -32,9 +32,20 @@ pub struct Operations {
     state_backups: BTreeMap<String, BackupRecord>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     verifications: BTreeMap<String, BackupRecord>,
-    /// Set while a restored cluster keeps off the shared storage of its original.
+    /// Set while a restored cluster keeps out of the way of its original.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub original: Option<OriginalCluster>,
+    /// Set once the last node knows them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub default_backups: Option<DefaultBackups>,
+}
+
+/// The beginning of the [default backups](crate::operations::default_backups).
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub struct DefaultBackups {
+    pub since: Timestamp,
+    /// The cluster had a store by then, so nobody has added it with these backups in mind.
+    pub had_store: bool,
 }
 
 /// The cluster from whose backup this one was restored.
@@ -43,6 +54,9 @@ pub struct OriginalCluster {
     pub nodes: BTreeSet<NodeId>,
     /// The storage that its services write to, and that may be outside of its hosts.
     pub shared: Vec<MountSource>,
+    /// See [`crate::state::State::is_confined`]. A restore by version 0.3 has not set it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub confines: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
@@ -145,6 +159,12 @@ pub struct BackupRecord {
     /// Id of a backup on which the command of a verification has failed since.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rejected: Option<String>,
+    /// The node on whose disk the latest backup is, if its store is a local directory.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub on_disk_of: Option<NodeId>,
+    /// Access was revoked after the latest backup of the state had begun.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub lacks_revocation: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

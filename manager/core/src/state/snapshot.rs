@@ -44,7 +44,7 @@ use crate::{
 /// Newest snapshot format. It is raised when managers of the previous release could not read a
 /// snapshot, and only together with the log format: a leader sends its snapshots to such managers
 /// too.
-pub const SNAPSHOT_FORMAT: u16 = 15;
+pub const SNAPSHOT_FORMAT: u16 = 16;
 
 /// Format that the first release reads and writes.
 const FIRST_RELEASE: u16 = 2;
@@ -67,12 +67,15 @@ const BEFORE_STACKS: u16 = 9;
 const BEFORE_ACCESS: u16 = 12;
 const BEFORE_RUNS: u16 = 13;
 const BEFORE_PROVENANCE: u16 = 14;
+const BEFORE_SAFE_DEFAULTS: u16 = 15;
 
 /// Returns the lowest format that can represent the state. Going back to the previous release thus
 /// works until a new feature is used.
 fn format(state: &State) -> u16 {
-    if state.uses_provenance() {
+    if state.uses_safe_defaults() {
         SNAPSHOT_FORMAT
+    } else if state.uses_provenance() {
+        BEFORE_SAFE_DEFAULTS
     } else if state.uses_runs() {
         BEFORE_PROVENANCE
     } else if state.newest_entry >= crate::formats::ACCESS {
@@ -550,6 +553,8 @@ mod tests {
         }
         state.newest_entry = crate::formats::RUNS;
         assert_eq!(Snapshot::of(&state).format, 14);
+        state.newest_entry = crate::formats::PROVENANCE;
+        assert_eq!(Snapshot::of(&state).format, 15);
         state.newest_entry = crate::formats::LOG_FORMAT;
         assert_eq!(Snapshot::of(&state).format, SNAPSHOT_FORMAT);
     }

@@ -2,17 +2,30 @@
 //!
 //! Labels come before an admin's settings. Without those, they outlive their service: only that
 //! service, its stack or the volume's stack withdraws them, by mounting the volume without any.
+//!
+//! `apply` parses no label, because managers with different parsers would reach different states. Readers get the
+//! settings from [`all`], and the leader proposes them with [`changes`]. The stored ones are what outlives a service, and
+//! what stays in effect if this version cannot read the labels.
 
 use std::{cell::LazyCell, collections::BTreeMap};
 
 use muster_types::{
-    backup::{BackupMethod, BackupPolicy, BackupSettings, LABEL_PREFIX, SettingsSource},
+    backup::{
+        self, BackupMethod, BackupPolicy, BackupSettings, LABEL_KEYS, LABEL_PREFIX, SettingsSource,
+    },
     service::Service,
     stack::owner,
     volume::{Pinning, Volume},
 };
 
-use crate::{state::State, volumes};
+use crate::{
+    command::{OperationCommand, SettingsChange},
+    state::State,
+    volumes::{self, MountedVolume},
+};
+
+/// Maximum number of volumes in one command. Each has two sets of settings, with commands of up to 16 KiB.
+const CHANGES_MAX: usize = 8;
 
 fn labels(service: &Service) -> impl Iterator<Item = (&String, &String)> {
     let all = service.spec.labels.iter();
@@ -34,18 +47,32 @@ pub struct LabelledPolicy<'a> {
     pub writes: bool,
 }
 
+/// Returns the volumes for which the service has labels, each with its name in them.
+fn labelled<'a>(
+    state: &'a State,
+    service: &'a Service,
+) -> impl Iterator<Item = (MountedVolume<'a>, &'a str)> {
+    let has_labels = labels(service).next().is_some();
+    let mounted = has_labels.then(|| volumes::of_service(state, service));
+    mounted.into_iter().flatten().filter_map(|mounted| {
+        let source = mounted.mount.data_source()?;
+        let has_label = |key: &&str| {
+            service
+                .spec
+                .labels
+                .contains_key(&backup::label(source, key))
+        };
+        let is_labelled = mounted.pinning != Pinning::Never && LABEL_KEYS.iter().any(has_label);
+        is_labelled.then_some((mounted, source))
+    })
+}
+
 /// Returns the valid policies in the service's labels.
 #[must_use]
 pub fn in_labels<'a>(state: &'a State, service: &'a Service) -> Vec<LabelledPolicy<'a>> {
-    if labels(service).next().is_none() {
-        return Vec::new();
-    }
-    let mounted =
-        volumes::of_service(state, service).filter(|mounted| mounted.pinning != Pinning::Never);
-    let found = mounted.filter_map(|mounted| {
-        let name = mounted.mount.data_source()?;
+    let found = labelled(state, service).filter_map(|(mounted, source)| {
         Some(LabelledPolicy {
-            policy: BackupPolicy::from_labels(&service.spec.labels, name).ok()??,
+            policy: BackupPolicy::from_labels(&service.spec.labels, source).ok()??,
             writes: !mounted.mount.read_only,
             volume: mounted.name.into_owned(),
             service,
@@ -54,12 +81,34 @@ pub fn in_labels<'a>(state: &'a State, service: &'a Service) -> Vec<LabelledPoli
     found.collect()
 }
 
+/// Returns whether the service has labels for the volume. Format 16 counts only those that it can read.
+fn has_labels(state: &State, service: &Service, volume: &str) -> bool {
+    if state.uses_safe_defaults() {
+        labelled(state, service).any(|(mounted, _)| mounted.name == volume)
+    } else {
+        let policies = in_labels(state, service);
+        policies.iter().any(|policy| policy.volume == volume)
+    }
+}
+
+pub(crate) fn service_with_labels<'a>(state: &'a State, volume: &str) -> Option<&'a Service> {
+    state
+        .services()
+        .find(|service| has_labels(state, service, volume))
+}
+
 /// Returns the present settings of all volumes.
 #[must_use]
 pub fn all(state: &State) -> BTreeMap<String, BackupSettings> {
+    let services: Vec<&Service> = state.services().collect();
+    with_services(state, &services)
+}
+
+/// Returns the settings that `apply` knows.
+pub(crate) fn stored(state: &State) -> BTreeMap<String, BackupSettings> {
     // Managers of earlier versions store none, and must reach the same state.
     if !state.uses_provenance() {
-        return with_services(state, &Vec::from_iter(state.services()));
+        return all(state);
     }
     let pinned = state.volumes().pinned();
     pinned
@@ -89,8 +138,14 @@ pub fn with_services(state: &State, services: &[&Service]) -> BTreeMap<String, B
             .volumes()
             .get(&one.volume)
             .and_then(|volume| volume.backup.as_ref());
+        let admins = stored.and_then(of_admin);
+        // Labels without a store need no grant, so they decline only the default.
+        if let Some(admins) = admins.clone().filter(|_| one.policy.store.is_empty()) {
+            all.entry(one.volume).or_insert(admins);
+            continue;
+        }
         all.entry(one.volume).or_insert_with(|| BackupSettings {
-            replaced: stored.and_then(of_admin).map(Box::new),
+            replaced: admins.map(Box::new),
             policy: one.policy,
             source: SettingsSource::Labels {
                 service: one.service.spec.name.clone(),
@@ -112,6 +167,7 @@ pub fn with_services(state: &State, services: &[&Service]) -> BTreeMap<String, B
         if volume.backup.is_some()
             && !all.contains_key(&volume.name)
             && let Some(kept) = kept(
+                state,
                 volume,
                 users.get(volume.name.as_str()).map_or(&[], Vec::as_slice),
             )
@@ -125,13 +181,21 @@ pub fn with_services(state: &State, services: &[&Service]) -> BTreeMap<String, B
 fn of_admin(stored: &BackupSettings) -> Option<BackupSettings> {
     match stored.source {
         SettingsSource::Request { .. } => Some(stored.clone()),
-        SettingsSource::Labels { .. } => stored.replaced.as_deref().cloned(),
+        SettingsSource::Labels { .. } | SettingsSource::Default => {
+            stored.replaced.as_deref().cloned()
+        }
     }
 }
 
-/// Returns what remains of the volume's settings if its users have no labels for it.
-fn kept(volume: &Volume, users: &[&Service]) -> Option<BackupSettings> {
+/// Returns what remains of the volume's settings if its users have no valid labels for it.
+fn kept(state: &State, volume: &Volume, users: &[&Service]) -> Option<BackupSettings> {
     let stored = volume.backup.clone()?;
+    if users
+        .iter()
+        .any(|user| has_labels(state, user, &volume.name))
+    {
+        return Some(stored);
+    }
     let (SettingsSource::Labels { service, stack }, None) = (&stored.source, &stored.replaced)
     else {
         return of_admin(&stored);
@@ -150,17 +214,38 @@ fn kept(volume: &Volume, users: &[&Service]) -> Option<BackupSettings> {
     })
 }
 
-/// Writes what the labels say now to the volumes.
-pub(crate) fn follow_labels(state: &mut State) {
-    if !state.uses_provenance() {
+fn differences(state: &State) -> Vec<SettingsChange> {
+    let mut all = all(state);
+    let changes = state.volumes().pinned().filter_map(|volume| {
+        let after = all.remove(&volume.name);
+        (after != volume.backup).then(|| SettingsChange {
+            volume: volume.name.clone(),
+            before: volume.backup.clone(),
+            after,
+        })
+    });
+    changes.collect()
+}
+
+/// Returns the commands that store what the labels say now.
+#[must_use]
+pub fn changes(state: &State) -> Vec<OperationCommand> {
+    if !state.uses_safe_defaults() {
+        return Vec::new();
+    }
+    let changes = differences(state);
+    let commands = changes.chunks(CHANGES_MAX);
+    commands
+        .map(|changes| OperationCommand::FollowLabels(changes.to_vec()))
+        .collect()
+}
+
+/// Writes what the labels say now to the volumes, as managers of version 0.3 do with each entry of their log.
+pub(crate) fn follow_labels_in_format_16(state: &mut State) {
+    if !state.uses_provenance() || state.uses_safe_defaults() {
         return;
     }
-    let mut all = with_services(state, &Vec::from_iter(state.services()));
-    let changed = Vec::from_iter(state.volumes().pinned().filter_map(|volume| {
-        let backup = all.remove(&volume.name);
-        (backup != volume.backup).then(|| (volume.name.clone(), backup))
-    }));
-    for (name, backup) in changed {
-        state.volumes_mut().set_backup(&name, backup);
+    for change in differences(state) {
+        state.volumes_mut().set_backup(&change.volume, change.after);
     }
 }

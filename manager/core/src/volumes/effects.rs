@@ -175,6 +175,10 @@ fn on_backups<'a>(
             .get(&volume)
             .filter(|next| !next.is_paused)
             .map(|next| &next.policy);
+        // Such a setting is the consent.
+        if next.is_some_and(|next| next.declines_default) {
+            return None;
+        }
         if own.schedule.is_some() && next.is_none_or(|next| next.schedule.is_none()) {
             return Some(DataEffect::LosesBackups(volume));
         }

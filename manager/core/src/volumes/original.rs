@@ -1,10 +1,11 @@
 //! Keeps a restored cluster from writing to storage that its original may still use, such as a database on NFS.
 //!
-//! A restore notes that storage. The note ends when the operator says that this cluster replaces
-//! the original, or when a node of the original reports to it.
+//! A restore notes that storage, and [confines](State::is_confined) the cluster. Both end when the operator says that
+//! this cluster replaces the original, or when a node of the original reports to it.
 
 use muster_types::{
     host_storage::HostStorage,
+    id::NodeId,
     mount::{Mount, MountSource, VolumeOptions, plain_path},
     service::Service,
     task::Template,
@@ -18,10 +19,13 @@ use crate::{
 };
 
 /// Returns what a saved state may share with its original.
-pub(crate) fn of_saved(state: &State) -> Option<OriginalCluster> {
+pub(crate) fn of_saved(state: &State) -> OriginalCluster {
     // The state of a rehearsal knows the first original.
     let mut original = state.operations().original.clone().unwrap_or_default();
-    original.nodes = state.nodes().map(|node| node.id).collect();
+    if !original.confines {
+        original.nodes = state.nodes().map(|node| node.id).collect();
+        original.confines = true;
+    }
     for service in state.services() {
         let mounts = service.spec.task.container.mounts.iter();
         let suspected = mounts.filter(|mount| may_be_shared(state, service, mount));
@@ -33,7 +37,14 @@ pub(crate) fn of_saved(state: &State) -> Option<OriginalCluster> {
             }
         }
     }
-    (!original.shared.is_empty()).then_some(original)
+    original
+}
+
+/// Returns whether the tasks of this node may reach nothing outside. A node of the original ends the confinement with
+/// its first report, and its tasks must keep their connections until then.
+pub(crate) fn confines(state: &State, node: NodeId) -> bool {
+    let original = state.operations().original.as_ref();
+    original.is_some_and(|original| original.confines && !original.nodes.contains(&node))
 }
 
 /// Returns the name of storage of the original that the template writes to.

@@ -1,5 +1,7 @@
 //! Moves, drains and schedules, with the real planner and jobs that the test controls.
 
+mod defaults;
+
 use std::time::Duration;
 
 use muster_core::{

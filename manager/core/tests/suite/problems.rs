@@ -71,6 +71,7 @@ impl TestCluster {
         let world = self.world.as_ref().expect("a world");
         let nodes = world.state.nodes();
         let facts = LeaderFacts {
+            volume_sizes: &BTreeMap::new(),
             routes: &Default::default(),
             nodes_without_routes: &[],
             dead_ports: &Default::default(),

@@ -297,7 +297,7 @@ fn dispatch(check: &mut RequestCheck<'_>, message: &mut Bytes) -> Verdict {
                 muster_types::show::duration(std::time::Duration::from_millis(it.duration_ms));
             check.name(&muster_types::access::check_name(&it.name).unwrap_or_default())
         }),
-        Rpc::RemoveToken | Rpc::RemoveWebhook | Rpc::TestWebhook => {
+        Rpc::RemoveToken | Rpc::ConfirmToken | Rpc::RemoveWebhook | Rpc::TestWebhook => {
             with!(|it: AccessObjectName| {
                 // A user may have pasted a token or a URL instead of its name.
                 check.name(&muster_types::access::check_name(&it.name).unwrap_or_default())

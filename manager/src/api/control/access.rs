@@ -19,6 +19,7 @@ use muster_proto::v1::{
 };
 use muster_types::{
     access::{self, AccessRole, AccessToken, EVERY_STACK, Grant, LOGIN_VALIDITY, TokenKind},
+    id::TokenId,
     lock::MutexExt,
     parse, stack,
     time::{DURATION_MAX, Timestamp},
@@ -119,6 +120,30 @@ impl Control {
         self.prepare_format(&command).await?;
         self.propose(context.first(), command).await?;
         Ok(Response::new(v1::AccessChanged {}))
+    }
+
+    /// The request has the name of a token, or an id.
+    async fn change_token(
+        &self,
+        request: Request<v1::AccessObjectName>,
+        command: fn(TokenId) -> AccessCommand,
+    ) -> RpcResult<v1::AccessChanged> {
+        let context = self.context(&request)?;
+        let name = request.into_inner().name;
+        self.up_to_date().await?;
+        let find = |state: &State| {
+            let is_named = |token: &&AccessToken| {
+                token.kind == TokenKind::Token && token.name == name || name.parse() == Ok(token.id)
+            };
+            let token = state.access().tokens.values().find(is_named);
+            token
+                .map(|token| token.id)
+                .ok_or_else(|| status::rejected(&AccessError::NoToken(name.clone()).into()))
+        };
+        match self.inspect(context.first(), find)? {
+            Repetition::New(id) => self.change_access(context, command(id)).await,
+            Repetition::Done(_) => Ok(Response::new(v1::AccessChanged {})),
+        }
     }
 
     async fn new_token(
@@ -283,6 +308,7 @@ impl Access for Control {
                     .map(Timestamp::millis),
                 created_by: token.created_by.clone(),
                 is_session: token.kind != TokenKind::Token,
+                is_suspended: state.access().suspended.contains(&token.id),
             });
             v1::ListTokensResponse {
                 tokens: tokens.collect(),
@@ -295,24 +321,16 @@ impl Access for Control {
         &self,
         request: Request<v1::AccessObjectName>,
     ) -> RpcResult<v1::AccessChanged> {
-        let (context, name) = (self.context(&request)?, request.into_inner().name);
-        self.up_to_date().await?;
-        let find = |state: &State| {
-            let is_it = |token: &&AccessToken| {
-                token.kind == TokenKind::Token && token.name == name || name.parse() == Ok(token.id)
-            };
-            let token = state.access().tokens.values().find(is_it);
-            token
-                .map(|token| token.id)
-                .ok_or_else(|| status::rejected(&AccessError::NoToken(name.clone()).into()))
-        };
-        match self.inspect(context.first(), find)? {
-            Repetition::New(id) => {
-                self.change_access(context, AccessCommand::RemoveToken { id })
-                    .await
-            }
-            Repetition::Done(_) => Ok(Response::new(v1::AccessChanged {})),
-        }
+        self.change_token(request, |id| AccessCommand::RemoveToken { id })
+            .await
+    }
+
+    async fn confirm_token(
+        &self,
+        request: Request<v1::AccessObjectName>,
+    ) -> RpcResult<v1::AccessChanged> {
+        self.change_token(request, |id| AccessCommand::ConfirmToken { id })
+            .await
     }
 
     async fn create_login(

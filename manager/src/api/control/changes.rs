@@ -82,21 +82,29 @@ pub(super) fn admit(
 
 /// Like [`admit`], for a change of the cluster's settings for routes.
 pub(super) fn reviewed(review: RouteReview) -> Result<Vec<String>, Status> {
+    let opened = review.opened.into_iter();
+    let losses = opened.map(|(_, description)| Loss::new(LossKind::OpenRoute, description));
     let mut warnings = Vec::from_iter(review.warnings);
-    let mut refused = Vec::new();
-    for (_, description) in review.opened {
-        if consent::is_given(LossKind::OpenRoute) {
-            warnings.push(description);
-        } else {
-            refused.push(Loss {
-                kind: LossKind::OpenRoute,
-                description,
-                owner: None,
-            });
-        }
-    }
-    reject(Vec::from_iter(review.errors), &refused)?;
+    warnings.extend(settle(Vec::from_iter(review.errors), losses)?);
     Ok(warnings)
+}
+
+/// Fails unless the caller accepts these losses. Returns them as warnings.
+pub(super) fn require_consent(
+    losses: impl IntoIterator<Item = Loss>,
+) -> Result<Vec<String>, Status> {
+    settle(Vec::new(), losses)
+}
+
+fn settle(
+    errors: Vec<String>,
+    losses: impl IntoIterator<Item = Loss>,
+) -> Result<Vec<String>, Status> {
+    let (accepted, refused): (Vec<_>, Vec<_>) = losses
+        .into_iter()
+        .partition(|loss| consent::is_given(loss.kind));
+    reject(errors, &refused)?;
+    Ok(accepted.into_iter().map(|loss| loss.description).collect())
 }
 
 /// Fails if there is any reason. If consent settles all of them, the status says so, and the client can ask for it.

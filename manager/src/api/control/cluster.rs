@@ -30,6 +30,7 @@ impl Control {
         })?;
         let names_keep_for = wire.keep_for_ms.is_some();
         let must_survive = wire.must_survive_host_loss;
+        let are_backups_optional = wire.are_backups_optional;
         let mut spec = ClusterSpec::try_from(wire).map_err(|error| status::malformed(&error))?;
         validate::cluster_spec(&spec).map_err(|error| status::malformed(&error))?;
         self.up_to_date().await?;
@@ -63,6 +64,8 @@ impl Control {
                 spec.no_new_privileges = no_new_privileges.unwrap_or(current.no_new_privileges);
                 spec.must_survive_host_loss =
                     must_survive.unwrap_or(current.must_survive_host_loss);
+                spec.are_backups_optional =
+                    are_backups_optional.unwrap_or(current.are_backups_optional);
                 current_call::describe(changed_settings(&current, &spec));
                 let version = Version(request.version);
                 self.propose(
@@ -99,6 +102,7 @@ fn changed_settings(before: &ClusterSpec, after: &ClusterSpec) -> String {
         address_pool,
         required,
         must_survive_host_loss,
+        are_backups_optional,
         no_new_privileges
     );
     Vec::from_iter(names.into_iter().flatten()).join(", ")

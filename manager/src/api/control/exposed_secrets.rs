@@ -1,10 +1,11 @@
-//! Recognizes the content that a credential had before a rotation of the keys, and warns of its return (ADR 41).
+//! Recognizes the content that a credential had before a rotation of the keys, whose return needs consent (ADR 41).
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use muster_core::{change::Change, keys::ExposedKind, state::State};
 use muster_proto::v1;
 use muster_types::{
+    consent::{Loss, LossKind},
     file::{FileKind, FilePin, SealedContent, StoredFile},
     service::ServiceSpec,
     stack::owner,
@@ -111,13 +112,13 @@ impl Control {
             .any(|one| known.exposed_secrets.contains(&one))
     }
 
-    /// Returns the warnings of a deployment or a rollback. `after` has the files that the change leads to.
-    pub(super) fn exposure_warnings(
+    /// Returns the losses of a deployment or a rollback. `after` has the files that the change leads to.
+    pub(super) fn exposure_losses(
         &self,
         before: &State,
         after: &State,
         change: &Change,
-    ) -> Vec<String> {
+    ) -> Vec<Loss> {
         let mounted = change.services().flat_map(|(old, new)| {
             pins(new).filter(move |pin| old.is_none_or(|old| pins(old).all(|had| had != *pin)))
         });
@@ -136,19 +137,19 @@ impl Control {
                 is_exposed.then_some(file.spec.name.as_str())
             })
             .collect();
-        names.into_iter().map(warning).collect()
+        names.into_iter().map(loss).collect()
     }
 
-    /// Returns the warning of `secret update`.
-    pub(super) fn content_warning(
+    /// Returns the loss of `secret update`.
+    pub(super) fn content_loss(
         &self,
         file: &StoredFile,
         request: &v1::UpdateFileRequest,
-    ) -> Option<String> {
+    ) -> Option<Loss> {
         let content = request.content.as_ref()?;
         let is_exposed = |state: &State| self.is_visibly_exposed(state, file, &content.bytes);
         (file.spec.kind == FileKind::Secret && self.handle.replica.read(is_exposed))
-            .then(|| warning(&file.spec.name))
+            .then(|| loss(&file.spec.name))
     }
 
     /// A token for some stacks learns only about this secret's history. It could otherwise test guesses at the secrets
@@ -179,9 +180,10 @@ fn pins(spec: &ServiceSpec) -> impl Iterator<Item = FilePin> {
     spec.task.container.files.iter().filter_map(|file| file.pin)
 }
 
-fn warning(secret: &str) -> String {
-    format!(
+fn loss(secret: &str) -> Loss {
+    let description = format!(
         "secret {secret} gets content from before `muster cluster rotate-keys`, which may have leaked; \
          deploy its stack with new content, or run `muster secret update {secret} FILE`"
-    )
+    );
+    Loss::new(LossKind::OldSecret, description)
 }

@@ -104,10 +104,10 @@ impl Control {
                 let command = self.admit_file_update(&file, &request)?;
                 let replica = &self.handle.replica;
                 let change = replica.read(|state| Change::of_command(state, &command));
-                let remarks = Remarks::of_losses(self.losses_in_containers(&change).await);
+                let mut remarks = Remarks::of_losses(self.losses_in_containers(&change).await);
+                remarks.losses.extend(self.content_loss(&file, &request));
                 warnings
                     .extend(replica.read(|state| changes::admit(state, &change, &[], remarks))?);
-                warnings.extend(self.content_warning(&file, &request));
                 self.prepare_for_logic(&file.spec, request.content.as_ref())
                     .await?;
                 let has_history = owner(&file.spec.labels).is_some_and(|stack| {

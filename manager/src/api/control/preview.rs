@@ -171,7 +171,7 @@ impl Control {
                 Repetition::New(AdmittedChange {
                     id: None,
                     command: self.admit_file_update(&file, &request)?,
-                    warnings: Vec::from_iter(self.content_warning(&file, &request)),
+                    warnings: super::changes::require_consent(self.content_loss(&file, &request))?,
                 })
             }
             None => {

@@ -119,6 +119,7 @@ impl Handle {
             probers: &self.probers(),
             foreign_writers: &self.sessions.foreign_writers(),
             missed_writes: &self.sessions.missed_writes(),
+            volume_sizes: &self.sessions.volume_sizes(state),
             routes: &self.route_table(state),
         };
         let mut problems = problems::list(state, &facts);

@@ -1,6 +1,6 @@
 //! The way from a call to the replicated state and back.
 
-use muster_core::{command::Command, formats::PROVENANCE, state::State};
+use muster_core::{command::Command, formats::PROVENANCE, state::State, volumes::backup_settings};
 use muster_types::{id::RequestId, version::Version};
 use tonic::Status;
 
@@ -29,9 +29,32 @@ impl Control {
             self.check_first(&command)?;
             Box::pin(self.try_provenance()).await?;
         }
+        self.store_backup_settings(&command).await?;
         let outcome = self.handle.replica.propose_as(request, command).await;
         outcome
             .map_err(|error| status::unproposed(&error))
             .and_then(status::accepted)
+    }
+
+    /// The leader's loop stores the settings of labels within a second. A command that can take those labels away, or
+    /// that depends on the stored settings, must not overtake it.
+    async fn store_backup_settings(&self, command: &Command) -> Result<(), Status> {
+        let is_concerned = matches!(
+            command,
+            Command::UpdateService { .. }
+                | Command::RollbackService { .. }
+                | Command::RemoveService { .. }
+                | Command::Stack(_)
+                | Command::Volumes(_)
+        );
+        let replica = &self.handle.replica;
+        if !is_concerned || replica.read(|state| state.volumes().pinned().next().is_none()) {
+            return Ok(());
+        }
+        for change in replica.read(backup_settings::changes) {
+            let stored = replica.propose(change.into()).await;
+            stored.map_err(|error| status::unproposed(&error))?;
+        }
+        Ok(())
     }
 }

@@ -18,6 +18,7 @@ use muster_core::{
 };
 use muster_proto::v1::{self, certificate_info::Issuer, routes_server};
 use muster_types::{
+    consent::{Loss, LossKind},
     endpoint::Protocol,
     file::FileKind,
     parse,
@@ -442,15 +443,16 @@ impl routes_server::Routes for Control {
     ) -> RpcResult<v1::RoutingChanged> {
         let (context, name) = (self.context(&request)?, name_in(&request)?);
         let (harmed, _) = self.judge_replacement(&name, None).await?;
-        let warning = harmed.map(|hosts| {
-            format!("there is no public certificate for {hosts} now; check `muster cert ls`")
+        let loss = harmed.map(|hosts| {
+            let description = format!(
+                "{hosts} would have no certificate that clients accept; add another one with `muster cert add`, \
+                 or get automatic ones with `muster cluster update --acme-email ADDRESS`"
+            );
+            Loss::new(LossKind::NoCertificate, description)
         });
-        self.change_routing(
-            context,
-            RoutingCommand::RemoveOwn { name },
-            Vec::from_iter(warning),
-        )
-        .await
+        let warnings = super::changes::require_consent(loss)?;
+        self.change_routing(context, RoutingCommand::RemoveOwn { name }, warnings)
+            .await
     }
 
     async fn renew_certificate(

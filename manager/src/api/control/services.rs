@@ -381,10 +381,12 @@ impl Control {
             let Service { id, version, .. } =
                 current(state, &request.id, Version(request.version))?;
             let command = Command::RollbackService { id, version };
-            let mut warnings =
-                changes::admit_command(state, &command, Remarks::of_losses(losses.clone()))?;
             let change = Change::of_command(state, &command);
-            warnings.extend(self.exposure_warnings(state, state, &change));
+            let mut remarks = Remarks::of_losses(losses.clone());
+            remarks
+                .losses
+                .extend(self.exposure_losses(state, state, &change));
+            let warnings = changes::admit_command(state, &command, remarks)?;
             Ok(AdmittedChange {
                 id: Some(id),
                 command,

@@ -292,10 +292,11 @@ impl Control {
         remarks
             .losses
             .extend(self.losses_in_containers(&plan.change).await);
-        let mut warnings = changes::admit(&state, &plan.change, &plan.data_effects, remarks)?;
         if let Some(after) = &plan.result {
-            warnings.extend(self.exposure_warnings(&state, after, &plan.change));
+            let exposures = self.exposure_losses(&state, after, &plan.change);
+            remarks.losses.extend(exposures);
         }
+        let mut warnings = changes::admit(&state, &plan.change, &plan.data_effects, remarks)?;
         if let Some(admitted) = of_losses {
             warnings.extend(admitted.map_err(|errors| changes::unsurvivable(&errors))?);
         }

@@ -2,6 +2,7 @@
 
 mod admission;
 mod backup;
+mod backup_status;
 mod former;
 mod labels;
 mod listing;
@@ -23,6 +24,7 @@ use std::{
 use futures_util::future::join_all;
 use muster_core::{
     command::{Command, VolumeCommand},
+    operations::default_backups::{self, DefaultBackup},
     rejection::OperationError,
     state::State,
     volumes,
@@ -94,7 +96,7 @@ impl Volumes for Control {
         let mut volumes = self
             .handle
             .replica
-            .read(|state| listing::volumes(state, &down, &names));
+            .read(|state| listing::volumes(state, &down, &names, self.handle.platform.clock.now()));
         if with_sizes {
             listing::add_details(&mut volumes, &sessions);
         }
@@ -301,7 +303,7 @@ impl Control {
     }
 
     /// A writer may have stopped since the last survey, as in a takeover from Compose. Missed writes may
-    /// have been exported.
+    /// have been exported. The announcement of default backups has the sizes.
     pub(super) async fn refresh_volume_problems(&self) {
         let by_node = self.handle.sessions.foreign_writers().into_values();
         let mut names = BTreeSet::from_iter(by_node.flat_map(BTreeMap::into_keys));
@@ -312,6 +314,16 @@ impl Control {
             .read(|state| names.retain(|name| state.volumes().get(name).is_some()));
         if !names.is_empty() {
             self.survey(&Vec::from_iter(names), false, LIST_WAIT).await;
+        }
+        let now = self.handle.platform.clock.now();
+        let mut defaults = self
+            .handle
+            .replica
+            .read(|state| default_backups::all(state, now));
+        defaults.retain(|_, default| matches!(default, DefaultBackup::Announced { .. }));
+        if !defaults.is_empty() {
+            let names: Vec<String> = defaults.into_keys().collect();
+            self.survey(&names, true, LIST_WAIT).await;
         }
     }
 

@@ -143,6 +143,9 @@ pub(super) fn of(
             let mut service = None;
             match reason {
                 None => {}
+                Some(BackupReason::Schedule) if policy.is_default => {
+                    job.set_reason(Reason::Default)
+                }
                 Some(BackupReason::Schedule) => job.set_reason(Reason::Schedule),
                 Some(BackupReason::Demand(demand)) => {
                     job.set_reason(Reason::Demand);

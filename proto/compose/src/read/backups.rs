@@ -32,6 +32,17 @@ pub(super) fn read(
     findings: &mut Findings,
 ) -> Option<VolumeBackup> {
     let (at, path) = (own.get("backup")?.key, own.path("backup"));
+    if own.get("backup")?.as_text() == Some(backup::NO_SCHEDULE) {
+        let schedule = backup::label(volume, "schedule");
+        return Some(VolumeBackup {
+            volume: volume.to_owned(),
+            at,
+            path,
+            labels: BTreeMap::from([(schedule, backup::NO_SCHEDULE.to_owned())]),
+            service: None,
+            has_command: false,
+        });
+    }
     let fields = own.below("backup", keys::BACKUP, findings)?;
     let mut labels = BTreeMap::from([(backup::label(volume, "store"), String::new())]);
     let verify = fields.below("verify", keys::BACKUP_VERIFY, findings);
@@ -116,6 +127,8 @@ pub(super) fn attach(backups: &[VolumeBackup], stack: &mut Stack, findings: &mut
                 &backup.path,
                 "this has no effect: no service mounts the volume",
             ),
+            // Such a volume gets no backups anyway.
+            Some(Pinning::Never) if backup::decline_default(&backup.labels) => {}
             Some(Pinning::Never) => {
                 findings.error(
                     backup.at,

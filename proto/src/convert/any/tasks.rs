@@ -58,6 +58,7 @@ pub(crate) fn assignment() -> impl Strategy<Value = Assignment> {
                 data_owner: None,
                 has_private_ipc: false,
                 skips_image_check: false,
+                is_confined: false,
             }
         })
 }

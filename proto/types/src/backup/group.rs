@@ -14,11 +14,15 @@ pub fn warning(spec: &ServiceSpec) -> Option<String> {
         !spec.mode.is_job() && mount.is_exclusive() && spec.pinning(mount) == Some(Pinning::Always)
     });
     let policy = |name| BackupPolicy::from_labels(&spec.labels, name).ok().flatten();
-    let all = Vec::from_iter(
-        written
-            .filter_map(Mount::data_source)
-            .map(|name| (name, policy(name))),
-    );
+    let all: Vec<_> = written
+        .filter_map(Mount::data_source)
+        .map(|name| (name, policy(name)))
+        .filter(|(_, policy)| {
+            policy
+                .as_ref()
+                .is_none_or(|policy| !policy.store.is_empty())
+        })
+        .collect();
     let (name, own) = all.iter().find_map(|(name, own)| {
         Some((name, own.as_ref().filter(|own| own.method.has_moment())?))
     })?;

@@ -143,6 +143,8 @@ impl Problem {
         | Cause::BackupOverdue { store: part }
         | Cause::StoreInherited { store: part }
         | Cause::TokenExpires { token: part, .. }
+        | Cause::TokenSuspended { token: part }
+        | Cause::PortExposed { detail: part, .. }
         | Cause::WebhookFailed { webhook: part, .. } = &self.cause
         {
             return format!("{id}/{part}");

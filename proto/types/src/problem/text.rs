@@ -1,6 +1,6 @@
 //! The reason and the next step of each problem, in words.
 
-use super::{LastBackup, Problem, ProblemCause as Cause, ProblemSubject, data};
+use super::{LastBackup, Problem, ProblemCause as Cause, ProblemSubject, data, protection};
 use crate::volume::{ForeignWriter, SHARES_DATA_LABEL};
 use crate::waiting::VolumeObstacle;
 use crate::{endpoint::ClosedReason, show};
@@ -394,17 +394,14 @@ impl Problem {
                     backup_command(&self.subject, store)
                 ),
             ),
-            Cause::StoreInherited { store } => (
-                format!(
-                    "it was restored, and makes no scheduled backups to store {store} while the \
-                     original may still run"
-                ),
-                format!(
-                    "run `muster backup-store update --replace-original {store}` if the original \
-                     is gone for good, or `muster backup-store update --read-only {store}` for a \
-                     rehearsal"
-                ),
-            ),
+            Cause::BackupMissing => protection::backup_missing(name),
+            Cause::BackupAnnounced { store, size_bytes, begins_at } => {
+                protection::backup_announced(name, store, *size_bytes, *begins_at)
+            }
+            Cause::StoreInherited { store } => protection::store_inherited(store),
+            Cause::ClusterConfined => protection::cluster_confined(),
+            Cause::TokenSuspended { token } => protection::token_suspended(token),
+            Cause::PortExposed { detail, firewall, .. } => protection::exposed(detail, firewall, &affected),
             Cause::RouteClosed { route, detail } => (
                 with(&format!("its route {route} is closed"), detail),
                 "fix the cause, and check `muster route ls`".to_owned(),

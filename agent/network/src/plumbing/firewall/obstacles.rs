@@ -99,6 +99,13 @@ impl Firewalls {
         iptables.chain(nftables).collect()
     }
 
+    /// Returns the name of a firewall that denies connections from other hosts to this port.
+    #[must_use]
+    pub fn denying(&self, protocol: Protocol, port: u16) -> Option<String> {
+        let filter = self.closing(protocol, port).into_iter().next()?;
+        Some(filter.name())
+    }
+
     /// Returns a sentence for each firewall that keeps other nodes from this TCP port.
     #[must_use]
     pub fn against_nodes(&self, port: u16) -> Vec<String> {
@@ -198,12 +205,11 @@ impl Firewalls {
             Some((port.parse::<u16>().ok()?, protocol))
         });
         let sentence = |(port, protocol)| {
-            let filter = self.closing(protocol, port).into_iter().next()?;
+            let firewall = self.denying(protocol, port)?;
             Some(format!(
                 "port {port}/{protocol} is published with mode=host, which bypasses the rules of \
-                 {} for incoming connections; if it must not be open to everybody, publish it \
-                 with host_ip=ADDRESS or in ingress mode",
-                filter.name()
+                 {firewall} for incoming connections; if it must not be open to everybody, publish it \
+                 with host_ip=ADDRESS or in ingress mode"
             ))
         };
         let ports: BTreeSet<_> = ports.collect();

@@ -158,6 +158,7 @@ impl DockerHarness {
             data_owner: None,
             has_private_ipc: false,
             skips_image_check: false,
+            is_confined: false,
         }
     }
 

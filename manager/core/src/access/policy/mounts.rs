@@ -118,7 +118,9 @@ impl<'a> PolicyCheck<'a> {
         let stack = stack_of(service);
         for mount in &service.task.container.mounts {
             if let Some(name) = mount.data_source()
-                && service.labels.contains_key(&backup::label(name, "store"))
+                && backup::LABEL_KEYS
+                    .iter()
+                    .any(|key| service.labels.contains_key(&backup::label(name, key)))
             {
                 let is_foreign = if is_path(name) {
                     let pinned = self.state.volumes().pinned();

@@ -8,12 +8,14 @@ use muster_types::{
 
 use crate::{
     apply::TouchedObjects,
+    command::SettingsChange,
     events,
     operations::backups,
     rejection::OperationError,
     state::{
-        BackupPart, BackupRecord, BackupStore, BackupSubject, Maintenance, OperationFailure,
-        OperationKind, OperationSpec, OperationStep, State, VerifiedBackup, VolumeOperation,
+        BackupPart, BackupRecord, BackupStore, BackupSubject, DefaultBackups, Maintenance,
+        OperationFailure, OperationKind, OperationSpec, OperationStep, State, VerifiedBackup,
+        VolumeOperation,
     },
     volumes::backup_settings,
 };
@@ -110,7 +112,7 @@ pub(super) fn remove(state: &mut State, name: &str) -> Result<(), OperationError
             volume: volume.name.clone(),
         });
     }
-    let mut users = backup_settings::all(state);
+    let mut users = backup_settings::stored(state);
     users.retain(|_, settings| settings.policy.store == name);
     if let Some((volume, _)) = users.iter().find(|(_, settings)| !settings.is_paused) {
         let user = format!(
@@ -132,20 +134,18 @@ pub(super) fn set_backups(
     state: &mut State,
     changes: &[(String, Option<BackupSettings>)],
 ) -> Result<(), OperationError> {
-    let labelled = Vec::from_iter(
-        state
-            .services()
-            .flat_map(|service| backup_settings::in_labels(state, service)),
-    );
     for (name, backup) in changes {
         if state.volumes().get(name).is_none() {
             return Err(OperationError::NotPinned(name.clone()));
         }
-        if let Some(one) = labelled.iter().find(|one| one.volume == *name) {
-            let (name, service) = (name.clone(), one.service.spec.name.clone());
-            return Err(OperationError::SetByLabels { name, service });
+        if let Some(service) = backup_settings::service_with_labels(state, name) {
+            return Err(OperationError::SetByLabels {
+                name: name.clone(),
+                service: service.spec.name.clone(),
+            });
         }
         if let Some(BackupSettings { policy, .. }) = backup
+            && !policy.store.is_empty()
             && !state.operations().stores.contains_key(&policy.store)
         {
             return Err(OperationError::NoStore(policy.store.clone()));
@@ -156,6 +156,25 @@ pub(super) fn set_backups(
     }
     outdate_stored_states(state);
     Ok(())
+}
+
+pub(super) fn follow_labels(state: &mut State, changes: &[SettingsChange]) {
+    for change in changes {
+        let volume = state.volumes().get(&change.volume);
+        if volume.is_some_and(|volume| volume.backup == change.before) {
+            let settings = change.after.clone();
+            state.volumes_mut().set_backup(&change.volume, settings);
+        }
+    }
+}
+
+pub(super) fn begin_default_backups(state: &mut State, at: Timestamp) {
+    let operations = state.operations_mut();
+    let had_store = operations.has_writable_store();
+    operations.default_backups.get_or_insert(DefaultBackups {
+        since: at,
+        had_store,
+    });
 }
 
 /// Makes the next backup of a volume wait for one of the state.
@@ -221,7 +240,7 @@ pub(super) fn note_overdue(
 
 /// A backup to another store says nothing about the scheduled ones.
 fn counts(record: &BackupRecord, policy: &BackupPolicy) -> bool {
-    record.cursor.is_none() || policy.schedule.is_some()
+    record.cursor.is_none() || policy.schedule.is_some() || policy.is_default
 }
 
 /// Returns the subjects of an operation with their parts. A verification is a part without maintenance.
@@ -270,6 +289,7 @@ pub(super) fn note_beginning(
         }
         if spec.is_verification() || counts(&record, &policy) {
             record.attempt = Some((at, policy.store));
+            record.lacks_revocation = false;
             record.is_outdated = state.stacks().any(muster_types::stack::Stack::is_active);
         }
         records.extend(exists(state, &subject).then_some((subject, record)));
@@ -283,6 +303,7 @@ pub(super) fn note_beginning(
 /// The row has its last step.
 pub(super) fn note_result(state: &mut State, row: &VolumeOperation) {
     let uses_provenance = state.uses_provenance();
+    let uses_safe_defaults = state.uses_safe_defaults();
     for (subject, part) in parts(&row.spec) {
         if !exists(state, &subject) || !state.operations().stores.contains_key(&part.policy.store) {
             continue;
@@ -290,6 +311,9 @@ pub(super) fn note_result(state: &mut State, row: &VolumeOperation) {
         let record = state.operations_mut().record_mut(&subject);
         if row.spec.is_verification() || counts(record, &part.policy) {
             note_outcome(record, row, &part);
+            if uses_safe_defaults && row.failure.is_none() {
+                record.on_disk_of = row.reader().filter(|_| row.output.is_store_local);
+            }
             // The check is due again until its prune works. It reads the next part meanwhile.
             if uses_provenance
                 && row.failure.is_none()

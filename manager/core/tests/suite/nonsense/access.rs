@@ -19,7 +19,7 @@ pub(super) fn command() -> impl Strategy<Value = AccessCommand> {
         TokenKind::LoginCode,
         TokenKind::Session,
     ]);
-    (0..12, "[ab]?", 0..3_u128, kinds, option::of(0..3_u16)).prop_map(
+    (0..13, "[ab]?", 0..3_u128, kinds, option::of(0..3_u16)).prop_map(
         |(choice, name, id, kind, number)| {
             let (id, hash, grants) = (
                 TokenId::from_bits(id),
@@ -36,6 +36,7 @@ pub(super) fn command() -> impl Strategy<Value = AccessCommand> {
                     ..AccessChange::default()
                 }),
                 8 => AccessCommand::NoteUse { id },
+                10 => AccessCommand::ConfirmToken { id },
                 9 => AccessCommand::MuteWebhook {
                     name,
                     duration: Duration::MAX,

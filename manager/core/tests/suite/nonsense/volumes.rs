@@ -2,11 +2,11 @@
 
 use muster_core::{
     action::VolumeBinding,
-    command::{OperationCommand, VolumeCommand},
+    command::{OperationCommand, SettingsChange, VolumeCommand},
     state::{OperationFailure, OperationKind, OperationSpec, OperationStep},
 };
 use muster_types::{
-    id::{NodeId, OperationId, UploadId, VolumeId},
+    id::{NodeId, OperationId, TaskId, UploadId, VolumeId},
     volume::{ExpectedContent, Marker, VolumeCopy},
 };
 use proptest::prelude::*;
@@ -66,6 +66,10 @@ pub(super) fn command() -> impl Strategy<Value = VolumeCommand> {
                 node,
             }
         }),
+        (id(), name()).prop_map(|(task, name)| VolumeCommand::KeepImageVolumes {
+            task: TaskId::from_bits(task),
+            volumes: [("/data".to_owned(), name)].into(),
+        }),
         name().prop_map(|name| VolumeCommand::Remove { name }),
         operation().prop_map(|command| VolumeCommand::Operation(Box::new(command))),
         (
@@ -86,7 +90,7 @@ pub(super) fn command() -> impl Strategy<Value = VolumeCommand> {
 fn operation() -> impl Strategy<Value = OperationCommand> {
     use OperationStep::{Copy, Done, FinalCopy, Prepare, Stop};
     let steps = prop::sample::select(vec![Prepare, Copy, Stop, FinalCopy, Done]);
-    (0..4u8, id(), prop::collection::vec(name(), 0..3), steps).prop_map(
+    (0..6u8, id(), prop::collection::vec(name(), 0..3), steps).prop_map(
         |(kind, node, volumes, step)| {
             let (id, to) = (OperationId::from_bits(1), NodeId::from_bits(node));
             match kind {
@@ -103,6 +107,8 @@ fn operation() -> impl Strategy<Value = OperationCommand> {
                     id,
                     failure: OperationFailure::Cancelled,
                 },
+                2 => OperationCommand::BeginDefaultBackups,
+                3 => OperationCommand::FollowLabels(volumes.into_iter().map(withdrawal).collect()),
                 _ => OperationCommand::Advance {
                     id,
                     step,
@@ -111,4 +117,12 @@ fn operation() -> impl Strategy<Value = OperationCommand> {
             }
         },
     )
+}
+
+fn withdrawal(volume: String) -> SettingsChange {
+    SettingsChange {
+        volume,
+        before: None,
+        after: None,
+    }
 }

@@ -9,6 +9,7 @@ use muster_core::{
 };
 use muster_proto::v1;
 use muster_types::{
+    consent::{Loss, LossKind},
     dns::{DnsProvider, DnsZone, IpHealth, check_name},
     parse, show,
     time::Timestamp,
@@ -16,7 +17,7 @@ use muster_types::{
 use tonic::Status;
 
 use crate::{
-    api::control::{Control, RpcResult, lookup, request::RequestContext},
+    api::control::{Control, RpcResult, changes, lookup, request::RequestContext},
     leader::routes::{open_zone, open_zone_of},
     status,
 };
@@ -169,8 +170,19 @@ impl Control {
         needs.retain(|host, need| {
             need.is_ordered_by_dns() && known.zone_of(host).is_none_or(|zone| zone.name == name)
         });
-        if !needs.is_empty() {
-            let hosts = dns::listed(needs.keys());
+        let (in_zone, elsewhere): (Vec<&&str>, Vec<&&str>) =
+            needs.keys().partition(|host| known.zone_of(host).is_some());
+        if !in_zone.is_empty() {
+            let description = format!(
+                "the certificate for {} cannot be renewed without this zone; remove those routes first",
+                dns::listed(in_zone)
+            );
+            let loss = Loss::new(LossKind::NoCertificate, description);
+            warnings.extend(changes::require_consent([loss])?);
+        }
+        // The name of a challenge can be an alias of one in this zone.
+        if !elsewhere.is_empty() {
+            let hosts = dns::listed(elsewhere);
             warnings.push(format!(
                 "the renewal for {hosts} may need this zone; check it with `muster cert renew`"
             ));

@@ -3,8 +3,9 @@
 //! One replica gets a pinned volume. Several get none unless their label asks for it, because a volume for each slot
 //! would tie all of them to their nodes.
 //!
-//! A service that already runs without such a volume has that data in its containers. It gets no volume until its label
-//! asks for one, so no task restarts for that. Each change that replaces its tasks is a loss.
+//! A service that already runs without such a volume has that data in its containers. The leader pins that of a single
+//! replica [where it is](muster_core::volumes::image_volumes). Until then, and with several replicas, each change that
+//! replaces its tasks is a loss.
 
 use muster_core::change::Change;
 use muster_types::{
@@ -62,7 +63,7 @@ impl Control {
         let mut targets = self
             .unmounted_volumes(&spec.task.container, credentials)
             .await;
-        if let Some(before) = before.filter(|before| has_undeclared_data(before))
+        if let Some(before) = before.filter(|before| before.may_have_undeclared_data())
             && choice.is_none()
             && !targets.is_empty()
         {
@@ -104,7 +105,9 @@ impl Control {
         let updates: Vec<_> = updates.collect();
         let mut losses = Vec::new();
         for (before, after) in updates {
-            if !has_undeclared_data(before) || is_scratch(after) || keeps_containers(before, after)
+            if !before.may_have_undeclared_data()
+                || after.has_scratch_volumes()
+                || keeps_containers(before, after)
             {
                 continue;
             }
@@ -164,16 +167,6 @@ fn read_choice(spec: &ServiceSpec) -> Result<Option<&'static str>, Status> {
 fn kept_mounts(spec: &ServiceSpec) -> Vec<Mount> {
     let mounts = spec.task.container.mounts.iter();
     mounts.filter(|mount| spec.keeps(mount)).cloned().collect()
-}
-
-fn is_scratch(spec: &ServiceSpec) -> bool {
-    matches!(read_choice(spec), Ok(Some(SCRATCH)))
-}
-
-/// Returns whether the containers of the service can have data that nobody has called scratch space.
-fn has_undeclared_data(spec: &ServiceSpec) -> bool {
-    let has_replicas = matches!(spec.mode, Mode::Replicated { replicas } if replicas > 0);
-    has_replicas && spec.role == ServiceRole::Ordinary && !spec.task.is_lenient && !is_scratch(spec)
 }
 
 /// Returns whether the image, the label and the mounts leave no directory to decide on.

@@ -1,7 +1,7 @@
 //! Backups on demand. A request takes from the volume's settings what it leaves out.
 
 use muster_core::{
-    operations::{backups, groups},
+    operations::{backups, default_backups, groups},
     state::{BackupDemand, BackupReason, BackupSubject, OperationSpec, State},
     volumes,
 };
@@ -61,6 +61,7 @@ impl Control {
                      gone for good"
                 )));
             }
+            let defaults = default_backups::all(view.state, view.now);
             let part = |subject: &BackupSubject, named: Option<Retention>| {
                 let own = Some(own_of(subject))
                     .filter(|own| own.store == store)
@@ -73,6 +74,7 @@ impl Control {
                     store: store.clone(),
                     method: method.clone(),
                     keep,
+                    is_default: matches!(subject, BackupSubject::Volume(name) if defaults.contains_key(name)),
                     ..own
                 };
                 backups::part(view, subject, policy, None, request.checks)

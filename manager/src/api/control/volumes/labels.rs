@@ -54,6 +54,7 @@ fn label_error(state: &State, spec: &ServiceSpec) -> Option<String> {
         };
         let error = match BackupPolicy::from_labels(&spec.labels, name) {
             Err(error) => error,
+            Ok(Some(policy)) if policy.store.is_empty() => continue,
             Ok(Some(_)) if !is_pinned => {
                 "it is not pinned; give it the scope cluster and no driver, or remove its backup"
                     .to_owned()

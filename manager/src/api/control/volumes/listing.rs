@@ -6,7 +6,6 @@ use std::{
 };
 
 use muster_core::{
-    operations::backups::{self, Policies},
     state::{BackupSubject, State},
     volumes::{self, VolumeUsers, removal},
 };
@@ -18,14 +17,21 @@ use muster_types::{
     host_storage::is_path,
     id::NodeId,
     task_state::TaskState,
+    time::Timestamp,
     volume::{Volume, VolumeCopy},
     waiting::VolumeObstacle,
 };
 
+use super::backup_status::BackupStatuses;
 use crate::{dispatcher::volume_requests::NodeVolumes, names::NodeNames};
 
 /// Returns the volumes with these names in order of name, or all of them for no names.
-pub(super) fn volumes(state: &State, down: &BTreeSet<NodeId>, names: &[String]) -> Vec<v1::Volume> {
+pub(super) fn volumes(
+    state: &State,
+    down: &BTreeSet<NodeId>,
+    names: &[String],
+    now: Timestamp,
+) -> Vec<v1::Volume> {
     let (known, users, node_names) = (
         state.volumes(),
         volumes::users(state),
@@ -43,7 +49,7 @@ pub(super) fn volumes(state: &State, down: &BTreeSet<NodeId>, names: &[String]) 
         );
     }
     let listing = Listing {
-        policies: backups::policies(state),
+        backups: BackupStatuses::new(state, now),
         state,
         down,
         nodes: state
@@ -96,7 +102,7 @@ pub(super) fn add_details(
 }
 
 struct Listing<'a> {
-    policies: Policies,
+    backups: BackupStatuses<'a>,
     state: &'a State,
     down: &'a BTreeSet<NodeId>,
     nodes: BTreeMap<NodeId, String>,
@@ -135,11 +141,7 @@ impl Listing<'_> {
             storage: storage(self.state, name)
                 .map_or(Storage::Unspecified, |(_, storage)| storage)
                 .into(),
-            backup: super::stores::status(
-                self.state,
-                &self.policies,
-                &BackupSubject::Volume(name.to_owned()),
-            ),
+            backup: self.backups.of(&BackupSubject::Volume(name.to_owned())),
             operation: self
                 .state
                 .operations()

@@ -5,7 +5,9 @@ use muster_core::{
     volumes::backup_settings,
 };
 use muster_proto::v1;
-use muster_types::backup::{BackupMethod, BackupSettings, SettingsSource, VerificationPolicy};
+use muster_types::backup::{
+    BackupMethod, BackupSettings, NO_SCHEDULE, SettingsSource, VerificationPolicy,
+};
 use tonic::Status;
 
 use super::{
@@ -84,7 +86,10 @@ fn changed(
     .map(Option::as_deref);
     values.into_iter().try_for_each(check_command)?;
     let mut policy = present.map(|own| own.policy.clone()).unwrap_or_default();
-    if policy.store.is_empty() {
+    let declines_default = schedule
+        .as_deref()
+        .map_or(policy.declines_default, |cron| cron == NO_SCHEDULE);
+    if policy.store.is_empty() && (!declines_default || verify_schedule.is_some()) {
         policy.store.extend(
             state
                 .operations()
@@ -128,6 +133,9 @@ fn warnings(state: &State, names: &[String]) -> Vec<String> {
     let all = backup_settings::all(state);
     let warning = |name: &String| {
         let own = &all.get(name)?.policy;
+        if own.store.is_empty() {
+            return None;
+        }
         if state.operations().is_read_only(&own.store) {
             return Some(format!(
                 "volume {name} is not backed up, because store {} is read-only",

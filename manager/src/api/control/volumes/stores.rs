@@ -5,23 +5,32 @@ use std::time::Duration;
 use muster_core::{
     command::OperationCommand,
     formats::{OPERATIONS, PROVENANCE},
-    operations::backups::{self, Policies},
+    operations::{
+        backups,
+        default_backups::{self, DefaultBackup},
+    },
     rejection::OperationError,
     state::{BackupStore, BackupSubject, State},
 };
 use muster_proto::v1::{self, volume_job::Action, volume_job_status::State as JobState};
 use muster_types::{
-    backup::{RESTORED, Retention, SettingsSource, StoreLocation},
+    backup::{RESTORED, Retention, StoreLocation},
+    consent::{Loss, LossKind},
     parse::QuotedInput,
     schedule::{Schedule, TIME_ZONE_DEFAULT},
+    show,
+    time::Timestamp,
     validate,
 };
 use tokio::time::timeout;
 use tonic::Status;
 
-use super::{Control, rejected, store_keys, volume_name};
+use super::{Control, backup_status::BackupStatuses, rejected, store_keys, volume_name};
 use crate::{
-    api::control::request::{Repetition, RequestContext},
+    api::control::{
+        changes,
+        request::{Repetition, RequestContext},
+    },
     ca::backup_stores,
     leader::operations::choice,
     status,
@@ -33,6 +42,9 @@ const KEEP_DEFAULT: &str = "hourly=24,daily=7,weekly=4";
 
 /// Maximum time for a store to serve a request. A person waits for the response.
 const ACCESS_MAX: Duration = Duration::from_secs(90);
+
+/// Maximum number of volumes in a message. The others are counted.
+const VOLUMES_SHOWN_MAX: usize = 4;
 
 /// Bounds of a password's length in characters.
 pub(super) const PASSWORD_CHARS: std::ops::RangeInclusive<usize> = 12..=1_024;
@@ -109,12 +121,14 @@ impl Control {
                     store.url
                 )));
             }
+            let mut losses = Vec::new();
             self.handle.replica.read(|state| {
                 let before = state.operations().stores.get(&store.name);
                 let is_new = before.is_none_or(|before| before.url != store.url);
                 store.is_inherited |= is_new && !replaces_original && has_original(state, &states);
                 if let Some(before) = before.filter(|_| is_empty) {
-                    warnings.extend(of_empty_place(before, &store));
+                    losses.extend(of_move_to_empty_place(before, &store));
+                    warnings.extend(of_unchecked_password(before, &store));
                 }
                 if !store.is_read_only {
                     warnings.extend(of_other_cluster(state, &store, &states));
@@ -123,6 +137,7 @@ impl Control {
                     }
                 }
             });
+            warnings.extend(changes::require_consent(losses)?);
             // Even the check for write access would write to the store of an original.
             if !store.is_read_only
                 && !store.is_inherited
@@ -231,6 +246,10 @@ impl Control {
         context: RequestContext,
         request: v1::DeleteBackupStoreRequest,
     ) -> Result<v1::DeleteBackupStoreResponse, Status> {
+        let now = self.handle.platform.clock.now();
+        let replica = &self.handle.replica;
+        let loss = replica.read(|state| of_removal(state, &request.name, now));
+        changes::require_consent(loss)?;
         self.propose_operation(
             context,
             OperationCommand::RemoveStore { name: request.name },
@@ -241,7 +260,7 @@ impl Control {
 
     pub(super) fn stores(&self) -> v1::ListBackupStoresResponse {
         self.handle.replica.read(|state| {
-            let policies = backups::policies(state);
+            let statuses = BackupStatuses::new(state, self.handle.platform.clock.now());
             let stores = state.operations().stores.values().map(|store| {
                 v1::list_backup_stores_response::Store {
                     name: store.name.clone(),
@@ -250,12 +269,14 @@ impl Control {
                     is_read_only: store.is_read_only,
                     is_inherited: store.is_inherited,
                     key_directory: store.key_directory.clone(),
-                    state: status(state, &policies, &BackupSubject::State(store.name.clone())),
+                    state: statuses.of(&BackupSubject::State(store.name.clone())),
                 }
             });
+            let original = state.operations().original.as_ref();
             v1::ListBackupStoresResponse {
                 stores: stores.collect(),
-                avoids_shared_storage: state.operations().original.is_some(),
+                avoids_shared_storage: original.is_some_and(|original| !original.shared.is_empty()),
+                is_confined: state.is_confined(),
             }
         })
     }
@@ -422,16 +443,39 @@ fn has_original(state: &State, states: &[v1::StoredBackup]) -> bool {
     cluster.is_some_and(|cluster| states.iter().any(|one| one.owner == cluster.id.to_string()))
 }
 
-/// Warns of an update that has found no backup at the store's place.
-fn of_empty_place(before: &BackupStore, store: &BackupStore) -> Option<String> {
-    if before.url != store.url {
-        return Some(format!(
-            "store {} starts empty, and leaves its backups behind at {}; back up each \
-             volume now, and add that place with --read-only to restore from it",
+/// The cluster forgets its backups with the former URL.
+fn of_move_to_empty_place(before: &BackupStore, store: &BackupStore) -> Option<Loss> {
+    (before.url != store.url).then(|| {
+        let description = format!(
+            "store {} starts empty, and leaves its backups behind at {}; copy them to the new place first, or \
+             back up each volume afterwards and add the former place with --read-only",
             store.name, before.url
-        ));
+        );
+        Loss::new(LossKind::FewerBackups, description)
+    })
+}
+
+/// Returns the loss if the store is the last one for the default backups.
+fn of_removal(state: &State, store: &str, now: Timestamp) -> Option<Loss> {
+    let mut stores = state.operations().stores.values();
+    if stores.any(|other| other.name != store && !other.is_read_only) {
+        return None;
     }
-    (before.password != store.password).then(|| {
+    let mut defaults = default_backups::all(state, now);
+    defaults.retain(|_, default| *default != DefaultBackup::NoStore);
+    let names: Vec<String> = defaults.into_keys().collect();
+    (!names.is_empty()).then(|| {
+        let description = format!(
+            "the daily backups of {} end, because the cluster has no other store; add one first",
+            show::listed(&names, VOLUMES_SHOWN_MAX)
+        );
+        Loss::new(LossKind::FewerBackups, description)
+    })
+}
+
+/// Warns of an update that has found no backup to try its password on.
+fn of_unchecked_password(before: &BackupStore, store: &BackupStore) -> Option<String> {
+    (before.url == store.url && before.password != store.password).then(|| {
         format!(
             "{} has no backups, so the password may not be that of your earlier ones; if they \
              are elsewhere, repeat the command with --url",
@@ -477,6 +521,7 @@ pub(super) fn chosen<'a>(
     let name = Some(named.to_owned())
         .filter(|name| !name.is_empty())
         .or_else(|| Some(backups::policies(state).remove(subject)?.0.store))
+        .filter(|name| !name.is_empty())
         .or_else(|| {
             let last = operations.record(subject)?.success.clone()?.1;
             stores
@@ -496,70 +541,4 @@ pub(super) fn chosen<'a>(
             "the cluster has no backup store; add one with `muster backup-store add`",
         )),
     }
-}
-
-pub(super) fn status(
-    state: &State,
-    policies: &Policies,
-    subject: &BackupSubject,
-) -> Option<v1::BackupStatus> {
-    let stored = match subject {
-        BackupSubject::Volume(name) => state
-            .volumes()
-            .get(name)
-            .and_then(|volume| volume.backup.as_ref()),
-        BackupSubject::State(_) | BackupSubject::Verification(_) => None,
-    };
-    let (policy, source) = stored
-        .map(|own| (&own.policy, &own.source))
-        .or(policies
-            .get(subject)
-            .map(|(policy, source)| (policy, source)))
-        .unzip();
-    let record = state
-        .operations()
-        .record(subject)
-        .cloned()
-        .unwrap_or_default();
-    let verified = match subject {
-        BackupSubject::Volume(name) => state
-            .operations()
-            .record(&BackupSubject::Verification(name.clone())),
-        BackupSubject::State(_) | BackupSubject::Verification(_) => None,
-    };
-    let used = record
-        .attempt
-        .or(record.success.clone())
-        .or(verified.and_then(|record| record.attempt.clone()));
-    let store = policy
-        .map(|policy| policy.store.clone())
-        .or(used.map(|(_, store)| store))?;
-    Some(v1::BackupStatus {
-        is_paused: stored.is_some_and(|own| own.is_paused),
-        labels_of: match source {
-            Some(SettingsSource::Labels { service, .. }) => service.clone(),
-            Some(SettingsSource::Request { .. }) | None => String::new(),
-        },
-        is_store_inherited: state.operations().is_inherited(&store),
-        store,
-        verification: verified.map(super::verification::status),
-        schedule: policy
-            .and_then(|policy| policy.schedule.as_ref())
-            .map(ToString::to_string)
-            .unwrap_or_default(),
-        keep: policy
-            .map(|policy| policy.keep.to_string())
-            .unwrap_or_default(),
-        method: policy
-            .map(|policy| policy.method.name())
-            .unwrap_or_default()
-            .to_owned(),
-        next_at: record.cursor.map(|cursor| cursor.next.millis()),
-        succeeded_at: record.success.map(|(at, _)| at.millis()),
-        error: record
-            .failure
-            .map(|failure| failure.to_string())
-            .unwrap_or_default(),
-        is_overdue: record.is_overdue,
-    })
 }

@@ -1,0 +1,133 @@
+//! The backups of data for which no schedule is in effect: a daily snapshot, as soon as the cluster has a store.
+//!
+//! They are derived from the state, and are no settings of the volume. Their retention removes no other backup.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use muster_types::{
+    backup::{BackupPolicy, BackupSettings, Retention},
+    schedule::{Schedule, ScheduleCursor, TIME_ZONE_DEFAULT},
+    time::Timestamp,
+    volume::Volume,
+};
+
+use crate::{
+    state::{BackupStore, BackupSubject, State},
+    volumes::{self, backup_settings},
+};
+
+const CRON: &str = "0 3 * * *";
+const KEEP: [(&str, u32); 2] = [("daily", 7), ("weekly", 4)];
+/// Time until the first backup. It lets a new database finish its setup, and a user choose other settings.
+const FIRST_DELAY: Duration = Duration::from_mins(5);
+/// Time for which the volumes of an upgraded cluster are announced. Their store may lack the room.
+const NOTICE: Duration = Duration::from_hours(24);
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum DefaultBackup {
+    Daily(BackupPolicy),
+    /// The volume and its store are from before the upgrade.
+    Announced {
+        policy: BackupPolicy,
+        begins_at: Timestamp,
+    },
+    /// The cluster has no store that it may write to.
+    NoStore,
+}
+
+/// Returns whether the leader has to begin the default backups. A cluster without data stays readable by the previous
+/// version.
+#[must_use]
+pub fn are_due(state: &State) -> bool {
+    state.operations().default_backups.is_none()
+        && state.uses_provenance()
+        && state.is_upgraded()
+        && volumes::need_provenance(state)
+}
+
+/// Returns the volumes with data that have no schedule in effect, and that have not declined the default.
+#[must_use]
+pub fn all(state: &State, now: Timestamp) -> BTreeMap<String, DefaultBackup> {
+    // An older node would count these backups with all others, and remove some of those.
+    if !state.is_upgraded() {
+        return BTreeMap::new();
+    }
+    let settings = backup_settings::all(state);
+    let with_data = state
+        .volumes()
+        .pinned()
+        .filter(|volume| volume.content.has_data());
+    let defaults = with_data.filter_map(|volume| {
+        let default = of_volume(state, volume, settings.get(&volume.name), now)?;
+        Some((volume.name.clone(), default))
+    });
+    defaults.collect()
+}
+
+fn of_volume(
+    state: &State,
+    volume: &Volume,
+    settings: Option<&BackupSettings>,
+    now: Timestamp,
+) -> Option<DefaultBackup> {
+    let stores = &state.operations().stores;
+    let is_writable = |store: &&BackupStore| !store.is_read_only;
+    let named = settings
+        .and_then(|settings| stores.get(&settings.policy.store))
+        .filter(is_writable);
+    if let Some(settings) = settings {
+        let has_schedule = settings.policy.schedule.is_some() && !settings.is_paused;
+        if settings.policy.declines_default || has_schedule && named.is_some() {
+            return None;
+        }
+    }
+    let writable = stores.values().filter(is_writable);
+    let Some(store) = named.or(writable.min_by_key(|store| store.is_inherited)) else {
+        return Some(DefaultBackup::NoStore);
+    };
+    let policy = policy(store);
+    Some(match end_of_notice(state, volume, now) {
+        Some(begins_at) => DefaultBackup::Announced { policy, begins_at },
+        None => DefaultBackup::Daily(policy),
+    })
+}
+
+fn policy(store: &BackupStore) -> BackupPolicy {
+    let schedule = Schedule {
+        cron: CRON.to_owned(),
+        time_zone: TIME_ZONE_DEFAULT.to_owned(),
+    };
+    let keep = KEEP.map(|(period, count)| (period.to_owned(), count));
+    BackupPolicy {
+        store: store.name.clone(),
+        schedule: Some(schedule),
+        keep: Retention(keep.into()),
+        is_default: true,
+        ..BackupPolicy::default()
+    }
+}
+
+/// Returns `None` unless the volume is being announced. A backup on demand ends that early.
+fn end_of_notice(state: &State, volume: &Volume, now: Timestamp) -> Option<Timestamp> {
+    let operations = state.operations();
+    // The leader is about to record the beginning.
+    let Some(begun) = operations.default_backups else {
+        return Some(now + NOTICE);
+    };
+    let record = operations.record(&BackupSubject::Volume(volume.name.clone()));
+    let success = record.and_then(|record| record.success.as_ref());
+    let has_backup = success.is_some_and(|(at, _)| *at >= begun.since);
+    let end = begun.since + NOTICE;
+    // A clock that was ahead at the beginning must not prolong the notice.
+    let is_open = now < end && begun.since < now + NOTICE;
+    (begun.had_store && volume.created_at <= begun.since && !has_backup && is_open).then_some(end)
+}
+
+/// Returns the cursor with which a schedule begins. A default backup does not wait for the night.
+pub(super) fn first_cursor(policy: &BackupPolicy, now: Timestamp) -> Option<ScheduleCursor> {
+    let mut cursor = ScheduleCursor::new(policy.schedule.as_ref()?, now);
+    if policy.is_default {
+        cursor.next = now + FIRST_DELAY;
+    }
+    Some(cursor)
+}

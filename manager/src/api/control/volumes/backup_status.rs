@@ -1,0 +1,107 @@
+//! The settings and results of backups, as the lists of volumes and stores show them.
+
+use std::collections::BTreeMap;
+
+use muster_core::{
+    operations::{
+        backups::{self, Policies},
+        default_backups::{self, DefaultBackup},
+    },
+    state::{BackupSubject, State},
+    volumes::backup_settings,
+};
+use muster_proto::v1;
+use muster_types::{
+    backup::{BackupPolicy, BackupSettings, NO_SCHEDULE, SettingsSource},
+    time::Timestamp,
+};
+
+pub(super) struct BackupStatuses<'a> {
+    state: &'a State,
+    policies: Policies,
+    settings: BTreeMap<String, BackupSettings>,
+    defaults: BTreeMap<String, DefaultBackup>,
+}
+
+impl<'a> BackupStatuses<'a> {
+    pub(super) fn new(state: &'a State, now: Timestamp) -> Self {
+        Self {
+            state,
+            policies: backups::policies(state),
+            settings: backup_settings::all(state),
+            defaults: default_backups::all(state, now),
+        }
+    }
+
+    /// Returns `None` for a subject that has neither a policy nor a backup.
+    pub(super) fn of(&self, subject: &BackupSubject) -> Option<v1::BackupStatus> {
+        let operations = self.state.operations();
+        let volume = match subject {
+            BackupSubject::Volume(name) => Some(name),
+            BackupSubject::State(_) | BackupSubject::Verification(_) => None,
+        };
+        let settings = volume.and_then(|name| self.settings.get(name));
+        let record = operations.record(subject).cloned().unwrap_or_default();
+        let verified =
+            volume.and_then(|name| operations.record(&BackupSubject::Verification(name.clone())));
+        let mut next_at = record.cursor.map(|cursor| cursor.next);
+        let default = match volume.and_then(|name| self.defaults.get(name)) {
+            Some(DefaultBackup::Daily(policy)) => Some(policy),
+            Some(DefaultBackup::Announced { policy, begins_at }) => {
+                next_at = Some(*begins_at);
+                Some(policy)
+            }
+            Some(DefaultBackup::NoStore) | None => None,
+        };
+        // A volume with settings shows those. The default backups only stand in for their schedule.
+        let policy = settings
+            .map(|settings| &settings.policy)
+            .or(default)
+            .or(self.policies.get(subject).map(|(policy, _)| policy));
+        let used = record
+            .attempt
+            .or(record.success.clone())
+            .or(verified.and_then(|record| record.attempt.clone()));
+        let store = policy
+            .map(|policy| policy.store.clone())
+            .or(used.map(|(_, store)| store))?;
+        Some(v1::BackupStatus {
+            is_paused: settings.is_some_and(|settings| settings.is_paused),
+            labels_of: match settings.map(|settings| &settings.source) {
+                Some(SettingsSource::Labels { service, .. }) => service.clone(),
+                Some(SettingsSource::Request { .. } | SettingsSource::Default) | None => {
+                    String::new()
+                }
+            },
+            is_store_inherited: operations.is_inherited(&store),
+            default_store: default
+                .map(|policy| policy.store.clone())
+                .unwrap_or_default(),
+            store,
+            verification: verified.map(super::verification::status),
+            schedule: policy.map(schedule).unwrap_or_default(),
+            keep: policy
+                .map(|policy| policy.keep.to_string())
+                .unwrap_or_default(),
+            method: policy
+                .map(|policy| policy.method.name())
+                .unwrap_or_default()
+                .to_owned(),
+            next_at: next_at.map(Timestamp::millis),
+            succeeded_at: record.success.map(|(at, _)| at.millis()),
+            error: record
+                .failure
+                .map(|failure| failure.to_string())
+                .unwrap_or_default(),
+            is_overdue: record.is_overdue,
+        })
+    }
+}
+
+fn schedule(policy: &BackupPolicy) -> String {
+    match &policy.schedule {
+        Some(schedule) => schedule.to_string(),
+        None if policy.declines_default => NO_SCHEDULE.to_owned(),
+        None => String::new(),
+    }
+}
