@@ -88,8 +88,10 @@ pub(crate) struct RosterPanic(#[source] JoinError);
 /// forward. Older fences are outdated. The template may change within a fence too, in settings that
 /// the container does not depend on. So may the conditions for its start.
 fn accepts(known: &Assignment, new: &Assignment) -> bool {
-    let conditions =
-        |of: &Assignment| (of.awaits_volumes, of.awaits_writers, of.data_owner.clone());
+    let conditions = |of: &Assignment| {
+        let flags = [of.awaits_volumes, of.awaits_writers, of.is_confined];
+        (flags, of.data_owner.clone())
+    };
     let is_newer = || {
         new.desired > known.desired
             || new.desired == known.desired

@@ -74,8 +74,8 @@ pub trait VolumeStore: Send + Sync {
     /// Without `creates`, the result is `None` if the engine would have to create something for it.
     async fn former_directory(&self, creates: bool) -> Result<Option<PathBuf>>;
 
-    /// Makes the volumes that only the image declares outlive the task's container, which keeps running. Returns their
-    /// names by their targets. A second call returns the same.
+    /// Makes the volumes that have no name in the spec outlive the task's container, which keeps running. Returns their
+    /// names by their targets. A second call returns the same, until the spec has them.
     async fn keep_image_volumes(
         &self,
         assignment: &Assignment,

@@ -57,7 +57,8 @@ Roles:
     Ls(ListFlags),
     /// Let tokens work again that a restore has suspended
     ///
-    /// A backup cannot know which tokens were removed after it. Confirm those that you still need, and remove the others.
+    /// A backup cannot know which tokens were removed after it. Confirm those that you still need, and remove the
+    /// others.
     #[command(
         after_help = "Examples:\n  muster token confirm ci\n  muster token confirm ci support"
     )]

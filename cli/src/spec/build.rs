@@ -196,7 +196,6 @@ pub fn spec(
         spec.task.container.entrypoint = vec![String::new()];
     }
     check(&spec)?;
-    warnings.extend(mounts::nameless(&flags.mount));
     warnings.extend(order::warnings(&spec, RolloutKind::ALL));
     Ok((spec, warnings))
 }

@@ -160,7 +160,6 @@ pub fn apply(
     container(flags, &mut spec.task.container, environment, &mut warnings)?;
     let options = &mut spec.task.container.options;
     flags.engine.apply(options, &mut warnings)?;
-    warnings.extend(mounts::nameless(&flags.mount_add));
     endpoint(flags, &mut spec.endpoint, &mut warnings);
     placement(flags, &mut spec.task.placement, &mut warnings)?;
     flags.network.apply(spec, &mut warnings)?;

@@ -35,18 +35,6 @@ pub fn absolute(mount: &Mount, environment: &dyn CommandEnvironment) -> Result<M
     })
 }
 
-/// Warns about volumes without a name, because docker keeps their files for longer in some cases.
-pub fn nameless(mounts: &[Mount]) -> impl Iterator<Item = String> {
-    let is_nameless = |mount: &&Mount| matches!(&mount.source, MountSource::Volume { name, .. } if name.is_empty());
-    mounts.iter().filter(is_nameless).map(|mount| {
-        format!(
-            "the volume at {} is anonymous, so its data is deleted with each task; name it with \
-             source=NAME to keep the data",
-            mount.target
-        )
-    })
-}
-
 /// Removes `.` and `..` from the path lexically. The file system is not consulted, because the
 /// directory may be on another host.
 fn plain(path: PathBuf) -> PathBuf {

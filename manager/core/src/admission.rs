@@ -6,6 +6,7 @@
 //!
 //! Deliberately absent: what `apply` rejects, such as a port that is taken, and checks that need a host or a registry.
 
+pub mod emptied_variables;
 pub mod losses;
 pub mod privileges;
 pub mod writers;

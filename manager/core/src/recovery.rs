@@ -162,8 +162,8 @@ pub fn inherit(state: &mut State) {
     state.operations_mut().original = Some(crate::volumes::original::of_saved(state));
 }
 
-/// A backup cannot know what was revoked after it. Sessions end, join tokens are replaced, and access tokens wait for an
-/// admin.
+/// A backup cannot know what was revoked after it. Sessions end, join tokens are replaced, and access tokens wait
+/// for an admin.
 fn suspend_access(state: &mut State) {
     state.tokens.clear();
     let access = std::sync::Arc::make_mut(&mut state.access);

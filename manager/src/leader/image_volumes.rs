@@ -12,7 +12,7 @@ use futures_util::future::join_all;
 use muster_core::{
     command::{Command, VolumeCommand},
     formats::PROVENANCE,
-    state::State,
+    state::{CommandOutcome, State},
     volumes::image_volumes,
 };
 use muster_proto::v1::volume_request::{KeepImageVolumes, Request};
@@ -134,6 +134,9 @@ async fn add_to_service(
 }
 
 async fn propose(replica: &Replica, command: Command) -> Result<(), String> {
-    let outcome = replica.propose(command).await;
-    outcome.map(drop).map_err(|error| error.to_string())
+    match replica.propose(command).await {
+        Ok(CommandOutcome::Rejected(rejection)) => Err(rejection.to_string()),
+        Ok(CommandOutcome::Done { .. } | CommandOutcome::Partly { .. }) => Ok(()),
+        Err(error) => Err(error.to_string()),
+    }
 }

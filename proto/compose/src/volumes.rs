@@ -71,19 +71,9 @@ pub fn warn(stack: &Stack, findings: &mut Findings) {
     for (key, service) in &stack.services {
         let path = format!("services.{key}.volumes");
         let spec = &service.spec;
-        let is_anonymous = |mount: &&Mount| {
-            matches!(
-                &mount.source, MountSource::Volume { name, .. } if name.is_empty()
-            )
-        };
-        for mount in spec
-            .task
-            .container
-            .mounts
-            .iter()
-            .filter(is_anonymous)
-            .filter(|mount| !mount.read_only)
-        {
+        // The cluster keeps such a volume for any other service, or asks for a decision.
+        let mounts = spec.task.container.mounts.iter();
+        for mount in mounts.filter(|mount| spec.mode.is_job() && mount.is_nameless()) {
             let text = format!(
                 "the data in {} is lost with each task, because its volume has no name; name one \
                  if the data matters",

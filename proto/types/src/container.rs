@@ -125,6 +125,13 @@ impl ContainerSpec {
                 .any(|file| file.path() == plain_path(target))
     }
 
+    /// Returns whether data at the target stays with the container, because it has no mount or a nameless one.
+    #[must_use]
+    pub fn has_own_data_at(&self, target: &str) -> bool {
+        let mut nameless = self.mounts.iter().filter(|mount| mount.is_nameless());
+        !self.has_target(target) || nameless.any(|mount| mount.is_at(target))
+    }
+
     /// Returns whether the task's node writes files of the project into the mount's volume.
     #[must_use]
     pub fn seeds(&self, mount: &Mount) -> bool {

@@ -204,6 +204,13 @@ impl Mount {
         }
     }
 
+    /// Returns whether the task may write to a volume that is deleted with its container.
+    #[must_use]
+    pub fn is_nameless(&self) -> bool {
+        !self.read_only
+            && matches!(&self.source, MountSource::Volume { name, options } if name.is_empty() && options.is_local())
+    }
+
     /// Returns whether the task may write data to the mount that outlives it. Two tasks of one slot must not do that at
     /// the same time.
     #[must_use]

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use crate::{
     mount::{Mount, MountSource, VolumeOptions, plain_path},
     runs::ServiceRole,
-    service::{Mode, ServiceSpec},
+    service::ServiceSpec,
     stack::owner,
 };
 
@@ -20,12 +20,16 @@ pub const FILES_LABEL: &str = "muster.takes_files";
 /// Label of the jobs of a project that has no other services. Nothing else shows that `muster up` has deployed them.
 pub const PROJECT_LABEL: &str = "muster.project";
 
-/// Label of a service that says what becomes of the data in its image's volumes: [`KEEP`] or [`SCRATCH`].
+/// Label of a service that says what becomes of the data in its volumes without a name, also its image's:
+/// [`KEEP`] or [`SCRATCH`].
 pub const IMAGE_VOLUMES_LABEL: &str = "muster.image_volumes";
 /// Each slot gets a pinned volume. That is the default for one replica.
 pub const KEEP: &str = "keep";
 /// The data is deleted with its task.
 pub const SCRATCH: &str = "scratch";
+
+/// Label of a kept volume that has taken the place of a nameless mount. Any other stands for a `VOLUME` of the image.
+const REPLACES_MOUNT_LABEL: &str = "muster.replaces_mount";
 
 /// Maximum size of a file that a takeover compares with the project's.
 pub const FILE_BYTES_MAX: u64 = 1 << 20;
@@ -135,12 +139,48 @@ impl ServiceSpec {
         }
     }
 
-    /// Returns whether the containers of the service can have data in an image's volume that nobody has called scratch
-    /// space.
+    /// Mounts a [kept volume](Self::kept_volume) in place of the nameless one at its target, or where no mount is.
+    /// One that has replaced a mount ends with that mount.
+    pub fn add_kept(&mut self, mut kept: Mount) {
+        let container = &mut self.task.container;
+        let mut mounts = container.mounts.iter_mut();
+        if let Some(nameless) = mounts.find(|one| one.is_nameless() && one.is_at(&kept.target)) {
+            if let MountSource::Volume { options, .. } = &mut kept.source {
+                let mut wanted = nameless.volume_options().cloned().unwrap_or_default();
+                let labels = &mut wanted.labels;
+                labels.extend(options.labels.remove_entry(SOURCE_LABEL));
+                labels.insert(REPLACES_MOUNT_LABEL.to_owned(), "true".to_owned());
+                *options = wanted;
+            }
+            *nameless = kept;
+        } else if !container.has_target(&kept.target) && !replaces_mount(&kept) {
+            container.mounts.push(kept);
+        }
+    }
+
+    /// The inverse of [`Self::add_kept`], for all kept volumes.
+    pub fn remove_kept(&mut self) {
+        for mut mount in std::mem::take(&mut self.task.container.mounts) {
+            if self.keeps(&mount) {
+                if !replaces_mount(&mount) {
+                    continue;
+                }
+                if let MountSource::Volume { name, options } = &mut mount.source {
+                    name.clear();
+                    options.labels.remove(SOURCE_LABEL);
+                    options.labels.remove(REPLACES_MOUNT_LABEL);
+                }
+            }
+            self.task.container.mounts.push(mount);
+        }
+    }
+
+    /// Returns whether the containers of the service can have data in a volume without a name that nobody has called
+    /// scratch space.
     #[must_use]
     pub fn may_have_undeclared_data(&self) -> bool {
-        let has_replicas = matches!(self.mode, Mode::Replicated { replicas } if replicas > 0);
-        has_replicas
+        !self.mode.is_job()
+            && self.mode.replicas() != Some(0)
             && self.role == ServiceRole::Ordinary
             && !self.task.is_lenient
             && !self.has_scratch_volumes()
@@ -158,6 +198,11 @@ impl ServiceSpec {
     pub fn keeps(&self, mount: &Mount) -> bool {
         mount.project_source() == Some(&unnamed_source(&self.name, &mount.target))
     }
+}
+
+fn replaces_mount(kept: &Mount) -> bool {
+    let options = kept.volume_options();
+    options.is_some_and(|options| options.labels.contains_key(REPLACES_MOUNT_LABEL))
 }
 
 #[cfg(test)]

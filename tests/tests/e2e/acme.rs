@@ -344,8 +344,8 @@ fn an_added_certificate_is_removed_after_its_successor_has_come() {
     assert_eq!(site.requests("/finalize-order"), 1);
     site.wait_served("shop.example.com");
     let said = site.cluster[0].rejected(&["cert", "rm", "blocked.example.net"]);
-    assert!(said.contains("--force removes it"), "{said}");
-    site.muster("cert rm --force blocked.example.net");
+    assert!(said.contains("--accept no-certificate"), "{said}");
+    site.muster("cert rm --accept no-certificate blocked.example.net");
 }
 
 /// Passes the authority's requests on by TLS, without a check of the node's certificate.
@@ -462,6 +462,10 @@ fn a_cname_leads_a_challenge_into_a_zone() {
     ));
     site.wait_listed("has to lead spare.example.com to the zone's provider");
     own.wait_for("spare", "TXT", &[""; 0]);
+
+    let said = site.cluster[0].rejected(&["dns-zone", "rm", "example.com"]);
+    assert!(said.contains("*.vpn.example.com"), "{said}");
+    site.muster("dns-zone rm --accept no-certificate example.com");
 }
 
 #[muster_lab::test(full(embedded))]

@@ -89,7 +89,7 @@ fn a_store_that_is_full_read_only_or_damaged_fails_the_backup() {
     lab.muster("volume backup db");
     lab.until_shown("status", "all is well");
 
-    lab.muster("backup-store rm nas");
+    lab.muster("backup-store rm --accept fewer-backups nas");
     fails(&lab, &add, "has backups with another password");
 }
 

@@ -404,6 +404,7 @@ volumes: {named: }
 fn a_running_project_of_compose_is_taken_over_in_place() {
     require!(busybox::present().and_then(|()| require::command(&["docker-compose", "version"])));
     let laptop = laptop(&Engine::Docker);
+    laptop.ok("admin cluster update --backups optional");
     laptop.write("shop/compose.yml", &format!("{QUICK}{TAKEN_OVER}"));
     let all = "/named/a /data/a /unnamed/a /store/a";
     // The project has another directory on the server than on the laptop.

@@ -124,6 +124,12 @@ volumes: {{db: {{external: true}}}}"
         "admin volume create db; {deploy}; PASSWORD=first {deploy}"
     ));
     laptop.fails(deploy, "service shop_db loses the value of URL");
+    laptop.ok("sed \"s/'db:.v'/'other:\\/v'/; s/{db: {external: true}}/{other: {}}/\" compose.yml >both.yml");
+    let said = laptop.fails(
+        "admin stack deploy -c both.yml shop",
+        "--accept empty-volume",
+    );
+    assert!(said.contains("--accept empty-variable"), "{said}");
     laptop.ok("admin service inspect shop_db | grep app:first@db");
     laptop.ok(&format!("{deploy} --accept empty-variable"));
 }

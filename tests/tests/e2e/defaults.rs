@@ -68,6 +68,52 @@ fn the_volume_of_an_image_survives_an_update_on_every_way_to_deploy() {
 }
 
 #[muster_lab::test(full(embedded, docker))]
+fn a_mount_without_a_name_and_the_volume_of_a_global_service_survive_an_update() {
+    require!(busybox::present());
+    let lab = BusyboxCluster::make(binary(), 1);
+    let image = load_image_with_volume(&lab);
+    let file = lab.hosts.dir().join("compose.yml");
+    let deploy = |version: u32, mounts: &str| {
+        let keys = format!("image: '{image}', environment: [V={version}], volumes: [{mounts}]");
+        let text = format!(
+            "services: {{one: {{{keys}, deploy: {{{QUICK}}}}}, each: {{{keys}, deploy: {{mode: global, {QUICK}}}}}}}"
+        );
+        std::fs::write(&file, text).expect("a file");
+        lab.muster(&format!("stack deploy -c {} shop", file.display()));
+    };
+    let services = ["shop_one", "shop_each"];
+    deploy(1, "/uploads");
+    for service in services {
+        lab.shell(
+            service,
+            "echo rows >/store/rows; echo photo >/uploads/photo",
+        );
+    }
+    let tasks = lab.muster("stack ps -q shop");
+    deploy(1, "/uploads");
+    assert_eq!(lab.muster("stack ps -q shop"), tasks);
+    deploy(2, "/uploads, /store");
+    for service in services {
+        let kept = lab.until_shell(service, "cat /store/rows /uploads/photo");
+        assert_eq!(kept, "rows\nphoto");
+    }
+
+    // Without its mount, only the volume of the image remains.
+    deploy(3, "");
+    for service in services {
+        let kept = lab.until_shell(service, "[ ! -e /uploads ] && cat /store/rows");
+        assert_eq!(kept, "rows");
+    }
+
+    lab.create("cache", "--mount target=/cache IMAGE");
+    lab.shell("cache", "touch /cache/old");
+    lab.muster(
+        "service update --label-add muster.image_volumes=scratch --accept empty-volume cache",
+    );
+    assert_eq!(lab.until_shell("cache", "ls -a /cache | xargs"), ". ..");
+}
+
+#[muster_lab::test(full(embedded, docker))]
 fn the_upgrade_pins_the_volume_of_an_image_where_it_is() {
     require!(busybox::present());
     let release = require!(ReleasedBinary::of(released::V0_3));
@@ -82,12 +128,14 @@ fn the_upgrade_pins_the_volume_of_an_image_where_it_is() {
     deploy(&lab, 1);
     deploy(&lab, 2);
     lab.create("db", &format!("--restart-delay 100ms {image}"));
+    lab.muster("service update --env-add V=1 db");
+    lab.create("files", "--mount target=/store IMAGE");
     lab.create("several", &format!("--replicas 2 {image}"));
-    let services = ["db", "shop_db"];
+    let services = ["db", "shop_db", "files"];
     for service in services {
         lab.shell(service, "echo before >/store/rows");
     }
-    let running = "service ps --quiet --filter desired-state=running db shop_db several";
+    let running = "service ps --quiet --filter desired-state=running db shop_db files several";
     let tasks = lab.muster(running);
     for host in [1, 0] {
         lab.cluster[host].stop();
@@ -95,9 +143,9 @@ fn the_upgrade_pins_the_volume_of_an_image_where_it_is() {
         lab.cluster[host].restart();
         lab.cluster.wait_ready(0);
     }
-    wait::until("two pinned volumes", || {
+    wait::until("three pinned volumes", || {
         let pinned = lab.muster("volume ls --quiet --filter scope=cluster");
-        (pinned.lines().count() == 2).then_some(()).ok_or(pinned)
+        (pinned.lines().count() == 3).then_some(()).ok_or(pinned)
     });
     deploy(&lab, 2);
     assert_eq!(lab.muster(running), tasks);
@@ -122,7 +170,8 @@ fn the_upgrade_pins_the_volume_of_an_image_where_it_is() {
     });
     lab.muster("stack rollback shop");
     deploy(&lab, 3);
-    lab.muster("service update --env-add V=2 db");
+    lab.muster("service rollback db");
+    lab.muster("service update --env-add V=2 files");
     let other = lab.cluster[1].node_id();
     lab.muster(&format!("node update --availability drain --wait {other}"));
     for service in services {

@@ -46,6 +46,7 @@ fn the_store_and_its_password_bring_back_the_cluster_and_its_data() {
     let mut lost = Cluster::form(vec![start(0), start(1)], 1);
     let server = S3Server::start(&hosts, 4);
     server.add_to(&lost[0]);
+    lost[0].ok(&["token", "create", "ci", "--role", "viewer"]);
     lost[0].ok(&[
         "image",
         "push",

@@ -104,7 +104,7 @@ fn the_check_names_each_gap_until_it_is_closed() {
     laptop.load_busybox(&["app:1", "rare:1"]);
     laptop.write("compose.yml", FILE);
     laptop.add_token("other", "--role viewer --stack other");
-    let said = laptop.ok("admin up -p shop 2>&1");
+    let said = laptop.ok("admin cluster update --backups optional; admin up -p shop 2>&1");
     assert!(said.contains("would then stop service shop_db;"), "{said}");
     let says = |words: &str| {
         laptop.until(&format!(
@@ -141,7 +141,8 @@ fn the_check_names_each_gap_until_it_is_closed() {
         "{said}"
     );
 
-    laptop.ok("admin backup-store rm local; for socket in $SOCKET1 $SOCKET2; do muster -H $socket image rm rare:1; done
+    laptop.ok("admin backup-store rm --accept fewer-backups local
+        for socket in $SOCKET1 $SOCKET2; do muster -H $socket image rm rare:1; done
         admin service create -d --name rare rare:1");
     // Docker Engine pins it by a digest, which a registry might have.
     says(if laptop.engines.is_empty() {
@@ -159,7 +160,7 @@ fn a_cluster_can_require_to_survive_each_loss() {
     laptop.load_busybox(&["app:1"]);
     laptop.write("compose.yml", FILE);
     laptop.add_token("other", "--role viewer --stack other");
-    laptop.ok("admin up -p shop; admin cluster update --require survives-host-loss
+    laptop.ok("admin up -p shop; admin cluster update --require survives-host-loss --backups optional
         admin cluster update --task-history-limit 4; admin cluster inspect | grep survives-host-loss");
     let stop = "service shop_db stops: it waits for volume shop_db";
     laptop.fails("admin status >&2", stop);

@@ -107,11 +107,13 @@ fn a_person_leaves() {
         (ci, "stack deploy -c compose.yml shop", "shop_key"),
         ("admin", "secret update password first", "password"),
     ] {
+        let loss = format!("secret {secret} gets content from before");
         for flag in ["--dry-run", ""] {
-            let said = laptop.ok(&format!("echo leaked >key; {muster} {change} {flag} 2>&1"));
-            let warning = format!("secret {secret} gets content from before");
-            assert!(said.contains(&warning), "{change} {flag}: {said}");
+            let line = format!("echo leaked >key; {muster} {change} {flag}");
+            let said = laptop.fails(&line, &loss);
+            assert!(said.contains("--accept old-secret"), "{line}: {said}");
         }
+        laptop.ok(&format!("{muster} {change} --accept old-secret"));
         replace();
     }
     laptop.ok("admin cluster rotate-keys --status | grep ': password'");
@@ -524,7 +526,7 @@ fn no_former_password_gets_later_backups_and_a_store_moves_with_its_predecessor(
         "muster -H $SOCKET1 volume restore data",
         "this cluster has missed",
     );
-    laptop.until("admin backup-store rm nas");
+    laptop.until("admin backup-store rm --accept fewer-backups nas");
     laptop.ok("admin backup-store add nas $PWD/store --password-file newest");
     laptop.ok("mv store away; touch store; admin backup-store update --read-only nas");
     laptop.ok("admin leave --force");

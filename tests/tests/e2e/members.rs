@@ -52,7 +52,7 @@ fn deployed() -> Laptop {
     let laptop = Laptop::new(binary(), &engine::real(), 1);
     laptop.load_busybox(&["app:1"]);
     laptop.write("compose.yml", STACK);
-    laptop.ok("admin stack deploy -c compose.yml shop");
+    laptop.ok("admin cluster update --backups optional; admin stack deploy -c compose.yml shop");
     laptop.until(&script("leads_to 1"));
     laptop
 }

@@ -148,7 +148,7 @@ volumes: {{data: {{}}}}"
     );
     laptop.ok(
         "admin stack deploy -c blog.yml blog; admin cluster update --name prod --access-host \
-     muster.example.test",
+     muster.example.test --backups optional",
     );
     for (name, flags) in [
         ("ops", ""),

@@ -55,6 +55,7 @@ fn production_never_gets_the_data_of_staging() {
     let (mut lab, store) = beside_production();
     lab.cluster[1].init();
     let (staging, before) = (&lab.cluster[1], files(Path::new(&store)));
+    staging.ok(&["cluster", "update", "--backups", "optional"]);
     let add = format!("backup-store add nas {store} --password-file {store}/password");
     says(run(staging, &format!("{add} --read-only")), true, "nas");
     let own = lab.muster("volume backups --quiet db");
@@ -148,7 +149,15 @@ fn a_rehearsal_leaves_the_store_alone_until_it_replaces_the_original() {
         true,
         "nas",
     );
-    until("status");
+    until("cluster update --backups optional");
+    wait::until("the only problem", || {
+        let said = run(spare, "status --format {{.Kind}}");
+        let kinds = said.as_ref().err().and_then(|said| said.lines().next());
+        let is_decided = !format!("{said:?}").contains("store-inherited");
+        (kinds == Some("cluster-confined") && is_decided)
+            .then_some(())
+            .ok_or(said)
+    });
     says(
         run(spare, "backup-store update --read-only=false nas"),
         true,
@@ -370,14 +379,20 @@ fn the_backup_of_another_cluster_is_not_the_last_one_of_a_restored_volume() {
 }
 
 #[muster_lab::test(full(embedded))]
-fn a_store_that_gets_an_empty_place_names_the_backups_left_behind() {
+fn a_store_gets_an_empty_place_only_with_consent() {
     require!(busybox::present());
     let (lab, store) = beside_production();
     std::fs::create_dir(format!("{store}2")).expect("a directory");
     let update = format!("backup-store update --url {store}2 nas");
     says(
         run(&lab.cluster[0], &update),
-        true,
-        &format!("leaves its backups behind at {store};"),
+        false,
+        &format!("leaves its backups behind at {store}"),
     );
+    assert_eq!(
+        lab.muster("volume backups --format {{.Reason}} db"),
+        "demand"
+    );
+    lab.muster(&format!("{update} --accept fewer-backups"));
+    assert_eq!(lab.muster("volume backups --quiet db"), "");
 }

@@ -21,6 +21,7 @@ use crate::{
 
 /// Saves the cluster's state, and returns the command that restores it.
 fn save_state(lab: &BusyboxCluster) -> String {
+    lab.muster("cluster update --backups optional");
     let [file, secret] =
         ["state.backup", "secret"].map(|name| lab.hosts.dir().join(name).display().to_string());
     fs::write(&secret, "a passphrase for one test").expect("a file");

@@ -174,6 +174,7 @@ fn remove_app(lab: &BusyboxCluster) {
 fn a_task_waits_while_a_container_of_compose_writes_to_its_volume() {
     require!(busybox::present());
     let lab = BusyboxCluster::make(binary(), 2);
+    lab.muster("cluster update --backups optional");
     start(&lab, "shop-db-1", "db:/v");
     start(&lab, "reader", "db:/v:ro");
     lab.create("db", "--detach --mount source=db,target=/v IMAGE");
@@ -347,6 +348,7 @@ fn a_task_waits_while_a_container_of_an_earlier_membership_writes_to_its_volume(
 fn a_task_waits_for_a_container_that_has_a_part_of_its_path_or_writes_from_above() {
     require!(busybox::present());
     let lab = BusyboxCluster::make(binary(), 1);
+    lab.muster("cluster update --backups optional");
     add_directory(&lab);
     let above = lab.hosts.dir().join("shop");
     std::fs::create_dir_all(above.join("data/part")).expect("a directory");
@@ -520,6 +522,7 @@ fn prune_takes_the_source_of_a_move_only_if_it_is_unchanged() {
 fn a_task_waits_for_a_database_of_the_host_unless_its_service_shares_the_data() {
     require!(busybox::present());
     let lab = BusyboxCluster::make(binary(), 1);
+    lab.muster("cluster update --backups optional");
     let path = lab.hosts.dir().join("data");
     std::fs::create_dir(&path).expect("a directory");
     let _log = HostProgram::start(&path, "exec 3>>log");
@@ -551,6 +554,7 @@ fn a_task_waits_for_a_database_of_the_host_unless_its_service_shares_the_data() 
 fn a_daemon_that_cannot_see_other_processes_says_so_and_prunes_none_of_their_writes() {
     require!(busybox::present());
     let mut lab = with_volume(1, 0);
+    lab.muster("cluster update --backups optional");
     add_directory(&lab);
     let data = directory(&lab, "db", 0);
     let _database = HostProgram::start(&data, "exec 3<>rows");

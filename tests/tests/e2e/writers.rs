@@ -289,6 +289,7 @@ fn writers_of_the_previous_release_keep_running_and_are_named_after_the_upgrade(
         laptop.cluster[node].restart();
         laptop.cluster.wait_ready(0);
     }
+    laptop.until("admin cluster update --backups optional");
     let expected = "replicas-share-data second-writer second-writer writer-starts-first";
     laptop.until(&format!("[ \"$({kinds})\" = '{expected}' ]"));
     laptop.fails("admin status", LABEL);

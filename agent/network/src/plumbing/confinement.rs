@@ -11,13 +11,13 @@ use super::{nft, rules};
 use crate::names::DNS_PORT;
 
 /// Start of the [`ethernet_address`] of each confined container. It is a locally administered one.
-const ETHERNET_PREFIX: &str = "06:4d";
+const ETHERNET_PREFIX: &str = "06:4d:75";
 
 /// Returns the address by which the table knows a task on Docker's default bridge, which has other containers too.
 #[must_use]
 pub fn ethernet_address(task: TaskId) -> String {
-    let [.., first, second, third, fourth] = task.bits().to_be_bytes();
-    format!("{ETHERNET_PREFIX}:{first:02x}:{second:02x}:{third:02x}:{fourth:02x}")
+    let [.., first, second, third] = task.bits().to_be_bytes();
+    format!("{ETHERNET_PREFIX}:{first:02x}:{second:02x}:{third:02x}")
 }
 
 /// Creates the table, or repairs it.
@@ -51,7 +51,7 @@ fn script(node: NodeId) -> String {
     ct direction reply accept
     iifname "mu-*" goto refuse
     iifname "{default_bridge}" goto refuse
-    ether saddr & ff:ff:00:00:00:00 == {ETHERNET_PREFIX}:00:00:00:00 goto refuse
+    meta iifkind "bridge" ether saddr & ff:ff:ff:00:00:00 == {ETHERNET_PREFIX}:00:00:00 goto refuse
   }}
   chain forward {{
     type filter hook forward priority filter - 20;

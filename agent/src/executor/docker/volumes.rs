@@ -142,7 +142,7 @@ impl VolumeStore for Docker {
         let found = self.inspected(&container.0).await?;
         let spec = &assignment.template.spec.container;
         let mut kept = BTreeMap::new();
-        for volume in unnamed(&found).filter(|volume| !spec.has_target(volume.target)) {
+        for volume in unnamed(&found).filter(|volume| spec.has_own_data_at(volume.target)) {
             record_as_kept(volume.data).map_err(|error| {
                 ExecutorError::Failed(format!("cannot keep volume {}: {error}", volume.name))
             })?;

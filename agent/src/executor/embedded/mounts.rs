@@ -1,6 +1,6 @@
 //! The mounts of a task's container.
 
-use std::{collections::BTreeMap, os::unix::ffi::OsStrExt, path::Path};
+use std::{collections::BTreeMap, path::Path};
 
 use muster_engine::{Mount, MountSource};
 use muster_images::Config;
@@ -15,9 +15,6 @@ use crate::{
     executor::{ExecutorError, Result, anonymous_volumes},
     files,
 };
-
-/// Start of the name of a directory of the container that stands for a volume of its image.
-const IMAGE_VOLUME: &str = "image-volume-";
 
 pub(super) fn all(inner: &Inner, assignment: &Assignment, config: &Config) -> Result<Vec<Mount>> {
     let spec = &assignment.template.spec.container;
@@ -39,7 +36,7 @@ pub(super) fn all(inner: &Inner, assignment: &Assignment, config: &Config) -> Re
     for (number, target) in declared.into_iter().enumerate() {
         mounts.push(Mount {
             source: MountSource::Volume {
-                dir: own.join(format!("{IMAGE_VOLUME}{number}")),
+                dir: own.join(format!("image-volume-{number}")),
                 copies: true,
             },
             target,
@@ -56,7 +53,7 @@ pub(super) fn all(inner: &Inner, assignment: &Assignment, config: &Config) -> Re
     Ok(mounts)
 }
 
-/// Moves the volumes of the image from the container's directory to named ones. Its mounts follow their directories.
+/// Moves the volumes without a name from the container's directory to named ones. Its mounts follow their directories.
 /// Returns the names by their targets.
 pub(super) fn keep_image_volumes(
     inner: &Inner,
@@ -64,14 +61,13 @@ pub(super) fn keep_image_volumes(
     container: &str,
 ) -> Result<BTreeMap<String, String>> {
     let definition = inner.containers.definition(container).map_err(of_disk)?;
-    let prefix = inner.containers.dir(container).join(IMAGE_VOLUME);
+    let own = inner.containers.dir(container);
+    let spec = &assignment.template.spec.container;
     let mut kept = BTreeMap::new();
     for mount in definition.ok_or(ExecutorError::Gone)?.mounts {
         if let MountSource::Volume { dir, .. } = &mount.source
-            && dir
-                .as_os_str()
-                .as_bytes()
-                .starts_with(prefix.as_os_str().as_bytes())
+            && dir.starts_with(&own)
+            && spec.has_own_data_at(&mount.target)
         {
             // With the task's id, no other volume of the cluster has the name.
             let word = project::word(&mount.target, project::WORD_MAX);

@@ -131,8 +131,6 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     }
     muster_compose::volumes::warn(&stack, &mut findings);
     usable(&findings, context.out)?;
-    let losses = deployed::emptied_variables(&stack, &findings, cluster.services.iter());
-    context.host.consent.require(losses, context.out).await?;
     for directory in placed.missing.iter().filter(|_| !args.dry_run) {
         // It shows the managers which node this is. The engine creates it if this user may not.
         let _ = std::fs::create_dir_all(directory);
@@ -152,6 +150,7 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
         },
         auth: args.auth,
         notes: placed.notes,
+        unset_variables: deployed::unset_variables(&findings),
     };
     deployment.run(&daemon, context).await?;
     if args.dry_run {

@@ -99,9 +99,7 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     project::check_is_no_project(&stack.name, services.iter().map(|service| &service.spec))
         .map_err(|error| Error::Failed(error.to_string()))?;
     let specs = services.iter().map(|service| &service.spec);
-    deployed::check_external_volumes(&stack, specs.clone(), &daemon).await?;
-    let losses = deployed::emptied_variables(&stack, &findings, specs);
-    context.host.consent.require(losses, context.out).await?;
+    deployed::check_external_volumes(&stack, specs, &daemon).await?;
     if !args.build {
         context.out.warn(&unbuilt_images(&stack));
     }
@@ -113,6 +111,7 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
         resolve_image: args.resolve_image,
         auth: args.auth,
         notes: Vec::new(),
+        unset_variables: deployed::unset_variables(&findings),
     };
     deployment.run(&daemon, context).await
 }
@@ -142,6 +141,7 @@ pub(in crate::commands) struct StackDeployment {
     pub auth: AuthFlag,
     /// For the plan.
     pub notes: Vec<String>,
+    pub unset_variables: BTreeSet<String>,
 }
 
 impl StackDeployment {
@@ -257,6 +257,7 @@ fn spec(
         prune: args.prunes,
         pause_on_failure: stack.pauses_on_failure,
         resolve_images: resolve_images.into(),
+        unset_variables: args.unset_variables.iter().cloned().collect(),
     }
 }
 

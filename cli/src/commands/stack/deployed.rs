@@ -6,20 +6,10 @@ use std::{collections::BTreeSet, io::ErrorKind};
 
 use muster_compose::{Findings, ProjectInputs, Stack, finding::FindingKind, stack::ContentSource};
 use muster_proto::v1;
-use muster_types::{
-    consent::{Loss, LossKind},
-    file::FileKind,
-    mount::Mount,
-    service::ServiceSpec,
-    show,
-    stack::owner,
-};
+use muster_types::{file::FileKind, mount::Mount, service::ServiceSpec, stack::owner};
 
 use super::files::ComposeEnvironment;
 use crate::{connect::Daemon, context::Context, error::Error};
-
-/// Maximum number of variables in a message. The others are counted.
-const NAMES_MAX: usize = 8;
 
 /// Reads the files of secrets and configs. A secret whose file is missing keeps its deployed content, so a CI job needs
 /// no copy of it.
@@ -58,12 +48,8 @@ pub(in crate::commands) async fn read_files(
     stack.read_files(&inputs, findings);
 }
 
-/// Returns a loss for each service in which a variable loses text while the files use variables that are not set.
-pub(in crate::commands) fn emptied_variables<'a>(
-    stack: &Stack,
-    findings: &Findings,
-    deployed: impl Iterator<Item = &'a ServiceSpec>,
-) -> Vec<Loss> {
+/// Returns the variables that the files use, and that are not set.
+pub(in crate::commands) fn unset_variables(findings: &Findings) -> BTreeSet<String> {
     let mut unset = BTreeSet::new();
     for finding in findings.list() {
         if let FindingKind::UnsetVariable(name) | FindingKind::UnsetEnvironment(name) =
@@ -72,52 +58,7 @@ pub(in crate::commands) fn emptied_variables<'a>(
             unset.insert(name.clone());
         }
     }
-    if unset.is_empty() {
-        return Vec::new();
-    }
-    let unset_names = show::listed(&Vec::from_iter(unset.iter().cloned()), NAMES_MAX);
-    let mut losses = Vec::new();
-    for before in deployed {
-        let mut specs = stack.services.values().map(|service| &service.spec);
-        let Some(after) = specs.find(|spec| spec.name == before.name) else {
-            continue;
-        };
-        let mut emptied = Vec::new();
-        for (name, value) in variables(before) {
-            let next = variables(after).find(|(other, _)| *other == name);
-            let next = next
-                .map(|(_, next)| next)
-                .or(unset.contains(name).then_some(""));
-            if next.is_some_and(|next| lacks_parts_of(next, value)) {
-                emptied.push(name.to_owned());
-            }
-        }
-        if !emptied.is_empty() {
-            let description = format!(
-                "service {} loses the value of {}, or a part of it; set {unset_names} in your environment or \
-                 in an env file",
-                after.name,
-                show::listed(&emptied, NAMES_MAX)
-            );
-            losses.extend(Loss::of_service(
-                LossKind::EmptyVariable,
-                after,
-                description,
-            ));
-        }
-    }
-    losses
-}
-
-/// An unset variable becomes an empty string, also inside a longer value such as a URL.
-fn lacks_parts_of(next: &str, deployed: &str) -> bool {
-    let mut rest = deployed.chars();
-    next.len() < deployed.len() && next.chars().all(|letter| rest.any(|other| other == letter))
-}
-
-fn variables(spec: &ServiceSpec) -> impl Iterator<Item = (&str, &str)> {
-    let all = spec.task.container.env.iter();
-    all.filter_map(|variable| variable.split_once('='))
+    unset
 }
 
 /// Rejects the external volumes that the cluster lacks, and that no deployed service mounts yet.

@@ -43,7 +43,8 @@ fn the_settings_are_shown() {
                   "EncryptionConfig": {
                     "AutoLockManagers": false
                   },
-                  "RequiredPractices": []
+                  "RequiredPractices": [],
+                  "BackupsOptional": false
                 },
                 "DefaultAddrPool": [
                   "10.64.0.0/10"
@@ -76,6 +77,7 @@ fn the_settings_are_shown() {
              Keep tasks for:    30s
              Default memory:    1GiB
              Default pids:      4096
+             Backups:           required
              No new privileges: off
              Certificates for:  2160h
              Auto rebalance:    off

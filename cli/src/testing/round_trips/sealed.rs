@@ -73,7 +73,7 @@ fn a_backup_is_made_and_restored() {
 
             muster join --token MST-1-role_manager 10.0.0.9:7377
 
-        stderr: if a join token was replaced after the backup, run `muster join-token --rotate ROLE` again
+        stderr: the join tokens of the backup are revoked
         exit code 0
     "#]].assert_eq(&printed(&ran, dir.path()));
     let [settings, rest @ ..] = ran.world.restored.as_slice() else {

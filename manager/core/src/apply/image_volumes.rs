@@ -50,6 +50,17 @@ pub(super) fn keep(
     if let Some(rollout) = &mut after.rollout {
         rollout.target = template_version;
     }
+    // A rollback must find the data too.
+    if let Some(previous) = &mut after.previous
+        && previous.spec.mode.replicas() == Some(1)
+    {
+        let previous = Arc::make_mut(previous);
+        add_mounts(&mut previous.spec, volumes);
+        previous.template = Arc::new(previous.spec.template());
+        if previous.template_version == before.template_version {
+            previous.template_version = template_version;
+        }
+    }
     touched.service(Some(&before), Some(&after));
     state.put_service(after);
     let edited = state.edit_task(task, |task| {
@@ -80,9 +91,6 @@ fn add_to_revisions(state: &mut State, spec: &ServiceSpec, volumes: &BTreeMap<St
 
 fn add_mounts(spec: &mut ServiceSpec, volumes: &BTreeMap<String, String>) {
     for (target, name) in volumes {
-        if !spec.task.container.has_target(target) {
-            let mount = spec.kept_in(name.clone(), target);
-            spec.task.container.mounts.push(mount);
-        }
+        spec.add_kept(spec.kept_in(name.clone(), target));
     }
 }

@@ -35,6 +35,16 @@ pub enum DefaultBackup {
     NoStore,
 }
 
+impl DefaultBackup {
+    #[must_use]
+    pub fn store(&self) -> Option<&str> {
+        match self {
+            Self::Daily(policy) | Self::Announced { policy, .. } => Some(&policy.store),
+            Self::NoStore => None,
+        }
+    }
+}
+
 /// Returns whether the leader has to begin the default backups. A cluster without data stays readable by the previous
 /// version.
 #[must_use]
@@ -81,8 +91,14 @@ fn of_volume(
             return None;
         }
     }
+    // A further store must not take the backups from the one that has them.
+    let record = state
+        .operations()
+        .record(&BackupSubject::Volume(volume.name.clone()));
+    let last_store = record.and_then(|record| Some(&record.success.as_ref()?.1));
     let writable = stores.values().filter(is_writable);
-    let Some(store) = named.or(writable.min_by_key(|store| store.is_inherited)) else {
+    let best = writable.min_by_key(|store| (store.is_inherited, Some(&store.name) != last_store));
+    let Some(store) = named.or(best) else {
         return Some(DefaultBackup::NoStore);
     };
     let policy = policy(store);

@@ -4,8 +4,8 @@
 //! service, its stack or the volume's stack withdraws them, by mounting the volume without any.
 //!
 //! `apply` parses no label, because managers with different parsers would reach different states. Readers get the
-//! settings from [`all`], and the leader proposes them with [`changes`]. The stored ones are what outlives a service, and
-//! what stays in effect if this version cannot read the labels.
+//! settings from [`all`], and the leader proposes them with [`changes`]. The stored ones are what outlives a
+//! service, and what stays in effect if this version cannot read the labels.
 
 use std::{cell::LazyCell, collections::BTreeMap};
 

@@ -1,4 +1,4 @@
-//! Finds the running tasks that may have data in a `VOLUME` of their image, which no mount covers.
+//! Finds the running tasks that may have data in a `VOLUME` of their image, or in a mount without a name.
 //!
 //! Admission gives a single replica a volume for that data. A service lacks one if it is from before the upgrade, or if
 //! its image could not be read then. Its node knows, and keeps the data where it is. The service then gets the mount

@@ -45,9 +45,14 @@ impl TestCluster {
             probers: Vec::new(),
             foreign_writers: BTreeMap::new(),
         };
-        cluster
-            .play("cluster nodes=3; image bad exit=1 after=1s")
-            .play(script);
+        cluster.play("cluster nodes=3; image bad exit=1 after=1s");
+        // These clusters have no store.
+        let world = cluster.world();
+        let before = world.state.cluster().expect("a cluster").clone();
+        let (version, mut spec) = (before.version, Box::new(before.spec));
+        spec.are_backups_optional = true;
+        world.commit(Command::UpdateCluster { version, spec });
+        cluster.play(script);
         cluster
     }
 

@@ -309,6 +309,7 @@ impl<'a> RequestCheck<'a> {
             prune: _,
             pause_on_failure: _,
             resolve_images: _,
+            unset_variables: _,
         } = spec;
         // The state is locked meanwhile.
         if services.len().max(networks.len()).max(files.len()) > muster_types::stack::SERVICES_MAX {

@@ -101,6 +101,7 @@ fn each_method_lists_its_allowed_callers() {
     expect![[r#"
         Access/AddWebhook: manager, local
         Access/CloseSession: manager, local
+        Access/ConfirmToken: manager, local
         Access/CreateLogin: manager, local
         Access/CreateToken: manager, local
         Access/GetAccess: manager, local

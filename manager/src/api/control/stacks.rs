@@ -7,10 +7,10 @@ mod descriptions;
 mod project;
 pub(super) mod show;
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use muster_core::{
-    admission::{admit, check_stack},
+    admission::{admit, check_stack, emptied_variables},
     change::Change,
     command::{BeginDeployment, Command, ReleaseSource, StackCommand},
     formats::STACKS,
@@ -230,6 +230,7 @@ impl Control {
                 release::known_services(state, &stack),
             )
         });
+        let unset_variables = unset_variables(target.as_ref());
         let goal = match target {
             None => {
                 return Err(Status::invalid_argument(
@@ -292,6 +293,8 @@ impl Control {
         remarks
             .losses
             .extend(self.losses_in_containers(&plan.change).await);
+        let emptied = emptied_variables::losses(&plan.change, &unset_variables);
+        remarks.losses.extend(emptied);
         if let Some(after) = &plan.result {
             let exposures = self.exposure_losses(&state, after, &plan.change);
             remarks.losses.extend(exposures);
@@ -388,4 +391,11 @@ fn rejected(state: &State, stack: &str, goal: &DeployTarget, conflicts: &[Confli
         }
     }
     Status::failed_precondition(changes::nothing_changed(&reasons))
+}
+
+fn unset_variables(target: Option<&Target>) -> BTreeSet<String> {
+    match target {
+        Some(Target::Spec(spec)) => spec.unset_variables.iter().cloned().collect(),
+        Some(Target::RollbackTo(_)) | None => BTreeSet::new(),
+    }
 }

@@ -235,7 +235,7 @@ fn add_parts(
         schedule
             .map_or(TIME_ZONE_DEFAULT, |schedule| &schedule.time_zone)
             .clone_into(&mut part.time_zone);
-        part.keeps_scheduled = schedule.is_some()
+        part.keeps_scheduled = (schedule.is_some() || policy.is_default)
             && matches!(
                 &row.spec.kind,
                 OperationKind::Backup { reason: Some(BackupReason::Demand(demand)), .. }

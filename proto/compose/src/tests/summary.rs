@@ -12,7 +12,7 @@ fn each_kind_has_one_line_and_the_dangerous_ones_come_first() {
         "services:
   a: {{image: 'app:1', domainname: $A, environment: [{unset}], mac_address: x}}
   b: {{image: 'app:1', domainname: $B, mac_address: x}}
-  c: {{image: 'postgres:17', cpuset: '0', volumes: [/data]}}"
+  c: {{image: 'postgres:17', cpuset: '0', volumes: [/data], deploy: {{mode: replicated-job}}}}"
     );
     let (stack, mut findings) = FakeInputs::of(&text).stack();
     advice::add(&stack, &mut findings);

@@ -14,7 +14,7 @@ services:
   client: {image: 'postgres:17', command: [pg_dump]}
   none: {image: 'mysql:8'}
   bound: {image: 'mongo:8', volumes: ['/srv/mongo:/data/db']}
-  unnamed: {image: 'app:1', volumes: [/uploads]}
+  unnamed: {image: 'app:1', volumes: [/uploads], deploy: {mode: replicated-job}}
   several: {image: 'mariadb:11', volumes: ['each:/var/lib/mysql'], deploy: {replicas: 2}}
   both: {image: 'app:1', volumes: ['files:/files'], deploy: {update_config: {order: start-first}}}
 volumes:

@@ -336,6 +336,13 @@ fn wrong_settings_are_rejected_and_those_without_effect_reported() {
         try_container(json!({"Image": "web:1", "Privileges": {"Seccomp": {"Mode": "unconfined"}}})),
         Ok(1)
     );
+    for restriction in [
+        json!({"Seccomp": {"Mode": "custom", "Profile": "e30="}}),
+        json!({"SELinuxContext": {"Type": "svirt_apache_t"}}),
+    ] {
+        let container = json!({"Image": "web:1", "Privileges": restriction});
+        assert_eq!(try_container(container), Err(501));
+    }
     assert_eq!(
         try_container(json!({"Image": "web:1", "Healthcheck": {"Test": ["PING"]}})),
         Err(400)

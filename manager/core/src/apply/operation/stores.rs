@@ -289,7 +289,10 @@ pub(super) fn note_beginning(
         }
         if spec.is_verification() || counts(&record, &policy) {
             record.attempt = Some((at, policy.store));
-            record.lacks_revocation = false;
+            // Like a scheduled backup, it is repeated until it succeeds.
+            if std::mem::take(&mut record.lacks_revocation) {
+                record.unmet.get_or_insert(at);
+            }
             record.is_outdated = state.stacks().any(muster_types::stack::Stack::is_active);
         }
         records.extend(exists(state, &subject).then_some((subject, record)));

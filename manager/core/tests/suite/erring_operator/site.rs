@@ -10,7 +10,7 @@ use std::{
 use muster_core::{
     apply::apply,
     assign,
-    command::{Command, CommandEntry, Departure, OperationCommand, VolumeCommand},
+    command::{Command, CommandEntry, Departure, OperationCommand, OtherTokens, VolumeCommand},
     liveness::{ClusterView, Liveness},
     operations::{
         driver::{self, JobReport, JobState},
@@ -26,7 +26,7 @@ use muster_types::{
     cluster::ClusterSpec,
     host_storage::is_path,
     id::{NodeId, TaskId, UploadId},
-    node::{NodeSpec, NodeState},
+    node::{NodeSpec, NodeState, Role},
     task::TaskStatus,
     task_state::{DesiredState, TaskState},
     time::Timestamp,
@@ -191,6 +191,11 @@ impl Site {
     /// A host that has joined since cannot reach the restored cluster.
     pub(super) fn restore(&mut self, saved: State) {
         self.state = self.restored(saved);
+        // The restore has revoked the join tokens.
+        self.commit(Command::CreateToken {
+            token: muster_fixtures::token(Role::Worker),
+            others: OtherTokens::Voided,
+        });
         for node in self.hosts_that_are_on() {
             if self.state.node(node).is_none() {
                 self.power_off(node);

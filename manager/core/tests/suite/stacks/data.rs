@@ -8,7 +8,7 @@ use muster_core::{
     operations::backups,
     stack::{PlanNote, StackPlan},
     state::BackupSubject,
-    volumes::effects::DataEffect,
+    volumes::{backup_settings, effects::DataEffect},
 };
 use muster_types::{runs::SwarmOrigin, service::Mode, stack::RevisionStatus};
 
@@ -83,6 +83,10 @@ fn the_backup_settings_of_a_volume_outlive_their_service_until_its_stack_withdra
         policy.map(|(policy, _)| policy.schedule.is_some())
     };
     let remove = |world: &mut StackWorld, name: &str| {
+        // The manager proposes these before each request.
+        for change in backup_settings::changes(&world.world.state) {
+            world.world.commit(change.into());
+        }
         let id = world.service(name).id;
         world.world.commit(Command::RemoveService { id });
     };

@@ -1,7 +1,8 @@
-//! Keeps the data in an image's `VOLUME` from one task to the next, for a service that does not come from `muster up`.
+//! Keeps the data in an image's `VOLUME`, or in a mount without a name, from one task to the next, for a service that
+//! does not come from `muster up`.
 //!
-//! One replica gets a pinned volume. Several get none unless their label asks for it, because a volume for each slot
-//! would tie all of them to their nodes.
+//! One replica gets a pinned volume, and a global service one on each node. Several replicas get none unless their
+//! label asks for it, because a volume for each slot would tie all of them to their nodes.
 //!
 //! A service that already runs without such a volume has that data in its containers. The leader pins that of a single
 //! replica [where it is](muster_core::volumes::image_volumes). Until then, and with several replicas, each change that
@@ -16,7 +17,7 @@ use muster_types::{
     project::{IMAGE_VOLUMES_LABEL, KEEP, SCRATCH},
     registry::RegistryCredentials,
     runs::ServiceRole,
-    service::{Mode, ServiceSpec},
+    service::ServiceSpec,
     show,
 };
 use tonic::Status;
@@ -36,39 +37,33 @@ impl Control {
     ) -> Result<Vec<String>, Status> {
         let mut warnings = Vec::new();
         let choice = read_choice(spec)?;
-        let Mode::Replicated { replicas } = spec.mode else {
+        if spec.mode.is_job() {
             return Ok(warnings);
-        };
+        }
         // The import has checked the volumes of Swarm's containers.
         let is_imported = before.is_none() && spec.runs.origin().is_some();
         if spec.role != ServiceRole::Ordinary || spec.task.is_lenient || is_imported {
             return Ok(warnings);
         }
         if choice == Some(SCRATCH) {
-            let kept = kept_mounts(spec);
-            spec.task
-                .container
-                .mounts
-                .retain(|mount| !kept.contains(mount));
+            spec.remove_kept();
             return Ok(warnings);
         }
         for mount in before.map(kept_mounts).unwrap_or_default() {
-            if !spec.task.container.has_target(&mount.target) {
-                spec.task.container.mounts.push(mount);
-            }
+            spec.add_kept(mount);
         }
         if before.is_some_and(|before| has_same_directories(before, spec)) {
             return Ok(warnings);
         }
         let mut targets = self
-            .unmounted_volumes(&spec.task.container, credentials)
+            .unnamed_volumes(&spec.task.container, credentials)
             .await;
         if let Some(before) = before.filter(|before| before.may_have_undeclared_data())
             && choice.is_none()
             && !targets.is_empty()
         {
             let in_containers = self
-                .unmounted_volumes(&before.task.container, credentials)
+                .unnamed_volumes(&before.task.container, credentials)
                 .await;
             targets.retain(|target| !in_containers.contains(target));
         }
@@ -78,20 +73,19 @@ impl Control {
 
         let name = spec.name.clone();
         let directories = show::listed(&targets, TARGETS_MAX);
-        if replicas > 1 && choice.is_none() {
+        if spec.mode.replicas() > Some(1) && choice.is_none() {
             warnings.push(format!(
-                "service {name} has several replicas, and each keeps {directories}, a VOLUME of its image, only as \
+                "service {name} has several replicas, and each keeps {directories}, a volume without a name, only as \
                  long as its task runs; its next update needs the label {IMAGE_VOLUMES_LABEL}={KEEP} for a pinned \
                  volume in each slot, or {IMAGE_VOLUMES_LABEL}={SCRATCH} if it does not need that data"
             ));
             return Ok(warnings);
         }
         for target in &targets {
-            let mount = spec.kept_volume(target);
-            spec.task.container.mounts.push(mount);
+            spec.add_kept(spec.kept_volume(target));
         }
         warnings.push(format!(
-            "service {name} keeps {directories}, a VOLUME of its image, in a volume that is pinned to its node; the \
+            "service {name} keeps the data in {directories}, a volume without a name, on its node; the \
              label {IMAGE_VOLUMES_LABEL}={SCRATCH} turns that off"
         ));
         Ok(warnings)
@@ -111,12 +105,12 @@ impl Control {
             {
                 continue;
             }
-            let targets = self.unmounted_volumes(&before.task.container, &[]).await;
+            let targets = self.unnamed_volumes(&before.task.container, &[]).await;
             if targets.is_empty() {
                 continue;
             }
             let description = format!(
-                "service {} has data in {}, a VOLUME of its image, that is deleted with its present tasks; if it \
+                "service {} has data in {}, a volume without a name, that is deleted with its present tasks; if it \
                  does not need that data, give it the label {IMAGE_VOLUMES_LABEL}={SCRATCH}; otherwise save the data \
                  with `muster cp`, and give it the label {IMAGE_VOLUMES_LABEL}={KEEP} for a volume that starts empty",
                 after.name,
@@ -127,9 +121,9 @@ impl Control {
         losses
     }
 
-    /// Returns the directories that the image declares as volumes, and that have no mount. An image that neither its
-    /// registry nor a node provides has none.
-    async fn unmounted_volumes(
+    /// Returns the targets of the nameless mounts, and the directories that the image declares as volumes and that have
+    /// no mount. An image that neither its registry nor a node provides has none.
+    async fn unnamed_volumes(
         &self,
         container: &ContainerSpec,
         credentials: &[RegistryCredentials],
@@ -146,6 +140,7 @@ impl Control {
         targets.retain(|target| {
             target.starts_with('/') && target != "/" && !container.has_target(target)
         });
+        targets.extend(nameless(container).map(|mount| mount.target.clone()));
         targets.sort();
         targets.dedup();
         targets
@@ -164,6 +159,10 @@ fn read_choice(spec: &ServiceSpec) -> Result<Option<&'static str>, Status> {
     }
 }
 
+fn nameless(container: &ContainerSpec) -> impl Iterator<Item = &Mount> {
+    container.mounts.iter().filter(|mount| mount.is_nameless())
+}
+
 fn kept_mounts(spec: &ServiceSpec) -> Vec<Mount> {
     let mounts = spec.task.container.mounts.iter();
     mounts.filter(|mount| spec.keeps(mount)).cloned().collect()
@@ -176,6 +175,7 @@ fn has_same_directories(before: &ServiceSpec, after: &ServiceSpec) -> bool {
     old.image == new.image
         && old.pin == new.pin
         && old.mounts.iter().all(|mount| new.has_target(&mount.target))
+        && nameless(new).eq(nameless(old))
         && before.labels.get(IMAGE_VOLUMES_LABEL) == after.labels.get(IMAGE_VOLUMES_LABEL)
 }
 

@@ -70,11 +70,15 @@ impl Control {
                 let applies =
                     own.schedule.is_none() || own.keep.0.keys().all(|period| period == "last");
                 let keep = named.or(applies.then_some(own.keep)).unwrap_or_default();
+                let default = match subject {
+                    BackupSubject::Volume(name) => defaults.get(name),
+                    BackupSubject::State(_) | BackupSubject::Verification(_) => None,
+                };
                 let policy = BackupPolicy {
                     store: store.clone(),
                     method: method.clone(),
                     keep,
-                    is_default: matches!(subject, BackupSubject::Volume(name) if defaults.contains_key(name)),
+                    is_default: default.is_some_and(|default| default.store() == Some(&store)),
                     ..own
                 };
                 backups::part(view, subject, policy, None, request.checks)

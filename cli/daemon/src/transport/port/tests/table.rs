@@ -219,6 +219,7 @@ async fn every_rpc_by_every_caller() {
         Access/CreateToken: manager, local
         Access/ListTokens: manager, local
         Access/RemoveToken: manager, local
+        Access/ConfirmToken: manager, local
         Access/CreateLogin: manager, local
         Access/OpenSession: manager, local
         Access/CloseSession: manager, local
