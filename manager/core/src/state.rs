@@ -274,7 +274,12 @@ impl State {
     /// Returns whether the last node runs this version, so its defaults apply to what exists.
     #[must_use]
     pub fn is_upgraded(&self) -> bool {
-        self.nodes().all(|node| node.log_format >= SAFE_DEFAULTS)
+        // Only managers report their log format.
+        self.nodes().all(|node| {
+            let description = node.description.as_ref();
+            !description.is_some_and(muster_types::node::NodeDescription::is_previous_release)
+                && (node.raft_id.is_none() || node.log_format >= SAFE_DEFAULTS)
+        })
     }
 
     /// Returns whether this cluster was restored, and may be a rehearsal. Its schedules and webhooks then rest, and

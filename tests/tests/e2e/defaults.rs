@@ -73,16 +73,16 @@ fn a_mount_without_a_name_and_the_volume_of_a_global_service_survive_an_update()
     let lab = BusyboxCluster::make(binary(), 1);
     let image = load_image_with_volume(&lab);
     let file = lab.hosts.dir().join("compose.yml");
-    let deploy = |version: u32, mounts: &str| {
+    let deployment = |version: u32, mounts: &str| {
         let keys = format!("image: '{image}', environment: [V={version}], volumes: [{mounts}]");
         let text = format!(
             "services: {{one: {{{keys}, deploy: {{{QUICK}}}}}, each: {{{keys}, deploy: {{mode: global, {QUICK}}}}}}}"
         );
         std::fs::write(&file, text).expect("a file");
-        lab.muster(&format!("stack deploy -c {} shop", file.display()));
+        format!("stack deploy -c {} shop", file.display())
     };
     let services = ["shop_one", "shop_each"];
-    deploy(1, "/uploads");
+    lab.muster(&deployment(1, "/uploads"));
     for service in services {
         lab.shell(
             service,
@@ -90,16 +90,18 @@ fn a_mount_without_a_name_and_the_volume_of_a_global_service_survive_an_update()
         );
     }
     let tasks = lab.muster("stack ps -q shop");
-    deploy(1, "/uploads");
+    lab.muster(&deployment(1, "/uploads"));
     assert_eq!(lab.muster("stack ps -q shop"), tasks);
-    deploy(2, "/uploads, /store");
+    lab.muster(&deployment(2, "/uploads, /store"));
     for service in services {
         let kept = lab.until_shell(service, "cat /store/rows /uploads/photo");
         assert_eq!(kept, "rows\nphoto");
     }
 
     // Without its mount, only the volume of the image remains.
-    deploy(3, "");
+    let without = deployment(3, "");
+    fails(&lab, &without, "shop_one.1.uploads leaves its data behind");
+    lab.muster(&format!("{without} --accept empty-volume"));
     for service in services {
         let kept = lab.until_shell(service, "[ ! -e /uploads ] && cat /store/rows");
         assert_eq!(kept, "rows");
@@ -107,9 +109,7 @@ fn a_mount_without_a_name_and_the_volume_of_a_global_service_survive_an_update()
 
     lab.create("cache", "--mount target=/cache IMAGE");
     lab.shell("cache", "touch /cache/old");
-    lab.muster(
-        "service update --label-add muster.image_volumes=scratch --accept empty-volume cache",
-    );
+    lab.muster("service update --label-add muster.image_volumes=scratch cache");
     assert_eq!(lab.until_shell("cache", "ls -a /cache | xargs"), ". ..");
 }
 

@@ -11,7 +11,7 @@ use crate::notifications::SERVER;
 /// Calls the laptop's server, which appends to the file with this name.
 fn call(laptop: &Laptop, name: &str) -> String {
     let address = laptop.hosts.address(laptop.hosts.count() - 1);
-    format!("wget -q -T 3 -O /dev/null --post-data=1 http://{address}:8000/{name}")
+    format!("timeout 3 wget -q -O /dev/null --post-data=1 http://{address}:8000/{name}")
 }
 
 #[muster_lab::test(full(embedded, docker), minutes = 8)]
@@ -54,12 +54,12 @@ fn a_rehearsal_reaches_nothing_outside_until_it_replaces_the_original() {
     laptop.until(
         "for port in 8080 8081; do curl -fsS -m 5 http://$HOST0:$port/ http://$HOST1:$port/; done",
     );
-    laptop.until("admin exec inside wget -q -T 3 -O- http://inside/");
+    laptop.until("admin exec inside timeout 3 wget -q -O- http://inside/");
     laptop.until("admin service ps --no-trunc onhost | grep 'it has the network of its node'");
     for service in ["inside", "alone"] {
         let line = format!("admin exec {service} {}", call(&laptop, service));
         laptop.fails(&line, "Connection refused");
-        let of_host = format!("admin exec {service} wget -T 3 -O- http://$HOST0:8080/");
+        let of_host = format!("admin exec {service} timeout 3 wget -O- http://$HOST0:8080/");
         laptop.fails(&of_host, "Connection refused");
     }
     // A due time passes.

@@ -81,6 +81,7 @@ fn start_first(
         && after.role == ServiceRole::Ordinary
         && extent(before, after) == ChangeExtent::Spec;
     let had_order = before.is_some_and(|before| before.data_of_start_first().is_some());
-    let is_denied = is_new_spec && (!had_order || writers::applies_to_existing_specs(state));
+    // During the upgrade, only a change that adds a writing task is rejected.
+    let is_denied = is_new_spec && (!had_order || state.is_upgraded());
     is_denied.then_some(SecondTask::StartFirst(data))
 }

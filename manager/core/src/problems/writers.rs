@@ -16,7 +16,7 @@ use crate::{
 const NAMES_MAX: usize = 4;
 
 pub(super) fn problems(state: &State) -> Vec<Problem> {
-    if !writers::applies_to_existing_specs(state) {
+    if !state.is_upgraded() {
         return Vec::new();
     }
     let problems = writers::breaches(state).into_iter().map(|(spec, breach)| {

@@ -15,7 +15,6 @@ use muster_types::{
     id::NodeId,
     isolation::OnIsolation,
     mount::plain_path,
-    node::NodeDescription,
     rollout::UpdateOrder,
     runs::ServiceRole,
     service::ServiceSpec,
@@ -404,11 +403,4 @@ pub(crate) fn leaving(state: &State) -> LeavingWriters<'_> {
         }
     }
     writers
-}
-
-/// Returns whether the upgrade from version 0.3 is complete. Before that, only a change that adds a writing task is
-/// rejected, because version 0.3 has rejected those that it recognized.
-pub(crate) fn applies_to_existing_specs(state: &State) -> bool {
-    let mut descriptions = state.nodes().filter_map(|node| node.description.as_ref());
-    !descriptions.any(NodeDescription::is_previous_release)
 }

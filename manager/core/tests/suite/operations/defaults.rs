@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use muster_core::{
     command::{AccessChange, AccessCommand, Command, OperationCommand},
-    formats::{LOG_FORMAT, PROVENANCE},
+    formats::PROVENANCE,
     operations::default_backups::{self, DefaultBackup},
     state::BackupSubject,
     volumes::backup_settings,
 };
-use muster_types::{backup, node::Role};
+use muster_types::backup;
 
 use super::{Lab, add_store};
 use crate::world::node_id;
@@ -93,21 +93,23 @@ fn a_volume_with_a_schedule_or_with_none_gets_no_default_backup() {
 #[test]
 fn the_default_backups_begin_a_day_after_the_upgrade_of_the_last_node() {
     let mut lab = Lab::new(&[], &[]);
-    let run_version = |lab: &mut Lab, log_format| {
-        let id = node_id(3);
-        lab.world.commit(Command::CertifyNode {
-            id,
-            certificate: muster_fixtures::certificate(id, Role::Worker),
-            log_format,
+    let run_version = |lab: &mut Lab, version: &str| {
+        let node = lab.world.state.node(node_id(3)).expect("a node").clone();
+        let mut description = Box::new(node.description.expect("a description"));
+        version.clone_into(&mut description.muster_version);
+        lab.world.commit(Command::DescribeNode {
+            id: node.id,
+            description,
+            address: node.address,
         });
     };
-    run_version(&mut lab, PROVENANCE);
+    run_version(&mut lab, "0.3.0");
     add_store(&mut lab.world);
     lab.pass(Duration::from_hours(48));
     assert!(!default_backups::are_due(&lab.world.state));
     assert_eq!(lab.default_backup(), None);
 
-    run_version(&mut lab, LOG_FORMAT);
+    run_version(&mut lab, "0.4.0");
     lab.begin_defaults();
     lab.pass(Duration::from_hours(23));
     assert!(matches!(
