@@ -15,6 +15,7 @@ use muster_types::{
     access::{AccessRole, AccessToken, EVERY_STACK, Grant, GrantKind},
     file::{FileKind, FileMount},
     practice,
+    project::{IMAGE_VOLUMES_LABEL, SCRATCH},
     runs::{ServiceRole, labels},
     service::{STACK_LABEL, ServiceSpec},
     stack::owner,
@@ -60,6 +61,11 @@ pub enum Denial {
     },
     #[error("service {service}: {reason}")]
     SecondTask { service: String, reason: SecondTask },
+    #[error(
+        "service {service} keeps the data of its single replica in volume {volume}, which has no slot in its name; \
+         keep one replica, or give it the label {IMAGE_VOLUMES_LABEL}={SCRATCH} if it does not need that data"
+    )]
+    KeptForOneReplica { service: String, volume: String },
     /// A sentence about a practice that the cluster requires.
     #[error("{0}")]
     Practice(String),

@@ -344,8 +344,8 @@ fn an_added_certificate_is_removed_after_its_successor_has_come() {
     assert_eq!(site.requests("/finalize-order"), 1);
     site.wait_served("shop.example.com");
     let said = site.cluster[0].rejected(&["cert", "rm", "blocked.example.net"]);
-    assert!(said.contains("--accept no-certificate"), "{said}");
-    site.muster("cert rm --accept no-certificate blocked.example.net");
+    assert!(said.contains("--force removes it"), "{said}");
+    site.muster("cert rm --force blocked.example.net");
 }
 
 /// Passes the authority's requests on by TLS, without a check of the node's certificate.

@@ -232,6 +232,6 @@ fn an_admin_sets_the_backups_of_a_volume_unless_labels_do() {
         "paused until service app mounts",
     );
     lab.until_shown("volume backup db", "is in store");
-    lab.muster("backup-store rm nas");
+    lab.muster("backup-store rm --accept fewer-backups nas");
     assert_eq!(lab.muster("volume ls --format {{.Backup}}"), "-");
 }

@@ -119,7 +119,9 @@ volumes: {{db: {{external: true}}}}"
         ),
     );
     let deploy = "admin stack deploy -c compose.yml shop";
-    laptop.fails(deploy, "no node has these external volumes: db");
+    for command in [deploy, "admin up -p shop --dry-run"] {
+        laptop.fails(command, "no node has these external volumes: db");
+    }
     laptop.ok(&format!(
         "admin volume create db; {deploy}; PASSWORD=first {deploy}"
     ));

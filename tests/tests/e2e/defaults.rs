@@ -177,6 +177,7 @@ fn the_upgrade_pins_the_volume_of_an_image_where_it_is() {
     for service in services {
         assert_eq!(lab.until_shell(service, "cat /store/rows"), "before\nafter");
     }
+    fails(&lab, "service scale db=2", "muster.image_volumes=scratch");
     fails(
         &lab,
         "service update --env-add V=2 several",

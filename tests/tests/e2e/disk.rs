@@ -245,6 +245,7 @@ fn what_has_filled_the_disk_is_named_and_can_be_removed() {
     );
     init_with_image(&mut daemon);
     let run = |daemon: &Daemon, line: &str| daemon.ok(&Vec::from_iter(line.split(' ')));
+    run(&daemon, "cluster update --backups optional");
     // It takes each block that becomes free.
     let fill =
         |dir: &str| format!("while :; do cat /dev/zero >>{dir}/a; sleep 0.1; done 2>/dev/null");

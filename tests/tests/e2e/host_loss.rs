@@ -137,7 +137,8 @@ fn the_check_names_each_gap_until_it_is_closed() {
     );
     let said = laptop.until("admin cluster check");
     assert!(
-        said.contains("its last backup is") && said.contains("restart elsewhere: shop_web"),
+        said.contains("store local is a directory of the same host")
+            && said.contains("restart elsewhere: shop_web"),
         "{said}"
     );
 

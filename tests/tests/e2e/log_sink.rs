@@ -140,7 +140,9 @@ fn each_line_reaches_an_http_sink_or_is_counted() {
     laptop.until("touch signals/go; ls signals/done");
     laptop.cluster[1].restart();
     laptop.until("grep 50000 flood.log; (admin status || true) | grep '1 line rejected.* rotated'");
-    laptop.ok(&format!("{set} none; admin secret rm url"));
+    laptop.ok(&format!(
+        "{set} none --backups optional; admin secret rm url"
+    ));
     laptop.until("admin status; [ ! -e $DATA1/agent/log-sink ]");
 }
 

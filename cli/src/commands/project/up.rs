@@ -107,7 +107,7 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     managers::check_settings(&daemon, SettingsLevel::Restrictions).await?;
     let cluster = survey(&stack, &project.origin.dir, &daemon, context).await?;
     let is_named = args.project.project_name.is_some();
-    let (mut obstacles, mut warnings) = takeover::check(&stack, &cluster, is_named);
+    let (mut obstacles, warnings) = takeover::check(&stack, &cluster, is_named);
     obstacles.extend(takeover::check_data(&stack, &cluster, &args.assume_empty));
     obstacles.extend(included_names::check_up(&project, &stack, &cluster, &daemon).await?);
     // Any other obstacle may be the reason why a volume is missing.
@@ -115,13 +115,9 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
         obstacles.extend(deployed::missing_external_volumes(&stack, &cluster.found));
     }
     obstacles.extend(of_other_profile(&project, &cluster).filter(|_| args.remove_orphans));
-    if args.dry_run {
-        warnings.extend(obstacles);
-    } else if !obstacles.is_empty() {
-        return Err(Error::Failed(format!(
-            "nothing was changed: {}",
-            obstacles.join("\n")
-        )));
+    // A dry run shows its plan first.
+    if !args.dry_run {
+        reject(&obstacles)?;
     }
     context.out.warn(&warnings);
     takeover::adopt_unnamed_volumes(&mut stack, &cluster, &mut findings);
@@ -152,11 +148,22 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
         notes: placed.notes,
         unset_variables: deployed::unset_variables(&findings),
     };
-    deployment.run(&daemon, context).await?;
+    let deployed = deployment.run(&daemon, context).await;
+    deployed.inspect_err(|_| context.out.warn(&obstacles))?;
     if args.dry_run {
-        return Ok(());
+        return reject(&obstacles);
     }
     addresses::print(&project.compose_name, args.quiet, &daemon, context).await
+}
+
+fn reject(obstacles: &[String]) -> Result<(), Error> {
+    if obstacles.is_empty() {
+        return Ok(());
+    }
+    Err(Error::Failed(format!(
+        "nothing was changed: {}",
+        obstacles.join("\n")
+    )))
 }
 
 /// Returns the obstacle to --remove-orphans: Compose counts no service of the file as an orphan.

@@ -7,7 +7,9 @@
 use muster_types::{
     consent::{Loss, LossKind},
     file::FileKind,
+    mount::Mount,
     service::{Service, ServiceSpec},
+    writer::DataName,
 };
 
 use super::replaced_secret;
@@ -134,15 +136,29 @@ fn kind_of<'a>(
     }
 }
 
-/// Returns whether the service goes on using the path of the volume. It does if it mounts something else there, or if
-/// its image has declared the path, because then no user has removed the mount on purpose.
+/// Returns whether the service goes on using the path of the volume. It does if it mounts other data there, or if the
+/// volume has no name in its spec, because then no user has removed it on purpose.
 fn still_needs(state: &State, before: &ServiceSpec, after: &ServiceSpec, volume: &str) -> bool {
     let service = drafted(state, before);
     of_service(state, &service).any(|mounted| {
         mounted.name == volume
+            && !has_same_storage(after, mounted.mount)
             && (before.keeps(mounted.mount)
                 || after.task.container.has_target(&mounted.mount.target))
     })
+}
+
+/// Returns whether the service has the mount's directory of a host at the same target, under any volume name.
+fn has_same_storage(spec: &ServiceSpec, mount: &Mount) -> bool {
+    let mut storage = DataName::written_by(mount);
+    // With a placeholder, equal text can stand for other data.
+    storage.retain(|name| matches!(name, DataName::Path(path) if !path.contains("{{")));
+    let mounts = spec.task.container.mounts.iter();
+    let at_target = mounts.filter(|next| next.is_at(&mount.target));
+    at_target
+        .filter(|next| next.data_source() != mount.data_source())
+        .flat_map(DataName::written_by)
+        .any(|name| storage.contains(&name))
 }
 
 fn mounts(state: &State, service: &Service, volume: &str) -> bool {

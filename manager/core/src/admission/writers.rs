@@ -1,7 +1,11 @@
 //! Denies a change that gives some data a second writer, or a writer a second task. Writers that run together already
 //! can be updated and rolled back.
 
-use muster_types::{runs::ServiceRole, service::ServiceSpec, writer::SecondTask};
+use muster_types::{
+    runs::ServiceRole,
+    service::ServiceSpec,
+    writer::{DataName, SecondTask},
+};
 
 use super::{ChangeExtent, Denial, extent};
 use crate::{
@@ -29,10 +33,7 @@ pub fn denials(state: &State, change: &Change) -> Vec<Denial> {
         let second_tasks = added_replicas(state, running, after)
             .into_iter()
             .chain(start_first(state, change, before, after));
-        denials.extend(second_tasks.map(|reason| Denial::SecondTask {
-            service: after.name.clone(),
-            reason,
-        }));
+        denials.extend(second_tasks.map(|reason| of_second_task(after, reason)));
         changed.push((
             running.and_then(|spec| Writer::despite_label(state, spec)),
             writer,
@@ -53,6 +54,25 @@ pub fn denials(state: &State, change: &Change) -> Vec<Denial> {
         },
     ));
     denials
+}
+
+fn of_second_task(spec: &ServiceSpec, reason: SecondTask) -> Denial {
+    let service = spec.name.clone();
+    let is_kept = |volume: &str| {
+        let mut mounts = spec.task.container.mounts.iter();
+        mounts.any(|mount| spec.keeps(mount) && mount.data_source() == Some(volume))
+    };
+    match reason {
+        // The user has written no such mount, and cannot change it.
+        SecondTask::Replicas(DataName::Volume(volume))
+            if is_kept(&volume) && !spec.is_of_project() =>
+        {
+            Denial::KeptForOneReplica { service, volume }
+        }
+        SecondTask::Replicas(_) | SecondTask::StartFirst(_) => {
+            Denial::SecondTask { service, reason }
+        }
+    }
 }
 
 fn added_replicas(

@@ -156,6 +156,7 @@ pub(super) fn denied(is_stack: bool, denials: &[Denial]) -> Status {
             Denial::Held(_)
             | Denial::SecondWriter { .. }
             | Denial::SecondTask { .. }
+            | Denial::KeptForOneReplica { .. }
             | Denial::Privileges { .. }
             | Denial::Practice(_),
         )

@@ -396,6 +396,7 @@ fn replace_certificates(laptop: &Laptop) {
         "admin cert add narrow.crt narrow.key mid.crt",
         "*.example.org would lose",
     );
+    laptop.fails("admin cert rm example.org", "--accept no-certificate");
     laptop.until("curl -fsS --cacert root.crt --connect-to ::$HOST1: https://a.example.org/");
     laptop.ok("admin cert add --force narrow.crt narrow.key");
 }

@@ -84,8 +84,12 @@ impl Control {
         for target in &targets {
             spec.add_kept(spec.kept_volume(target));
         }
+        let place = match spec.mode.replicas() {
+            Some(_) => "in a volume that is pinned to its node",
+            None => "on each node, where it gets no backups",
+        };
         warnings.push(format!(
-            "service {name} keeps the data in {directories}, a volume without a name, on its node; the \
+            "service {name} keeps the data in {directories}, a volume without a name, {place}; the \
              label {IMAGE_VOLUMES_LABEL}={SCRATCH} turns that off"
         ));
         Ok(warnings)
@@ -109,10 +113,19 @@ impl Control {
             if targets.is_empty() {
                 continue;
             }
+            let way_to_keep = if before.mode.replicas() == Some(1) {
+                "repeat the command once `muster volume ls` shows it, which takes seconds if all nodes are upgraded \
+                 and the task runs"
+                    .to_owned()
+            } else {
+                format!(
+                    "save the data with `muster cp`, and accept a volume that starts empty with the label \
+                     {IMAGE_VOLUMES_LABEL}={KEEP}"
+                )
+            };
             let description = format!(
                 "service {} has data in {}, a volume without a name, that is deleted with its present tasks; if it \
-                 does not need that data, give it the label {IMAGE_VOLUMES_LABEL}={SCRATCH}; otherwise save the data \
-                 with `muster cp`, and give it the label {IMAGE_VOLUMES_LABEL}={KEEP} for a volume that starts empty",
+                 does not need that data, give it the label {IMAGE_VOLUMES_LABEL}={SCRATCH}; otherwise {way_to_keep}",
                 after.name,
                 show::listed(&targets, TARGETS_MAX)
             );
