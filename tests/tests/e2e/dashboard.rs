@@ -15,6 +15,7 @@ fn browse(script: &str) {
     );
     let laptop = Laptop::new(binary(), &Engine::Embedded, NODES);
     laptop.load_busybox(&["dashboard-test:1", "dashboard-test:2"]);
+    laptop.ok("admin cluster update --backups optional");
     laptop.add_token("viewer", "--role viewer --stack shop");
     laptop.write("server.py", crate::notifications::SERVER);
     let _receiver = laptop.spawn(NODES, &format!("{PYTHON} server.py 2>/dev/null"));

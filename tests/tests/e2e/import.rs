@@ -467,6 +467,7 @@ fn the_file_that_swarm_ran_changes_nothing() {
     laptop.ok(&import("switch --undo shop"));
     laptop.fails("admin volume move shop_data", "uses it in Docker Swarm");
     laptop.fails("admin stack rollback shop", "still runs in Docker Swarm");
+    laptop.ok("admin cluster update --backups optional");
     laptop.until("admin status | grep '3 services (3 waiting for `muster import switch`)'");
     let rows = laptop
         .until("docker -H $DOCKER1 exec $(docker -H $DOCKER1 ps -qf name=shop_db) cat /data/rows");

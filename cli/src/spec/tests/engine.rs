@@ -58,7 +58,6 @@ fn options_of_a_new_service() {
             + "Type": "volume"
             + "Target": "/new"
             + ]
-            warning: the volume at /new is anonymous, so its data is deleted with each task; name it with source=NAME to keep the data
         "#]],
     );
     check_create(

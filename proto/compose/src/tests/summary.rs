@@ -24,6 +24,6 @@ fn each_kind_has_one_line_and_the_dangerous_ones_come_first() {
         compose.yml:2:35: warning: the variables A and B are not set, so empty strings are used; set them, or write $$ for a dollar sign
         compose.yml:2:3654: warning: services.a.mac_address: this has no effect: the engine chooses the address of each container (also in another place)
         compose.yml:2:53: warning: services.a.environment: V000, V001, V002, V003, V004 and 595 more are not set in your environment, so the containers run without them, even if the image sets them; write a value, or "" for an empty one
-        compose.yml:2:3: advice: services.a: there is no health check, so connections go to a task as soon as it runs; add healthcheck, unless the image has one (also in 2 other places)
+        compose.yml:2:3: advice: services.a: there is no health check, so connections go to a task as soon as it runs; add healthcheck, unless the image has one (also in another place)
         compose.yml:2:3: advice: services.a: there is no memory limit, so a task is killed at 1GiB, unless the cluster has another default; set deploy.resources.limits.memory (also in 2 other places)"#]].assert_eq(&lines.join("\n"));
 }
