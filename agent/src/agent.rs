@@ -234,7 +234,8 @@ impl Agent {
     pub async fn open_with_clock(config: Config, clock: Arc<dyn Clock>) -> Result<Self, OpenError> {
         let stored = RestoredState::read(config.data_dir.clone()).await?;
         config.executor.recall(Record::containers(&stored.records));
-        let (routes, kept_networks) = (stored.routes, stored.networks);
+        let routes = stored.routes;
+        let kept_networks = stored.networks;
         let known_managers = KnownManagers::new(stored.known);
         let ingress = Ingress::open(ingress::Config {
             node: config.identity.node_id,
@@ -248,8 +249,8 @@ impl Agent {
         ingress.handle().set(routes.get().into_services());
         let (census, census_seen) = watch::channel(None);
         let (store_problem, store_problem_seen) = watch::channel(None);
-        let ((deltas, deltas_in), (leaves, leaves_in)) =
-            (mpsc::channel(DELTAS_MAX), mpsc::channel(1));
+        let (deltas, deltas_in) = mpsc::channel(DELTAS_MAX);
+        let (leaves, leaves_in) = mpsc::channel(1);
         let (session_problem, session_problem_seen) = watch::channel(None);
         let mut network_support = networks::NetworkSupport::begin(config.network.is_none()).await;
         let (networks, network_process) = Networks::open(
@@ -407,7 +408,8 @@ impl Agent {
         parts.spawn(self.handle.containers.cleanup.clone().run(stop.clone()));
         parts.spawn(self.network_support.run(stop.clone()));
         if let Some(process) = self.network_process {
-            let (executor, wanted) = (self.executor, process.wanted.clone());
+            let executor = self.executor;
+            let wanted = process.wanted.clone();
             parts.spawn(networks::clean_up(executor, wanted, stop.clone()));
             parts.spawn(process.run(stop.clone()));
         }

@@ -103,7 +103,8 @@ impl ImageCleanup {
         assignment: &Assignment,
         progress: Progress<'_>,
     ) -> executor::Result<()> {
-        let (executor, spec) = (&self.0.executor, &assignment.template.spec.container);
+        let executor = &self.0.executor;
+        let spec = &assignment.template.spec.container;
         let credentials = self.0.files.credentials(assignment.task_id);
         let Some(store) = executor.images() else {
             return executor.fetch(assignment, &credentials, progress).await;

@@ -135,7 +135,8 @@ impl Containers {
     pub(crate) async fn usage_of_all(
         &self,
     ) -> Vec<(muster_types::id::ServiceId, ContainerId, Usage)> {
-        let (running, mut all) = (self.directory.running(), Vec::new());
+        let running = self.directory.running();
+        let mut all = Vec::new();
         self.keep(&running);
         for (task, container) in running {
             if let Ok(Some(usage)) = self.usage(&container).await {
@@ -206,7 +207,8 @@ async fn run_in(
         begin.command.append(&mut begin.entrypoint_args);
     }
     let command = exec::command(begin)?;
-    let (is_detached, has_terminal) = (command.is_detached, command.terminal.is_some());
+    let is_detached = command.is_detached;
+    let has_terminal = command.terminal.is_some();
     // This call's future is dropped if the caller leaves. The task goes on until the command has begun so
     // that it can get its hangup.
     let executor = Arc::clone(executor);

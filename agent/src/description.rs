@@ -101,8 +101,8 @@ impl NodeDescriber {
     }
 
     async fn follow(&mut self, shutdown: CancellationToken) {
-        let (mut next_check, mut missing_paths) =
-            (Instant::now() + self.delay(), self.missing_paths.watch());
+        let mut next_check = Instant::now() + self.delay();
+        let mut missing_paths = self.missing_paths.watch();
         loop {
             tokio::select! {
                 () = shutdown.cancelled() => return,

@@ -23,7 +23,8 @@ const SKIPPED: [&str; 9] = [
 
 /// Returns the devices and links to devices at or below the path, with the shallowest first.
 pub(crate) fn below(path: &Path) -> Vec<(PathBuf, fs::Metadata)> {
-    let (mut queue, mut found) = (VecDeque::from([path.to_owned()]), Vec::new());
+    let mut queue = VecDeque::from([path.to_owned()]);
+    let mut found = Vec::new();
     for _ in 0..ENTRIES_MAX {
         let Some(path) = queue.pop_front() else { break };
         let Ok(metadata) = path.metadata() else {
@@ -46,8 +47,10 @@ pub(crate) fn below(path: &Path) -> Vec<(PathBuf, fs::Metadata)> {
 
 pub(crate) async fn describe() -> NodeDevices {
     tokio::task::spawn_blocking(|| {
-        let (described, files) = (cdi::read_all(), below(Path::new("/dev")));
-        let (mut all, mut bytes) = (NodeDevices::default(), 0);
+        let described = cdi::read_all();
+        let files = below(Path::new("/dev"));
+        let mut all = NodeDevices::default();
+        let mut bytes = 0;
         for device in cdi::allocatable(&described) {
             *all.resources.entry(device.class.clone()).or_default() += 1;
         }

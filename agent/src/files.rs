@@ -79,7 +79,11 @@ fn entries(spec: &ContainerSpec) -> impl Iterator<Item = &[FileMount]> {
 }
 
 fn name(task: TaskId, parts: &[FileMount]) -> String {
-    let names = Vec::from_iter(parts.iter().map(|file| name_of_part(task, file))).join(" ");
+    let names = parts
+        .iter()
+        .map(|file| name_of_part(task, file))
+        .collect::<Vec<_>>()
+        .join(" ");
     let sum = || {
         digest(&SHA256, names.as_bytes())
             .as_ref()
@@ -133,7 +137,8 @@ pub(crate) struct TaskCredentials {
 #[async_trait]
 impl CredentialSource for TaskCredentials {
     async fn load(&self) -> Result<Vec<RegistryCredentials>, String> {
-        let (task, manager) = (self.task, self.files.manager());
+        let task = self.task;
+        let manager = self.files.manager();
         credentials::CredentialFetcher { task, manager }
             .load()
             .await
@@ -185,7 +190,8 @@ impl Files {
     /// Fetches the missing files of a task. Otherwise returns the reason why one is still missing.
     pub(crate) async fn provide(&self, assignment: &Assignment) -> Result<(), String> {
         for parts in entries(&assignment.template.spec.container) {
-            let (provided, file) = (self.store(assignment.task_id, parts).await, &parts[0]);
+            let provided = self.store(assignment.task_id, parts).await;
+            let file = &parts[0];
             provided.map_err(|why| format!("waits for {} {}: {why}", file.kind, file.name))?;
         }
         Ok(())
@@ -220,7 +226,8 @@ impl Files {
         for part in parts {
             content.extend(self.fetch(task, part).await?);
         }
-        let (files, file) = (self.clone(), parts[0].clone());
+        let files = self.clone();
+        let file = parts[0].clone();
         let written =
             tokio::task::spawn_blocking(move || files.write(task, &path, &content, &file));
         let written = written.await.map_err(io::Error::from).flatten();
@@ -325,7 +332,8 @@ mod tests {
     #[test]
     fn a_node_uses_the_own_mount_unless_it_has_files_in_the_shared_one() {
         let [own, shared] = [(); 2].map(|()| tempfile::tempdir_in("/dev/shm").unwrap());
-        let (own, shared) = (own.path(), shared.path());
+        let own = own.path();
+        let shared = shared.path();
         let chosen = |own: &Path, node| choose_directory(own, shared, NodeId::from_bits(node));
         assert_eq!(chosen(own, 1).starts_with(own), memory::is_usable(own));
         let before_upgrade = chosen(&own.join("missing"), 2);
@@ -339,7 +347,8 @@ mod tests {
     async fn a_file_stays_as_long_as_a_task_needs_it() {
         let memory = tempfile::tempdir_in("/dev/shm").unwrap();
         let dir = memory.path().join("files");
-        let (shared, other) = (secret(1), secret(2));
+        let shared = secret(1);
+        let other = secret(2);
         let source = |file: &FileMount| dir.join(name_of_part(TaskId::from_bits(1), file));
         for file in [&shared, &other] {
             memory::write(&source(file), b"hunter2", file).unwrap();
@@ -368,8 +377,11 @@ mod tests {
     #[test]
     fn a_write_that_comes_after_the_end_of_its_task_leaves_no_file() {
         let memory = tempfile::tempdir_in("/dev/shm").unwrap();
-        let (dir, file, id) = (memory.path().join("files"), secret(1), TaskId::from_bits(1));
-        let (path, files) = (dir.join(name_of_part(id, &file)), Files::new(dir));
+        let dir = memory.path().join("files");
+        let file = secret(1);
+        let id = TaskId::from_bits(1);
+        let path = dir.join(name_of_part(id, &file));
+        let files = Files::new(dir);
         files.attach(&task(1, &file));
         files.write(id, &path, b"hunter2", &file).unwrap();
         assert!(path.exists());

@@ -116,8 +116,10 @@ pub async fn run(
     let boot_id = clock::boot_id();
     let mut ticks = interval(TICK);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    let (mut idle_poll, mut stop_poll) = (Instant::now(), None::<Instant>);
-    let (mut stopping, mut is_logged) = (BTreeSet::new(), false);
+    let mut idle_poll = Instant::now();
+    let mut stop_poll = None::<Instant>;
+    let mut stopping = BTreeSet::new();
+    let mut is_logged = false;
     let mut stops = JoinSet::new();
     loop {
         ticks.tick().await;
@@ -291,7 +293,8 @@ mod tests {
         }
         .write(dir)
         .unwrap();
-        let (path, executor) = (dir.to_owned(), sim.clone());
+        let path = dir.to_owned();
+        let executor = sim.clone();
         tokio::spawn(
             async move { run(&path, executor, Arc::new(PausedClock(Instant::now()))).await },
         )
@@ -299,7 +302,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_start_that_takes_long_is_waited_for() {
-        let (dir, sim) = (tempfile::tempdir().unwrap(), sim());
+        let dir = tempfile::tempdir().unwrap();
+        let sim = sim();
         let container = prepared(&sim).await;
         let guard = begin(dir.path(), &sim);
         tokio::time::sleep(IDLE_POLL_INTERVAL * 3).await;
@@ -314,7 +318,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn failed_engine_query_is_retried() {
-        let (dir, sim) = (tempfile::tempdir().unwrap(), sim());
+        let dir = tempfile::tempdir().unwrap();
+        let sim = sim();
         let container = prepared(&sim).await;
         sim.start(&container).await.unwrap();
         sim.set_engine(EngineState::Away);

@@ -90,7 +90,8 @@ impl Isolation {
     /// whether the lease has expired in the meantime, because this agent may have been paused and its
     /// tasks replaced.
     pub(crate) fn renew(&self, sent_at: Duration, span: Duration) {
-        let (now, mut lease) = (self.now(), self.lease());
+        let now = self.now();
+        let mut lease = self.lease();
         lease.check(now);
         lease.renew(sent_at, span.saturating_add(ISOLATION_SLACK), now);
         self.publish(&lease);
@@ -98,7 +99,8 @@ impl Isolation {
 
     /// Returns how often the lease has run out up to this moment.
     pub(crate) fn outages(&self) -> u64 {
-        let (now, mut lease) = (self.now(), self.lease());
+        let now = self.now();
+        let mut lease = self.lease();
         lease.check(now);
         self.publish(&lease);
         lease.outages()

@@ -172,11 +172,14 @@ struct LineCollector<'a> {
 
 impl LineCollector<'_> {
     async fn run(&mut self, since: Timestamp, stop: &CancellationToken) {
-        let (shipper, began) = (self.shipper, Instant::now());
+        let shipper = self.shipper;
+        let began = Instant::now();
         let directory = &shipper.context.directory;
         let (out, mut queue) = mpsc::channel(QUEUE_MAX);
-        let (mut readers, mut known) = (JoinSet::new(), BTreeMap::<String, TaskId>::new());
-        let (mut ticks, mut saved_at) = (interval(FLUSH_INTERVAL), began);
+        let mut readers = JoinSet::new();
+        let mut known = BTreeMap::<String, TaskId>::new();
+        let mut ticks = interval(FLUSH_INTERVAL);
+        let mut saved_at = began;
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         // Their containers may have been removed while no daemon ran.
         let mut unadopted = self.progress.logs.clone();
@@ -256,7 +259,8 @@ impl LineCollector<'_> {
     }
 
     async fn flush(&mut self, saves: bool) -> std::io::Result<()> {
-        let (shipper, progress) = (self.shipper, &mut self.progress);
+        let shipper = self.shipper;
+        let progress = &mut self.progress;
         let dropped = self.buffer.append(&self.unwritten).await?;
         self.unwritten.clear();
         let now = shipper.context.clock.now();

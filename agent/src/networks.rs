@@ -374,7 +374,8 @@ async fn misplaced(assignment: &Assignment) -> String {
                 .iter()
                 .find(|it| route.overlaps(it.subnet))
             {
-                let (name, subnet) = (&network.name, network.subnet);
+                let name = &network.name;
+                let subnet = network.subnet;
                 return format!(
                     "the subnet {subnet} of network {name} {}",
                     route.describe_conflict()

@@ -58,7 +58,8 @@ impl Provisions {
         executor: &dyn Executor,
         progress: Progress<'_>,
     ) -> Result<()> {
-        let (task, spec) = (assignment.task_id, &assignment.template.spec.container);
+        let task = assignment.task_id;
+        let spec = &assignment.template.spec.container;
         let is_idle = spec
             .entrypoint
             .first()
@@ -68,14 +69,13 @@ impl Provisions {
         if !is_idle && !uses_cdi {
             return Ok(());
         }
-        let (daemon, spec) = (
-            self.daemon()?,
-            &mut Arc::make_mut(&mut assignment.to_mut().template)
-                .spec
-                .container,
-        );
+        let daemon = self.daemon()?;
+        let spec = &mut Arc::make_mut(&mut assignment.to_mut().template)
+            .spec
+            .container;
         if is_idle {
-            let (path, program) = (daemon.dir.join("idle"), daemon.idle_program);
+            let path = daemon.dir.join("idle");
+            let program = daemon.idle_program;
             spec.mounts.push(Mount {
                 source: MountSource::bind(path.to_string_lossy()),
                 target: IDLE_PATH.to_owned(),

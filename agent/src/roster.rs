@@ -344,7 +344,8 @@ impl Roster {
 
     fn remove_orphans(&mut self) {
         if let Some(found) = self.context.census.borrow().clone() {
-            let (orders, intake) = (&self.orders, &self.intake);
+            let orders = &self.orders;
+            let intake = &self.intake;
             let known = |found: &FoundContainer| {
                 orders
                     .get(&found.task_id)

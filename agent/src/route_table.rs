@@ -36,10 +36,8 @@ fn cipher(node_key: &SecretString) -> Option<LessSafeKey> {
 
 impl Serialize for TableToSeal {
     fn serialize<S: Serializer>(&self, out: S) -> Result<S::Ok, S::Error> {
-        let (mut bytes, nonce) = (
-            serde_json::to_vec(&self.0).map_err(S::Error::custom)?,
-            rand::random(),
-        );
+        let mut bytes = serde_json::to_vec(&self.0).map_err(S::Error::custom)?;
+        let nonce = rand::random();
         cipher(&self.1)
             .and_then(|cipher| {
                 cipher

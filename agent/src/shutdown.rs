@@ -90,7 +90,8 @@ struct LiveTask {
 impl ShutdownState {
     /// Adds a task. The token is cancelled when the task has to stop for the shutdown.
     pub(crate) fn register(&self, orders: watch::Receiver<TaskOrder>) -> CancellationToken {
-        let (stop, finished) = (CancellationToken::new(), CancellationToken::new());
+        let stop = CancellationToken::new();
+        let finished = CancellationToken::new();
         let id = orders.borrow().assignment.task_id;
         let mut live = self.live.locked();
         if live.is_closed {

@@ -170,7 +170,8 @@ impl Volumes {
         is_new: bool,
         recovered: Option<(UploadId, FormerPlace)>,
     ) -> Result<()> {
-        let (present, wanted) = (directory.clone(), claim.clone());
+        let present = directory.clone();
+        let wanted = claim.clone();
         // A container follows its directory to the former data, which is deleted some day.
         if blocking(move || present.is_replaced_by(&wanted)).await? {
             let volume = [(claim.name.clone(), claim.storage.clone())];
@@ -236,7 +237,9 @@ impl Volumes {
         name: &str,
         storage: &HostStorage,
     ) -> Result<Option<VolumeDirectory>> {
-        let (on_host, name, storage) = (self.on_host.clone(), name.to_owned(), storage.clone());
+        let on_host = self.on_host.clone();
+        let name = name.to_owned();
+        let storage = storage.clone();
         blocking(move || on_host.find(&name, &storage).ok()).await
     }
 
@@ -253,7 +256,9 @@ impl Volumes {
                 .and_then(|volume| volume.mount_point),
             None => None,
         };
-        let (on_host, name, storage) = (self.on_host.clone(), name.to_owned(), storage.clone());
+        let on_host = self.on_host.clone();
+        let name = name.to_owned();
+        let storage = storage.clone();
         let opened = blocking(move || on_host.open(&name, &storage, mount_point.as_deref()));
         opened.await?.map_err(ExecutorError::Rejected)
     }
@@ -334,7 +339,9 @@ impl Volumes {
             Some(Request::Survey(survey)) if survey.with_tasks => self.running_tasks().await,
             _ => Vec::new(),
         };
-        let (mut statuses, mut project, mut image) = (Vec::new(), None, None);
+        let mut statuses = Vec::new();
+        let mut project = None;
+        let mut image = None;
         let mut former = Vec::new();
         let mut kept = Vec::new();
         let result = match request.request {

@@ -18,7 +18,8 @@ impl Svg {
 
     /// Draws a bar with a tooltip.
     pub(crate) fn bar(&mut self, [x, y, width, height]: [f64; 4], colour: &str, title: &str) {
-        let (width, title) = (width.max(1.0), escape(title));
+        let width = width.max(1.0);
+        let title = escape(title);
         self.0 += &format!(
             "<rect x='{x:.1}' y='{y:.1}' width='{width:.1}' height='{height:.1}' \
              fill='{colour}'><title>{title}</title></rect>\n"
@@ -33,7 +34,8 @@ impl Svg {
     ) {
         let mut points: Vec<_> = points.map(|(x, y)| format!("{x:.0},{y:.0}")).collect();
         points.dedup();
-        let (points, title) = (points.join(" "), escape(title));
+        let points = points.join(" ");
+        let title = escape(title);
         self.0 += &format!(
             "<polyline points='{points}' fill='none' stroke='{colour}' \
              stroke-width='1.3'><title>{title}</title></polyline>\n"

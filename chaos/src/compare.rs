@@ -130,7 +130,8 @@ pub fn run(options: &CompareOptions) -> Result<()> {
     let lab = Lab::make(&logs, Disk::Directory)?;
     let binary = lab.import(&binary, "current")?;
 
-    let (mut figures, mut order) = (Vec::new(), chosen.clone());
+    let mut figures = Vec::new();
+    let mut order = chosen.clone();
     for round in 1..=options.rounds {
         for contender in &order {
             let name = contender.title();

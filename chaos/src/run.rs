@@ -218,7 +218,8 @@ pub fn run(options: &RunOptions) -> Result<bool> {
         }
     }
     checks::histories(&run, options.soak);
-    let (summary, page) = (run.recorder.record().summary(), out.join("index.html"));
+    let summary = run.recorder.record().summary();
+    let page = out.join("index.html");
     let passed = driver::conclude(&run, seed, &summary, &page)?;
     println!("{summary}timeline: {}", page.display());
     if passed {

@@ -93,10 +93,8 @@ fn measure(options: &ScaleOptions, managers: &mut Managers) -> Result<bool> {
             &format!("cluster update --lease {lease}s --heartbeat {lease}00ms"),
         )?;
     }
-    let (terms, token) = (
-        managers.logged("this manager leads term"),
-        managers.command(0, "join-token -q worker")?.parse()?,
-    );
+    let terms = managers.logged("this manager leads term");
+    let token = managers.command(0, "join-token -q worker")?.parse()?;
     let began = Instant::now();
     let joins = stream::iter(0..options.nodes).map(|number| {
         let token = &token;
@@ -124,7 +122,8 @@ fn measure(options: &ScaleOptions, managers: &mut Managers) -> Result<bool> {
     })?;
     managers.print_usage()?;
 
-    let (began, left) = (Instant::now(), options.nodes - options.lost);
+    let began = Instant::now();
+    let left = options.nodes - options.lost;
     handles
         .drain(left as usize..)
         .for_each(|handle| handle.abort());
@@ -144,7 +143,8 @@ fn measure(options: &ScaleOptions, managers: &mut Managers) -> Result<bool> {
         .map(|agent| agent.manager.load(Relaxed))
         .find(|port| *port != 0)
         .context("no agent has a session")?;
-    let (leader, began) = (usize::from(port - PORT), Instant::now());
+    let leader = usize::from(port - PORT);
+    let began = Instant::now();
     managers.0[leader].kill()?;
     until(10, || {
         managers.command(
@@ -182,11 +182,11 @@ fn create_services(api: &Http, options: &ScaleOptions) -> Result<()> {
         if service % 200 == 199 {
             eprintln!("          creating service {}", service + 1);
         }
-        let ports = Vec::from_iter(
-            service
-                .is_multiple_of(100)
-                .then(|| json!({"TargetPort": 80})),
-        );
+        let ports: Vec<_> = service
+            .is_multiple_of(100)
+            .then(|| json!({"TargetPort": 80}))
+            .into_iter()
+            .collect();
         api.api("services/create", Some(&json!({"Name": format!("s{service}"), "EndpointSpec": {"Ports": ports},
             "TaskTemplate": {"ContainerSpec": {"Image": "sim:1"}},
             "Mode": {"Replicated": {"Replicas": REPLICAS.min(options.tasks - service * REPLICAS)}}}))).map(drop)

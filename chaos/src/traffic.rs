@@ -66,7 +66,8 @@ fn respond(mut stream: TcpStream) -> io::Result<()> {
     let mut kind = [0];
     stream.read_exact(&mut kind)?;
     if kind == [COUNT] {
-        let (mut block, mut bytes) = (vec![0; BLOCK], 0);
+        let mut block = vec![0; BLOCK];
+        let mut bytes = 0;
         loop {
             match stream.read(&mut block)? {
                 0 => return stream.write_all(&u64::to_be_bytes(bytes)),
@@ -90,7 +91,8 @@ fn open(to: SocketAddr, kind: u8) -> io::Result<TcpStream> {
 
 /// Returns Gbit/s of what the server has received.
 fn throughput(to: SocketAddr, span: Duration) -> io::Result<f64> {
-    let (mut stream, block) = (open(to, COUNT)?, vec![0; BLOCK]);
+    let mut stream = open(to, COUNT)?;
+    let block = vec![0; BLOCK];
     let began = Instant::now();
     while began.elapsed() < span {
         stream.write_all(&block)?;

@@ -92,7 +92,8 @@ impl CommandEnvironment for ProcessEnvironment {
     }
 
     fn read_at_most(&self, path: &Path, bytes: usize) -> io::Result<Vec<u8>> {
-        let (mut read, limit) = (Vec::new(), u64::try_from(bytes).unwrap_or(u64::MAX));
+        let mut read = Vec::new();
+        let limit = u64::try_from(bytes).unwrap_or(u64::MAX);
         if path == Path::new("-") {
             io::stdin().take(limit).read_to_end(&mut read)?;
         } else {

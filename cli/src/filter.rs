@@ -20,7 +20,8 @@ impl FromStr for Filter {
     fn from_str(text: &str) -> Result<Self, String> {
         match text.split_once('=') {
             Some((key, value)) if !key.is_empty() => {
-                let (key, value) = (key.trim().to_ascii_lowercase(), value.trim());
+                let key = key.trim().to_ascii_lowercase();
+                let value = value.trim();
                 let is_choice = CHOICES.contains(&key.as_str());
                 Ok(Self {
                     key,

@@ -54,7 +54,8 @@ impl Out {
         } else {
             Screen::Lines
         };
-        let (stdout, stderr) = (Box::new(io::stdout()), Box::new(io::stderr()));
+        let stdout = Box::new(io::stdout());
+        let stderr = Box::new(io::stderr());
         Self {
             stdout,
             stderr,
@@ -67,12 +68,15 @@ impl Out {
     /// Writes to memory, for tests. Also returns what stdout and stderr receive.
     #[must_use]
     pub fn captured() -> (Self, CapturedOutput, CapturedOutput) {
-        let (stdout, stderr) = (CapturedOutput::default(), CapturedOutput::default());
-        let (to_stdout, to_stderr) = (Box::new(stdout.clone()), Box::new(stderr.clone()));
-        let (screen, size) = (Screen::Lines, || TerminalSize {
+        let stdout = CapturedOutput::default();
+        let stderr = CapturedOutput::default();
+        let to_stdout = Box::new(stdout.clone());
+        let to_stderr = Box::new(stderr.clone());
+        let screen = Screen::Lines;
+        let size = || TerminalSize {
             rows: 24,
             columns: 80,
-        });
+        };
         (
             Self {
                 stdout: to_stdout,

@@ -84,7 +84,8 @@ pub(crate) fn of_command(
     state: &State,
     events: Vec<Event>,
 ) -> impl Iterator<Item = PositionedEvent> + use<> {
-    let (command, at) = (state.applied().index, state.stamped());
+    let command = state.applied().index;
+    let at = state.stamped();
     (0..)
         .zip(events)
         .map(move |(number, event)| PositionedEvent {

@@ -344,7 +344,8 @@ impl Service {
         if !std::mem::take(&mut self.notes_due) {
             return None;
         }
-        let (liveness, now) = (&self.leases.liveness(), self.clock.now());
+        let liveness = &self.leases.liveness();
+        let now = self.clock.now();
         let (nodes, estimates) = self.replica.read(|state| {
             (
                 last_seen::notes(state, &self.leases),
@@ -383,7 +384,8 @@ impl Service {
         if !std::mem::take(&mut self.balance_due) {
             return None;
         }
-        let (liveness, now) = (self.leases.liveness(), self.clock.now());
+        let liveness = self.leases.liveness();
+        let now = self.clock.now();
         let Rebalance { moves, held, .. } = self
             .replica
             .read(|state| rebalance::automatic(state, &liveness, now, self.nodes_changed));
@@ -450,7 +452,8 @@ impl Service {
         }
         let again = std::mem::take(&mut plan.again);
         self.agenda.add(again.into_iter().collect());
-        let (replica, leases) = (self.replica.clone(), self.leases.clone());
+        let replica = self.replica.clone();
+        let leases = self.leases.clone();
         Some(Box::pin(async move {
             let entries = plan.into_steps();
             let result = planning::execute(&replica, &leases, term, &basis, entries).await;

@@ -105,7 +105,8 @@ impl Leases {
 
     /// Returns the grace to send to an agent. It then holds, also if the hosts recover.
     pub(crate) fn promise_grace(&self) -> Duration {
-        let (now, grace) = (self.elapsed(), self.grace());
+        let now = self.elapsed();
+        let grace = self.grace();
         self.ledger().promise(now, grace);
         grace
     }
@@ -122,7 +123,8 @@ impl Leases {
     /// Returns when the node's last heartbeat reached this manager as leader.
     #[must_use]
     pub fn last_seen(&self, node: NodeId) -> Option<Timestamp> {
-        let (now, wall) = (self.elapsed(), self.0.clock.now());
+        let now = self.elapsed();
+        let wall = self.0.clock.now();
         let ago = now.saturating_sub(self.ledger().last_seen(node)?);
         Some(Timestamp::from_millis(wall.millis().saturating_sub(
             u64::try_from(ago.as_millis()).unwrap_or(u64::MAX),

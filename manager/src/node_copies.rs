@@ -174,13 +174,15 @@ impl NodeCopies {
 
     async fn follow(&self, replica: &Replica, connect: &Arc<dyn Connect>, peer: Peer) {
         let mut client = NodeUsageClient::new(connect::channel(connect, &peer, SHORT_PING_MAX));
-        let (node, mut interval) = (peer.node_id, INTERVAL);
+        let node = peer.node_id;
+        let mut interval = INTERVAL;
         loop {
             sleep(interval).await;
             let request = self.0.locked().entry(node).or_default().request();
             match timeout(CALL_TIMEOUT, client.get_recent(request)).await {
                 Ok(Ok(response)) => {
-                    let (recent, mut copies) = (response.into_inner(), self.0.locked());
+                    let recent = response.into_inner();
+                    let mut copies = self.0.locked();
                     let copy = copies.entry(node).or_default();
                     copy.add_usage(recent.usage);
                     copy.add_logs(recent.logs, |task| {
@@ -237,7 +239,8 @@ mod tests {
 
     #[test]
     fn repeated_lines_are_kept_once() {
-        let (mut copy, task) = (NodeCopy::default(), TaskId::from_bits(1));
+        let mut copy = NodeCopy::default();
+        let task = TaskId::from_bits(1);
         for times in [&[1, 2, 2][..], &[2, 2, 2, 3], &[], &[3]] {
             copy.add_logs(vec![tail(task, times.iter().copied())], |_| true);
         }
@@ -248,7 +251,8 @@ mod tests {
 
     #[test]
     fn the_tasks_of_a_node_share_its_limit() {
-        let (mut copy, foreign) = (NodeCopy::default(), TaskId::from_bits(1));
+        let mut copy = NodeCopy::default();
+        let foreign = TaskId::from_bits(1);
         let tails = (1..=101).map(|task| tail(TaskId::from_bits(task), 0..200));
         copy.add_logs(tails.collect(), |task| task != foreign);
         assert_eq!(copy.logs.len(), 100);

@@ -51,11 +51,9 @@ fn has_receivers(state: &State) -> bool {
 }
 
 async fn lead(handle: &Handle) {
-    let (term, mut tracker, mut jobs) = (
-        handle.replica.leading(),
-        ProblemTracker::default(),
-        JoinSet::new(),
-    );
+    let term = handle.replica.leading();
+    let mut tracker = ProblemTracker::default();
+    let mut jobs = JoinSet::new();
     let mut running: BTreeMap<String, (Duration, AbortHandle)> = BTreeMap::new();
     while term.is_some() && handle.replica.leading() == term && handle.replica.read(has_receivers) {
         // Before the state is read, so it has what the finished deliveries have recorded.
@@ -106,10 +104,8 @@ async fn lead(handle: &Handle) {
 
 /// Returns when the webhook may get its next message.
 async fn deliver(handle: Handle, name: String, webhook: Webhook, mut due: Notification) {
-    let (next_heartbeat, address) = (
-        sleep(webhook.delay.saturating_sub(CHECK_INTERVAL)),
-        url(&handle, &webhook),
-    );
+    let next_heartbeat = sleep(webhook.delay.saturating_sub(CHECK_INTERVAL));
+    let address = url(&handle, &webhook);
     let Err(failure) = post(&handle, &webhook, &mut due).await else {
         if !due.is_empty() || webhook.failure.is_some() {
             record(&handle, &name, due, None).await;

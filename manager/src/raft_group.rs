@@ -76,7 +76,8 @@ impl Service {
         let mut changes = self.replica.changes();
         while self.replica.leading() == Some(term) {
             changes.mark_unchanged();
-            let (group, wanted) = (self.members.now(), self.wanted());
+            let group = self.members.now();
+            let wanted = self.wanted();
             let step = match next_step(&group, &wanted, self.members.me()) {
                 // A manager that has just died still looks alive. A change that needs its vote
                 // would never complete.

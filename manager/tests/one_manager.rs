@@ -108,7 +108,8 @@ struct RunningManager {
 impl RunningManager {
     async fn open(dir: &Path, begin: Start) -> Self {
         let manager = Manager::open(config(dir), host(), begin).await.unwrap();
-        let (handle, stop) = (manager.handle(), CancellationToken::new());
+        let handle = manager.handle();
+        let stop = CancellationToken::new();
         let run = tokio::spawn({
             let stop = stop.clone();
             async move { manager.run(stop).await.unwrap() }

@@ -31,7 +31,8 @@ impl LogPosition {
         match (timestamp.cmp(&self.timestamp), &mut self.again) {
             (Ordering::Greater, _) => {
                 timestamp.clone_into(&mut self.timestamp);
-                (self.lines, self.again) = (1, None);
+                self.lines = 1;
+                self.again = None;
                 true
             }
             (Ordering::Less, Some(_)) => false,

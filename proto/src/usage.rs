@@ -75,7 +75,8 @@ impl UsagePoint {
     }
 
     pub fn add(&mut self, other: &Self) {
-        let (own, added) = (self.values(), other.values());
+        let own = self.values();
+        let added = other.values();
         *self = Self::new(
             other.at,
             std::array::from_fn(|series| own[series] + added[series]),

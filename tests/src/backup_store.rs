@@ -69,10 +69,8 @@ pub struct S3Server {
 impl S3Server {
     #[must_use]
     pub fn start(hosts: &Hosts, host: usize) -> Self {
-        let (dir, address) = (
-            hosts.dir().join("s3"),
-            format!("{}:9000", hosts.address(host)),
-        );
+        let dir = hosts.dir().join("s3");
+        let address = format!("{}:9000", hosts.address(host));
         fs::create_dir_all(dir.join("data")).expect("a directory");
         fs::write(
             dir.join("s3.env"),

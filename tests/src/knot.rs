@@ -27,7 +27,8 @@ impl Knot {
     /// The server of a host keeps its records for its next start. A secondary gets changes only by [`Self::refresh`].
     #[must_use]
     pub fn start(hosts: &Hosts, host: usize, zone: &'static str, primary: Option<&Self>) -> Self {
-        let (address, dir) = (hosts.address(host), hosts.dir().join(format!("knot{host}")));
+        let address = hosts.address(host);
+        let dir = hosts.dir().join(format!("knot{host}"));
         let (remote, source) = primary.map_or((address, ""), |primary| {
             (primary.address, "master: primary")
         });
@@ -63,7 +64,8 @@ impl Knot {
 
     /// Gives a cluster the secret `tsig` and the zone.
     pub fn add_to(&self, manager: &Daemon) {
-        let (key, server) = (self.dir.join("tsig"), self.address.to_string());
+        let key = self.dir.join("tsig");
+        let server = self.address.to_string();
         fs::write(&key, format!("hmac-sha256:ops:{SECRET}\n")).expect("a file");
         manager.ok(&["secret", "create", "tsig", &key.to_string_lossy()]);
         manager.ok(&[
@@ -111,7 +113,7 @@ impl Knot {
     }
 
     pub fn wait_for(&self, name: &str, kind: &str, expected: &[impl ToString]) {
-        let expected = Vec::from_iter(expected.iter().map(ToString::to_string));
+        let expected: Vec<_> = expected.iter().map(ToString::to_string).collect();
         wait::until(&format!("{name} {kind} {expected:?}"), || {
             let values = self.values(name, kind);
             (values == expected).then_some(()).ok_or(values)

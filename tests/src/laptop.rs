@@ -51,10 +51,8 @@ impl Laptop {
     /// The laptop is the host after the last node.
     #[must_use]
     pub fn with_nodes(binary: &str, engine: &Engine, nodes: usize, managers: usize) -> Self {
-        let (hosts, home) = (
-            Hosts::make(nodes + 1),
-            tempfile::tempdir().expect("a directory"),
-        );
+        let hosts = Hosts::make(nodes + 1);
+        let home = tempfile::tempdir().expect("a directory");
         let settings = format!(
             r#"{{"insecure-registries": ["{}:5000"]}}"#,
             hosts.address(nodes)
@@ -245,10 +243,8 @@ impl Laptop {
                 env!("CARGO_MANIFEST_DIR")
             ),
         );
-        let (status, said) = (
-            python.0.wait().expect("python exits"),
-            self.ok("cat browser.log"),
-        );
+        let status = python.0.wait().expect("python exits");
+        let said = self.ok("cat browser.log");
         assert!(status.success(), "{said}");
         said
     }

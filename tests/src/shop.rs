@@ -176,12 +176,11 @@ impl Shop {
     /// Starts a customer for each route of the host.
     #[must_use]
     pub fn customers(&self, host: usize) -> Customers {
-        let (address, stop) = (
-            self.site.hosts.address(host),
-            Arc::new(AtomicBool::new(false)),
-        );
+        let address = self.site.hosts.address(host);
+        let stop = Arc::new(AtomicBool::new(false));
         let start = |route| {
-            let (stop, root) = (Arc::clone(&stop), self.root.clone());
+            let stop = Arc::clone(&stop);
+            let root = self.root.clone();
             thread::spawn(move || {
                 let mut tally = Tally::default();
                 while !stop.load(Ordering::Relaxed)

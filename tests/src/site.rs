@@ -39,7 +39,8 @@ impl HostCluster {
     pub fn make(binary: &str, count: usize, managers: usize) -> Self {
         let images = Images::make(&["1.0.0"]);
         let hosts = Hosts::make(count);
-        let (mut engines, mut nodes) = (Vec::new(), Vec::new());
+        let mut engines = Vec::new();
+        let mut nodes = Vec::new();
         for host in 0..count {
             let engine = match engine::real() {
                 Engine::Embedded => Engine::Embedded,

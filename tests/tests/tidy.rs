@@ -444,15 +444,18 @@ fn files_hold_one_concept() {
 
 /// Returns the numbers of the lines that are too long. Those with a raw string are not, because it cannot be wrapped.
 fn long_lines(text: &str) -> Vec<usize> {
-    let (mut closing, mut found) = (None::<String>, Vec::new());
+    let mut closing = None::<String>;
+    let mut found = Vec::new();
     for (number, line) in (1..).zip(text.lines()) {
-        let (mut rest, mut is_raw) = (line, closing.is_some());
+        let mut rest = line;
+        let mut is_raw = closing.is_some();
         loop {
             if let Some(end) = &closing {
                 let Some((_, after)) = rest.split_once(end) else {
                     break;
                 };
-                (closing, rest) = (None, after);
+                closing = None;
+                rest = after;
             }
             let opening = rest.match_indices('r').find_map(|(at, _)| {
                 let after = rest[at + 1..].trim_start_matches('#');
@@ -465,7 +468,9 @@ fn long_lines(text: &str) -> Vec<usize> {
                 ))
             });
             let Some((end, after)) = opening else { break };
-            (closing, rest, is_raw) = (Some(end), after, true);
+            closing = Some(end);
+            rest = after;
+            is_raw = true;
         }
         if !is_raw && line.chars().count() > LINE_CHARS_MAX {
             found.push(number);
@@ -511,7 +516,8 @@ fn every_file_says_what_it_is_for() {
 /// is a Markdown document or the comment lines of a Rust file, without code spans and code blocks.
 fn prose(path: &str, text: &str) -> Vec<(usize, String)> {
     let mut prose = Vec::new();
-    let (mut in_block, mut in_span) = (false, false);
+    let mut in_block = false;
+    let mut in_span = false;
     for (number, line) in (1..).zip(text.lines().map(str::trim_start)) {
         let line = if path.ends_with(".md") {
             line
@@ -769,7 +775,7 @@ fn layer_violations(layers: &[&str], path: &str, text: &str) -> Vec<String> {
 
 #[test]
 fn paths_from_the_root_are_found_in_groups_and_inline() {
-    let found = |code, depth| Vec::from_iter(root_items(code, depth));
+    let found = |code, depth| root_items(code, depth).into_iter().collect::<Vec<_>>();
     assert_eq!(found("use crate::a::{b, c};", 1), ["a"]);
     assert_eq!(
         found(

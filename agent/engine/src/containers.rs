@@ -343,10 +343,8 @@ pub(crate) fn is_locked(dir: &Path) -> io::Result<bool> {
 pub(crate) fn write_json(path: &Path, value: &impl Serialize) -> io::Result<()> {
     static NUMBER: AtomicU64 = AtomicU64::new(0);
     let number = NUMBER.fetch_add(1, Ordering::Relaxed);
-    let (temporary, text) = (
-        format!("new-{}-{number}", std::process::id()),
-        serde_json::to_vec(value)?,
-    );
+    let temporary = format!("new-{}-{number}", std::process::id());
+    let text = serde_json::to_vec(value)?;
     write_atomically(path, &temporary, 0o666, Durability::None, |file| {
         io::Write::write_all(file, &text)
     })

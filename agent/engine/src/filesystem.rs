@@ -227,7 +227,8 @@ fn copy_mount(holder: &fs::DirEntry) -> io::Result<OwnedFd> {
 
 /// Separates the options of every file system from those of this one. A later option wins.
 fn split(options: &[String]) -> (MsFlags, Vec<String>) {
-    let (mut flags, mut data) = (MsFlags::empty(), Vec::new());
+    let mut flags = MsFlags::empty();
+    let mut data = Vec::new();
     for option in options {
         let (flag, is_on) = match option.as_str() {
             "ro" | "rro" | "rw" => (MsFlags::MS_RDONLY, option != "rw"),

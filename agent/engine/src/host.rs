@@ -58,7 +58,8 @@ pub(crate) fn check_cgroups() -> Result<(), String> {
     // Process ids repeat between PID namespaces that share the cgroups.
     let unique = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
     let name = format!("{}-check-{}", cgroup::PARENT, unique.as_nanos());
-    let (root, is_unified) = (Path::new(cgroup::ROOT), cgroup::is_unified());
+    let root = Path::new(cgroup::ROOT);
+    let is_unified = cgroup::is_unified();
     if !is_unified && !root.join("devices/devices.list").exists() {
         return Err(format!(
             "{0} has neither cgroup v2 nor the devices controller of cgroup v1; run \

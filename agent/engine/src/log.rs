@@ -216,7 +216,8 @@ impl Writer {
 
     /// Returns whether it has begun the next file. The present one stays while the disk has no room for that.
     fn turn(&mut self) -> bool {
-        let (next, newest) = (self.dir.join("next-log"), path(&self.dir, 0));
+        let next = self.dir.join("next-log");
+        let newest = path(&self.dir, 0);
         // Without it, an earlier attempt has moved the files already.
         let ages = 1..if newest.exists() {
             self.limits.files
@@ -238,7 +239,9 @@ impl Writer {
         if fs::rename(next, newest).is_err() {
             return false;
         }
-        (self.file, self.written, self.reserved) = (Some(file), 0, reserved);
+        self.file = Some(file);
+        self.written = 0;
+        self.reserved = reserved;
         let header = format!("{HEADER}{}\n", self.last_time);
         self.store(header.as_bytes());
         true
@@ -272,7 +275,9 @@ fn record(records: &mut Vec<u8>, stream: usize, text: &[u8]) {
     } else {
         ('P', "\n")
     };
-    let (seconds, nanos, stream) = (now.as_secs(), now.subsec_nanos(), STREAMS[stream]);
+    let seconds = now.as_secs();
+    let nanos = now.subsec_nanos();
+    let stream = STREAMS[stream];
     // Writing to memory cannot fail.
     let _ = write!(records, "{seconds}.{nanos:09} {stream} {mark} ");
     records.extend_from_slice(text);
@@ -374,7 +379,12 @@ mod tests {
         fs::create_dir(&obstacle).unwrap();
         log.take(0, b"three\n");
         log.take(0, b"four\n");
-        let texts = || Vec::from_iter(lines(dir.path(), None).into_iter().map(|line| line.1));
+        let texts = || {
+            lines(dir.path(), None)
+                .into_iter()
+                .map(|line| line.1)
+                .collect::<Vec<_>>()
+        };
         assert_eq!(texts(), ["two"]);
         fs::remove_dir(obstacle).unwrap();
         log.retry();
@@ -397,7 +407,9 @@ mod tests {
         };
         let mut log = Writer::open(dir.path(), limits).unwrap();
         let open = || Reader::open(dir.path(), None).unwrap();
-        let (mut fast, mut slow, mut all) = (open(), open(), Vec::new());
+        let mut fast = open();
+        let mut slow = open();
+        let mut all = Vec::new();
         for _ in 0..4 {
             log.take(0, b"text\n");
             all.extend(read_all(&mut fast));

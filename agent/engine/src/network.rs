@@ -90,7 +90,8 @@ pub(crate) fn disconnect() -> io::Result<()> {
         .map_while(|number| if_nametoindex(format!("eth{number}").as_str()).ok())
         .try_for_each(|index| {
             let mut message = LinkMessage::default();
-            (message.header.index, message.header.change_mask) = (index, LinkFlags::Up);
+            message.header.index = index;
+            message.header.change_mask = LinkFlags::Up;
             send_request(&inside, RouteNetlinkMessage::SetLink(message))
         })
 }

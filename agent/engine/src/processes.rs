@@ -50,7 +50,8 @@ pub(crate) fn descendants(root: i32) -> Vec<Process> {
     let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
     let pids = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
     let mut others: Vec<Process> = pids.filter_map(Process::read).collect();
-    let (mut found, mut parents) = (Vec::new(), BTreeSet::from([root]));
+    let mut found = Vec::new();
+    let mut parents = BTreeSet::from([root]);
     while !parents.is_empty() {
         let known = found.len();
         found.extend(others.extract_if(.., |process| parents.contains(&process.parent)));

@@ -307,7 +307,8 @@ mod tests {
 
     /// Runs the filter as the kernel does.
     fn run(filter: &[sock_filter], call: c_long, argument: u32) -> u32 {
-        let (mut at, mut register) = (0, 0);
+        let mut at = 0;
+        let mut register = 0;
         loop {
             let row = filter[at];
             at += 1;

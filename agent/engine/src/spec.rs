@@ -376,15 +376,15 @@ fn mounts(late: &[LateMount]) -> Vec<Value> {
 fn open_host(spec: &mut Value, host: &crate::HostAccess, late: &[LateMount]) {
     let linux = &mut spec["linux"];
     if host.shows_system_paths {
-        (linux["maskedPaths"], linux["readonlyPaths"]) = (json!([]), json!([]));
+        linux["maskedPaths"] = json!([]);
+        linux["readonlyPaths"] = json!([]);
     }
-    let (mut rules, mut nodes) = (devices(), Vec::new());
+    let mut rules = devices();
+    let mut nodes = Vec::new();
     for device in &host.devices {
-        let (kind, major, minor) = (
-            if device.is_block { "b" } else { "c" },
-            device.major,
-            device.minor,
-        );
+        let kind = if device.is_block { "b" } else { "c" };
+        let major = device.major;
+        let minor = device.minor;
         rules.push(json!({ "allow": true, "type": kind, "major": major, "minor": minor, "access": device.access }));
         // Below a bind mount, the file is there already.
         if !late

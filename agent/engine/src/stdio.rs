@@ -18,7 +18,8 @@ pub(crate) fn give_pipe(pipe: BorrowedFd<'_>, ids: &UserIds) -> io::Result<()> {
     if FileType::from_raw_mode(found.st_mode) != FileType::Fifo {
         return Ok(());
     }
-    let (user, group) = (Uid::from_raw(ids.user), Gid::from_raw(ids.group));
+    let user = Uid::from_raw(ids.user);
+    let group = Gid::from_raw(ids.group);
     Ok(fchown(pipe, Some(user), Some(group))?)
 }
 

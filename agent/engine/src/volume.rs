@@ -34,7 +34,8 @@ pub(crate) fn fill(volume: &Path, root: &Path, target: &str) -> io::Result<()> {
     // Two containers may start with the volume at once. Some network file systems have no locks.
     let lock = File::open(volume)?;
     let _ = lock.lock();
-    let (partial, complete) = (volume.join(own_partial()), volume.join(COMPLETE));
+    let partial = volume.join(own_partial());
+    let complete = volume.join(COMPLETE);
     if is_empty(volume, Some(&partial))? {
         fs::DirBuilder::new().mode(0o700).create(&partial)?;
         let copied = copy_below(&source, &partial);
@@ -159,7 +160,8 @@ mod tests {
     #[test]
     fn an_empty_volume_gets_the_images_files() {
         let dir = tempfile::tempdir().unwrap();
-        let (root, volume) = (dir.path().join("root"), dir.path().join("volume"));
+        let root = dir.path().join("root");
+        let volume = dir.path().join("volume");
         fs::create_dir_all(root.join("srv/data/below")).unwrap();
         fs::write(root.join("srv/data/file"), "text").unwrap();
         symlink("/etc/passwd", root.join("srv/data/below/link")).unwrap();

@@ -157,10 +157,8 @@ impl Destination {
         let handle = handle(directory, name)?;
         let exact = path_of(&handle);
         // A new owner clears capabilities and the set-id bits, so it comes first.
-        let (uid, gid) = (
-            Uid::from_raw_unchecked(metadata.uid),
-            Gid::from_raw_unchecked(metadata.gid),
-        );
+        let uid = Uid::from_raw_unchecked(metadata.uid);
+        let gid = Gid::from_raw_unchecked(metadata.gid);
         sys::chownat(&handle, "", Some(uid), Some(gid), AtFlags::EMPTY_PATH)?;
         let present = if needs_attributes {
             attribute_names(&exact)?

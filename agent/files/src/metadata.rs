@@ -46,7 +46,8 @@ pub fn time(seconds: i64, nanos: i64) -> FileTime {
 impl FileMetadata {
     /// `handle` is from [`crate::handle`], and `stat` is its status.
     pub fn read(handle: &File, stat: &std::fs::Metadata) -> io::Result<Self> {
-        let (path, mut attributes) = (path_of(handle), Vec::new());
+        let path = path_of(handle);
+        let mut attributes = Vec::new();
         for name in attribute_names(&path)? {
             match sized(|buffer| fs::getxattr(&path, &name, buffer)) {
                 Ok(value) => attributes.push((name, value)),

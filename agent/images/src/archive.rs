@@ -76,7 +76,8 @@ impl Store {
         let file = ConfigFile::parse(&image.config)?;
         check_platform(&file.config.os, &file.config.architecture)?;
         if image.layers.len() != file.diff_ids.len() {
-            let (here, there) = (image.layers.len(), file.diff_ids.len());
+            let here = image.layers.len();
+            let there = file.diff_ids.len();
             let wrong = format!("an image has {here} layers, and its configuration {there}");
             return Err(ContentError::Damaged(wrong).into());
         }
@@ -103,7 +104,8 @@ impl Store {
                 UnpackProcess::start(self, dir, input.into(), size).map_err(failed)?;
             let unpacked = unpacking.finish(self).await?;
             compare(&file.diff_ids[index], &unpacked.diff_id, "unpacked layer")?;
-            let (name, below) = (name.clone(), names[..index].to_vec());
+            let name = name.clone();
+            let below = names[..index].to_vec();
             blocking(self, move |store| unpacked.keep(store, &name, &below)).await?;
         }
         let record = move |store: &Store| store.record(&id, &image.config, &image.names);

@@ -133,7 +133,8 @@ impl UnpackedLayer {
     /// Gives the layer its name, after everything that belongs to it is on the disk. `below` are the
     /// names of the lower layers, lowest first. Blocks.
     pub(crate) fn keep(&self, store: &Store, name: &str, below: &[String]) -> io::Result<()> {
-        let (layers, root) = (store.layers(), self.dir.join(ROOT));
+        let layers = store.layers();
+        let root = self.dir.join(ROOT);
         below::complete(&self.dir, &layers, below)?;
         rustix::fs::syncfs(File::open(&root)?)?;
         fs::write(size_file(&layers, name), self.bytes.to_string())?;

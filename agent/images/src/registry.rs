@@ -76,7 +76,8 @@ impl<'a> Sources<'a> {
         E: From<RegistryError> + std::fmt::Display,
         F: Future<Output = Result<T, E>>,
     {
-        let (name, timeouts) = (self.name, self.store.shared.retry_policy.timeouts);
+        let name = self.name;
+        let timeouts = self.store.shared.retry_policy.timeouts;
         let repository = |server: Server| Repository {
             server: server.for_repository(&name.path),
             path: name.path.clone(),

@@ -44,9 +44,11 @@ impl Store {
     pub fn save(&self, image: &Image, output: File) -> io::Result<()> {
         let mut config: Value = serde_json::from_slice(&self.config(&image.id)?)?;
         let mut archive = Builder::new(BufWriter::with_capacity(BUFFER_BYTES, output));
-        let (mut paths, mut diff_ids) = (Vec::new(), Vec::new());
+        let mut paths = Vec::new();
+        let mut diff_ids = Vec::new();
         for layer in image.layers.iter().rev() {
-            let (path, mut header) = (format!("{layer}.tar"), header(0));
+            let path = format!("{layer}.tar");
+            let mut header = header(0);
             let mut entry =
                 DigestWriter(archive.append_writer(&mut header, &path)?, Digester::new());
             export_layer(&self.layers().join(layer), &mut entry)?;

@@ -200,7 +200,8 @@ async fn connect(
             }
         }
     };
-    let (clients, client) = (&shared.clients, header.client);
+    let clients = &shared.clients;
+    let client = header.client;
     let connected = match header.protocol {
         Protocol::Tcp => clients
             .connect(client, address)

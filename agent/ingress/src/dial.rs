@@ -264,7 +264,8 @@ pub(super) async fn round<L>(
             PickResult::NoRoute => return RoundResult::NoRoute,
             PickResult::NoBackend => return RoundResult::InVain(found),
         };
-        let (task, node) = (choice.task_id, choice.way.node());
+        let task = choice.task_id;
+        let node = choice.way.node();
         let failure = match client.reach(&choice).await {
             Ok(link) => {
                 shared.rotation().reached(task, node);
@@ -356,7 +357,8 @@ pub(super) async fn through(
     let exchanged = exchange(shared, node, address, header).await;
     let (opened, response) = exchanged.map_err(DialFailure::Node)?;
     if let HopResult::Accepted { clients } = response {
-        let (is_routed, now) = (header.mode == HopMode::Routed, Instant::now());
+        let is_routed = header.mode == HopMode::Routed;
+        let now = Instant::now();
         shared
             .rotation()
             .note_peer_clients(header.task_id, header.target, is_routed, clients, now);

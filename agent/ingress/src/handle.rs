@@ -120,7 +120,8 @@ impl Handle {
     /// Returns the counts of all proxies, and the challenges of the one that accepts clients.
     #[must_use]
     pub fn route_report(&self) -> RouteReport {
-        let (state, mut sum) = (self.0.state.borrow(), RouteReport::default());
+        let state = self.0.state.borrow();
+        let mut sum = RouteReport::default();
         for (slot, status) in &state.statuses {
             let Some(Status { routes: report, .. }) = status else {
                 continue;

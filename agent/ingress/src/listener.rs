@@ -56,7 +56,8 @@ pub(super) async fn serve(
         match accepted {
             Ok((client, permit)) => {
                 let shared = shared.clone();
-                let (tracker, visit) = (shared.connections.clone(), counters.begin());
+                let tracker = shared.connections.clone();
+                let visit = counters.begin();
                 if let Some(scheme) = shared.router.scheme_at(port) {
                     tracker.spawn(router::serve(
                         client,

@@ -91,7 +91,9 @@ impl Ports {
         let is_kept =
             |endpoint: &Endpoint| wanted.contains(endpoint) || in_use.contains(&endpoint.0);
         self.open.retain(|endpoint, _| is_kept(endpoint));
-        let (mut sockets, mut closed, mut served) = (Sockets::new(), Vec::new(), BTreeSet::new());
+        let mut sockets = Sockets::new();
+        let mut closed = Vec::new();
+        let mut served = BTreeSet::new();
         for &endpoint in wanted {
             let (port, ip) = endpoint;
             let known = self.open.get(&endpoint).cloned();
@@ -105,7 +107,7 @@ impl Ports {
                 Err(failure) => closed.push(failure),
             }
         }
-        let failed = BTreeSet::from_iter(closed.iter().map(|one| (one.protocol, one.port)));
+        let failed: BTreeSet<_> = closed.iter().map(|one| (one.protocol, one.port)).collect();
         // A port that has moved to another address stays in use, and its former socket would queue clients for ever.
         let has_moved = |port: &Port| served.contains(port) && !failed.contains(port);
         self.open

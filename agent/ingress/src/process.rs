@@ -106,7 +106,8 @@ impl Process {
         slot: Slot,
         shutdown: CancellationToken,
     ) -> io::Result<()> {
-        let (mut orders, mut status) = (self.orders.subscribe(), self.status.subscribe());
+        let mut orders = self.orders.subscribe();
+        let mut status = self.status.subscribe();
         self.proxy.shared.router.set_log_directory(directory);
         let listener = discovery::listen(directory, slot)?;
         let path = discovery::socket_path(directory, slot);

@@ -114,7 +114,8 @@ impl Proxy {
     /// Accepts a connection that another node's ingress forwards. The connection is served in the
     /// background until it closes or the proxy stops.
     pub fn accept_relay(&self, peer: NodeId, stream: Stream, grace: &IdleGrace) {
-        let (shared, grace) = (self.shared.clone(), grace.clone());
+        let shared = self.shared.clone();
+        let grace = grace.clone();
         if shared.stopping.is_cancelled() {
             return;
         }
@@ -145,7 +146,9 @@ impl Proxy {
         let mut acceptors = Acceptors::default();
         let mut keep_router = pin!(shared.router.maintain());
         let mut keep_clients = pin!(shared.clients.keep(|| shared.rotation().has_ports()));
-        let (mut draining, mut has_order, mut has_sockets) = (BTreeMap::new(), false, false);
+        let mut draining = BTreeMap::new();
+        let mut has_order = false;
+        let mut has_sockets = false;
         orders.mark_changed();
         loop {
             shared.hops.expire();
@@ -269,7 +272,8 @@ impl Acceptors {
         socket: &OwnedFd,
         shared: Arc<ProxyState>,
     ) -> io::Result<DropGuard> {
-        let (socket, closing) = (socket.try_clone()?, CancellationToken::new());
+        let socket = socket.try_clone()?;
+        let closing = CancellationToken::new();
         let task = match protocol {
             Protocol::Tcp => {
                 let socket = TcpListener::from_std(socket.into())?;

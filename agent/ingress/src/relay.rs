@@ -292,8 +292,11 @@ impl Relay {
         else {
             return Ok(StepProgress::No);
         };
-        let (tracker, client, down) = (&mut self.tracker, &mut self.client, &mut self.down);
-        let (bulk, unseen) = (&mut self.down_bulk, tracker.unseen_response());
+        let tracker = &mut self.tracker;
+        let client = &mut self.client;
+        let down = &mut self.down;
+        let bulk = &mut self.down_bulk;
+        let unseen = tracker.unseen_response();
         let response = match backend.link.socket() {
             Some(socket) if bulk.takes(unseen) => bulk.fill(socket, unseen, cx).map_ok(|read| {
                 read.map(|bytes| {

@@ -278,10 +278,12 @@ impl Rotation {
 
     /// Replaces the current list with the managers' complete list.
     pub(super) fn set(&mut self, services: Vec<IngressService>) {
-        let (mut routes, mut before) = (BTreeMap::new(), std::mem::take(&mut self.routes));
-        let (mut listed, mut nodes) = (BTreeSet::new(), BTreeSet::new());
+        let mut routes = BTreeMap::new();
+        let mut before = std::mem::take(&mut self.routes);
+        let mut listed = BTreeSet::new();
+        let mut nodes = BTreeSet::new();
         let with_primary = services.iter().filter(|service| service.is_primary);
-        let with_primary = BTreeSet::from_iter(with_primary.map(|service| service.service_id));
+        let with_primary: BTreeSet<_> = with_primary.map(|service| service.service_id).collect();
         for service in services {
             listed.extend(service.backends.iter().map(|backend| backend.task_id));
             nodes.extend(service.backends.iter().map(|backend| backend.node_id));
@@ -318,7 +320,7 @@ impl Rotation {
             }
         }
         self.routes = routes;
-        let served = BTreeSet::from_iter(self.routes.values().map(|route| route.service_id));
+        let served: BTreeSet<_> = self.routes.values().map(|route| route.service_id).collect();
         self.localities.retain(|key, locality| {
             locality.retain(|task| listed.contains(task));
             served.contains(&key.service_id)
@@ -414,7 +416,8 @@ impl Rotation {
 
     pub(super) fn reached(&mut self, id: TaskId, node: Option<NodeId>) {
         if let Some(member) = self.members.get_mut(&id) {
-            (member.avoid_until, member.was_reached) = (None, true);
+            member.avoid_until = None;
+            member.was_reached = true;
         }
         if let Some(node) = node {
             self.suspects.remove(&node);
@@ -489,12 +492,15 @@ impl Rotation {
             };
         };
         let count = route.backends.len();
-        let (members, own, suspects) = (&self.members, &self.own, &self.suspects);
+        let members = &self.members;
+        let own = &self.own;
+        let suspects = &self.suspects;
         let has_surplus = LocalityKey::of(destination, route)
             .and_then(|key| self.localities.get(&key))
             .is_some_and(Locality::has_surplus);
         // Only a client that may go to any task takes part in substitution.
-        let (mut is_free, mut first_penalty) = (tried.tasks.is_empty(), None::<u8>);
+        let mut is_free = tried.tasks.is_empty();
+        let mut first_penalty = None::<u8>;
         let best = (0..count)
             .filter_map(|turn| {
                 let at = (route.cursor + turn) % count;
@@ -599,7 +605,8 @@ mod tests {
 
     fn offer(rotation: &mut Rotation, n: u8) {
         let mut offers = rotation.own.clone();
-        let (service_id, address) = (SERVICE, [127, 0, 0, n].into());
+        let service_id = SERVICE;
+        let address = [127, 0, 0, n].into();
         offers.insert(
             task(n),
             LocalBackend {
@@ -796,7 +803,8 @@ mod tests {
 
     #[test]
     fn other_nodes_get_in_for_a_while_after_a_route_has_moved() {
-        let (mut rotation, now) = (Rotation::new(HERE), Instant::now());
+        let mut rotation = Rotation::new(HERE);
+        let now = Instant::now();
         offer(&mut rotation, 1);
         for routed in [&[(SERVICE, 8080)][..], &[], &[]] {
             rotation.set_routed(routed.iter().copied().collect(), now);

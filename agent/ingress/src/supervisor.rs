@@ -287,7 +287,8 @@ impl Ingress {
         let (orders, orders_in) = watch::channel(order.clone());
         let (hops, hops_in) = mpsc::channel(HOPS_MAX);
         self.proxies.insert(slot, ProxyInput { orders, hops });
-        let (handle, shutdown) = (self.handle.clone(), shutdown.clone());
+        let handle = self.handle.clone();
+        let shutdown = shutdown.clone();
         let launcher = self.process.as_ref().map(process::Config::launcher);
         self.links.spawn(async move {
             let report =

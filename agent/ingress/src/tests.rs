@@ -112,7 +112,8 @@ fn load(
 ) {
     let address = edge.address();
     for n in 0..12 {
-        let (stop, responses) = (stop.clone(), responses.clone());
+        let stop = stop.clone();
+        let responses = responses.clone();
         clients.spawn(async move {
             let mut client = Client::new(address).await;
             while !stop.is_cancelled() {
@@ -141,11 +142,9 @@ fn load(
 async fn no_request_fails_while_every_backend_is_replaced_under_load() {
     let (edge, servers) = three().await;
     drop(edge.connect().await);
-    let (stop, responses, mut clients) = (
-        CancellationToken::new(),
-        Arc::new(AtomicUsize::new(0)),
-        JoinSet::new(),
-    );
+    let stop = CancellationToken::new();
+    let responses = Arc::new(AtomicUsize::new(0));
+    let mut clients = JoinSet::new();
     load(&edge, &mut clients, &stop, &responses);
     let mut live: BTreeMap<u8, Server> = (11..14).zip(servers).collect();
     for new in 14..26 {
@@ -342,7 +341,8 @@ async fn closing_the_ports_finishes_requests_and_then_closes_their_connections()
     let edge = TestIngress::start();
     let server = edge.serve(11, ServerBehavior::Proper).await;
     edge.publish(&[11]);
-    let (mut idle, mut busy) = (edge.connect().await, edge.connect().await);
+    let mut idle = edge.connect().await;
+    let mut busy = edge.connect().await;
     assert_eq!(idle.get("/").await.as_deref(), Some("11"));
     busy.send("GET /gated HTTP/1.1\r\n\r\n").await;
     while server.seen() < 2 {

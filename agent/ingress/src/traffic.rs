@@ -165,7 +165,8 @@ mod tests {
     fn client_is_counted_from_accept_to_close() {
         let traffic = Traffic::default();
         let counters = traffic.of(tcp(80));
-        let (_open, mut other) = (counters.begin(), counters.begin());
+        let _open = counters.begin();
+        let mut other = counters.begin();
         other.failed();
         other.failed();
         drop(other);

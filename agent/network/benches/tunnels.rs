@@ -33,7 +33,8 @@ const ROUND_TRIPS: usize = 5_000;
 fn main() {
     let mut arguments = std::env::args().skip(1).filter(|word| word != "--bench");
     let mut number = |default| arguments.next().map_or(default, |a| a.parse().expect(&a));
-    let (rounds, seconds): (u32, u32) = (number(3), number(4));
+    let rounds: u32 = number(3);
+    let seconds: u32 = number(4);
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
     let lab = runtime.block_on(Lab::start(2));
     for host in 0..2 {
@@ -61,7 +62,8 @@ fn main() {
 
 fn make_vxlan(lab: &Lab, host: usize) {
     let on = lab.hosts.namespace(host);
-    let (own, remote) = (lab.hosts.address(host), lab.hosts.address(1 - host));
+    let own = lab.hosts.address(host);
+    let remote = lab.hosts.address(1 - host);
     lab.make_container(host, BRIDGE, PLAIN);
     run(&format!(
         "ip -n {on} link add {DEVICE} type vxlan id 9000001 dstport 7377 local {own} remote {remote} \
@@ -121,7 +123,8 @@ fn round_trip(lab: &Lab, network: u8) -> u128 {
         let mut server = TcpStream::connect((target, ECHO_PORT)).expect("a connection");
         server.set_nodelay(true).expect("a socket option");
         let once = |_| {
-            let (begun, mut byte) = (Instant::now(), [0]);
+            let begun = Instant::now();
+            let mut byte = [0];
             server.write_all(&byte).expect("the server waits");
             server.read_exact(&mut byte).expect("the server responds");
             begun.elapsed().as_micros()

@@ -62,7 +62,8 @@ pub(crate) async fn of_addresses(addresses: BTreeSet<Ipv4Addr>) -> BTreeMap<Endp
 }
 
 fn by_endpoint() -> io::Result<Vec<(Endpoint, Activity)>> {
-    let (sockets, ping_pong) = (sockets()?, ping_pong_inodes());
+    let sockets = sockets()?;
+    let ping_pong = ping_pong_inodes();
     let found = sockets.iter().filter_map(|socket| {
         let end = |port: usize, at| match address(socket, at)? {
             IpAddr::V4(ip) => Some(SocketAddrV4::new(
@@ -71,7 +72,8 @@ fn by_endpoint() -> io::Result<Vec<(Endpoint, Activity)>> {
             )),
             IpAddr::V6(_) => None,
         };
-        let (local, peer) = (end(4, 8)?, end(6, 24)?);
+        let local = end(4, 8)?;
+        let peer = end(6, 24)?;
         Some((Endpoint { local, peer }, activity(socket, &ping_pong)))
     });
     Ok(found.collect())
@@ -124,7 +126,8 @@ fn dump(family: u8) -> io::Result<Vec<Vec<u8>>> {
 
 /// Returns whether both ends are in the container, as those of a health check are.
 fn is_local(socket: &[u8]) -> bool {
-    let (own, peer) = (address(socket, 8), address(socket, 24));
+    let own = address(socket, 8);
+    let peer = address(socket, 24);
     own == peer || peer.is_some_and(|address| address.is_loopback())
 }
 
@@ -147,10 +150,12 @@ fn activity(socket: &[u8], ping_pong: &BTreeSet<u32>) -> Activity {
     let info = attributes
         .find(|(kind, _)| *kind == INFO)
         .map_or(&[][..], |(_, info)| info);
-    let (sent, received, segments_received) =
-        (number(info, 44), number(info, 52), number(info, 152));
+    let sent = number(info, 44);
+    let received = number(info, 52);
+    let segments_received = number(info, 152);
     let is_last = received < sent || received == sent && !ping_pong.contains(&number(socket, 68));
-    let (awaits_response, segments_sent) = (segments_received > 0 && is_last, number(info, 156));
+    let awaits_response = segments_received > 0 && is_last;
+    let segments_sent = number(info, 156);
     Activity {
         since_received: Duration::from_millis(received.into()),
         since_sent: Duration::from_millis(sent.into()),

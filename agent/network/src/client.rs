@@ -128,7 +128,8 @@ impl Client {
             warn!("networks of this host: {problem}");
         }
         self.status.send_replace(Some(status));
-        let (wanted, status_sender) = (&mut self.wanted, &self.status);
+        let wanted = &mut self.wanted;
+        let status_sender = &self.status;
         let receive_status = async {
             loop {
                 let status: Status = message::receive(&mut reader).await?;

@@ -182,7 +182,10 @@ pub(crate) async fn forget_other_than(wanted: Translation) -> io::Result<Vec<End
     let messages = socket
         .request(GET, DUMP, &destination_filter(wanted.virtual_address))
         .await?;
-    let mut flows = Vec::from_iter(messages.iter().map(|message| Flow::parse(message)));
+    let mut flows: Vec<_> = messages
+        .iter()
+        .map(|message| Flow::parse(message))
+        .collect();
     flows.retain(|flow| {
         let ends = flow.destination.zip(flow.server);
         flow.is_open()
@@ -434,10 +437,8 @@ mod tests {
     fn flows_of_one_client_port_to_different_tasks_have_different_keys() {
         let key = |task: u8| {
             let tuple = |kind, at: [u8; 4]| nest(kind, &nest(TUPLE_IP, &attribute(IP_SOURCE, &at)));
-            let (original, reply) = (
-                tuple(ORIGINAL, [10, 0, 0, 9]),
-                tuple(REPLY, [10, 0, 0, task]),
-            );
+            let original = tuple(ORIGINAL, [10, 0, 0, 9]);
+            let reply = tuple(REPLY, [10, 0, 0, task]);
             Flow::parse(&[original, reply, attribute(ID, &[0; 4])].concat()).key
         };
         assert_ne!(key(1), key(2));

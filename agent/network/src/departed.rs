@@ -103,7 +103,9 @@ impl DepartedTasks {
 }
 
 fn mark_gone(task: &mut NetworkTask, keep_for: Duration) {
-    (task.is_ready, task.presence, task.keep_for) = (false, Presence::Gone, keep_for);
+    task.is_ready = false;
+    task.presence = Presence::Gone;
+    task.keep_for = keep_for;
     task.role = task.role.map(|_| MemberRole::Unready);
 }
 
@@ -129,11 +131,13 @@ mod tests {
 
     #[test]
     fn idle_connections_wait_for_a_lost_host_for_a_limited_time() {
-        let (mut departed, began) = (DepartedTasks::default(), Instant::now());
+        let mut departed = DepartedTasks::default();
+        let began = Instant::now();
         let mut view = fixture::view();
         view.services = vec![fixture::service(1, &["web"], None, &["10.0.0.5"])];
         let task = &mut view.services[0].tasks[0];
-        (task.presence, task.keep_for) = (Presence::NodeDown, Duration::from_secs(30));
+        task.presence = Presence::NodeDown;
+        task.keep_for = Duration::from_secs(30);
         let node = task.node_id;
         let mut left = |lost: &[NodeId], seconds| {
             let lost = lost.iter().copied().collect();
@@ -147,7 +151,8 @@ mod tests {
 
     #[test]
     fn a_kept_address_is_released_when_a_task_receives_it() {
-        let (mut departed, now) = (DepartedTasks::default(), Instant::now());
+        let mut departed = DepartedTasks::default();
+        let now = Instant::now();
         let mut kept = |addresses: &[&str]| {
             let mut view = fixture::view();
             view.networks = vec![fixture::network(1, "10.0.0.1")];

@@ -28,7 +28,9 @@ impl Drain {
         if self.is_over {
             return 0;
         }
-        let (mut open, mut late, mut late_open) = (0, 0, 0);
+        let mut open = 0;
+        let mut late = 0;
+        let mut late_open = 0;
         for &address in addresses {
             let sent_on = conntrack::sent_on_from(address).await.unwrap_or_default();
             late += sent_on.all;

@@ -93,7 +93,9 @@ impl Flows {
         for one in outdated {
             self.outdated.entry(one).or_insert(Some(now + REPLY_TIME));
         }
-        (self.tasks, self.ready, self.kept) = (tasks, ready, kept);
+        self.tasks = tasks;
+        self.ready = ready;
+        self.kept = kept;
     }
 
     /// A pool would otherwise stay with a server that has become read-only.

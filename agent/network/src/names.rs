@@ -261,7 +261,8 @@ impl DnsState {
         transport: Transport,
     ) -> Option<Vec<u8>> {
         let of_engine = async |is_known| {
-            let (engine, _slot) = (engine?, self.forwarded.try_acquire().ok()?);
+            let engine = engine?;
+            let _slot = self.forwarded.try_acquire().ok()?;
             engine.resolve(query, transport, is_known).await
         };
         match decision {

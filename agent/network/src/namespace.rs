@@ -34,7 +34,9 @@ pub async fn run_in<T: Send + 'static>(
 /// neither the daemon nor an engine.
 #[must_use]
 pub fn holders(addresses: &BTreeSet<Ipv4Addr>) -> Vec<u32> {
-    let mut seen = BTreeSet::from_iter(fs::read_link("/proc/thread-self/ns/net"));
+    let mut seen: BTreeSet<_> = fs::read_link("/proc/thread-self/ns/net")
+        .into_iter()
+        .collect();
     let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
     let found = entries.filter_map(|entry| {
         let process = entry.file_name().to_str()?.parse().ok()?;

@@ -387,7 +387,8 @@ impl Plumbing {
         }
         // During an upgrade, the previous process can replace the table again before it is listed. An empty chain
         // shows whose rules the listing has.
-        let (table, whole) = (rules::table(self.node), rules.whole());
+        let table = rules::table(self.node);
+        let whole = rules.whole();
         let checksum = BuildHasherDefault::<DefaultHasher>::new().hash_one(&whole);
         let stamp = format!("written-{checksum:x}");
         nft::run(&format!("{whole}add chain ip {table} {stamp}\n"))

@@ -267,9 +267,11 @@ async fn follow(
     let mut plumbing = Plumbing::open(node).await.map_err(io::Error::other)?;
     let mut orders = shared.orders.subscribe();
     let mut devices = tunnels.devices();
-    let (mut name_problems, mut tunnel_problems) = (names.problems(), tunnels.problems());
+    let mut name_problems = names.problems();
+    let mut tunnel_problems = tunnels.problems();
     let mut flows = Flows::default();
-    let (mut departed, mut lost) = (DepartedTasks::default(), shared.lost.subscribe());
+    let mut departed = DepartedTasks::default();
+    let mut lost = shared.lost.subscribe();
     let mut changes = RemovalWatcher::listen();
     let mut repairs = Repairs::default();
     loop {
@@ -366,7 +368,8 @@ async fn count_connections(shared: &ProcessState) {
         }
         let leaving = view.iter().flat_map(|(_, view)| &view.tasks);
         let leaving: Vec<_> = leaving.filter(|task| task.is_leaving).collect();
-        let (mut before, mut connections) = (std::mem::take(&mut drains), BTreeMap::new());
+        let mut before = std::mem::take(&mut drains);
+        let mut connections = BTreeMap::new();
         for task in leaving {
             let mut drain = before.remove(&task.task_id).unwrap_or_default();
             let addresses: Vec<_> = task.addresses.iter().map(|at| at.address).collect();
@@ -416,7 +419,8 @@ async fn take_peers(
         if handshakes.len() >= HANDSHAKES_MAX {
             handshakes.pop_front();
         }
-        let (secure, tunnels) = (secure.clone(), tunnels.clone());
+        let secure = secure.clone();
+        let tunnels = tunnels.clone();
         let handshake = async move {
             match timeout(HANDSHAKE_MAX, secure.accept(stream)).await {
                 Ok(Ok((peer, stream))) => tunnels.accept(peer, stream),
@@ -463,7 +467,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn only_the_socket_of_a_failed_successor_is_bound_again() {
         let dir = tempfile::tempdir().expect("a directory");
-        let (path, shared) = (protocol::socket(dir.path()), Arc::default());
+        let path = protocol::socket(dir.path());
+        let shared = Arc::default();
         let socket = DaemonSocket::open(path.clone()).expect("a socket");
         let mut serving = Box::pin(serve(socket, &shared));
 

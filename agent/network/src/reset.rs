@@ -63,7 +63,7 @@ pub(crate) async fn requests_to(
     for task in silent {
         conntrack::forget_clients(*task, &clients).await?;
     }
-    provoke(Vec::from_iter(clients))
+    provoke(clients.into_iter().collect::<Vec<_>>())
 }
 
 /// Returns whether the client has the response to its last request. No client has received data for `silence`.

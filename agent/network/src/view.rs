@@ -76,7 +76,8 @@ pub fn vxlan(network: NetworkId) -> String {
 /// Nodes that share a host have one each.
 #[must_use]
 pub fn tap(network: NetworkId, node: NodeId) -> String {
-    let (network, node) = (network.to_string(), node.to_string());
+    let network = network.to_string();
+    let node = node.to_string();
     format!(
         "t{}{}",
         suffix(&network, HALF_ID_CHARS),

@@ -181,7 +181,8 @@ mod tests {
     async fn the_next_daemon_reads_the_ledger() {
         let directory = tempfile::tempdir().unwrap();
         let open = || crate::store::kept::open::<ImageLedger>(directory.path(), "i.json").unwrap();
-        let ((kept, keeper), mut ledger) = (open(), ImageLedger::default());
+        let (kept, keeper) = open();
+        let mut ledger = ImageLedger::default();
         ledger.record("web", &spec("web"), true);
         kept.set(ledger.clone());
         let stopped = tokio_util::sync::CancellationToken::new();
@@ -196,7 +197,8 @@ mod tests {
             unneeded_min: 2 * HOUR,
             ..NOW
         };
-        let (mut ledger, present) = (ImageLedger::default(), [image("web", &[])]);
+        let mut ledger = ImageLedger::default();
+        let present = [image("web", &[])];
         ledger.record("web", &spec("web"), true);
         assert!(expired(&mut ledger, &present, &[], rule).is_empty());
         assert!(expired(&mut ledger, &present, &["digest-of-web"], rule).is_empty());

@@ -108,7 +108,8 @@ impl RunningCommand {
     ) -> impl Stream<Item = Result<v1::ExecOutput, Status>> + Send {
         let (responses, receiver) = mpsc::channel(PIECES_MAX);
         tokio::spawn(async move {
-            let (input, output) = (&mut self.input, &mut self.output);
+            let input = &mut self.input;
+            let output = &mut self.output;
             let finished = tokio::select! {
                 () = responses.closed() => None,
                 () = dismissed => None,

@@ -85,7 +85,8 @@ fn read(text: &str) -> Option<Vec<CdiDevice>> {
     let root = yaml::compose(text, 0, &mut findings, &mut Default::default())
         .pop()
         .filter(|_| !findings.has_errors())?;
-    let (kind, common) = (root.text_of("kind")?, edits(&root)?);
+    let kind = root.text_of("kind")?;
+    let common = edits(&root)?;
     list(Some(&root), "devices")
         .map(|device| {
             Some(CdiDevice {
@@ -174,7 +175,11 @@ impl CdiDevice {
                 &device.target
             });
             let links = super::hooks::as_mounts(hooks, mounts);
-            let mounts = Vec::from_iter(mounts.iter().map(|(_, mount)| mount.clone()).chain(links));
+            let mounts: Vec<_> = mounts
+                .iter()
+                .map(|(_, mount)| mount.clone())
+                .chain(links)
+                .collect();
             merge(&mut spec.mounts, &mounts, |mount| &mount.target);
             merge(&mut spec.options.groups, groups, |group| group);
         }

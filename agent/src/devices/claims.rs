@@ -53,7 +53,8 @@ impl DeviceClaims {
                     .filter(|found| !matches!(found.state, ContainerState::Exited(_)))
                     .map(|found| found.task_id),
             );
-            let (dir, spec) = (dir.clone(), spec.clone());
+            let dir = dir.clone();
+            let spec = spec.clone();
             if let Some(claimed) = blocking(move || {
                 let all = cdi::read_all();
                 Ok(claim(&dir, task, &spec, &all, &live)?.map(|names| (all, names)))
@@ -96,7 +97,8 @@ fn claim(
     live: &BTreeSet<TaskId>,
 ) -> io::Result<Option<Vec<String>>> {
     fs::create_dir_all(dir)?;
-    let (mut taken, mut chosen) = (Vec::new(), Vec::new());
+    let mut taken = Vec::new();
+    let mut chosen = Vec::new();
     for entry in fs::read_dir(dir)? {
         let entry = entry?;
         let names: Vec<_> = fs::read_to_string(entry.path())?

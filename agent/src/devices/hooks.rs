@@ -14,7 +14,9 @@ const LOADER_DIRECTORIES: [&str; 2] = ["/usr/lib", "/usr/lib64"];
 
 /// Returns the further mounts. Each hook is a list of arguments, and each mount has its path on the host.
 pub(super) fn as_mounts(hooks: &[Vec<String>], mounts: &[(String, Mount)]) -> Vec<Mount> {
-    let directories = Vec::from_iter(values(hooks, "update-ldcache", "--folder").map(Path::new));
+    let directories: Vec<_> = values(hooks, "update-ldcache", "--folder")
+        .map(Path::new)
+        .collect();
     let is_cached = |path: &Path| {
         path.parent()
             .is_some_and(|parent| directories.contains(&parent))
@@ -30,9 +32,9 @@ pub(super) fn as_mounts(hooks: &[Vec<String>], mounts: &[(String, Mount)]) -> Ve
         );
         all.push((path, mount, name.is_some()));
     }
-    let mut links = Vec::from_iter(
-        values(hooks, "create-symlinks", "--link").filter_map(|link| link.split_once("::")),
-    );
+    let mut links: Vec<_> = values(hooks, "create-symlinks", "--link")
+        .filter_map(|link| link.split_once("::"))
+        .collect();
     // A link may lead to one that comes later.
     for _ in 0..links.len() {
         links.retain(|(target, link)| {

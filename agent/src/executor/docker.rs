@@ -238,7 +238,8 @@ impl Executor for Docker {
         credentials: &dyn CredentialSource,
         progress: &(dyn Fn(String) + Send + Sync),
     ) -> Result<()> {
-        let (client, spec) = (self.client().await?, &assignment.template.spec.container);
+        let client = self.client().await?;
+        let spec = &assignment.template.spec.container;
         if image::held(&client, spec).await?.is_some() {
             return Ok(());
         }
@@ -468,7 +469,8 @@ impl Executor for Docker {
     }
 
     async fn written_bytes(&self, container: &ContainerId) -> Result<u64> {
-        let (client, options) = (self.client().await?, InspectContainerOptions { size: true });
+        let client = self.client().await?;
+        let options = InspectContainerOptions { size: true };
         let found = client.inspect_container(&container.0, Some(options)).await;
         let found = found.map_err(failure::of_container)?;
         let logs = found
@@ -495,7 +497,8 @@ impl Executor for Docker {
         container: &ContainerId,
         options: LogOptions,
     ) -> BoxStream<'static, Result<LogItem>> {
-        let (socket, container) = (self.options.socket.clone(), container.clone());
+        let socket = self.options.socket.clone();
+        let container = container.clone();
         let items = async move {
             match client::connect(&socket, RESPONSE_TIMEOUT).await {
                 Ok(client) => logs::logs(client, container, options).boxed(),

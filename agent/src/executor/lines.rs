@@ -80,7 +80,8 @@ mod tests {
 
     #[test]
     fn a_split_keeps_characters_whole() {
-        let (text, mut lines) = ("€".repeat(LINE_BYTES_MAX / 2), LineAssembler::default());
+        let text = "€".repeat(LINE_BYTES_MAX / 2);
+        let mut lines = LineAssembler::default();
         let mut parts = Vec::new();
         for piece in text.as_bytes().chunks(16 << 10) {
             parts.extend(lines.add(

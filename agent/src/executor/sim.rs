@@ -109,7 +109,8 @@ impl Inner {
     }
 
     async fn wait(&self, id: &ContainerId) -> Result<Exit> {
-        let (mut changed, mut engine) = (self.changed.subscribe(), self.engine.subscribe());
+        let mut changed = self.changed.subscribe();
+        let mut engine = self.engine.subscribe();
         loop {
             let exits_at = match self.read(id, |c| (c.state(Instant::now()), c.exits_at()))? {
                 (ContainerState::Exited(exit), _) => return Ok(exit),

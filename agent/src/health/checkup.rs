@@ -176,12 +176,11 @@ impl HealthMonitor {
     }
 
     fn start(&mut self) {
-        let (executor, container, check) = (
-            self.executor.clone(),
-            self.container.clone(),
-            self.check.clone(),
-        );
-        let (address, began) = (self.address, Instant::now());
+        let executor = self.executor.clone();
+        let container = self.container.clone();
+        let check = self.check.clone();
+        let address = self.address;
+        let began = Instant::now();
         let probe = async move {
             let response = probe(
                 &*executor,
@@ -276,7 +275,8 @@ mod tests {
 
     #[test]
     fn a_failing_check_is_reported_soon_and_then_less_and_less() {
-        let (mut reports, begin) = (ReportThrottle::default(), Instant::now());
+        let mut reports = ReportThrottle::default();
+        let begin = Instant::now();
         let at = |half_seconds: u32| begin + Duration::from_millis(500) * half_seconds;
         let reported: Vec<u32> = (0..200)
             .filter(|now| reports.due(at(*now), at(*now)))

@@ -192,11 +192,12 @@ impl RoutedPortProber {
 
     /// Returns the closed ports.
     async fn probe(&mut self, is_one_enough: bool) -> BTreeSet<DeadPort> {
-        let (mut closed, address) = (BTreeSet::new(), self.address);
+        let mut closed = BTreeSet::new();
+        let address = self.address;
         let attempts = self.unproven().into_iter().map(|(port, host)| async move {
             (port, ingress::probe_port(address, port, &host).await)
         });
-        let mut attempts = FuturesUnordered::from_iter(attempts);
+        let mut attempts: FuturesUnordered<_> = attempts.into_iter().collect();
         loop {
             // A silent port must not hide that another one has closed.
             let next = tokio::select! {

@@ -54,7 +54,8 @@ impl Sentinel {
                 warn!("the node's lease is over; stopping tasks that must not run in isolation");
             }
             let until = self.isolation.lease().until().unwrap_or_default();
-            let (work, awake_at) = (this.clone(), self.isolation.now());
+            let work = this.clone();
+            let awake_at = self.isolation.now();
             let settled = tokio::task::spawn_blocking(move || {
                 let (data_dir, guard, boot_id) = &*work;
                 LeaseStamp {

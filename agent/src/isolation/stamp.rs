@@ -43,7 +43,8 @@ impl LeaseStamp {
 
     fn parse(text: &str) -> Option<Self> {
         let mut words = text.strip_suffix('\n')?.split(' ');
-        let (head, boot_id) = (words.next()?, words.next()?.to_owned());
+        let head = words.next()?;
+        let boot_id = words.next()?.to_owned();
         let mut time = || words.next()?.parse().ok().map(Duration::from_millis);
         let stamp = Self {
             boot_id,

@@ -167,7 +167,7 @@ impl BufferFiles {
             let whole = record::lines(&records).filter(|line| {
                 line.ends_with(b"\n") && serde_json::from_slice::<SinkRecord<'_>>(line).is_ok()
             });
-            records = Vec::from_iter(whole).concat();
+            records = whole.into_iter().collect::<Vec<_>>().concat();
         }
         Ok(Some(TakenSegment { number, records }))
     }
@@ -186,7 +186,8 @@ mod tests {
     async fn each_line_is_kept_or_counted() {
         let dir = tempfile::tempdir().unwrap();
         let buffer = DiskBuffer::open(dir.path().to_owned(), 2 * SEGMENT_BYTES).await;
-        let (mut dropped, mut kept) = (0, Vec::new());
+        let mut dropped = 0;
+        let mut kept = Vec::new();
         for number in 0..100 {
             dropped += buffer
                 .append(format!("{number:>999}\n").repeat(100).as_bytes())

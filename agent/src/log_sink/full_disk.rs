@@ -15,7 +15,8 @@ const FREE_BYTES_MIN: u64 = 1 << 20;
 
 /// Notifies once each time that the disk becomes full.
 pub(super) async fn watch(executor: Arc<dyn Executor>, filled: Arc<Notify>) {
-    let (mut dir, mut was_full) = (None, false);
+    let mut dir = None;
+    let mut was_full = false;
     loop {
         if dir.is_none() {
             dir = executor.lossy_log_directory().await;
@@ -44,7 +45,9 @@ mod tests {
     #[test]
     fn a_full_disk_is_reported_once_until_it_has_space() {
         // procfs has no free blocks.
-        let (full, free, mut was_full) = (Path::new("/proc"), std::env::temp_dir(), false);
+        let full = Path::new("/proc");
+        let free = std::env::temp_dir();
+        let mut was_full = false;
         let reports = [full, full, free.as_path(), full].map(|dir| has_filled(dir, &mut was_full));
         assert_eq!(reports, [true, false, false, true]);
     }

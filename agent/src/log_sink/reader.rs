@@ -82,7 +82,8 @@ impl TaskLogReader {
     }
 
     pub(super) async fn run(mut self, since: Timestamp) {
-        let (mut has_started, mut has_followed) = (self.progress != ReadProgress::default(), false);
+        let mut has_started = self.progress != ReadProgress::default();
+        let mut has_followed = false;
         while !self.progress.is_complete {
             let state = self.executor.inspect(&self.container).await;
             let has_exited = matches!(state, Ok(ContainerState::Exited(_)));
@@ -132,7 +133,8 @@ impl TaskLogReader {
                 since: Some(from.millis()),
             },
         );
-        let (mut chunks, mut unchecked) = (items.ready_chunks(CHUNK_LINES_MAX), 0);
+        let mut chunks = items.ready_chunks(CHUNK_LINES_MAX);
+        let mut unchecked = 0;
         while let Some(chunk) = chunks.next().await {
             for item in chunk {
                 if let LogItem::Line(line) = item? {
@@ -163,7 +165,8 @@ impl TaskLogReader {
         line.text.pop_if(|last| *last == b'\n');
         let text = String::from_utf8(line.text)
             .unwrap_or_else(|error| String::from_utf8_lossy(error.as_bytes()).into_owned());
-        (self.record.time, self.record.message) = (line.timestamp.into(), text.into());
+        self.record.time = line.timestamp.into();
+        self.record.message = text.into();
         self.record.stream = if line.stderr {
             OutputStream::Stderr
         } else {
@@ -194,7 +197,8 @@ impl TaskLogReader {
 
     /// Returns the bytes of the records.
     async fn send(&mut self, has_new_gap: bool) -> usize {
-        let (bytes, records) = (self.records.len(), std::mem::take(&mut self.records));
+        let bytes = self.records.len();
+        let records = std::mem::take(&mut self.records);
         let read = ReadLines {
             container: self.container.clone(),
             records,
@@ -222,7 +226,8 @@ mod tests {
     #[test]
     fn a_missed_line_counts_unless_it_was_sent_or_is_older_than_the_sink() {
         let time = |second: u8| format!("2026-11-22T00:00:0{second}.000000000Z");
-        let (mut start, since) = (LogPosition::default(), written_at(&time(2)).unwrap());
+        let mut start = LogPosition::default();
+        let since = written_at(&time(2)).unwrap();
         assert!(!is_unsent(&time(1), start.clone(), since));
         assert!(is_unsent(&time(3), start.clone(), since));
         start.advance(&time(3));

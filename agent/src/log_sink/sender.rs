@@ -93,7 +93,8 @@ struct SinkSession {
 impl LogShipper {
     pub(super) async fn send_all(&self, buffer: &DiskBuffer) -> Infallible {
         // The taken file, and its unsent parts with the oldest last. They outlast a change of the setting.
-        let (mut taken, mut parts) = (None, Vec::new());
+        let mut taken = None;
+        let mut parts = Vec::new();
         loop {
             let orders = self.ordered(|orders| orders.log_sink.clone()).await;
             let mut session = SinkSession {

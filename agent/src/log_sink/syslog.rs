@@ -35,7 +35,8 @@ pub(super) async fn send(
     tls: &TlsConnector,
     records: &[u8],
 ) -> io::Result<()> {
-    let (address, mut all) = ((server.host.as_str(), server.port), Vec::new());
+    let address = (server.host.as_str(), server.port);
+    let mut all = Vec::new();
     for line in record::lines(records) {
         all.extend(
             serde_json::from_slice(line)
@@ -108,12 +109,11 @@ fn messages(record: &SinkRecord<'_>) -> Vec<String> {
     };
     let time = record.time.trim_end_matches('Z');
     let time = time.get(..TIME_BYTES_MAX).unwrap_or(time);
-    let (host, app, process) = (
-        field(&record.host, 255),
-        field(&record.service, 48),
-        field(&record.task, 128),
-    );
-    let (mut rest, mut messages) = (&*record.message, Vec::new());
+    let host = field(&record.host, 255);
+    let app = field(&record.service, 48);
+    let process = field(&record.task, 128);
+    let mut rest = &*record.message;
+    let mut messages = Vec::new();
     while !rest.is_empty() || messages.is_empty() {
         let text;
         (text, rest) = rest.split_at(rest.floor_char_boundary(TEXT_BYTES_MAX));

@@ -40,8 +40,9 @@ struct DiskUsers {
 
 impl HostMonitor {
     pub(super) async fn watch_disks(&self) {
-        let (mut of_engine, mut users, mut due) =
-            (Vec::new(), DiskUsers::default(), Instant::now());
+        let mut of_engine = Vec::new();
+        let mut users = DiskUsers::default();
+        let mut due = Instant::now();
         for pass in 0_u64.. {
             if pass.is_multiple_of(PASSES_PER_LOOKUP)
                 && let Ok(Some(dirs)) = timeout(INTERVAL, self.engine_directories()).await
@@ -53,12 +54,14 @@ impl HostMonitor {
                 .iter()
                 .map(PathBuf::as_path)
                 .chain(self.agent.dir.parent());
-            let full =
-                BTreeMap::from_iter(dirs.filter_map(|dir| Some((device(dir)?, if_full(dir)?))));
+            let full: BTreeMap<_, _> = dirs
+                .filter_map(|dir| Some((device(dir)?, if_full(dir)?)))
+                .collect();
             // The measurement can take minutes.
             self.publish(|all| &mut all.full_disks, with_users(&full, &users));
             if full.is_empty() {
-                (users, due) = (DiskUsers::default(), Instant::now());
+                users = DiskUsers::default();
+                due = Instant::now();
             } else if due <= Instant::now() {
                 let began = Instant::now();
                 users = self

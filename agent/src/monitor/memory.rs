@@ -26,11 +26,15 @@ type Peaks = BTreeMap<ServiceId, u64>;
 
 impl HostMonitor {
     pub(super) async fn watch_memory(&self) {
-        let (mut orders, mut reserving) = (self.link.orders.subscribe(), BTreeSet::new());
-        let (mut earlier, mut present, mut period) = (Peaks::new(), Peaks::new(), Instant::now());
+        let mut orders = self.link.orders.subscribe();
+        let mut reserving = BTreeSet::new();
+        let mut earlier = Peaks::new();
+        let mut present = Peaks::new();
+        let mut period = Instant::now();
         loop {
             if period.elapsed() >= PEAK_PERIOD {
-                (earlier, period) = (std::mem::take(&mut present), Instant::now());
+                earlier = std::mem::take(&mut present);
+                period = Instant::now();
             }
             let limit = orders.borrow_and_update().task_memory_bytes;
             let used = self.check_tasks(limit, &mut present, &mut reserving).await;
@@ -60,7 +64,8 @@ impl HostMonitor {
         reserving: &mut BTreeSet<ContainerId>,
     ) -> u64 {
         let had_reservation = std::mem::take(reserving);
-        let (mut total, mut parents) = (0, BTreeMap::<MemoryCgroup, u64>::new());
+        let mut total = 0;
+        let mut parents = BTreeMap::<MemoryCgroup, u64>::new();
         for (task, container) in self.directory.running() {
             let Some(cgroups) = self.agent.containers.cgroups(&container).await else {
                 continue;
@@ -74,7 +79,8 @@ impl HostMonitor {
             }
             if let Some(used) = cgroups.memory.unreclaimable() {
                 let peak = peaks.entry(task.service_id).or_default();
-                (*peak, total) = (used.max(*peak), total + used);
+                *peak = used.max(*peak);
+                total = total + used;
             }
             if let Some(parent) = cgroups.parent {
                 let sum = parents.entry(parent).or_default();
@@ -82,12 +88,12 @@ impl HostMonitor {
             }
             tokio::task::yield_now().await;
         }
-        let own = Vec::from_iter(
-            self.directory
-                .all()
-                .into_iter()
-                .map(|(_, container)| container),
-        );
+        let own: Vec<_> = self
+            .directory
+            .all()
+            .into_iter()
+            .map(|(_, container)| container)
+            .collect();
         for (parent, reserved) in &parents {
             if parent.has_others(&own) {
                 parent.lift_limit();

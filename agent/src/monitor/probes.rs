@@ -58,7 +58,8 @@ type PeerHistories = BTreeMap<(NodeId, String), PeerHistory>;
 
 impl HostMonitor {
     pub(super) async fn watch_peers(&self) {
-        let (mut orders, mut histories) = (self.link.orders.subscribe(), PeerHistories::new());
+        let mut orders = self.link.orders.subscribe();
+        let mut histories = PeerHistories::new();
         loop {
             let next_round = Instant::now() + INTERVAL;
             self.probe_peers(&mut histories, |_| true).await;
@@ -77,8 +78,14 @@ impl HostMonitor {
     ) {
         let peers = self.peers();
         histories.retain(|(node, address), _| peers.get(node) == Some(address));
-        let due = Vec::from_iter(peers.into_iter().filter(|peer| is_due(histories.get(peer))));
-        let probes = Vec::from_iter(due.iter().map(|(node, address)| self.probe(*node, address)));
+        let due: Vec<_> = peers
+            .into_iter()
+            .filter(|peer| is_due(histories.get(peer)))
+            .collect();
+        let probes: Vec<_> = due
+            .iter()
+            .map(|(node, address)| self.probe(*node, address))
+            .collect();
         let results = join_all(probes).await;
         for (peer, failed) in due.into_iter().zip(results) {
             let history = histories.entry(peer).or_default();
@@ -111,7 +118,7 @@ impl HostMonitor {
             let mut ready = service.tasks.iter().filter(|task| task.is_ready).peekable();
             ready.peek().is_some() && ready.all(|task| task.node_id != view.node_id)
         });
-        let networks = BTreeSet::from_iter(remote.map(|service| service.network_id));
+        let networks: BTreeSet<_> = remote.map(|service| service.network_id).collect();
         let neighbours = view
             .services
             .iter()
@@ -123,10 +130,8 @@ impl HostMonitor {
     fn peers(&self) -> BTreeMap<NodeId, String> {
         let mut peers = self.link.orders.borrow().peers.clone();
         if peers.is_empty() && self.agent.session_problem().is_some() {
-            let (own, services) = (
-                self.networks.wanted().borrow().view.node_id,
-                self.agent.ingress.services(),
-            );
+            let own = self.networks.wanted().borrow().view.node_id;
+            let services = self.agent.ingress.services();
             for backend in services.iter().flat_map(|service| &service.backends) {
                 if backend.node_id != own && peers.len() < MonitorOrders::PEERS_MAX {
                     peers.insert(backend.node_id, backend.node_address.clone());

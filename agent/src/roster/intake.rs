@@ -138,7 +138,9 @@ mod tests {
 
     #[test]
     fn an_assignment_that_arrives_during_a_write_waits_for_its_own() {
-        let (mut intake, older, newer) = (Intake::default(), assignment(1), assignment(1));
+        let mut intake = Intake::default();
+        let older = assignment(1);
+        let newer = assignment(1);
         let undelivered = DeliveryState::NotYet {
             ordered_after: None,
         };

@@ -37,7 +37,8 @@ impl Roster {
         self.kept_networks.set(NetworkList::default());
         self.context.networks.clear();
         self.context.files.clear();
-        let (none, executor) = (BTreeSet::new(), &self.context.executor);
+        let none = BTreeSet::new();
+        let executor = &self.context.executor;
         if let Err(error) = executor.keep_networks(&none, &BTreeSet::new()).await {
             warn!(%error, "the engine keeps a network of this node");
         }

@@ -79,7 +79,9 @@ impl Candidates {
         else {
             return false;
         };
-        (self.turn, self.tried, self.limit) = (place, 0, BACKOFF_FIRST);
+        self.turn = place;
+        self.tried = 0;
+        self.limit = BACKOFF_FIRST;
         true
     }
 
@@ -136,14 +138,17 @@ impl Candidates {
         self.leader = leader;
         self.tried = 0;
         if was_stable {
-            (self.rejected, self.redirects, self.limit) = (0, 0, BACKOFF_FIRST);
+            self.rejected = 0;
+            self.redirects = 0;
+            self.limit = BACKOFF_FIRST;
             return JITTER.mul_f64(part(chance));
         }
         self.delay(chance)
     }
 
     fn delay(&mut self, chance: u32) -> Duration {
-        (self.rejected, self.redirects) = (0, 0);
+        self.rejected = 0;
+        self.redirects = 0;
         let delay = self.limit / 2 + (self.limit / 2).mul_f64(part(chance));
         self.limit = (self.limit * 2).min(BACKOFF_MAX);
         delay

@@ -115,10 +115,8 @@ impl KnownManagers {
     /// Returns addresses from a call and from the last session alternately so that neither group
     /// keeps the other from being tried.
     pub(super) fn managers(&self) -> Vec<String> {
-        let (mut called, mut known) = (
-            self.calls.named().into_iter(),
-            self.known.get().managers.into_iter(),
-        );
+        let mut called = self.calls.named().into_iter();
+        let mut known = self.known.get().managers.into_iter();
         let mut managers = Vec::new();
         loop {
             let turn = [called.next(), known.next()];

@@ -109,7 +109,8 @@ impl<'a> SessionLink<'a> {
             mut closed_ports,
             ..
         } = opened;
-        let (began, lease) = (Instant::now(), Duration::from_millis(welcome.lease_ms));
+        let began = Instant::now();
+        let lease = Duration::from_millis(welcome.lease_ms);
         sessions.outbox.rewind();
         sessions.directory.sink_readers.expect_setting();
         if !welcome.has_routes {
@@ -140,7 +141,8 @@ impl<'a> SessionLink<'a> {
         let mut observation = sessions.monitor.observation.subscribe();
         observation.mark_changed();
         let why = loop {
-            let (reports_due, out) = (link.reports_due, link.out.clone());
+            let reports_due = link.reports_due;
+            let out = link.out.clone();
             let may_report =
                 link.in_flight.len() < REPORTS_IN_FLIGHT_MAX && link.queue.len() < QUEUE_MAX;
             let event = tokio::select! {
@@ -369,10 +371,8 @@ impl<'a> SessionLink<'a> {
             }
             Some(manager_message::Message::CloseLog(close)) => self.readers.close(close.stream),
             Some(manager_message::Message::Volumes(request)) => {
-                let (volumes, jobs) = (
-                    self.sessions.volumes.clone(),
-                    self.sessions.volume_jobs.clone(),
-                );
+                let volumes = self.sessions.volumes.clone();
+                let jobs = self.sessions.volume_jobs.clone();
                 self.volume_requests
                     .spawn(async move { volumes.respond(request, &jobs).await });
             }

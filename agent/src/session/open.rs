@@ -200,7 +200,8 @@ impl Sessions {
     }
 
     fn meet(&self, welcome: &mut Welcome) -> Result<(), String> {
-        let (seen, now) = (self.known_managers.incarnation(), welcome.incarnation);
+        let seen = self.known_managers.incarnation();
+        let now = welcome.incarnation;
         if now < seen {
             return Err(format!(
                 "the manager was left behind when the cluster was recovered (its incarnation is {now}, this node has \
@@ -229,7 +230,8 @@ async fn channel(sessions: &Sessions, manager: &str) -> Result<Channel, String> 
     // HTTP sees an unencrypted connection. The daemon protects it on a lower layer.
     let endpoint = Endpoint::from_shared(format!("http://{manager}"))
         .map_err(|_invalid| format!("{manager} is not a valid address of a manager"))?;
-    let (dial, address) = (sessions.dial.clone(), manager.to_owned());
+    let dial = sessions.dial.clone();
+    let address = manager.to_owned();
     let connector = service_fn(move |_uri: Uri| {
         let dialled = dial.manager(&address);
         async move { dialled.await.map(TokioIo::new) }

@@ -84,7 +84,8 @@ impl UnackedReports {
 
     /// Returns the reports that are due, and the time at which the next one will be.
     fn take(&mut self, sequence: u64, now: Instant) -> (Vec<TaskReport>, Option<Instant>) {
-        let (mut chosen, mut later) = (BTreeSet::new(), None::<Instant>);
+        let mut chosen = BTreeSet::new();
+        let mut later = None::<Instant>;
         let Self {
             entries,
             acked: _,
@@ -296,7 +297,8 @@ mod tests {
 
     #[test]
     fn progress_reports_wait_up_to_a_second_and_decisive_states_do_not() {
-        let (mut unacked, begin) = (UnackedReports::default(), Instant::now());
+        let mut unacked = UnackedReports::default();
+        let begin = Instant::now();
         let mut said = |state, message: &str, after_ms| {
             let mut report = report(1, state);
             report.status.message = message.to_owned();
@@ -374,7 +376,8 @@ mod tests {
 
     #[test]
     fn crash_loops_beyond_a_full_batch_are_in_the_next_one_and_no_slot_is_split() {
-        let (mut unacked, begin) = (UnackedReports::default(), Instant::now());
+        let mut unacked = UnackedReports::default();
+        let begin = Instant::now();
         for task in 0..300 {
             unacked.loops.crashed(of_its_own(task), begin);
             unacked.put(of_its_own(task), report(task, Failed));
@@ -392,7 +395,8 @@ mod tests {
 
     #[test]
     fn slot_with_more_than_a_batch_is_still_reported() {
-        let (mut unacked, begin) = (UnackedReports::default(), Instant::now());
+        let mut unacked = UnackedReports::default();
+        let begin = Instant::now();
         unacked.loops.crashed(PLACE, begin);
         (0..300).for_each(|task| put(&mut unacked, report(task, Failed)));
         assert_eq!(
@@ -459,7 +463,8 @@ mod tests {
     fn crash_loop_is_reported_once_a_second_with_every_exit() {
         let mut slots = ReportRecorder::new();
         for attempt in 0..5_u64 {
-            let (task, begin) = (u128::from(attempt), attempt * 700);
+            let task = u128::from(attempt);
+            let begin = attempt * 700;
             for (after, state) in [
                 (0, Accepted),
                 (10, Preparing),
@@ -549,7 +554,8 @@ mod tests {
 
     #[test]
     fn new_session_sends_the_unsent_reports_of_a_loop() {
-        let (mut unacked, begin) = (UnackedReports::default(), Instant::now());
+        let mut unacked = UnackedReports::default();
+        let begin = Instant::now();
         unacked.loops.crashed(PLACE, begin);
         put(&mut unacked, report(1, Failed));
         assert_eq!(unacked.take(1, begin).0, [report(1, Failed)]);

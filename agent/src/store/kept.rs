@@ -140,7 +140,8 @@ impl<T: Clone + Serialize + Send + Sync + 'static> ValueWriter<T> {
     }
 
     async fn write(&mut self) -> Result<(), StoreError> {
-        let (value, path) = (self.seen.borrow_and_update().clone(), self.path.clone());
+        let value = self.seen.borrow_and_update().clone();
+        let path = self.path.clone();
         let written = tokio::task::spawn_blocking(move || {
             sealed::replace(&path, &value)?;
             path.parent().map_or(Ok(()), sealed::sync_dir)

@@ -117,7 +117,7 @@ impl ContainerDirectory {
         let last = own.map(|(.., end)| end.at).max();
         let running = containers.values().filter(|entry| entry.runs);
         let filled = running.filter_map(|entry| Some(slot(&*entry.assignment()?)));
-        let filled = BTreeSet::from_iter(filled);
+        let filled: BTreeSet<_> = filled.into_iter().collect();
         all.filter(|(task, _, end)| {
             task.service_id != next.service_id
                 && task.desired != DesiredState::Remove
@@ -220,7 +220,8 @@ impl ContainerDirectory {
         phase: Phase,
         status: &TaskStatus,
     ) {
-        let (task, runs) = (orders.borrow().assignment.clone(), phase.has_process());
+        let task = orders.borrow().assignment.clone();
+        let runs = phase.has_process();
         let restart = &task.template.spec.restart;
         let is_restarted = restart.condition != RestartCondition::None
             && status.state.failed_by_itself(restart.condition);
@@ -237,7 +238,8 @@ impl ContainerDirectory {
             if runs && !entry.runs {
                 self.started.notify_one();
             }
-            (entry.runs, entry.orders) = (runs, Some(orders.clone()));
+            entry.runs = runs;
+            entry.orders = Some(orders.clone());
             entry.may_run = phase == Phase::Unknown;
         }
     }
@@ -320,7 +322,8 @@ impl Context {
     /// Takes the task out of rotation, for clients from outside and in its networks. The future
     /// resolves once no connection to the task remains.
     pub(super) fn drain(&self, task: TaskId) -> impl Future<Output = ()> + Send + use<> {
-        let (outside, inside) = (self.ingress.drain(task), self.networks.drain(task));
+        let outside = self.ingress.drain(task);
+        let inside = self.networks.drain(task);
         async move {
             tokio::join!(outside, inside);
         }

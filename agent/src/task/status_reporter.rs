@@ -203,7 +203,8 @@ impl StatusReporter {
             self.context.outbox.crashed(self.place());
         }
         if self.is_failure(state) {
-            let (health, oom_killed) = (outcome.health, outcome.oom_killed);
+            let health = outcome.health;
+            let oom_killed = outcome.oom_killed;
             self.status.evidence = Some(Box::new(Evidence {
                 log_tail,
                 health,

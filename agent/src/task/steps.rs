@@ -172,8 +172,10 @@ impl Actor {
         &mut self,
         assignment: &Assignment,
     ) -> Option<crate::executor::Result<Preparation>> {
-        let (mut stop, starts) = (self.stop_signal(), self.context.starts());
-        let (executor, reporter) = (&self.context.executor, &self.reporter);
+        let mut stop = self.stop_signal();
+        let starts = self.context.starts();
+        let executor = &self.context.executor;
+        let reporter = &self.reporter;
         let networks = &self.context.networks;
         let progress = |message| reporter.chat(message);
         let mut mounted = self.context.api_sockets.mounted_in(assignment);
@@ -246,7 +248,8 @@ impl Actor {
     /// Waits until something can stop the task without this agent, if the task must not run in
     /// isolation. Returns false if a stop is requested instead.
     async fn is_safe_to_start(&mut self) -> bool {
-        let (mut readiness, mut stop) = (self.context.isolation.readiness(), self.stop_signal());
+        let mut readiness = self.context.isolation.readiness();
+        let mut stop = self.stop_signal();
         while self.must_stop_in_isolation() {
             let now = readiness.borrow_and_update().clone();
             if now != GuardReadiness::Ready {
@@ -281,7 +284,8 @@ impl Actor {
             return;
         }
         self.reporter.advance(TaskState::Starting, "starting");
-        let (mut tries, mut may_have_run) = (0, false);
+        let mut tries = 0;
+        let mut may_have_run = false;
         loop {
             tries += 1;
             if !may_have_run && self.is_in_former_network(&container).await {
@@ -323,7 +327,8 @@ impl Actor {
         self.holds(LeftoverState::Nothing);
         self.permit = None;
         self.containers_lost += 1;
-        let (error, tries) = (ExecutorError::Gone, self.containers_lost);
+        let error = ExecutorError::Gone;
+        let tries = self.containers_lost;
         self.judged(TaskOperation::Preparing, &error, tries).await;
         self.phase = Phase::Accepted;
     }
@@ -344,7 +349,8 @@ impl Actor {
             }
         }
         // The engine creates a volume that was removed since the preparation.
-        let (assignment, volumes) = (self.assignment(), &self.context.volumes);
+        let assignment = self.assignment();
+        let volumes = &self.context.volumes;
         volumes.claim_all(&assignment).await?;
         let mut mounted = Cow::Borrowed(&*assignment);
         self.reporter.delivery_warnings = volumes
@@ -373,7 +379,8 @@ impl Actor {
             return self.vanished().await;
         };
         self.leave();
-        let (task, context) = (self.task(), self.context.clone());
+        let task = self.task();
+        let context = self.context.clone();
         let is_last = !context.has_other_ready_task(task, self.assignment().service_id);
         let closed = context.drain(task);
         // No other task can take the clients before this one has handed over.
@@ -387,7 +394,8 @@ impl Actor {
             context.networks.out_of_rotation(task).await;
             drain::until_idle(&*context.executor, &container, is_last).await;
         };
-        let (mut outages, before) = (context.isolation.watch(), self.outages_before);
+        let mut outages = context.isolation.watch();
+        let before = self.outages_before;
         let exit = tokio::select! {
             exit = exit_of(&*context.executor, &container) => Some(exit),
             _ = timeout(drain::limit(self.spec().stop_grace_period), closed) => None,

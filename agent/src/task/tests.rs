@@ -320,10 +320,8 @@ async fn after_exit(
                 .condition = condition;
         },
     ));
-    let (place, outbox) = (
-        (ServiceId::from_bits(1), Slot::Number(1)),
-        bench.context.outbox.clone(),
-    );
+    let place = (ServiceId::from_bits(1), Slot::Number(1));
+    let outbox = bench.context.outbox.clone();
     if is_in_loop {
         outbox.crashed(place);
     }
@@ -732,7 +730,8 @@ async fn a_running_container_is_taken_up_again() {
     let assignment = assignment(&[], |_| {});
     let mut first = TaskHarness::new(assignment.clone());
     let status = first.until_state(Running).await;
-    let (sim, census) = (first.sim.clone(), first.sim.list().await.unwrap());
+    let sim = first.sim.clone();
+    let census = first.sim.list().await.unwrap();
     first.actor.abort();
     for status in [Some(status), None] {
         let resumed = ActorOrigin::Resumed {
@@ -871,7 +870,8 @@ async fn play(env: Vec<&str>, deeds: Vec<TestAction>, checked: bool) {
     }
     bench.sim.set_engine(EngineState::Up);
     bench.forget();
-    let (sim, mut reported) = (bench.sim.clone(), bench.reported.clone());
+    let sim = bench.sim.clone();
+    let mut reported = bench.reported.clone();
     bench.finished().await;
     assert!(
         sim.starts().len() <= usize::from(was_wanted_to_run),

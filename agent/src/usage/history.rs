@@ -97,14 +97,13 @@ impl UsageRecorder {
     }
 
     pub async fn run(&self) {
-        let (mut before, mut read_at) = (
-            Counters::from([((None, String::new()), of(host::usage()))]),
-            Instant::now(),
-        );
+        let mut before = Counters::from([((None, String::new()), of(host::usage()))]);
+        let mut read_at = Instant::now();
         loop {
             let at = (seconds(now() + SETTLE_TIME) / seconds(STEP) + 1) * seconds(STEP);
             sleep(Duration::from_secs(at.into()).saturating_sub(now())).await;
-            let (elapsed, after) = (read_at.elapsed(), self.counters().await);
+            let elapsed = read_at.elapsed();
+            let after = self.counters().await;
             let mut series = self.series.locked();
             for (key, values) in rates(&before, &after, elapsed) {
                 if series.len() < SERIES_MAX || series.contains_key(&key) {
@@ -112,16 +111,15 @@ impl UsageRecorder {
                 }
             }
             series.retain(|_, one| one.expire(at));
-            (before, read_at) = (after, read_at + elapsed);
+            before = after;
+            read_at = read_at + elapsed;
         }
     }
 
     async fn counters(&self) -> Counters {
         let mut counters = Counters::from([((None, String::new()), of(host::usage()))]);
-        let (report, table) = (
-            self.agent.ingress.route_report(),
-            self.agent.ingress.routes(),
-        );
+        let report = self.agent.ingress.route_report();
+        let table = self.agent.ingress.routes();
         for (id, service) in &table.services {
             for name in service.rules.iter().map(|rule| rule.name()) {
                 if let Some(counts) = report.routes.get(&name) {
@@ -165,7 +163,8 @@ impl NodeUsage for UsageRecorder {
         request: Request<v1::RecentRequest>,
     ) -> Result<Response<v1::RecentActivity>, Status> {
         self.agent.containers.manager(&request)?;
-        let (known, now) = (request.into_inner(), now());
+        let known = request.into_inner();
+        let now = now();
         let logs = self
             .tails
             .changed(&self.agent.containers, &known, now)
@@ -193,8 +192,11 @@ impl NodeUsage for UsageRecorder {
         request: Request<v1::UsageRequest>,
     ) -> Result<Response<v1::UsageHistory>, Status> {
         self.agent.containers.manager(&request)?;
-        let (request, disk_share) = (request.into_inner(), host::disk_share(&self.agent.dir));
-        let (series, now, mut history) = (self.series.locked(), now(), v1::UsageHistory::default());
+        let request = request.into_inner();
+        let disk_share = host::disk_share(&self.agent.dir);
+        let series = self.series.locked();
+        let now = now();
+        let mut history = v1::UsageHistory::default();
         history.points = usage::sum(
             request
                 .series()
@@ -242,10 +244,8 @@ mod tests {
                 .map(|(name, count)| ((None, (*name).to_owned()), [0, 1, *count, 0, 0, 0]))
                 .collect()
         };
-        let (before, after) = (
-            counters(&[("kept", 100), ("reset", 900)]),
-            counters(&[("kept", 150), ("reset", 7), ("new", 9_000)]),
-        );
+        let before = counters(&[("kept", 100), ("reset", 900)]);
+        let after = counters(&[("kept", 150), ("reset", 7), ("new", 9_000)]);
         assert_eq!(
             rates(&before, &after, STEP)[&None],
             [0.0, 3.0, 5.0, 0.0, 0.0, 0.0]

@@ -21,7 +21,8 @@ fn sum(line: &str, columns: &[usize]) -> u64 {
 
 pub(super) fn usage() -> Usage {
     let memory = |name| field(Path::new("/proc/meminfo"), name).unwrap_or(0) << 10;
-    let (counters, routes) = (read("/proc/net/dev"), read("/proc/net/route"));
+    let counters = read("/proc/net/dev");
+    let routes = read("/proc/net/route");
     let all = counters
         .lines()
         .filter_map(|line| line.trim().split_once(':'));

@@ -200,7 +200,8 @@ impl ParentCgroups {
         if let MemoryCgroup::V2(dir) = parent {
             write(&dir.join("memory.low"), reserved);
         }
-        let (wanted, present) = ((bytes / MIB).max(1) * MIB - MARK_BYTES, parent.limit());
+        let wanted = (bytes / MIB).max(1) * MIB - MARK_BYTES;
+        let present = parent.limit();
         let is_due = present.is_none_or(|present| is_own(present) && state.written != Some(wanted));
         if reserved > bytes
             || parent
@@ -253,10 +254,8 @@ mod tests {
         ];
         for (present, used, expected) in cases {
             let dir = tempfile::tempdir().unwrap();
-            let (parent, parents) = (
-                MemoryCgroup::V2(dir.path().to_owned()),
-                ParentCgroups::default(),
-            );
+            let parent = MemoryCgroup::V2(dir.path().to_owned());
+            let parents = ParentCgroups::default();
             write(
                 &dir.path().join("memory.max"),
                 present.map_or("max".to_owned(), |bytes| bytes.to_string()),

@@ -42,18 +42,24 @@ impl LogTails {
         known: &v1::RecentRequest,
         now: Duration,
     ) -> Vec<LogTail> {
-        let (executor, mut all) = (&*containers.executor, containers.directory.all());
-        let running =
-            BTreeSet::from_iter(containers.directory.running().into_iter().map(|(_, id)| id));
+        let executor = &*containers.executor;
+        let mut all = containers.directory.all();
+        let running: BTreeSet<_> = containers
+            .directory
+            .running()
+            .into_iter()
+            .map(|(_, id)| id)
+            .collect();
         // A log that is slow or large must not always come first.
         all.shuffle(&mut rand::rng());
-        let present = BTreeSet::from_iter(all.iter().map(|(_, id)| id.clone()));
+        let present: BTreeSet<_> = all.iter().map(|(_, id)| id.clone()).collect();
         self.files.locked().retain(|id, _| present.contains(id));
-        let (mut tails, mut bytes) = (Vec::new(), 0);
+        let mut tails = Vec::new();
+        let mut bytes = 0;
         let reading = async {
             for (assignment, container) in all {
-                let (task_id, runs) =
-                    (assignment.task_id.to_string(), running.contains(&container));
+                let task_id = assignment.task_id.to_string();
+                let runs = running.contains(&container);
                 let file = self
                     .file(executor, &container, runs)
                     .await
@@ -106,12 +112,10 @@ async fn read(
         tail: Some(COPIED_LINES_MAX.into()),
         ..LogOptions::default()
     };
-    let (mut items, mut lines) = (
-        executor
-            .logs(container, options)
-            .take(COPIED_LINES_MAX.into()),
-        Vec::new(),
-    );
+    let mut items = executor
+        .logs(container, options)
+        .take(COPIED_LINES_MAX.into());
+    let mut lines = Vec::new();
     while let Some(item) = items.next().await {
         match item {
             Ok(LogItem::Line(mut line)) if !lines.is_empty() || line.timestamp.as_str() >= from => {

@@ -111,10 +111,8 @@ impl Volumes {
         let Some(socket) = store.docker_socket() else {
             return Ok(volumes);
         };
-        let (present, record) = (
-            compose::projects(socket).await.unwrap_or_default(),
-            self.compose.clone(),
-        );
+        let present = compose::projects(socket).await.unwrap_or_default();
+        let record = self.compose.clone();
         blocking(move || {
             let record = record.update(&present, None);
             let projects = record
@@ -175,7 +173,8 @@ impl Volumes {
         } else {
             let (projects, volumes) =
                 tokio::try_join!(compose::projects(socket), compose::volumes(socket))?;
-            (engine.projects, engine.volumes) = (projects, Some(volumes));
+            engine.projects = projects;
+            engine.volumes = Some(volumes);
         }
         let own = store.list().await?.into_iter().map(|one| one.name);
         let volumes = own.filter(|name| query.volumes.contains(name)).collect();
@@ -343,13 +342,13 @@ mod tests {
             .iter()
             .filter_map(|mount| mount.source.clone());
         assert_eq!(
-            Vec::from_iter(sources),
+            sources.into_iter().collect::<Vec<_>>(),
             [Source::Path(dir.join("index").display().to_string())]
         );
         assert_eq!(
             (
                 other.containers.len(),
-                Vec::from_iter(other.others.into_keys())
+                other.others.into_keys().collect::<Vec<_>>()
             ),
             (0, vec!["prod".to_owned()])
         );

@@ -155,7 +155,7 @@ pub(super) fn deliver(data: &Path, tree: &Tree) -> io::Result<Vec<DeliveryWarnin
     }
     let base = file.map(|file| volume.settle(file)).transpose()?;
     if base.as_ref().map_or(new.is_empty(), |base| *base == new) {
-        return Ok(Vec::from_iter(volume.removals()));
+        return Ok(volume.removals().into_iter().collect::<Vec<_>>());
     }
     if volume.staging.exists() {
         fs::remove_dir_all(&volume.staging)?;
@@ -196,9 +196,11 @@ impl DeliveryTarget {
         tree: &Tree,
     ) -> io::Result<Vec<DeliveryWarning>> {
         let paths: BTreeSet<PathBuf> = record.keys().chain(new.keys()).cloned().collect();
-        let (mut changes, mut conflicts) = (Vec::new(), Vec::new());
+        let mut changes = Vec::new();
+        let mut conflicts = Vec::new();
         for path in paths {
-            let (before, after) = (record.get(&path).copied(), new.get(&path).copied());
+            let before = record.get(&path).copied();
+            let after = new.get(&path).copied();
             let [base, wanted] = [before, after].map(|entry| entry.map(|(content, _)| content));
             if before == after {
                 continue;
@@ -286,7 +288,8 @@ impl DeliveryTarget {
         if replaces
             && let Ok(stat) = handle_below(&self.root, path).and_then(|present| present.metadata())
         {
-            (node.uid, node.gid) = (stat.uid(), stat.gid());
+            node.uid = stat.uid();
+            node.gid = stat.gid();
         }
         nodes::create(&self.staging.join(number.to_string()), &node)
     }
@@ -304,10 +307,8 @@ impl DeliveryTarget {
         }
         let above = handle_below(&self.root, path.parent().unwrap_or(path))?;
         let name = path.file_name().ok_or(ErrorKind::NotFound)?;
-        let (staged, place) = (
-            self.staging.join(number.to_string()),
-            path_of(&above).join(name),
-        );
+        let staged = self.staging.join(number.to_string());
+        let place = path_of(&above).join(name);
         let is_directory = |content| content == Fingerprint::Directory;
         match (present, wanted) {
             (Some(Fingerprint::Link(old)), Some((Fingerprint::Link(new), _))) if old == new => {}
@@ -440,10 +441,8 @@ impl DeliveryTarget {
 /// A container that mounts only this file would go on writing to it after a rename. Such a file has a
 /// [second link](super::parts).
 fn overwrite(entry: &File, content: &[u8], mode: u32) -> io::Result<()> {
-    let (file, length) = (
-        File::options().write(true).open(path_of(entry))?,
-        content.len() as u64,
-    );
+    let file = File::options().write(true).open(path_of(entry))?;
+    let length = content.len() as u64;
     if let Err(full @ Errno::NOSPC) = fallocate(&file, FallocateFlags::KEEP_SIZE, 0, length) {
         return Err(full.into());
     }
@@ -505,7 +504,7 @@ mod tests {
                 String::from_utf8_lossy(&bytes).replace('\0', "#")
             ),
         });
-        Vec::from_iter(entries).join(" ")
+        entries.into_iter().collect::<Vec<_>>().join(" ")
     }
 
     #[test]
@@ -652,17 +651,16 @@ mod tests {
             edit(&data, "");
             deliver(&data, &read(&old)).unwrap();
 
-            let (root, staging) = (File::open(&data).unwrap(), dir.path().join("delivery"));
+            let root = File::open(&data).unwrap();
+            let staging = dir.path().join("delivery");
             edit(&staging, "3=");
-            let (volume, tree) = (
-                DeliveryTarget {
-                    root,
-                    staging,
-                    aside: set_aside_directory(&data),
-                    removed: Vec::new(),
-                },
-                read(&new),
-            );
+            let volume = DeliveryTarget {
+                root,
+                staging,
+                aside: set_aside_directory(&data),
+                removed: Vec::new(),
+            };
+            let tree = read(&new);
             let pending = ["a", "b", "d", "d/run", "gone"].map(|path| {
                 let node = tree.0.get(Path::new(path));
                 (

@@ -336,7 +336,8 @@ impl VolumeDirectory {
     }
 
     fn claim_with_marker(&self, claim: &Claim, is_new: bool) -> Result<(), VolumeRejection> {
-        let (found, next) = (self.marker()?, self.next(claim.marker));
+        let found = self.marker()?;
+        let next = self.next(claim.marker);
         if found.is_some_and(|found| {
             found.id == claim.marker.id && found.generation > claim.marker.generation
         }) {
@@ -569,7 +570,8 @@ impl VolumeDirectory {
             fs::create_dir_all(&self.records)?;
             rustix::fs::syncfs(File::open(&self.records)?)?;
         }
-        let (path, text) = (self.records.join(MARKER), serde_json::to_vec(marker)?);
+        let path = self.records.join(MARKER);
+        let text = serde_json::to_vec(marker)?;
         write_atomically(&path, "new", 0o666, Durability::Full, |file| {
             file.write_all(&text)
         })

@@ -77,7 +77,8 @@ pub(super) struct Identity {
 
 impl Identity {
     pub(super) fn of(path: &Path) -> Option<Self> {
-        let (own, above) = (fs::metadata(path).ok()?, fs::metadata(path.parent()?).ok()?);
+        let own = fs::metadata(path).ok()?;
+        let above = fs::metadata(path.parent()?).ok()?;
         let born = statx(CWD, path, AtFlags::empty(), StatxFlags::BTIME).ok();
         let born = born.filter(|found| found.stx_mask & StatxFlags::BTIME.bits() != 0);
         Some(Self {
@@ -112,7 +113,9 @@ pub(super) fn is_empty(path: &Path) -> io::Result<bool> {
 /// Returns the digest of each entry at and below the path, in a fixed order. `None` if they are too
 /// many or cannot be read.
 fn digests(root: &Path) -> Option<Vec<(PathBuf, Vec<u8>)>> {
-    let (mut pending, mut found, mut bytes) = (vec![PathBuf::new()], Vec::new(), 0);
+    let mut pending = vec![PathBuf::new()];
+    let mut found = Vec::new();
+    let mut bytes = 0;
     while let Some(below) = pending.pop() {
         let path = joined(root, &below);
         let stat = fs::symlink_metadata(&path).ok()?;
@@ -138,7 +141,8 @@ fn joined(root: &Path, below: &Path) -> PathBuf {
 }
 
 fn digest_of_entry(path: &Path) -> Option<Vec<u8>> {
-    let (stat, mut digest) = (fs::symlink_metadata(path).ok()?, Context::new(&SHA256));
+    let stat = fs::symlink_metadata(path).ok()?;
+    let mut digest = Context::new(&SHA256);
     digest.update(&(stat.mode() & nix::libc::S_IFMT).to_be_bytes());
     if stat.is_symlink() {
         digest.update(fs::read_link(path).ok()?.as_os_str().as_bytes());
@@ -207,7 +211,8 @@ mod tests {
             fs::create_dir(dir.path().join("conf")).unwrap();
             fs::write(dir.path().join("conf/a"), "order").unwrap();
         }
-        let (one, other) = (one.path(), other.path());
+        let one = one.path();
+        let other = other.path();
         assert!(digest(one).is_some() && digest(one) == digest(other));
         fs::write(other.join("more"), "").unwrap();
         assert!(is_part_of(one, other) && !is_part_of(other, one));

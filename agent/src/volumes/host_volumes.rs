@@ -92,7 +92,8 @@ impl HostVolumes {
         name: &str,
         storage: &HostStorage,
     ) -> Result<VolumeDirectory, Unusable> {
-        let (records, path) = (self.records(name, storage), Path::new(storage.path()));
+        let records = self.records(name, storage);
+        let path = Path::new(storage.path());
         if storage.file_system().is_some() {
             return Ok(VolumeDirectory::of_device(
                 records,
@@ -113,7 +114,8 @@ impl HostVolumes {
         storage: &HostStorage,
         mount_point: Option<&Path>,
     ) -> Result<VolumeDirectory, String> {
-        let (records, path) = (self.records(name, storage), storage.path());
+        let records = self.records(name, storage);
+        let path = storage.path();
         let Some((kind, options)) = storage.file_system() else {
             return self
                 .find(name, storage)
@@ -203,11 +205,12 @@ fn mount_detached(dir: &Path, device: &str, kind: &str, options: &str) -> io::Re
     let point = dir.join(format!("mount-{:08x}", rand::random::<u32>()));
     fs::create_dir_all(&point)?;
     // The other options are flags of one mount.
-    let values = Vec::from_iter(options.split(',').filter(|option| option.contains('=')));
-    let (values, flags) = (
-        CString::new(values.join(","))?,
-        MountFlags::NOSUID | MountFlags::NODEV,
-    );
+    let values: Vec<_> = options
+        .split(',')
+        .filter(|option| option.contains('='))
+        .collect();
+    let values = CString::new(values.join(","))?;
+    let flags = MountFlags::NOSUID | MountFlags::NODEV;
     let root = mount(device, &point, kind, flags, values.as_c_str())
         .map_err(io::Error::from)
         .and_then(|()| {

@@ -80,7 +80,7 @@ impl VolumeJobs {
 
     pub(crate) fn follow(&self, Jobs { jobs, abandoned }: Jobs) -> Vec<v1::VolumeJobStatus> {
         let [jobs, abandoned] =
-            [jobs, abandoned].map(|jobs| Vec::from_iter(jobs.into_iter().filter_map(checked)));
+            [jobs, abandoned].map(|jobs| jobs.into_iter().filter_map(checked).collect::<Vec<_>>());
         for (_, job) in jobs.iter().filter(|(_, job)| !job.volumes.is_empty()) {
             let storages = job
                 .storages
@@ -93,10 +93,8 @@ impl VolumeJobs {
         let mut others = std::mem::take(&mut *running);
         for (id, job) in jobs {
             let known = others.remove(&id).unwrap_or_else(|| {
-                let ((orders, ordered), (reported, status)) = (
-                    watch::channel(job.clone()),
-                    watch::channel(Default::default()),
-                );
+                let (orders, ordered) = watch::channel(job.clone());
+                let (reported, status) = watch::channel(Default::default());
                 RunningJob {
                     orders,
                     status,
@@ -107,10 +105,8 @@ impl VolumeJobs {
             running.insert(id, known);
         }
         for (id, job) in abandoned {
-            let (host, task) = (
-                self.host.clone(),
-                others.remove(&id).map(|known| known.task),
-            );
+            let host = self.host.clone();
+            let task = others.remove(&id).map(|known| known.task);
             tokio::spawn(async move {
                 futures_util::future::OptionFuture::from(task).await;
                 host.discard(&job.volumes, move |directory| directory.written_by(id))
@@ -142,7 +138,8 @@ impl JobHost {
             let Ok(Some(directory)) = self.volumes.open(store, name).await else {
                 continue;
             };
-            let (own, paths) = (directory.clone(), paths.clone());
+            let own = directory.clone();
+            let paths = paths.clone();
             let remove = move || {
                 paths(&own)
                     .iter()

@@ -27,12 +27,15 @@ impl MissingPaths {
 
     /// Forgets the paths that exist by now.
     pub(crate) async fn recheck(&self) {
-        let paths = Vec::from_iter(self.0.borrow().keys().cloned());
+        let paths: Vec<_> = self.0.borrow().keys().cloned().collect();
         if paths.is_empty() {
             return;
         }
         let found = blocking(move || {
-            Vec::from_iter(paths.into_iter().filter(|path| !is_missing(path.as_ref())))
+            paths
+                .into_iter()
+                .filter(|path| !is_missing(path.as_ref()))
+                .collect::<Vec<_>>()
         })
         .await;
         for path in found.unwrap_or_default() {
@@ -64,21 +67,22 @@ impl Volumes {
             .filter_map(Mount::needed_path);
         // Each task would miss another path.
         let is_of_task = |path: &str| path.contains(&assignment.task_id.to_string());
-        let needed = Vec::from_iter(
-            needed
-                .filter(|path| !is_pinned(path) && !is_of_task(path))
-                .map(str::to_owned),
-        );
-        let is_seen = Vec::from_iter(needed.iter().map(|path| store.shares_path(path.as_ref())));
+        let needed: Vec<_> = needed
+            .filter(|path| !is_pinned(path) && !is_of_task(path))
+            .map(str::to_owned)
+            .collect();
+        let is_seen: Vec<_> = needed
+            .iter()
+            .map(|path| store.shares_path(path.as_ref()))
+            .collect();
         let missing = blocking(move || {
             let paths = needed.into_iter().zip(is_seen);
             let paths = paths
                 .filter(|(path, is_seen)| *is_seen || !Mounts::read().is_private(path.as_ref()));
-            Vec::from_iter(
-                paths
-                    .map(|(path, _)| path)
-                    .filter(|path| is_missing(path.as_ref())),
-            )
+            paths
+                .map(|(path, _)| path)
+                .filter(|path| is_missing(path.as_ref()))
+                .collect::<Vec<_>>()
         });
         let mut is_news = false;
         for path in missing.await.unwrap_or_default() {

@@ -105,7 +105,8 @@ impl Mounts {
     /// The same without the directories that systemd has made private, so with the files that all others see there.
     pub(super) fn of_host() -> Self {
         let text = fs::read("/proc/self/mountinfo").unwrap_or_default();
-        let (text, mut mounts) = (String::from_utf8_lossy(&text), Self::default());
+        let text = String::from_utf8_lossy(&text);
+        let mut mounts = Self::default();
         for line in text.lines().filter(|line| !line.contains(PRIVATE)) {
             mounts.parse(line, Path::new("/"));
         }
@@ -123,9 +124,11 @@ impl Mounts {
     fn parse(&mut self, text: &str, process_root: &Path) {
         let line = |line: &str| {
             let (own, general) = line.split_once(" - ")?;
-            let (mut own, mut general) = (own.split(' ').skip(2), general.split(' '));
+            let mut own = own.split(' ').skip(2);
+            let mut general = general.split(' ');
             let (major, minor) = own.next()?.split_once(':')?;
-            let (root, point) = (unescape(own.next()?), unescape(own.next()?));
+            let root = unescape(own.next()?);
+            let point = unescape(own.next()?);
             let mount = MountLine {
                 device: makedev(major.parse().ok()?, minor.parse().ok()?),
                 root,
@@ -312,7 +315,8 @@ mod tests {
             ("/jail", "/jail/all/shop/rows", true, true),
             ("/jail", "/all/shop/rows", false, false),
         ] {
-            let (mounts, path) = (parsed(container, root), Path::new(path));
+            let mounts = parsed(container, root);
+            let path = Path::new(path);
             let file = mounts.locate(path);
             let found = shop.iter().any(|tree| tree.contains(&file));
             assert_eq!(
@@ -335,7 +339,10 @@ mod tests {
                  8 7 8:1 / /host ro - ext4 /dev/sda1 rw\n\
                  9 8 8:2 / {point} rw - xfs /dev/sdb rw\n"
             );
-            let writable = Vec::from_iter(parsed(&text, "/").writable_attachments());
+            let writable: Vec<_> = parsed(&text, "/")
+                .writable_attachments()
+                .into_iter()
+                .collect();
             assert_eq!(writable.len(), 1);
             assert_eq!(host.attachments().eq(writable), is_inherited, "{point}");
         }

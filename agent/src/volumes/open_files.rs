@@ -69,12 +69,16 @@ pub(super) fn sees_all_processes() -> bool {
 /// Leaves out Muster's own processes, and the containers whose cgroups `is_ignored` accepts.
 pub(super) fn scan(is_ignored: impl Fn(&str) -> bool) -> Vec<Process> {
     let own = Path::new("/proc/self");
-    let (own_binary, own_ids) = (binary(own), fs::read_link(own.join("ns/pid")).ok());
+    let own_binary = binary(own);
+    let own_ids = fs::read_link(own.join("ns/pid")).ok();
     let mut namespaces = BTreeMap::<_, MountNamespace>::new();
     let mut inspect = |entry: fs::DirEntry| {
-        let (id, dir) = (entry.file_name().to_str()?.parse().ok()?, entry.path());
-        let (binary, cgroups) = (binary(&dir)?, text(&dir.join("cgroup"))?);
-        let (namespace, root) = (dir.join("ns/mnt"), fs::read_link(dir.join("root")).ok()?);
+        let id = entry.file_name().to_str()?.parse().ok()?;
+        let dir = entry.path();
+        let binary = binary(&dir)?;
+        let cgroups = text(&dir.join("cgroup"))?;
+        let namespace = dir.join("ns/mnt");
+        let root = fs::read_link(dir.join("root")).ok()?;
         let namespace = namespaces
             .entry(fs::read_link(namespace).ok()?)
             .or_default();
@@ -98,7 +102,7 @@ pub(super) fn scan(is_ignored: impl Fn(&str) -> bool) -> Vec<Process> {
         Some(())
     };
     // The host may gain or lose a mount during the scan.
-    let mut inherited = BTreeSet::from_iter(Mounts::of_host().attachments());
+    let mut inherited: BTreeSet<_> = Mounts::of_host().attachments().into_iter().collect();
     for entry in fs::read_dir("/proc").into_iter().flatten().flatten() {
         // The process may exit at any step.
         let _exited = inspect(entry);
@@ -123,7 +127,7 @@ impl MountNamespace {
         let own = mounts
             .writable_attachments()
             .filter(|one| has_own_root && !inherited.contains(one));
-        let own = Vec::from_iter(own.map(|one| (one.mounted, OpenMode::Mount)));
+        let own: Vec<_> = own.map(|one| (one.mounted, OpenMode::Mount)).collect();
         let located = self.processes.into_iter().map(|(process, paths)| {
             let written = paths.into_iter().filter(|(path, mode)| {
                 *mode != OpenMode::WorkingDirectory || mounts.is_writable(path)
@@ -152,18 +156,21 @@ fn binary(process: &Path) -> Option<String> {
 /// The paths begin at the root of the process's mount namespace.
 fn paths(process: &Path) -> BTreeSet<(PathBuf, OpenMode)> {
     let descriptors = fs::read_dir(process.join("fd")).into_iter().flatten();
-    let mut found = BTreeSet::from_iter(descriptors.flatten().filter_map(|descriptor| {
-        let path = fs::read_link(descriptor.path()).ok()?;
-        // The link of a descriptor has its access mode as permissions.
-        let stat = path.is_absolute().then(|| descriptor.metadata())?.ok()?;
-        let rights = Mode::from_raw_mode(stat.mode());
-        let mode = if rights.contains(Mode::RUSR) {
-            OpenMode::ReadWrite
-        } else {
-            OpenMode::WriteOnly
-        };
-        rights.contains(Mode::WUSR).then_some((path, mode))
-    }));
+    let mut found: BTreeSet<_> = descriptors
+        .flatten()
+        .filter_map(|descriptor| {
+            let path = fs::read_link(descriptor.path()).ok()?;
+            // The link of a descriptor has its access mode as permissions.
+            let stat = path.is_absolute().then(|| descriptor.metadata())?.ok()?;
+            let rights = Mode::from_raw_mode(stat.mode());
+            let mode = if rights.contains(Mode::RUSR) {
+                OpenMode::ReadWrite
+            } else {
+                OpenMode::WriteOnly
+            };
+            rights.contains(Mode::WUSR).then_some((path, mode))
+        })
+        .collect();
     let mut maps = Vec::new();
     if READING.locked().insert(process.to_owned()) {
         maps = fs::read(process.join("maps")).unwrap_or_default();

@@ -45,7 +45,8 @@ impl Volumes {
         files: &Files,
         moment: Moment,
     ) -> Result<Vec<String>> {
-        let (template, mut warnings) = (Arc::clone(&assignment.template), Vec::new());
+        let template = Arc::clone(&assignment.template);
+        let mut warnings = Vec::new();
         for (index, mount) in template.spec.container.mounts.iter().enumerate() {
             let seed = files.seed(assignment, &mount.target);
             let (MountSource::Volume { name, options }, Some(store)) =
@@ -65,10 +66,8 @@ impl Volumes {
                     "volume {name} exists on this node with a driver or options; remove it"
                 ))
             })?;
-            let (claiming, part) = (
-                Arc::clone(&self.claiming).lock_owned().await,
-                options.part.clone(),
-            );
+            let claiming = Arc::clone(&self.claiming).lock_owned().await;
+            let part = options.part.clone();
             // An interrupted delivery may have left files, and their names must be free.
             self.keep_project_files(store, name, &data).await?;
             let delivered = data.clone();

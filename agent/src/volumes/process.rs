@@ -48,7 +48,8 @@ impl VolumeProcess {
     /// Also returns the socket for bulk data.
     pub(super) async fn start(job: &v1::VolumeJob) -> Result<(Self, UnixStream), String> {
         let start = async {
-            let ((mut control, input), (data, output)) = (socket_pair()?, socket_pair()?);
+            let (mut control, input) = socket_pair()?;
+            let (data, output) = socket_pair()?;
             let child = Command::new(muster_process::OWN_BINARY)
                 .arg0("muster")
                 .arg(PROCESS)

@@ -213,11 +213,9 @@ impl Volumes {
         let place = store.former_directory(true).await.map_err(cannot_keep)?;
         let removed =
             RemovedData::new(place.ok_or_else(|| cannot_keep("the engine has no place for it"))?);
-        let (directory, name, is_current) = (
-            directory.clone(),
-            request.name.clone(),
-            !request.is_former_copy,
-        );
+        let directory = directory.clone();
+        let name = request.name.clone();
+        let is_current = !request.is_former_copy;
         let added = blocking(move || {
             let mut kept = KeptData::new();
             for path in paths {

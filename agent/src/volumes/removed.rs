@@ -222,7 +222,8 @@ mod tests {
                 .all(|item| item.has_data() && item.remaining() == DAY)
         );
 
-        let (beside, away) = (scratch.path().join("beside"), scratch.path().join("away"));
+        let beside = scratch.path().join("beside");
+        let away = scratch.path().join("away");
         fs::rename(&beside, &away).expect("its disk is not mounted");
         assert!(removed.age(&ids[1..], DAY).is_empty());
         fs::rename(away, beside).expect("its disk is back");

@@ -71,7 +71,8 @@ impl Sizes {
                     && !std::mem::replace(&mut last.is_running, true)
             });
         }
-        let (sizes, (done, finished)) = (self.clone(), oneshot::channel::<()>());
+        let sizes = self.clone();
+        let (done, finished) = oneshot::channel::<()>();
         std::thread::spawn(move || {
             let _done = done;
             paths.retain(|path| !sizes.measure(path, SMALL_ENTRIES_MAX));
@@ -118,9 +119,13 @@ pub(crate) fn measure(root: &Path, entries_max: usize) -> Option<Size> {
     if !stat.is_file() {
         fs::read_dir(root).ok()?;
     }
-    let (mut bytes, mut modified) = (if stat.is_file() { stat.len() } else { 0 }, stat.mtime());
-    let (mut directories, mut linked, mut entries) = (vec![root.to_owned()], HashSet::new(), 0);
-    let (mut allocated_bytes, mut changed) = (stat.blocks() * 512, changed_ms(&stat));
+    let mut bytes = if stat.is_file() { stat.len() } else { 0 };
+    let mut modified = stat.mtime();
+    let mut directories = vec![root.to_owned()];
+    let mut linked = HashSet::new();
+    let mut entries = 0;
+    let mut allocated_bytes = stat.blocks() * 512;
+    let mut changed = changed_ms(&stat);
     while let Some(directory) = directories.pop() {
         for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
             entries += 1;

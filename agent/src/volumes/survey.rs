@@ -243,7 +243,8 @@ fn describe(name: String, directory: VolumeDirectory) -> Option<Found> {
     };
     match directory.copy()? {
         VolumeCopy::Marked(marker) => {
-            (volume.marker, volume.successor) = (Some(marker.into()), directory.successor());
+            volume.marker = Some(marker.into());
+            volume.successor = directory.successor();
         }
         copy => volume.is_unreadable = copy == VolumeCopy::Unreadable,
     }

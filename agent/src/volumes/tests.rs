@@ -132,10 +132,8 @@ fn a_reset_sets_the_data_aside_once() {
 fn an_import_is_completed_after_a_crash_at_any_step() {
     for steps in 0..=3 {
         let (scratch, data, directory) = used();
-        let (parent, wanted) = (
-            scratch.path().join("db"),
-            claim(2, ExpectedContent::Imported(UPLOAD)),
-        );
+        let parent = scratch.path().join("db");
+        let wanted = claim(2, ExpectedContent::Imported(UPLOAD));
         fs::create_dir(directory.upload(UPLOAD)).expect("created");
         fs::write(directory.upload(UPLOAD).join("rows"), "imported").expect("written");
         if steps >= 1 {
@@ -211,7 +209,8 @@ fn only_the_generation_that_a_move_has_left_behind_expires() {
 
 /// Changes the file until its `ctime` is after this moment. Like `rsync -a`, it sets an old `mtime`.
 fn change_later(path: &Path) {
-    let (file, now) = (fs::File::open(path).expect("there"), SystemTime::now());
+    let file = fs::File::open(path).expect("there");
+    let now = SystemTime::now();
     let changed =
         || UNIX_EPOCH + Duration::from_millis(changed_ms(&file.metadata().expect("there")));
     let is_later = |_| {
@@ -517,15 +516,12 @@ fn files_that_are_not_the_volumes_give_way_only_to_a_copy_that_has_them() {
 fn a_reset_follows_no_link_that_a_task_has_planted() {
     use std::os::unix::fs::{MetadataExt, symlink};
     let (scratch, rows, directory) = used_path(false);
-    let (reset, mode) = (claim(2, ExpectedContent::Reset), || {
-        fs::metadata(scratch.path()).expect("there").mode()
-    });
-    let (planted, before) = (
-        directory
-            .data()
-            .with_file_name(format!(".data.muster-next-{}-2", reset.marker.id)),
-        mode(),
-    );
+    let reset = claim(2, ExpectedContent::Reset);
+    let mode = || fs::metadata(scratch.path()).expect("there").mode();
+    let planted = directory
+        .data()
+        .with_file_name(format!(".data.muster-next-{}-2", reset.marker.id));
+    let before = mode();
     fs::set_permissions(
         directory.data(),
         std::os::unix::fs::PermissionsExt::from_mode(0o777),

@@ -66,7 +66,7 @@ impl Volumes {
     /// The same before a plain volume is deleted with all that is beside its `data`. The engine only knows of
     /// containers that mount it by its name.
     pub(super) async fn check_removal(&self, name: &str, data: &Path) -> Result<()> {
-        let whole = Vec::from_iter(data.parent().map(Path::to_owned));
+        let whole: Vec<_> = data.parent().map(Path::to_owned).collect();
         self.check_deletion(name, whole).await
     }
 
@@ -136,7 +136,8 @@ impl Volumes {
         let named = tasks
             .into_iter()
             .map(|(task, id)| (id, task.service_name.clone()));
-        let (tasks, processes) = (Vec::from_iter(named), self.processes(own).await?);
+        let tasks: Vec<_> = named.into_iter().collect();
+        let processes = self.processes(own).await?;
         let writers = Arc::new(blocking(move || Writers::new(&foreign, &tasks, processes)).await?);
         *latest = Some(Scan {
             began,

@@ -95,7 +95,8 @@ impl Writers {
             by_location: BTreeMap::new(),
         };
         let tasks = tasks.iter().cloned();
-        let mut containers = BTreeMap::from_iter(tasks.map(|(id, name)| (id, Writer::Task(name))));
+        let mut containers: BTreeMap<_, _> =
+            tasks.map(|(id, name)| (id, Writer::Task(name))).collect();
         for mount in foreign {
             let writer = Writer::Foreign(ForeignWriter::new(&mount.container, None));
             containers.insert(mount.container_id.clone(), writer.clone());

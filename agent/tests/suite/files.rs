@@ -31,11 +31,10 @@ fn with_secret() -> Assignment {
 
 #[tokio::test]
 async fn a_task_waits_for_its_secret_and_says_so() {
-    let (dir, memory) = (
-        tempfile::tempdir().unwrap(),
-        tempfile::tempdir_in("/dev/shm").unwrap(),
-    );
-    let (manager, sim) = (Manager::start().await, Arc::new(Sim::new(IDENTITY)));
+    let dir = tempfile::tempdir().unwrap();
+    let memory = tempfile::tempdir_in("/dev/shm").unwrap();
+    let manager = Manager::start().await;
+    let sim = Arc::new(Sim::new(IDENTITY));
     let mut config = config(dir.path(), &sim, vec![manager.address.to_string()]);
     config.files = memory.path().join("files");
     let dir = config.files.clone();
@@ -67,11 +66,10 @@ async fn a_task_waits_for_its_secret_and_says_so() {
 /// The memory of a host is empty after its start, also for containers that were only prepared.
 #[tokio::test]
 async fn a_prepared_task_gets_its_secret_again_after_a_start_of_the_host() {
-    let (dir, memory) = (
-        tempfile::tempdir().unwrap(),
-        tempfile::tempdir_in("/dev/shm").unwrap(),
-    );
-    let (manager, sim) = (Manager::start().await, Arc::new(Sim::new(IDENTITY)));
+    let dir = tempfile::tempdir().unwrap();
+    let memory = tempfile::tempdir_in("/dev/shm").unwrap();
+    let manager = Manager::start().await;
+    let sim = Arc::new(Sim::new(IDENTITY));
     let files = memory.path().join("files");
     let start = async || {
         let mut config = config(dir.path(), &sim, vec![manager.address.to_string()]);

@@ -122,9 +122,11 @@ async fn start(nodes: &FakeNetwork, node: NodeId, last: u8, dir: &Path, manager:
 
 #[tokio::test]
 async fn stopping_task_loses_no_request_of_a_node_notified_late() {
-    let (nodes, mut servers) = (FakeNetwork::default(), JoinSet::new());
+    let nodes = FakeNetwork::default();
+    let mut servers = JoinSet::new();
     let dirs = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-    let (near, far) = (Manager::start().await, Manager::start().await);
+    let near = Manager::start().await;
+    let far = Manager::start().await;
     let here = start(&nodes, HERE, 1, dirs.0.path(), &near).await;
     let there = start(&nodes, THERE, 2, dirs.1.path(), &far).await;
     for number in [11, 12] {
@@ -169,9 +171,11 @@ async fn stopping_task_loses_no_request_of_a_node_notified_late() {
 
 #[tokio::test]
 async fn published_ports_work_after_a_restart_while_no_manager_responds() {
-    let (nodes, mut servers) = (FakeNetwork::default(), JoinSet::new());
+    let nodes = FakeNetwork::default();
+    let mut servers = JoinSet::new();
     let dirs = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-    let (near, far) = (Manager::start().await, Manager::start().await);
+    let near = Manager::start().await;
+    let far = Manager::start().await;
     let here = start(&nodes, HERE, 3, dirs.0.path(), &near).await;
     let there = start(&nodes, THERE, 4, dirs.1.path(), &far).await;
     serve(13, &mut servers).await;

@@ -105,7 +105,9 @@ async fn both_run(sim: &Sim, manager: &Manager) {
 
 #[tokio::test]
 async fn a_node_that_is_cut_off_stops_what_must_not_run_there_and_says_so_later() {
-    let (dir, sim, manager) = (tempfile::tempdir().unwrap(), sim(), patient_manager().await);
+    let dir = tempfile::tempdir().unwrap();
+    let sim = sim();
+    let manager = patient_manager().await;
     let agent = Node::start(dir.path(), &sim, &manager).await;
     both_run(&sim, &manager).await;
     shorten_lease(&manager, dir.path()).await;
@@ -131,7 +133,9 @@ async fn a_node_that_is_cut_off_stops_what_must_not_run_there_and_says_so_later(
 
 #[tokio::test]
 async fn a_restart_within_the_lease_changes_nothing_and_one_after_it_stops_first() {
-    let (dir, sim, manager) = (tempfile::tempdir().unwrap(), sim(), patient_manager().await);
+    let dir = tempfile::tempdir().unwrap();
+    let sim = sim();
+    let manager = patient_manager().await;
     let agent = Node::start(dir.path(), &sim, &manager).await;
     both_run(&sim, &manager).await;
     agent.kill().await;
@@ -183,7 +187,9 @@ impl Drop for FullDisk {
 /// The managers replace such a task when the lease is over, whatever the task is waiting for.
 #[tokio::test]
 async fn task_waiting_for_the_disk_at_lease_expiry_is_not_started() {
-    let (dir, sim, manager) = (tempfile::tempdir().unwrap(), sim(), patient_manager().await);
+    let dir = tempfile::tempdir().unwrap();
+    let sim = sim();
+    let manager = patient_manager().await;
     let agent = Node::start(dir.path(), &sim, &manager).await;
     both_run(&sim, &manager).await;
     let disk = FullDisk::of(dir.path());
@@ -217,7 +223,9 @@ async fn task_waiting_for_the_disk_at_lease_expiry_is_not_started() {
 /// one.
 #[tokio::test]
 async fn task_assigned_before_the_engine_responds_runs_once_it_does() {
-    let (dir, sim, manager) = (tempfile::tempdir().unwrap(), sim(), patient_manager().await);
+    let dir = tempfile::tempdir().unwrap();
+    let sim = sim();
+    let manager = patient_manager().await;
     sim.set_engine(EngineState::Away);
     let agent = Node::start(dir.path(), &sim, &manager).await;
     manager.assign(stopping_and_kept()[0].clone());
@@ -233,7 +241,9 @@ async fn task_assigned_before_the_engine_responds_runs_once_it_does() {
 
 #[tokio::test]
 async fn a_guard_stops_what_a_dead_agent_cannot() {
-    let (dir, sim, manager) = (tempfile::tempdir().unwrap(), sim(), patient_manager().await);
+    let dir = tempfile::tempdir().unwrap();
+    let sim = sim();
+    let manager = patient_manager().await;
     let agent = Node::start(dir.path(), &sim, &manager).await;
     both_run(&sim, &manager).await;
     let executor: Arc<dyn Executor> = sim.clone();

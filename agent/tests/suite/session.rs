@@ -43,7 +43,9 @@ async fn running(sim: &Sim) -> usize {
 
 #[tokio::test]
 async fn a_task_comes_and_goes() {
-    let (dir, sim, manager) = (tempfile::tempdir().unwrap(), sim(), Manager::start().await);
+    let dir = tempfile::tempdir().unwrap();
+    let sim = sim();
+    let manager = Manager::start().await;
     let agent = Node::start(dir.path(), &sim, &manager).await;
     manager.assign(assignment(1, &["MUSTER_SIM_LOG=hello"]));
     manager.until_state(task(1), Running).await;
@@ -79,7 +81,9 @@ async fn a_task_comes_and_goes() {
 /// container's creation applies.
 #[tokio::test]
 async fn new_settings_reach_a_task_that_runs() {
-    let (dir, sim, manager) = (tempfile::tempdir().unwrap(), sim(), Manager::start().await);
+    let dir = tempfile::tempdir().unwrap();
+    let sim = sim();
+    let manager = Manager::start().await;
     let agent = Node::start(dir.path(), &sim, &manager).await;
     let mut assigned = assignment(1, &["MUSTER_SIM_STOP_MS=1"]);
     manager.assign(assigned.clone());
@@ -111,7 +115,9 @@ async fn new_settings_reach_a_task_that_runs() {
 
 #[tokio::test]
 async fn a_session_outlasts_the_silence_of_a_manager_that_has_named_a_grace() {
-    let (dir, sim, manager) = (tempfile::tempdir().unwrap(), sim(), Manager::start().await);
+    let dir = tempfile::tempdir().unwrap();
+    let sim = sim();
+    let manager = Manager::start().await;
     manager.grant_grace(60_000);
     manager.fall_silent(true);
     let agent = Node::start(dir.path(), &sim, &manager).await;
@@ -125,7 +131,9 @@ async fn a_session_outlasts_the_silence_of_a_manager_that_has_named_a_grace() {
 
 #[tokio::test]
 async fn lost_session_changes_nothing_and_missed_reports_are_sent() {
-    let (dir, sim, manager) = (tempfile::tempdir().unwrap(), sim(), Manager::start().await);
+    let dir = tempfile::tempdir().unwrap();
+    let sim = sim();
+    let manager = Manager::start().await;
     manager.grant_lease(10_000);
     let agent = Node::start(dir.path(), &sim, &manager).await;
     manager.assign(assignment(1, &[]));
@@ -153,7 +161,9 @@ async fn lost_session_changes_nothing_and_missed_reports_are_sent() {
 
 #[tokio::test]
 async fn a_restart_of_the_agent_takes_up_what_runs() {
-    let (dir, sim, manager) = (tempfile::tempdir().unwrap(), sim(), Manager::start().await);
+    let dir = tempfile::tempdir().unwrap();
+    let sim = sim();
+    let manager = Manager::start().await;
     let agent = Node::start(dir.path(), &sim, &manager).await;
     for number in 1..=3 {
         manager.assign(assignment(number, &[]));
@@ -189,7 +199,9 @@ async fn a_restart_of_the_agent_takes_up_what_runs() {
 
 #[tokio::test]
 async fn a_container_without_a_record_runs_on_until_managers_say_that_nobody_wants_it() {
-    let (dir, sim, manager) = (tempfile::tempdir().unwrap(), sim(), Manager::start().await);
+    let dir = tempfile::tempdir().unwrap();
+    let sim = sim();
+    let manager = Manager::start().await;
     let agent = Node::start(dir.path(), &sim, &manager).await;
     manager.assign(assignment(1, &[]));
     manager.until_state(task(1), Running).await;
@@ -215,7 +227,9 @@ async fn a_container_without_a_record_runs_on_until_managers_say_that_nobody_wan
 
 #[tokio::test]
 async fn engine_health_is_reported_at_once_and_leaving_removes_everything() {
-    let (dir, sim, manager) = (tempfile::tempdir().unwrap(), sim(), Manager::start().await);
+    let dir = tempfile::tempdir().unwrap();
+    let sim = sim();
+    let manager = Manager::start().await;
     sim.set_engine(EngineState::Away);
     let agent = Node::start(dir.path(), &sim, &manager).await;
     manager
@@ -239,12 +253,11 @@ async fn engine_health_is_reported_at_once_and_leaving_removes_everything() {
 
 #[tokio::test]
 async fn an_agent_goes_to_the_leader_that_it_is_sent_to_and_remembers_all_managers() {
-    let (dir, sim) = (tempfile::tempdir().unwrap(), sim());
-    let (first, second, third) = (
-        Manager::start().await,
-        Manager::start().await,
-        Manager::start().await,
-    );
+    let dir = tempfile::tempdir().unwrap();
+    let sim = sim();
+    let first = Manager::start().await;
+    let second = Manager::start().await;
+    let third = Manager::start().await;
     first.follow(&second);
     second.name_managers(&[&first, &second]);
     let agent = Node::start(dir.path(), &sim, &first).await;
@@ -288,8 +301,10 @@ async fn an_agent_goes_to_the_leader_that_it_is_sent_to_and_remembers_all_manage
 
 #[tokio::test]
 async fn a_manager_of_an_earlier_incarnation_is_rejected() {
-    let (dir, sim) = (tempfile::tempdir().unwrap(), sim());
-    let (recovered, left_behind) = (Manager::start().await, Manager::start().await);
+    let dir = tempfile::tempdir().unwrap();
+    let sim = sim();
+    let recovered = Manager::start().await;
+    let left_behind = Manager::start().await;
     recovered.belong_to(2);
     left_behind.belong_to(1);
     let agent = Node::start(dir.path(), &sim, &recovered).await;
@@ -310,12 +325,11 @@ async fn a_manager_of_an_earlier_incarnation_is_rejected() {
 
 #[tokio::test]
 async fn calling_manager_is_tried_unless_left_behind() {
-    let (dir, sim) = (tempfile::tempdir().unwrap(), sim());
-    let (former, left_behind, restored) = (
-        Manager::start().await,
-        Manager::start().await,
-        Manager::start().await,
-    );
+    let dir = tempfile::tempdir().unwrap();
+    let sim = sim();
+    let former = Manager::start().await;
+    let left_behind = Manager::start().await;
+    let restored = Manager::start().await;
     former.belong_to(2);
     left_behind.belong_to(1);
     restored.belong_to(3);
@@ -361,7 +375,9 @@ async fn calling_manager_is_tried_unless_left_behind() {
 
 #[tokio::test]
 async fn images_that_take_long_to_fetch_hold_up_no_other_task() {
-    let (dir, sim, manager) = (tempfile::tempdir().unwrap(), sim(), Manager::start().await);
+    let dir = tempfile::tempdir().unwrap();
+    let sim = sim();
+    let manager = Manager::start().await;
     let agent = Node::start(dir.path(), &sim, &manager).await;
     for number in 1..=12 {
         manager.assign(assignment(number, &["MUSTER_SIM_FETCH_MS=3600000"]));
@@ -374,7 +390,9 @@ async fn images_that_take_long_to_fetch_hold_up_no_other_task() {
 
 #[tokio::test]
 async fn crash_loop_costs_one_message_a_second_and_reports_every_exit() {
-    let (dir, sim, manager) = (tempfile::tempdir().unwrap(), sim(), Manager::start().await);
+    let dir = tempfile::tempdir().unwrap();
+    let sim = sim();
+    let manager = Manager::start().await;
     let agent = Node::start(dir.path(), &sim, &manager).await;
     let begin = Instant::now();
     let crash = ["MUSTER_SIM_EXIT=3@10", "MUSTER_SIM_LOG=no database"];
@@ -393,7 +411,8 @@ async fn crash_loop_costs_one_message_a_second_and_reports_every_exit() {
         );
     }
     let is_one_a_second = || {
-        let (looped, elapsed) = (manager.messages() - of_the_first, begin.elapsed());
+        let looped = manager.messages() - of_the_first;
+        let elapsed = begin.elapsed();
         assert!(
             (1..=elapsed.as_secs()).contains(&looped),
             "{looped} messages in {elapsed:?}"
@@ -440,7 +459,9 @@ fn published(port: u16) -> IngressService {
 
 #[tokio::test]
 async fn occupied_port_is_reported_until_it_is_free() {
-    let (dir, sim, manager) = (tempfile::tempdir().unwrap(), sim(), Manager::start().await);
+    let dir = tempfile::tempdir().unwrap();
+    let sim = sim();
+    let manager = Manager::start().await;
     let holder = TcpListener::bind(muster_lab::reserve_address()).unwrap();
     let port = holder.local_addr().unwrap().port();
     manager.list(vec![published(port)]);
@@ -503,7 +524,9 @@ fn a_roster_that_falls_behind_costs_neither_the_session_nor_a_task() {
 async fn fall_behind() {
     const WRITES: std::ops::Range<u128> = 2..400;
     const LATER: std::ops::Range<u128> = 1_000..1_080;
-    let (dir, sim, manager) = (tempfile::tempdir().unwrap(), sim(), Manager::start().await);
+    let dir = tempfile::tempdir().unwrap();
+    let sim = sim();
+    let manager = Manager::start().await;
     manager.grant_lease(10_000);
     let agent = Node::start(dir.path(), &sim, &manager).await;
     manager.until_sessions(1).await;
@@ -544,13 +567,16 @@ async fn fall_behind() {
 
 #[tokio::test]
 async fn hung_disk_blocks_no_stop_and_no_list() {
-    let (dir, sim, manager) = (tempfile::tempdir().unwrap(), sim(), Manager::start().await);
+    let dir = tempfile::tempdir().unwrap();
+    let sim = sim();
+    let manager = Manager::start().await;
     let agent = Node::start(dir.path(), &sim, &manager).await;
     manager.assign(assignment(1, &[]));
     manager.assign(assignment(2, &[]));
     manager.until_state(task(2), Running).await;
     manager.until_state(task(1), Running).await;
-    let (tasks, away) = (dir.path().join("tasks"), dir.path().join("away"));
+    let tasks = dir.path().join("tasks");
+    let away = dir.path().join("away");
     fs::rename(&tasks, &away).unwrap();
     fs::write(&tasks, "no directory").unwrap();
 

@@ -80,7 +80,7 @@ pub(crate) fn run(job: &v1::VolumeJob, control: &Control) -> Result<()> {
         for (part, snapshot) in parts.iter().zip(&snapshots) {
             lacking = lacking.or(part.explained(part.check(snapshot))?);
         }
-        let described = Vec::from_iter(snapshots.iter().map(repository::describe));
+        let described: Vec<_> = snapshots.iter().map(repository::describe).collect();
         let together = described
             .iter()
             .cloned()
@@ -89,7 +89,7 @@ pub(crate) fn run(job: &v1::VolumeJob, control: &Control) -> Result<()> {
                 added_bytes: first.added_bytes + other.added_bytes,
                 ..first
             });
-        control.report(|status| status.backups = Vec::from_iter(together));
+        control.report(|status| status.backups = together.into_iter().collect::<Vec<_>>());
         let mut named = job.volumes.iter().zip(&described);
         let doubt = named.find_map(|(name, backup)| {
             let [before, now] = [backup.shrunk_from_bytes?, backup.size_bytes].map(show::bytes);
@@ -110,9 +110,12 @@ pub(crate) fn run(job: &v1::VolumeJob, control: &Control) -> Result<()> {
         {
             control.wait_for_permission();
         }
-        let group = GroupMoments::of(&Vec::from_iter(
-            parts.iter().map(|part| (part.job, part.earlier.as_slice())),
-        ));
+        let group = GroupMoments::of(
+            &parts
+                .iter()
+                .map(|part| (part.job, part.earlier.as_slice()))
+                .collect::<Vec<_>>(),
+        );
         let mut all = parts.iter().zip(&snapshots);
         if let Err(JobError::WrongPassword(why) | JobError::Damaged(why) | JobError::Other(why)) =
             all.try_for_each(|(part, snapshot)| part.explained(part.remove_older(snapshot, &group)))
@@ -161,7 +164,8 @@ fn archive_all(
             .explained(parts[0].archive_input(common, control))
             .map(|snapshot| vec![snapshot]);
     }
-    let (mut captures, mut parents) = (Vec::new(), Vec::new());
+    let mut captures = Vec::new();
+    let mut parents = Vec::new();
     for part in parts {
         let indexed = part.explained(part.indexed())?;
         // Without a readable parent, all files are read.
@@ -252,7 +256,7 @@ impl<'a> Part<'a> {
         mut snapshot: SnapshotFile,
         control: &Control,
     ) -> RusticResult<SnapshotFile> {
-        let mut parents = Vec::from_iter(parent.map(|parent| *parent.id));
+        let mut parents: Vec<_> = parent.map(|parent| *parent.id).collect();
         if let Some(uploaded) = sparse::upload(&indexed, self.store, &mut capture, control)? {
             parents.push(uploaded.parent);
             snapshot
@@ -275,7 +279,8 @@ impl<'a> Part<'a> {
         entries: Entries,
         mut snapshot: SnapshotFile,
     ) -> RusticResult<SnapshotFile> {
-        let (job, mut options) = (self.job, BackupOptions::default().no_scan(true));
+        let job = self.job;
+        let mut options = BackupOptions::default().no_scan(true);
         options.parent_opts.force = parents.is_empty();
         options.parent_opts.parents = parents
             .iter()

@@ -45,7 +45,8 @@ pub(crate) fn data_socket() -> io::Result<File> {
 }
 
 fn receive<M: Message + Default>(socket: &mut File) -> io::Result<M> {
-    let (mut length, mut bytes) = ([0; 4], Vec::new());
+    let mut length = [0; 4];
+    let mut bytes = Vec::new();
     socket.read_exact(&mut length)?;
     socket
         .take(u32::from_be_bytes(length).into())
@@ -57,7 +58,8 @@ impl Control {
     /// From now on, the process exits with its daemon.
     pub(crate) fn connect() -> io::Result<(Self, v1::VolumeJob)> {
         let mut socket = File::from(io::stdin().as_fd().try_clone_to_owned()?);
-        let (control, job) = (Self::default(), receive(&mut socket)?);
+        let control = Self::default();
+        let job = receive(&mut socket)?;
         control.reporter.locked().socket = Some(socket.try_clone()?);
         let listener = control.clone();
         thread::spawn(move || {
@@ -83,7 +85,8 @@ impl Control {
 
     pub(crate) fn finish(&self, result: Result<()>) -> ! {
         // No other thread can freeze or report after this one.
-        let (_thawed, mut reporter) = (freezer::thaw(), self.reporter.locked());
+        let _thawed = freezer::thaw();
+        let mut reporter = self.reporter.locked();
         let status = &mut reporter.status;
         status.set_state(if result.is_ok() {
             State::Done
@@ -134,7 +137,8 @@ impl Control {
 
     /// Counts bytes, and waits as the rate demands.
     pub(crate) fn count(&self, bytes: usize) {
-        let (mut reporter, now) = (self.reporter.locked(), Instant::now());
+        let mut reporter = self.reporter.locked();
+        let now = Instant::now();
         reporter.status.done_bytes += bytes as u64;
         if reporter
             .sent_at

@@ -37,8 +37,9 @@ pub(crate) fn while_frozen(
     if files.is_empty() {
         return work();
     }
-    let (began, watchdog, (finished, timer)) =
-        (Instant::now(), control.clone(), mpsc::channel::<()>());
+    let began = Instant::now();
+    let watchdog = control.clone();
+    let (finished, timer) = mpsc::channel::<()>();
     thread::spawn(move || {
         if timer.recv_timeout(FREEZE_MAX) == Err(mpsc::RecvTimeoutError::Timeout) {
             watchdog.finish(Err(JobError::Other(format!(
@@ -63,7 +64,8 @@ pub(crate) fn while_frozen(
 }
 
 fn freeze(file: &str) -> io::Result<()> {
-    let (path, value) = (Path::new(file), freezer_value(file, true));
+    let path = Path::new(file);
+    let value = freezer_value(file, true);
     FROZEN.locked().push(file.to_owned());
     loop {
         // Cgroup v1 can miss a process that forks, until the state is written again.

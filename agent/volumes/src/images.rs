@@ -74,7 +74,8 @@ pub(crate) fn entries(
         .flat_map(blobs)
         .map(str::to_owned)
         .collect();
-    let (directory, control) = (Path::new(&job.blobs_path).to_owned(), control.clone());
+    let directory = Path::new(&job.blobs_path).to_owned();
+    let control = control.clone();
     let node = |name: &str, kind: FileType, size| {
         let metadata = FileMetadata {
             mode: kind.as_raw_mode() | 0o755,

@@ -75,7 +75,7 @@ pub fn main() -> ExitCode {
 fn parts(job: &v1::VolumeJob) -> Vec<v1::VolumeJob> {
     let parts = [job].into_iter().chain(&job.parts).cloned().enumerate();
     let parts = parts.map(|(at, part)| {
-        let own = |all: &[String]| Vec::from_iter(all.get(at).cloned());
+        let own = |all: &[String]| all.get(at).cloned().collect::<Vec<_>>();
         v1::VolumeJob {
             volumes: own(&job.volumes),
             data_paths: own(&job.data_paths),

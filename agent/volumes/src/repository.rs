@@ -159,8 +159,8 @@ pub(crate) fn prepare(job: &v1::VolumeJob, control: &Control) -> Result<()> {
                 store.remove(FileType::Key, &key, false)?;
             }
             let mut config = ConfigOptions::default();
-            (config.set_datapack_size, config.set_datapack_growfactor) =
-                (PACK_SIZE.parse().ok(), Some(0));
+            config.set_datapack_size = PACK_SIZE.parse().ok();
+            config.set_datapack_growfactor = Some(0);
             repository.init(&credentials, &KeyOptions::default(), &config)?
         };
         Ok(with_key(&repository))
@@ -199,11 +199,10 @@ pub(crate) struct Snapshots {
 pub(crate) fn snapshots(repository: &Repository<OpenStatus>) -> RusticResult<Snapshots> {
     let mut ids: BTreeSet<SnapshotId> = repository.list()?.collect();
     let files = repository.stream_files_list::<SnapshotFile>(ids.iter().copied().collect())?;
-    let mut intact = Vec::from_iter(
-        files
-            .flatten()
-            .map(|(id, snapshot)| SnapshotFile { id, ..snapshot }),
-    );
+    let mut intact: Vec<_> = files
+        .flatten()
+        .map(|(id, snapshot)| SnapshotFile { id, ..snapshot })
+        .collect();
     // A request that failed says nothing about its file.
     if let Some(error) = first_error() {
         return Err(note_error(error));

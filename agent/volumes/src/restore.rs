@@ -246,7 +246,9 @@ impl Restorer<'_> {
         } else {
             0
         };
-        let (repository, store, wanted) = (self.repository, self.store, self.blobs.drain());
+        let repository = self.repository;
+        let store = self.store;
+        let wanted = self.blobs.drain();
         let blobs = thread::scope(|scope| {
             let fetching = scope.spawn(move || fetch::blobs(repository, store, wanted, gap_max));
             self.writer.write(std::mem::take(&mut self.fetched))?;

@@ -333,7 +333,8 @@ impl<M: Mirror> Pass<'_, M> {
             let Some((found, name)) = found.zip(name) else {
                 break;
             };
-            let (before, path) = (known.next_if(|one| one.name == name), path.join(&name));
+            let before = known.next_if(|one| one.name == name);
+            let path = path.join(&name);
             let id = before.as_ref().map(|before| before.id);
             let after = self
                 .child(directory, found, &path, before)
@@ -420,7 +421,9 @@ impl<M: Mirror> Pass<'_, M> {
         let mut has_changed = !entry.is_unchanged(stat);
         if has_changed {
             entry.metadata = FileMetadata::read(handle, stat)?;
-            (entry.inode, entry.links, entry.ctime) = (stat.ino(), stat.nlink(), ctime(stat));
+            entry.inode = stat.ino();
+            entry.links = stat.nlink();
+            entry.ctime = ctime(stat);
             entry.is_settled = self
                 .settled_before
                 .is_some_and(|before| entry.ctime < before);
@@ -456,7 +459,8 @@ impl<M: Mirror> Pass<'_, M> {
     }
 
     fn blocks(&mut self, file: &File, entry: &mut Entry) -> io::Result<()> {
-        let (size, block) = (entry.metadata.size, BLOCK_BYTES as u64);
+        let size = entry.metadata.size;
+        let block = BLOCK_BYTES as u64;
         let length_at =
             |offset: u64| usize::try_from((size - offset).min(block)).unwrap_or(BLOCK_BYTES);
         let find = |from| match seek(file, from) {
@@ -468,14 +472,16 @@ impl<M: Mirror> Pass<'_, M> {
             .filter(|(offset, _)| *offset < size)
             .peekable();
         // The range of data that the file system has reported last.
-        let (mut offset, mut extent) = (0, 0..0);
+        let mut offset = 0;
+        let mut extent = 0..0;
         while offset < size {
             if extent.end <= offset {
                 let start = find(SeekFrom::Data(offset))?;
                 if start >= size {
                     break;
                 }
-                (offset, extent) = (start - start % block, start..find(SeekFrom::Hole(start))?);
+                offset = start - start % block;
+                extent = start..find(SeekFrom::Hole(start))?;
             }
             while let Some((gone, _)) = known.next_if(|(other, _)| *other < offset) {
                 self.mirror.punch(gone, BLOCK_BYTES)?;

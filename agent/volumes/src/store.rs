@@ -222,7 +222,8 @@ impl Store {
     }
 
     fn path_of(&self, kind: FileType, id: &Id) -> String {
-        let (path, id) = (&self.path, id.to_hex());
+        let path = &self.path;
+        let id = id.to_hex();
         match kind {
             FileType::Config => format!("{path}/config"),
             FileType::Pack => format!("{path}/data/{}/{}", &id.as_str()[..2], id.as_str()),
@@ -272,10 +273,8 @@ impl Store {
     }
 
     fn read(&self, kind: FileType, id: &Id, range: Option<Range<u64>>) -> RusticResult<Bytes> {
-        let (path, length) = (
-            self.path_of(kind, id),
-            range.as_ref().map(|range| range.end - range.start),
-        );
+        let path = self.path_of(kind, id);
+        let length = range.as_ref().map(|range| range.end - range.start);
         let bytes = self.objects.read(&path, range).map_err(note_error)?;
         let bytes = bytes.filter(|bytes| length.is_none_or(|length| length == bytes.len() as u64));
         bytes.ok_or_else(|| note_error(self.damaged(&format!("{path} is missing or too short"))))
@@ -294,9 +293,9 @@ impl ReadBackend for Store {
                 .objects
                 .read(&self.path_of(kind, &Id::default()), None)
                 .map_err(note_error)?;
-            return Ok(Vec::from_iter(
-                config.map(|config| (Id::default(), size(config.len() as u64))),
-            ));
+            return Ok(config
+                .map(|config| (Id::default(), size(config.len() as u64)))
+                .collect::<Vec<_>>());
         }
         let listed = self
             .objects

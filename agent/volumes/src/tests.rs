@@ -35,7 +35,8 @@ fn job_for(to: &Path) -> v1::VolumeJob {
 }
 
 fn connect(to: &Path) -> (Sender, JoinHandle<Result<()>>) {
-    let ((near, far), job) = (UnixStream::pair().unwrap(), job_for(to));
+    let (near, far) = UnixStream::pair().unwrap();
+    let job = job_for(to);
     (
         Sender::new(OwnedFd::from(near).into()),
         thread::spawn(move || transfer::receive(&job, far)),
@@ -49,8 +50,9 @@ fn directory() -> tempfile::TempDir {
 
 /// Returns the metadata, the hash of the content and the first name of each file.
 fn describe(root: &Path) -> BTreeMap<PathBuf, (FileMetadata, u128, PathBuf)> {
-    let (mut found, mut names, mut pending) =
-        (BTreeMap::new(), BTreeMap::new(), vec![PathBuf::new()]);
+    let mut found = BTreeMap::new();
+    let mut names = BTreeMap::new();
+    let mut pending = vec![PathBuf::new()];
     while let Some(path) = pending.pop() {
         let handle = files::handle_below(&File::open(root).unwrap(), &path).unwrap();
         let stat = handle.metadata().unwrap();
@@ -201,12 +203,11 @@ impl Mirror for Writer {
 
 #[test]
 fn a_write_during_the_last_pass_fails_it() {
-    let (from, control) = (directory(), Control::default());
+    let from = directory();
+    let control = Control::default();
     fs::write(from.path().join("file"), "first").unwrap();
-    let (mut source, mut writer) = (
-        Source::open(from.path(), Entry::default()).unwrap(),
-        Writer(from.path().to_owned()),
-    );
+    let mut source = Source::open(from.path(), Entry::default()).unwrap();
+    let mut writer = Writer(from.path().to_owned());
     source.pass(&mut writer, &control).unwrap();
     let error = source.last_pass(&mut writer, &control).unwrap_err();
     assert!(
@@ -219,7 +220,8 @@ fn a_write_during_the_last_pass_fails_it() {
 fn retained(last: u32, made: &[(&str, u64)]) -> Vec<usize> {
     use rustic_core::repofile::{MasterKey, SnapshotFile};
 
-    let (root, control) = (directory(), Control::default());
+    let root = directory();
+    let control = Control::default();
     let job = v1::VolumeJob {
         owner: "own".to_owned(),
         keep: [("last".to_owned(), last)].into(),

@@ -55,7 +55,8 @@ pub(crate) enum Message {
 pub(crate) struct Sender(BufWriter<File>);
 
 pub(crate) fn send(job: &v1::VolumeJob, control: &Control, socket: File) -> Result<()> {
-    let (mut sender, mut sources) = (Sender::new(socket), Vec::new());
+    let mut sender = Sender::new(socket);
+    let mut sources = Vec::new();
     for (index, path) in job.data_paths.iter().enumerate() {
         let mut source = Source::open(Path::new(path), Entry::default())?;
         sender.send(&Message::Volume(index))?;
@@ -148,11 +149,9 @@ pub(crate) fn receive(job: &v1::VolumeJob, socket: impl Read + Write) -> Result<
         .iter()
         .map(|path| Destination::new(Path::new(path)));
     let mut destinations = destinations.collect::<io::Result<Vec<_>>>()?;
-    let (mut socket, mut index, mut block) = (
-        BufReader::with_capacity(BUFFER_BYTES, socket),
-        0,
-        vec![0; BLOCK_BYTES],
-    );
+    let mut socket = BufReader::with_capacity(BUFFER_BYTES, socket);
+    let mut index = 0;
+    let mut block = vec![0; BLOCK_BYTES];
     loop {
         let destination = destinations.get_mut(index).ok_or_else(malformed)?;
         match read_message(&mut socket)? {

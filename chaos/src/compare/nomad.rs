@@ -143,10 +143,8 @@ impl NomadCluster {
     ) -> Result<()> {
         let is_tuned = self.settings == NomadSettings::Tuned;
         let monitor: u64 = if is_tuned { 0 } else { 5_000_000_000 };
-        let (bin, file) = (
-            self.dir.join("layer/bin"),
-            format!("./tmp/{name}@{version}.conf"),
-        );
+        let bin = self.dir.join("layer/bin");
+        let file = format!("./tmp/{name}@{version}.conf");
         let task = json!({"Name": "tiny", "Driver": "raw_exec", "KillSignal": "SIGTERM",
             "Config": {"command": bin.join("sh"), "args": ["-c", TINY, file]},
             "Env": {"PATH": bin}, "Resources": {"CPU": 20, "MemoryMB": 32},

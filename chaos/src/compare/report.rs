@@ -41,7 +41,8 @@ fn number(value: f64) -> String {
 
 /// Divides the best median of the peers by that of each engine of Muster.
 fn ratios(contenders: &[Contender], spreads: &[Spread]) -> String {
-    let (mut best, mut ours) = (f64::INFINITY, Vec::new());
+    let mut best = f64::INFINITY;
+    let mut ours = Vec::new();
     for (contender, spread) in contenders.iter().zip(spreads) {
         let median = spread.map_or(f64::NAN, |[median, ..]| median);
         if contender.is_muster() {
@@ -94,7 +95,8 @@ fn colour(contender: Contender) -> &'static str {
 }
 
 pub(super) fn plot(contenders: &[Contender], figures: &[Figure]) -> String {
-    let (mut svg, rows) = (Svg::default(), rows(contenders, figures));
+    let mut svg = Svg::default();
+    let rows = rows(contenders, figures);
     for (index, &contender) in contenders.iter().enumerate() {
         svg.text(
             10.0 + 170.0 * index as f64,
@@ -106,10 +108,8 @@ pub(super) fn plot(contenders: &[Contender], figures: &[Figure]) -> String {
     svg.text(10.0, 40.0, "black", "Medians; shorter is better.");
     let height = 31.0 + 15.0 * contenders.len() as f64;
     for (row, (title, spreads)) in rows.iter().enumerate() {
-        let (x, y) = (
-            10.0 + 440.0 * (row % 2) as f64,
-            70.0 + height * (row / 2) as f64,
-        );
+        let x = 10.0 + 440.0 * (row % 2) as f64;
+        let y = 70.0 + height * (row / 2) as f64;
         svg.text(x, y, "black", title);
         let longest = spreads
             .iter()
@@ -117,7 +117,8 @@ pub(super) fn plot(contenders: &[Contender], figures: &[Figure]) -> String {
             .map(|spread| spread[0])
             .fold(f64::EPSILON, f64::max);
         for (index, (&contender, spread)) in contenders.iter().zip(spreads).enumerate() {
-            let (top, colour) = (y + 7.0 + 15.0 * index as f64, colour(contender));
+            let top = y + 7.0 + 15.0 * index as f64;
+            let colour = colour(contender);
             let Some([median, ..]) = *spread else {
                 svg.text(x + 5.0, top + 10.0, colour, "-");
                 continue;

@@ -230,10 +230,8 @@ impl Turn<'_> {
         }
         let api = self.api(0)?;
         until(100, || {
-            let (version, began) = (
-                &api.api("services/app", None)?["Version"]["Index"],
-                Instant::now(),
-            );
+            let version = &api.api("services/app", None)?["Version"]["Index"];
+            let began = Instant::now();
             api.api(
                 &format!("services/app/update?version={version}"),
                 Some(&self.spec("app", 20, 2)),
@@ -404,11 +402,14 @@ impl Turn<'_> {
 
     /// Returns the time of the first success. Attempts overlap, so one that waits for the lost leader hides nothing.
     fn first_write(&self, host: usize) -> Result<Instant> {
-        let (api, (succeeded, first)) = (self.api(host)?, mpsc::channel());
+        let api = self.api(host)?;
+        let (succeeded, first) = mpsc::channel();
         let written = until(0, || {
             let name = format!("after{}", rand::random::<u32>());
-            let (api, nomad) = (api.clone(), self.nomad.clone());
-            let (succeeded, spec) = (succeeded.clone(), self.spec(&name, 0, 1));
+            let api = api.clone();
+            let nomad = self.nomad.clone();
+            let succeeded = succeeded.clone();
+            let spec = self.spec(&name, 0, 1);
             thread::spawn(move || {
                 let written = match nomad {
                     Some(nomad) => nomad.submit(host, &name, 0, 1),

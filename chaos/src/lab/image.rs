@@ -23,7 +23,8 @@ pub(crate) struct Registry {
 
 impl Registry {
     pub(super) fn start(hosts: &Hosts, host: usize, http: &Http, logs: &Path) -> Result<Self> {
-        let (dir, address) = (hosts.dir(), format!("{}:5000", hosts.address(host)));
+        let dir = hosts.dir();
+        let address = format!("{}:5000", hosts.address(host));
         let settings = json!({"version": "0.1", "log": {"level": "error"}, "http": {"addr": address},
             "storage": {"filesystem": {"rootdirectory": dir.join("registry")}}});
         fs::write(dir.join("registry.yml"), settings.to_string())?;
@@ -83,7 +84,9 @@ impl Registry {
 
     /// Returns the blob's descriptor.
     fn upload(&self, kind: &str, content: Vec<u8>) -> Result<Value> {
-        let (id, size, client) = (sha256(&content), content.len(), &self.http.client);
+        let id = sha256(&content);
+        let size = content.len();
+        let client = &self.http.client;
         let (headers, _) = self
             .http
             .send(client.post(format!("{}/blobs/uploads/", self.url)))?;

@@ -58,11 +58,9 @@ pub(super) fn availability(run: &Run) {
         });
         requests
             .filter_map(|request| {
-                let (error, url, host) = (
-                    request.error.as_ref()?,
-                    request.entry.exchange().0,
-                    request.host + 1,
-                );
+                let error = request.error.as_ref()?;
+                let url = request.entry.exchange().0;
+                let host = request.host + 1;
                 Some(format!(
                     "{}: {url} at host{host}, sent at {:.1} s, failed after {:.1} s: {error}",
                     span.name, request.began, request.seconds

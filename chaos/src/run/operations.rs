@@ -206,10 +206,8 @@ fn backup(operator: &Operator<'_>) -> Result<()> {
 
 fn job(operator: &Operator<'_>) -> Result<()> {
     let name = format!("job{}", operator.version);
-    let (list, job) = (
-        "muster service ls --format '{{.Name}} {{.Replicas}}'",
-        witness::job(operator.run, &name),
-    );
+    let list = "muster service ls --format '{{.Name}} {{.Replicas}}'";
+    let job = witness::job(operator.run, &name);
     operator.command(&format!(
         "muster service inspect {name} || muster service create -d --mode replicated-job \
          --replicas {JOB_SLOTS} {job}"

@@ -149,8 +149,9 @@ impl Postgres {
     }
 
     pub(super) fn check_rows(&self, run: &Run) -> Result<()> {
-        let (rows, stored) = (self.rows(run), sql(run, "select id from rows")?);
-        let stored = BTreeSet::from_iter(stored.lines());
+        let stored = sql(run, "select id from rows")?;
+        let rows = self.rows(run);
+        let stored: BTreeSet<_> = stored.lines().collect();
         let lost = rows
             .iter()
             .filter(|row| !stored.contains(row.id.as_str()))
@@ -193,7 +194,8 @@ impl Postgres {
 
     /// PostgreSQL writes the history file of a timeline at the promotion.
     pub(super) fn report_failover(&self, run: &Run, lost: &Machine, timeline: u32) -> Result<()> {
-        let (rows, firsts) = (self.rows(run), self.first_rows(run, lost, timeline)?);
+        let rows = self.rows(run);
+        let firsts = self.first_rows(run, lost, timeline)?;
         let (first, last) = firsts
             .first()
             .zip(firsts.last())

@@ -110,7 +110,9 @@ impl Preset {
         let binary = options::binary(options.muster.as_deref())?;
         let seed = options.seed.unwrap_or_else(rand::random);
         let mut dir = tempfile::Builder::new().prefix("muster-chaos-").tempdir()?;
-        let (name, rounds, path) = (self.name(), options.rounds, dir.path().to_owned());
+        let name = self.name();
+        let rounds = options.rounds;
+        let path = dir.path().to_owned();
         println!(
             "{name}: {rounds} rounds, seed {seed}, in {}",
             path.display()
@@ -146,7 +148,8 @@ impl Preset {
         if passed {
             println!("passed");
         } else {
-            let (clients, binary) = (options.clients, binary.display());
+            let clients = options.clients;
+            let binary = binary.display();
             println!(
                 "FAILED; once more: muster-chaos {name} --rounds {rounds} --clients {clients} \
                  --seed {seed} --muster {binary}"
@@ -157,7 +160,8 @@ impl Preset {
 
     fn play(self, run: &SimulatedCluster, options: &PresetOptions, seed: u64) -> Result<()> {
         run.form()?;
-        let (mut rng, mut faults) = (StdRng::seed_from_u64(seed), self.faults());
+        let mut rng = StdRng::seed_from_u64(seed);
+        let mut faults = self.faults();
         let writers = Writers::default();
         driver::with_clients(writers.clients(run, options.clients, seed), || {
             (1..=options.rounds).try_for_each(|round| {
@@ -239,7 +243,8 @@ mod tests {
 
     /// Returns the names of the faults of the first rounds, with the managers that they strike.
     fn deal(preset: Preset, rounds: usize) -> Vec<(&'static str, Vec<usize>)> {
-        let (mut rng, mut faults) = (StdRng::seed_from_u64(7), preset.faults());
+        let mut rng = StdRng::seed_from_u64(7);
+        let mut faults = preset.faults();
         let round = |_| {
             let (fault, count) = faults.draw(&mut rng, |_| true).unwrap();
             (fault.name, preset.victims(count, &mut rng))
@@ -255,7 +260,7 @@ mod tests {
     fn every_manager_is_killed_and_sometimes_two_at_once() {
         let victims = deal(Preset::KillManager, 100).into_iter();
         let victims: Vec<_> = victims
-            .map(|(_, victims)| BTreeSet::from_iter(victims))
+            .map(|(_, victims)| victims.into_iter().collect::<BTreeSet<_>>())
             .collect();
         assert!((0..3).all(|manager| victims.contains(&[manager].into())));
         assert_eq!(victims.iter().filter(|set| set.len() == 2).count(), 25);

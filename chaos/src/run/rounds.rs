@@ -153,7 +153,8 @@ impl<'a> Dealer<'a> {
     }
 
     fn planned_round(&mut self, operation: &Operation) -> Result<()> {
-        let (run, operator) = (self.run, self.operator(operation, false)?);
+        let run = self.run;
+        let operator = self.operator(operation, false)?;
         let began = run.recorder.now();
         let result = (operation.perform)(&operator).and_then(|()| convergence::wait(run));
         run.recorder.span(
@@ -264,7 +265,8 @@ impl<'a> Dealer<'a> {
     }
 
     fn fault_round(&mut self, lasts_ms: &[u64]) -> Result<()> {
-        let (run, postgres) = (self.run, self.run.postgres.get());
+        let run = self.run;
+        let postgres = self.run.postgres.get();
         let primary = postgres
             .map(|_| until(500, || postgres::primary(run)))
             .transpose()?;

@@ -81,7 +81,8 @@ pub(super) fn create(run: &Run) -> Result<()> {
 
 /// Adds routes, a stack, a schedule and a backup store.
 pub(super) fn extend(run: &Run) -> Result<()> {
-    let (manager, dir) = (&run.lab.machines[0], run.lab.hosts.dir());
+    let manager = &run.lab.machines[0];
+    let dir = run.lab.hosts.dir();
     fs::write(dir.join("compose.yml"), include_str!("compose.yml"))?;
     fs::create_dir(dir.join("backups"))?;
     manager.sh("muster service update -d --route-add web.test:80,tls=local web")?;

@@ -64,11 +64,9 @@ pub(super) struct Agent {
 impl Agent {
     pub(super) async fn join(number: u32, token: &JoinToken) -> Result<Self> {
         let address = Ipv4Addr::from_bits(Ipv4Addr::new(10, 1, 0, 1).to_bits() + number);
-        let (key, hostname, advertise_addr) = (
-            NodeKey::generate()?,
-            format!("node{number}"),
-            format!("{address}:7377"),
-        );
+        let key = NodeKey::generate()?;
+        let hostname = format!("node{number}");
+        let advertise_addr = format!("{address}:7377");
         let muster_version = env!("CARGO_PKG_VERSION").to_owned();
         let probe = format!("{:032x}", rand::random::<u128>());
         let request = v1::JoinRequest {
@@ -171,7 +169,8 @@ impl Agent {
             .try_for_each(|reports| send(Sent::Reports(reports.clone())))?;
         let mut beats = interval(Duration::from_millis(welcome.heartbeat_ms));
         beats.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let (silence, mut acked) = (Duration::from_millis(welcome.lease_ms / 2), Instant::now());
+        let silence = Duration::from_millis(welcome.lease_ms / 2);
+        let mut acked = Instant::now();
         loop {
             self.sequence += 1;
             let sequence = self.sequence;
@@ -220,9 +219,11 @@ impl Agent {
                 .iter()
                 .filter_map(|id| self.tasks.remove_entry(id)),
         );
-        let (mut reports, mut started) = (Vec::new(), 0);
+        let mut reports = Vec::new();
+        let mut started = 0;
         for assignment in assignments.assign {
-            let (desired, fence) = (assignment.desired(), assignment.fence);
+            let desired = assignment.desired();
+            let fence = assignment.fence;
             let state = match desired {
                 DesiredState::Running => TaskState::Running,
                 DesiredState::Ready => TaskState::Ready,
@@ -233,7 +234,8 @@ impl Agent {
                 .tasks
                 .insert(task_id.clone(), (fence, state))
                 .or(before.remove(&task_id));
-            let (runs, removed) = (state == TaskState::Running, desired == DesiredState::Remove);
+            let runs = state == TaskState::Running;
+            let removed = desired == DesiredState::Remove;
             started += u32::from(runs && known.is_none_or(|(_, known)| known != state));
             if known != Some((fence, state)) || removed {
                 let status = v1::TaskStatus {

@@ -330,7 +330,8 @@ impl ExaminedHost {
             Ok(firewalls) => firewalls,
             Err(error) => return vec![warning(format!("cannot read the rules: {error}"))],
         };
-        let (port, mut problems) = (self.listen_addr.port(), Vec::new());
+        let port = self.listen_addr.port();
+        let mut problems = Vec::new();
         if !self.listen_addr.ip().is_loopback() {
             problems.extend(firewalls.against_nodes(port));
         }

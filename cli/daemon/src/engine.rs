@@ -241,7 +241,8 @@ mod tests {
         remove_embedded_images(place.clone()).await;
         assert!(!place.engine_dir.exists());
         drop(open(EngineKind::Embedded, &place, nobody(), Role::Guard).unwrap());
-        let (layer, volume) = ("images/layers/1/bin/sh", "volumes/data/file");
+        let layer = "images/layers/1/bin/sh";
+        let volume = "volumes/data/file";
         for file in [layer, volume].map(|file| place.engine_dir.join(file)) {
             fs::create_dir_all(file.parent().unwrap()).unwrap();
             fs::write(file, "text").unwrap();

@@ -338,7 +338,8 @@ impl Host {
             "this host has joined the cluster, but its node could not start; fix the cause and \
              start its daemon again, or leave the cluster with `muster leave`",
         )?;
-        let (manager, mut orders) = (member.manager().cloned(), member.agent().orders());
+        let manager = member.manager().cloned();
+        let mut orders = member.agent().orders();
         self.announce(Some(&member));
         *slot = Some(member);
         drop(slot);

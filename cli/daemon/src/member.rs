@@ -251,8 +251,9 @@ impl Member {
         self.record = record;
         match (self.record.raft_id, &self.manager) {
             (Some(raft_id), None) => {
-                let (environment, preflight, again) =
-                    (&self.environment, &self.preflight, Beginning::Again);
+                let environment = &self.environment;
+                let preflight = &self.preflight;
+                let again = Beginning::Again;
                 let manager = open(
                     environment,
                     &mut self.record,
@@ -319,7 +320,8 @@ impl Member {
             Err(error) => Err(error),
         };
         if let Some(raft_id) = self.record.raft_id {
-            let (environment, preflight) = (&self.environment, &self.preflight);
+            let environment = &self.environment;
+            let preflight = &self.preflight;
             let again = Beginning::Again;
             let manager = open(
                 environment,
@@ -368,10 +370,8 @@ impl Member {
         let part = Component::run("manager", &self.environment.failures, |shutdown| {
             let gateway = Arc::clone(&gateway);
             let dialer = Arc::new(crate::transport::dial::TlsDialer::new(self.keeper.clone()));
-            let (images, copies) = (
-                handle.images(dialer.clone()),
-                handle.clone().copy_nodes(dialer),
-            );
+            let images = handle.images(dialer.clone());
+            let copies = handle.clone().copy_nodes(dialer);
             async move {
                 tokio::select! {
                     exited = run_until_shutdown(manager, proxy, shutdown) => exited,
@@ -445,7 +445,8 @@ fn port_options(
     usage: &Arc<muster_agent::UsageRecorder>,
     images: NodeImageStore,
 ) -> port::Options {
-    let (ingress, carrier) = (agent.ingress(), agent.clone());
+    let ingress = agent.ingress();
+    let carrier = agent.clone();
     let hops = match ingress.proxy().cloned() {
         Some(proxy) => RelayTarget::Serve(Arc::new(move |node, stream, grace| {
             proxy.accept_relay(node, stream, &grace)

@@ -139,7 +139,9 @@ mod tests {
     #[test]
     fn published_addresses_do_not_overlap() {
         let ips = |list: &str| {
-            Vec::<IpAddr>::from_iter(list.split_whitespace().map(|ip| ip.parse().unwrap()))
+            list.split_whitespace()
+                .map(|ip| ip.parse().unwrap())
+                .collect::<Vec<IpAddr>>()
         };
         for (named, opened) in [
             ("", "10.0.0.1"),

@@ -261,7 +261,8 @@ fn chart(
         (None, None) => format(top),
     };
     let paths = |series: usize| {
-        let (mut line, mut area) = (String::new(), String::new());
+        let mut line = String::new();
+        let mut area = String::new();
         for run in points
             .chunk_by(|one, next| u128::from(next.at.abs_diff(one.at)) <= 2 * axis.step.as_millis())
         {
@@ -279,7 +280,8 @@ fn chart(
         }
         (line, area)
     };
-    let ((line, area), width) = (paths(series), WIDTH / f32::from(COLUMNS));
+    let (line, area) = paths(series);
+    let width = WIDTH / f32::from(COLUMNS);
     let latest = points
         .last()
         .filter(|last| axis.age(last.at) <= 3 * axis.step);

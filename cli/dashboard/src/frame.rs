@@ -97,10 +97,8 @@ pub(crate) fn around(view: &View<'_>, page: &Markup) -> Markup {
         .context
         .clone()
         .filter(|name| !name.contains("://"));
-    let (cluster, segments) = (
-        settings.cluster_name.or(context).or(settings.host),
-        &view.location.segments,
-    );
+    let cluster = settings.cluster_name.or(context).or(settings.host);
+    let segments = &view.location.segments;
     html! {
         aside {
             button #skip { "Skip to the content" }

@@ -121,15 +121,13 @@ fn offer(link: &str, args: &Args, context: &mut Context<'_>) -> Result<(), Error
     }
     context.out.line(link)?;
     context.out.flush()?;
-    let (variable, is_mac) = (
-        |name| {
-            context
-                .environment
-                .variable(name)
-                .filter(|value| !value.is_empty())
-        },
-        cfg!(target_os = "macos"),
-    );
+    let variable = |name| {
+        context
+            .environment
+            .variable(name)
+            .filter(|value| !value.is_empty())
+    };
+    let is_mac = cfg!(target_os = "macos");
     let desktop = variable("DISPLAY")
         .or(variable("WAYLAND_DISPLAY"))
         .map(|_| "xdg-open");
@@ -187,10 +185,8 @@ async fn serve(
             .filter(|name| name != "default"),
         args.expires.unwrap_or(SESSION_VALIDITY),
     ));
-    let (service, mut connections) = (
-        server::service(Sessions::Local(Arc::clone(&sessions))),
-        JoinSet::new(),
-    );
+    let service = server::service(Sessions::Local(Arc::clone(&sessions)));
+    let mut connections = JoinSet::new();
     let link = || {
         format!(
             "http://{}:{port}{page}#{}",

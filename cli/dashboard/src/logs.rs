@@ -136,21 +136,17 @@ impl LogReader {
             .service_logs(self.request.clone())
             .await?
             .into_inner();
-        let (mut is_first, kept) = (
-            true,
-            if self.is_summary {
-                SUMMARY_LINES
-            } else {
-                BATCH_LINES
-            },
-        );
+        let mut is_first = true;
+        let kept = if self.is_summary {
+            SUMMARY_LINES
+        } else {
+            BATCH_LINES
+        };
         while let Some(first) = stream.message().await? {
-            let (mut batch, mut skipped, mut next, until) = (
-                VecDeque::new(),
-                0,
-                Some(first),
-                Instant::now() + BATCH_INTERVAL,
-            );
+            let mut batch = VecDeque::new();
+            let mut skipped = 0;
+            let mut next = Some(first);
+            let until = Instant::now() + BATCH_INTERVAL;
             let mut failure = None;
             while let Some(mut line) = next.take() {
                 if self.filter.passes(&line) {
@@ -188,11 +184,9 @@ impl LogReader {
 }
 
 fn line(line: &v1::LogLine, search: &str) -> Markup {
-    let (text, mut style, mut spans) = (
-        String::from_utf8_lossy(&line.text),
-        TextStyle::default(),
-        Vec::new(),
-    );
+    let text = String::from_utf8_lossy(&line.text);
+    let mut style = TextStyle::default();
+    let mut spans = Vec::new();
     for (part, is_escape) in console::AnsiCodeIterator::new(text.trim_end()) {
         if is_escape {
             style.apply(part);

@@ -52,10 +52,8 @@ pub(crate) fn render(view: &View<'_>) -> Markup {
 }
 
 fn overview(view: &View<'_>) -> Markup {
-    let (services, usage): (Vec<_>, _) = (
-        view.cluster.services.iter().collect(),
-        chart::usage(view, &[], ""),
-    );
+    let services: Vec<_> = view.cluster.services.iter().collect();
+    let usage = chart::usage(view, &[], "");
     let (running, desired) = services::task_counts(&services);
     let updating = services
         .iter()

@@ -94,7 +94,7 @@ pub(crate) fn section(title: &str, tools: impl Render, body: impl Render) -> Mar
 pub(crate) fn tabs(view: &View<'_>, titles: &[&str]) -> Markup {
     let (object, current) = view.location.segments.split_at(2);
     html! { nav.tabs aria-label="Views" { @for (at, title) in titles.iter().enumerate() {
-        @let own = Vec::from_iter((at > 0).then(|| title.to_lowercase()));
+        @let own: Vec<_> = (at > 0).then(|| title.to_lowercase()).into_iter().collect();
         a href=(path(&[object, &own].concat())) aria-current=[(own == current).then_some("page")] { (title) }
     } } }
 }
@@ -121,14 +121,13 @@ pub(crate) fn meter(share: f32) -> Markup {
 }
 
 pub(crate) fn command_of(container: &ContainerSpec) -> String {
-    Vec::from_iter(
-        container
-            .entrypoint
-            .iter()
-            .chain(&container.args)
-            .map(|word| show::shell_word(word)),
-    )
-    .join(" ")
+    container
+        .entrypoint
+        .iter()
+        .chain(&container.args)
+        .map(|word| show::shell_word(word))
+        .collect::<Vec<_>>()
+        .join(" ")
 }
 
 /// Lists each incident in which a problem concerns the page.

@@ -266,13 +266,12 @@ impl DashboardServer {
     }
 
     async fn upgrade(&self, request: &Parts) -> Result<Response<Body>, Refusal> {
-        let (session, feeds) = (
-            self.sessions
-                .of(request)
-                .await
-                .ok_or_else(|| self.signed_out())?,
-            Arc::clone(&self.feeds),
-        );
+        let session = self
+            .sessions
+            .of(request)
+            .await
+            .ok_or_else(|| self.signed_out())?;
+        let feeds = Arc::clone(&self.feeds);
         let (key, upgrade) = request
             .headers
             .get(header::SEC_WEBSOCKET_KEY)

@@ -154,12 +154,10 @@ impl Sessions {
 
     /// Returns the value of `Set-Cookie`. `None` removes the cookie.
     pub(crate) fn set_cookie(&self, session: Option<SessionCookie>) -> String {
-        let ((name, secure), (value, age)) = (
-            self.cookie(),
-            session
-                .map(|(bearer, life)| (bearer.to_string(), life.as_secs()))
-                .unwrap_or_default(),
-        );
+        let (name, secure) = self.cookie();
+        let (value, age) = session
+            .map(|(bearer, life)| (bearer.to_string(), life.as_secs()))
+            .unwrap_or_default();
         format!("{name}{value}; Path=/; Max-Age={age}; HttpOnly; SameSite=Strict{secure}")
     }
 
@@ -170,7 +168,11 @@ impl Sessions {
         form: SignInForm,
     ) -> Result<SessionCookie, String> {
         // Mail and chat programs wrap long lines.
-        let token = String::from_iter(form.token.split_whitespace()).parse::<PrintedToken>();
+        let token = form
+            .token
+            .split_whitespace()
+            .collect::<String>()
+            .parse::<PrintedToken>();
         let daemon = manager(request, token.map_err(|error| error.to_string())?.bearer)
             .ok_or(self.advice())?;
         let secret = AccessSecret(rand::random());

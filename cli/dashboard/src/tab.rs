@@ -52,11 +52,10 @@ pub(crate) async fn serve(
     feeds: &Feeds,
 ) {
     let (outbox, mut queued) = mpsc::channel(2);
-    let (mut view, mut terminal) = (None::<LiveView>, None::<Terminal>);
-    let (mut pings, mut received_at) = (
-        interval_at(Instant::now() + PING_INTERVAL, PING_INTERVAL),
-        Instant::now(),
-    );
+    let mut view = None::<LiveView>;
+    let mut terminal = None::<Terminal>;
+    let mut pings = interval_at(Instant::now() + PING_INTERVAL, PING_INTERVAL);
+    let mut received_at = Instant::now();
     loop {
         let rendered = async {
             match &mut view {

@@ -121,10 +121,8 @@ fn select<'a, T>(
     items: Vec<T>,
     row: impl Fn(T) -> Row<'a>,
 ) -> TablePage<'a> {
-    let (filter, order) = (
-        location.get(id).to_lowercase(),
-        location.get(&format!("{id}.sort")),
-    );
+    let filter = location.get(id).to_lowercase();
+    let order = location.get(&format!("{id}.sort"));
     let sorted = columns
         .iter()
         .position(|column| !column.is_empty() && *column == order.trim_start_matches('-'));
@@ -132,7 +130,7 @@ fn select<'a, T>(
     if filter.is_empty() && sorted.is_none() {
         return cut(items, page, row);
     }
-    let mut rows = Vec::from_iter(items.into_iter().map(row));
+    let mut rows: Vec<_> = items.into_iter().map(row).collect();
     for word in filter.split_whitespace() {
         rows.retain(|row| {
             row.iter()
@@ -190,10 +188,8 @@ pub(crate) fn table_of<'a, T>(
     if items.is_empty() {
         return parts::section(title, "", parts::empty(if_empty));
     }
-    let (location, id) = (
-        view.location,
-        title.rsplit(' ').next().unwrap_or_default().to_lowercase(),
-    );
+    let location = view.location;
+    let id = title.rsplit(' ').next().unwrap_or_default().to_lowercase();
     let [sort_key, page_key] = ["sort", "page"].map(|key| format!("{id}.{key}"));
     let order = location.get(&sort_key);
     let is_reversed = order.starts_with('-');
@@ -203,7 +199,8 @@ pub(crate) fn table_of<'a, T>(
         matches,
         sorted,
     } = select(location, &id, columns, items, row);
-    let (first, pages) = ((page - 1) * PAGE_ROWS + 1, matches.div_ceil(PAGE_ROWS));
+    let first = (page - 1) * PAGE_ROWS + 1;
+    let pages = matches.div_ceil(PAGE_ROWS);
     let tools = html! {
         span.muted { (matches) }
         input type="search" data-parameter=(id) value=(location.get(&id)) placeholder="Filter"
@@ -269,7 +266,13 @@ mod tests {
         ] {
             let location = Location::parse(&format!("/?{query}"));
             let row = |slot| vec![Cell::text(format!("web.{slot}"))];
-            let found = select(&location, "t", &["Name"], Vec::from_iter(1..=120), row);
+            let found = select(
+                &location,
+                "t",
+                &["Name"],
+                (1..=120).collect::<Vec<_>>(),
+                row,
+            );
             let first = found.shown.first().map(|row| row[0].key().1);
             assert_eq!(
                 (found.page, found.matches, found.shown.len(), first),

@@ -117,14 +117,12 @@ impl RemoteScreen {
                 })
         };
         send(Message::Begin(begin))?;
-        let (mut output, mut due) = (
-            daemon
-                .containers()
-                .exec(ReceiverStream::new(messages))
-                .await?
-                .into_inner(),
-            None,
-        );
+        let mut output = daemon
+            .containers()
+            .exec(ReceiverStream::new(messages))
+            .await?
+            .into_inner();
+        let mut due = None;
         loop {
             tokio::select! {
                 () = sleep_until(due.unwrap_or_else(Instant::now)), if due.is_some() => {
@@ -145,7 +143,8 @@ impl RemoteScreen {
     }
 
     fn resize(&mut self, (rows, columns): (u16, u16)) -> v1::TerminalSize {
-        let (rows, columns) = (rows.clamp(2, 200), columns.clamp(10, 400));
+        let rows = rows.clamp(2, 200);
+        let columns = columns.clamp(10, 400);
         if let Some((rows, columns)) = NonZero::new(rows).zip(NonZero::new(columns)) {
             self.parser.screen_mut().set_size(rows, columns);
         }

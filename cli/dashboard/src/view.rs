@@ -107,7 +107,8 @@ impl LiveView {
     }
 
     pub(crate) fn go_to(&mut self, location: Location) {
-        (self.location, self.sent) = (location, None);
+        self.location = location;
+        self.sent = None;
         self.arrived.notify_one();
     }
 

@@ -86,7 +86,8 @@ pub(crate) async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Err
 
 /// Returns the placeholder that the help has for the next word, such as `SERVICE`.
 fn next_value(words: &[String]) -> Option<String> {
-    let (root, all) = (app::plain(), [words, &[String::new()]].concat());
+    let root = app::plain();
+    let all = [words, &[String::new()]].concat();
     let line = CommandLine::read(&root, &all);
     let command = line
         .path

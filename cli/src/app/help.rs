@@ -119,7 +119,8 @@ fn flag(mut arg: Arg) -> Arg {
 /// Joins the lines of each paragraph so that only clap wraps them. Keeps clap from breaking
 /// indented lines and text in backticks or braces.
 fn fixed(text: &StyledStr) -> String {
-    let (mut fixed, mut follows_text) = (String::new(), false);
+    let mut fixed = String::new();
+    let mut follows_text = false;
     for (at, line) in text.to_string().lines().enumerate() {
         let is_text = !line.is_empty() && !line.starts_with(' ');
         if at > 0 {
@@ -128,7 +129,10 @@ fn fixed(text: &StyledStr) -> String {
         fixed.push_str(line);
         follows_text = is_text;
     }
-    let (mut is_quoted, mut braces, mut is_indented, mut before) = (false, 0_u32, false, '\n');
+    let mut is_quoted = false;
+    let mut braces = 0_u32;
+    let mut is_indented = false;
+    let mut before = '\n';
     let keep = |letter: char| {
         match letter {
             '`' => is_quoted = !is_quoted,

@@ -183,15 +183,11 @@ fn rejected_value(error: &clap::Error, root: &Command) -> StyledStr {
         None => String::new(),
     };
     let styles = root.get_styles();
-    let (bad, literal, invalid) = (
-        styles.get_error(),
-        styles.get_literal(),
-        styles.get_invalid(),
-    );
-    let (value, flag) = (
-        said(error, ContextKind::InvalidValue),
-        said(error, ContextKind::InvalidArg),
-    );
+    let bad = styles.get_error();
+    let literal = styles.get_literal();
+    let invalid = styles.get_invalid();
+    let value = said(error, ContextKind::InvalidValue);
+    let flag = said(error, ContextKind::InvalidArg);
     let mut text = StyledStr::new();
     // Writing to memory does not fail.
     let _ = write!(

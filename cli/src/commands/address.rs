@@ -171,7 +171,8 @@ async fn list(daemon: &Daemon) -> Result<Vec<v1::AddressInfo>, Error> {
 
 async fn wait(daemon: &Daemon, name: &str, context: &mut Context<'_>) -> Result<(), Error> {
     context.out.flush()?;
-    let (deadline, mut shown) = (Instant::now() + WAIT_MAX, String::new());
+    let deadline = Instant::now() + WAIT_MAX;
+    let mut shown = String::new();
     while Instant::now() < deadline {
         let Some(address) = list(daemon)
             .await?
@@ -220,16 +221,18 @@ fn nodes(address: &v1::AddressInfo) -> String {
     let by_node = address
         .candidates
         .chunk_by(|one, other| one.node == other.node);
-    let mut shown = Vec::from_iter(by_node.flat_map(|all| {
-        all.iter().map(move |one| {
-            let health = IpHealth::try_from(one.health()).unwrap_or(IpHealth::Checking);
-            if all.iter().all(|other| other.health == one.health) {
-                format!("{} {health}", one.node)
-            } else {
-                format!("{} {health} at {}", one.node, one.ip)
-            }
+    let mut shown: Vec<_> = by_node
+        .flat_map(|all| {
+            all.iter().map(move |one| {
+                let health = IpHealth::try_from(one.health()).unwrap_or(IpHealth::Checking);
+                if all.iter().all(|other| other.health == one.health) {
+                    format!("{} {health}", one.node)
+                } else {
+                    format!("{} {health} at {}", one.node, one.ip)
+                }
+            })
         })
-    }));
+        .collect();
     shown.sort();
     shown.dedup();
     one_line(&shown.join(", "))

@@ -126,14 +126,12 @@ pub fn run(command: Command, context: &mut Context<'_>) -> Result<(), Error> {
         Command::Ls(shape) => {
             let file = ContextFile::read(environment)?;
             let rows = file.names().into_iter().map(|name| {
-                let (stored, current) = (
-                    file.contexts.get(&name),
-                    if name == name_of(&context.host) {
-                        "*"
-                    } else {
-                        ""
-                    },
-                );
+                let stored = file.contexts.get(&name);
+                let current = if name == name_of(&context.host) {
+                    "*"
+                } else {
+                    ""
+                };
                 let hosts = stored.map_or_else(
                     || Host::usual().to_string(),
                     |stored| stored.hosts.join(","),

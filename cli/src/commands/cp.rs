@@ -98,7 +98,8 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     own.set_nonblocking(true)?;
     let (done, worked) = oneshot::channel();
     thread::spawn(move || drop(done.send(local(&other))));
-    let (carried, mut progress) = (Cell::new(0), Progress::default());
+    let carried = Cell::new(0);
+    let mut progress = Progress::default();
     let joined = {
         let own = tokio::net::UnixStream::from_std(own)?;
         let mut joined = pin!(builtin::join(&daemon, &task, work, own, &carried));

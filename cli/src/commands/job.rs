@@ -137,7 +137,8 @@ impl JobName {
 }
 
 pub async fn run(command: Command, context: &mut Context<'_>) -> Result<(), Error> {
-    let (daemon, now) = (context.connect().await?, context.environment.now());
+    let daemon = context.connect().await?;
+    let now = context.environment.now();
     match command {
         Command::Ls(shape) => {
             let mut jobs = daemon
@@ -264,7 +265,8 @@ pub fn result(run: &v1::RunRecord) -> String {
 }
 
 fn job_row(job: v1::ScheduledJob, now: Timestamp) -> Vec<String> {
-    let (next, last) = (job.next.map(Timestamp::from_millis), job.runs.last());
+    let next = job.next.map(Timestamp::from_millis);
+    let last = job.runs.last();
     vec![
         crate::commands::image::ls::short(&job.id),
         job.name,
@@ -311,7 +313,12 @@ pub(crate) fn note_next_times(spec: &ServiceSpec, context: &mut Context<'_>) {
         });
         context.out.note(format_args!(
             "next runs: {}",
-            Vec::from_iter(times.skip(1).take(3).map(|time| time.to_string())).join(", ")
+            times
+                .skip(1)
+                .take(3)
+                .map(|time| time.to_string())
+                .collect::<Vec<_>>()
+                .join(", ")
         ));
     }
 }

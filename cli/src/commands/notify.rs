@@ -128,10 +128,8 @@ pub async fn run(command: Command, context: &mut Context<'_>) -> Result<(), Erro
                 managers::check_settings(&daemon, SettingsLevel::Restrictions).await?;
             }
             let warnings = super::token::unknown_stacks(&daemon, &stack).await?;
-            let (format, delay_ms) = (
-                v1::WebhookFormat::from(format).into(),
-                delay.as_millis().try_into().unwrap_or(u64::MAX),
-            );
+            let format = v1::WebhookFormat::from(format).into();
+            let delay_ms = delay.as_millis().try_into().unwrap_or(u64::MAX);
             access
                 .add_webhook(v1::Webhook {
                     name: name.clone(),

@@ -66,7 +66,8 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
         listeners.push((listener, remote));
     }
     for (listener, remote) in &listeners {
-        let (local, of) = (listener.local_addr()?, &args.of);
+        let local = listener.local_addr()?;
+        let of = &args.of;
         context
             .out
             .line(format_args!("forwarding {local} to port {remote} of {of}"))?;

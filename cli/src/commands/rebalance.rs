@@ -166,7 +166,8 @@ async fn follow(
     daemon: &Daemon,
     out: &mut Out,
 ) -> Result<(), Error> {
-    let (mut tally, mut latest) = (Tally::default(), Vec::new());
+    let mut tally = Tally::default();
+    let mut latest = Vec::new();
     let late = async {
         match args.timeout {
             Some(timeout) => {
@@ -237,7 +238,8 @@ async fn until_over(
 
 fn tallied(moves: &[Relocation], progress: &[v1::TaskProgress]) -> TallySnapshot {
     let count = |state| progress.iter().filter(|one| one.state() == state).count();
-    let (moved, stayed) = (count(ProgressState::Converged), count(ProgressState::Stuck));
+    let moved = count(ProgressState::Converged);
+    let stayed = count(ProgressState::Stuck);
     let rest = if stayed > 0 {
         format!(", {stayed} stayed")
     } else {
@@ -275,7 +277,9 @@ fn report_moves(
 ) -> Result<(), Error> {
     let mut all_moved = true;
     for (one, end) in moves.iter().zip(progress) {
-        let (name, from, to) = (one_line(&end.name), &one.from, &one.to);
+        let name = one_line(&end.name);
+        let from = &one.from;
+        let to = &one.to;
         if end.state() == ProgressState::Converged {
             out.note(format_args!("{name} moved from {from} to {to}"));
         } else {

@@ -161,7 +161,8 @@ fn row(
     before: &Reading,
     now: &Reading,
 ) -> Option<Vec<String>> {
-    let (before, now) = (before.get(&task.id)?, now.get(&task.id)?);
+    let before = before.get(&task.id)?;
+    let now = now.get(&task.id)?;
     let node = task.node_id.as_deref().unwrap_or_default();
     let both = |one: u64, other: u64| format!("{} / {}", bytes(one), bytes(other));
     let passed = now.read_at_nanos.saturating_sub(before.read_at_nanos);

@@ -181,7 +181,10 @@ fn all_well(checked: &v1::ObjectCounts) -> String {
         (checked.held_services, "waiting for `muster import switch`"),
     ];
     let pending = pending.iter().filter(|(count, _)| *count > 0);
-    let pending = match Vec::from_iter(pending.map(|(count, state)| format!("{count} {state}"))) {
+    let pending = match pending
+        .map(|(count, state)| format!("{count} {state}"))
+        .collect::<Vec<_>>()
+    {
         none if none.is_empty() => String::new(),
         states => format!(" ({})", states.join(", ")),
     };

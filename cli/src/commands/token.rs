@@ -179,7 +179,8 @@ fn is_caller(caller: &str, wanted: &str) -> bool {
 }
 
 async fn remove(daemon: &Daemon, names: &[String], context: &mut Context<'_>) -> Result<(), Error> {
-    let (mut access, mut each) = (daemon.access(), BatchOutcome::default());
+    let mut access = daemon.access();
+    let mut each = BatchOutcome::default();
     let tokens = access
         .list_tokens(v1::ListTokensRequest {})
         .await?
@@ -188,12 +189,11 @@ async fn remove(daemon: &Daemon, names: &[String], context: &mut Context<'_>) ->
     for name in names {
         let is_of_user =
             |token: &&v1::AccessToken| name.contains('@') && is_caller(&token.name, name);
-        let mut targets = Vec::from_iter(
-            tokens
-                .iter()
-                .filter(is_of_user)
-                .map(|session| session.id.clone()),
-        );
+        let mut targets: Vec<_> = tokens
+            .iter()
+            .filter(is_of_user)
+            .map(|session| session.id.clone())
+            .collect();
         targets.extend(targets.is_empty().then(|| name.clone()));
         let removed = async {
             for name in targets {
@@ -213,10 +213,11 @@ async fn remove(daemon: &Daemon, names: &[String], context: &mut Context<'_>) ->
                 .any(|one| !one.is_session && one.name == *name)
     };
     let heirs = tokens.iter().filter(|token| !is_named(token)).filter_map(|token| {
-        let (name, creator) = (&token.name, token.created_by.as_ref().filter(|name| is_removed(name))?);
+        let creator = token.created_by.as_ref().filter(|name| is_removed(name))?;
+        let name = &token.name;
         Some(format!("{creator} has created token {name}, which stays; remove it with `muster token rm {name}`"))
     });
-    context.out.warn(&Vec::from_iter(heirs));
+    context.out.warn(&heirs.into_iter().collect::<Vec<_>>());
     each.outcome()
 }
 
@@ -237,7 +238,7 @@ pub(super) async fn unknown_stacks(
     let owners = services
         .iter()
         .filter_map(|one| muster_types::stack::owner(&one.service.as_ref()?.spec.as_ref()?.labels));
-    let known = std::collections::BTreeSet::from_iter(owners);
+    let known: std::collections::BTreeSet<_> = owners.into_iter().collect();
     let unknown = stacks
         .iter()
         .filter(|stack| !known.contains(stack.as_str()));

@@ -74,9 +74,11 @@ impl Consent {
     pub async fn require(&self, mut losses: Vec<Loss>, out: &mut Out) -> Result<(), Error> {
         let accepted = self.accepted();
         let settled = losses.iter().filter(|loss| accepted.contains(loss.kind));
-        out.warn(&Vec::from_iter(
-            settled.map(|loss| loss.description.clone()),
-        ));
+        out.warn(
+            &settled
+                .map(|loss| loss.description.clone())
+                .collect::<Vec<_>>(),
+        );
         losses.retain(|loss| !accepted.contains(loss.kind));
         let lines: Vec<String> = losses.iter().map(ToString::to_string).collect();
         let rejection = match lines.as_slice() {

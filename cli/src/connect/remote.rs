@@ -35,7 +35,8 @@ pub(super) trait Duplex: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Duplex for T {}
 
 pub(super) async fn connect(host: &Host, mut endpoint: Endpoint) -> Result<Daemon, Error> {
-    let (token, is_batch) = (host.token, host.is_batch);
+    let token = host.token;
+    let is_batch = host.is_batch;
     if host.uses_token() && token.is_none() {
         return Err(Error::Usage(format!(
             "{host} needs a token; set MUSTER_TOKEN to one from `muster token create`"
@@ -49,9 +50,11 @@ pub(super) async fn connect(host: &Host, mut endpoint: Endpoint) -> Result<Daemo
     if let Some(origin) = routed.and_then(|remote| remote.url.parse().ok()) {
         endpoint = endpoint.origin(origin);
     }
-    let (remotes, mut has_dialed) = (host.remotes.clone(), false);
+    let remotes = host.remotes.clone();
+    let mut has_dialed = false;
     let connector = tower::service_fn(move |_| {
-        let (remotes, is_repeated) = (remotes.clone(), std::mem::replace(&mut has_dialed, true));
+        let remotes = remotes.clone();
+        let is_repeated = std::mem::replace(&mut has_dialed, true);
         async move {
             if is_repeated {
                 tokio::time::sleep(RECONNECT_DELAY).await;
@@ -110,12 +113,11 @@ async fn ssh(
     needs_leader: bool,
     is_batch: bool,
 ) -> Result<Box<dyn Duplex>, String> {
-    let mut destination = Vec::from_iter(
-        remote
-            .user
-            .iter()
-            .flat_map(|user| ["-l".to_owned(), user.clone()]),
-    );
+    let mut destination: Vec<_> = remote
+        .user
+        .iter()
+        .flat_map(|user| ["-l".to_owned(), user.clone()])
+        .collect();
     destination.extend(remote.port.map(|port| format!("-p{port}")));
     destination.extend(["--".to_owned(), remote.name.clone()]);
     // Debian's ssh has another default for ServerAliveInterval in batch mode.

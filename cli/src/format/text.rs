@@ -75,7 +75,8 @@ pub fn cut(text: &str, max: usize) -> String {
 /// `lines_max` lines is cut.
 #[must_use]
 pub fn wrapped(text: &str, width: usize, lines_max: usize) -> Vec<String> {
-    let (mut lines, mut rest) = (Vec::new(), text.trim());
+    let mut lines = Vec::new();
+    let mut rest = text.trim();
     while lines.len() + 1 < lines_max && rest.chars().count() > width {
         let full = rest
             .char_indices()

@@ -152,7 +152,9 @@ pub fn apply(
     if flags.force {
         spec.task.force_update += 1;
     }
-    let (before, added, removed) = (spec.clone(), &flags.label_add, &flags.label_rm);
+    let before = spec.clone();
+    let added = &flags.label_add;
+    let removed = &flags.label_rm;
     spec.edit_labels(|labels| keyed::labels("label", labels, added, removed, &mut warnings))?;
     if let Some(key) = spec.reserved_label(Some(&before)) {
         return Err(Error::Usage(muster_types::runs::labels::reserved(key)));
@@ -226,7 +228,8 @@ fn container(
         container.args.clone_from(&args.0);
     }
     variables(flags, container, environment, warnings)?;
-    let (add, remove) = (&flags.container_label_add, &flags.container_label_rm);
+    let add = &flags.container_label_add;
+    let remove = &flags.container_label_rm;
     keyed::labels(
         "container-label",
         &mut container.labels,

@@ -19,7 +19,8 @@ const VALUE_CHARS_MAX: usize = 60;
 pub fn services(before: &ServiceSpec, after: &ServiceSpec) -> Vec<String> {
     let mut lines = differences(&leaves(before), &leaves(after));
     // Another name says enough, and a dry run may not know its digest.
-    let (old, new) = (&before.task.container, &after.task.container);
+    let old = &before.task.container;
+    let new = &after.task.container;
     if old.image == new.image && old.pin != new.pin {
         let [old, new] = [old, new].map(|container| {
             let digest = pin::digest_of(container);
@@ -149,7 +150,8 @@ fn walk(value: &Value, path: &str, found: &mut BTreeMap<String, String>) {
             let kind = path.trim_end_matches('s');
             for file in files {
                 let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-                let (name, target) = (text(&file[format!("{kind}Name")]), &file["File"]);
+                let name = text(&file[format!("{kind}Name")]);
+                let target = &file["File"];
                 let revision = file["Revision"]
                     .as_u64()
                     .map(|number| format!(", revision {number}"));
@@ -181,8 +183,12 @@ fn walk(value: &Value, path: &str, found: &mut BTreeMap<String, String>) {
                     ""
                 };
                 let options = ["TmpfsOptions", "BindOptions"].map(|name| mount[name].as_object());
-                let options =
-                    String::from_iter(options.into_iter().flatten().flatten().filter_map(option));
+                let options: String = options
+                    .into_iter()
+                    .flatten()
+                    .flatten()
+                    .filter_map(option)
+                    .collect();
                 if !mount["VolumeOptions"].is_null() {
                     let name = format!("Mount {}{OPTIONS}", text(mount, "Target"));
                     found.insert(name, mount["VolumeOptions"].to_string());

@@ -187,9 +187,11 @@ impl EngineChanges {
         all.devices.extend_from_slice(&self.device_add);
         all.resources
             .extend(self.generic_resource_add.iter().cloned());
-        let (add, remove) = (&self.group_add, &self.group_rm);
+        let add = &self.group_add;
+        let remove = &self.group_rm;
         keyed::items("group", &mut options.groups, add, remove, warnings)?;
-        let (add, remove) = (&self.sysctl_add, &self.sysctl_rm);
+        let add = &self.sysctl_add;
+        let remove = &self.sysctl_rm;
         keyed::labels("sysctl", &mut options.sysctls, add, remove, warnings)
     }
 }

@@ -25,7 +25,8 @@ pub fn collect(
     flags: &[EnvEntry],
     environment: &dyn CommandEnvironment,
 ) -> Result<(Vec<String>, Vec<String>), Error> {
-    let (mut variables, mut warnings) = (Vec::new(), Vec::new());
+    let mut variables = Vec::new();
+    let mut warnings = Vec::new();
     for path in files {
         let file = read(path, environment)?;
         warnings.extend(oddity_warnings(path, &file.oddities));

@@ -105,11 +105,14 @@ impl NetworkChanges {
         let task = &mut spec.task;
         self.change_hosts(&mut task.container.hosts, warnings)?;
         let dns = &mut task.container.dns;
-        let (add, remove) = (&self.dns_add, &self.dns_rm);
+        let add = &self.dns_add;
+        let remove = &self.dns_rm;
         keyed::items("dns", &mut dns.servers, add, remove, warnings)?;
-        let (add, remove) = (&self.dns_search_add, &self.dns_search_rm);
+        let add = &self.dns_search_add;
+        let remove = &self.dns_search_rm;
         keyed::items("dns-search", &mut dns.search, add, remove, warnings)?;
-        let (add, remove) = (&self.dns_option_add, &self.dns_option_rm);
+        let add = &self.dns_option_add;
+        let remove = &self.dns_option_rm;
         keyed::items("dns-option", &mut dns.options, add, remove, warnings)
     }
 
@@ -125,9 +128,8 @@ impl NetworkChanges {
             if option(&mut spec.task.container.options, name).is_some_and(std::mem::take) {
                 continue;
             }
-            let (networks, is_named) = (&mut spec.task.networks, |one: &NetworkAttachment| {
-                one.network == *name
-            });
+            let networks = &mut spec.task.networks;
+            let is_named = |one: &NetworkAttachment| one.network == *name;
             warnings.extend(keyed::remove(networks, "network-rm", name, is_named));
         }
         for attachment in &self.network_add {

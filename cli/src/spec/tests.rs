@@ -29,7 +29,8 @@ fn difference(before: &ServiceSpec, after: Result<(ServiceSpec, Vec<String>), Er
         Ok(after) => after,
         Err(error) => return format!("exit code {}: {error}\n", error.exit_code()),
     };
-    let (before, after) = (lines(before), lines(&after));
+    let before = lines(before);
+    let after = lines(&after);
     let bare = |line: &String| line.trim().trim_end_matches(',').to_owned();
     let only = |sign: char, these: &[String], those: &[String]| -> String {
         let those: Vec<String> = those.iter().map(bare).collect();

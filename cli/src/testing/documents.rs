@@ -26,7 +26,9 @@ fn markdown_files(directory: &Path, found: &mut Vec<PathBuf>) {
 
 /// Returns the lines of the code blocks, and the code spans.
 fn code(markdown: &str) -> (Vec<String>, Vec<String>) {
-    let (mut lines, mut prose, mut is_fenced) = (Vec::new(), String::new(), false);
+    let mut lines = Vec::new();
+    let mut prose = String::new();
+    let mut is_fenced = false;
     for line in markdown.replace("\\\n", "").lines() {
         if line.trim_start().starts_with("```") {
             is_fenced = !is_fenced;
@@ -44,8 +46,10 @@ fn code(markdown: &str) -> (Vec<String>, Vec<String>) {
 /// Splits a line of shell into simple commands, and these into words. A comment or a second column
 /// ends the line.
 fn simple_commands(line: &str) -> Vec<Vec<String>> {
-    let (mut commands, mut words) = (Vec::new(), Vec::new());
-    let (mut word, mut quote) = (None::<String>, None);
+    let mut commands = Vec::new();
+    let mut words = Vec::new();
+    let mut word = None::<String>;
+    let mut quote = None;
     let line = line.split(" #").next().unwrap_or_default();
     let line = line.split("   ").next().unwrap_or_default();
     for letter in line.chars().chain([';']) {

@@ -226,7 +226,8 @@ impl DaemonState {
 
     fn ca(&self) -> v1::RotateCaResponse {
         let is_begun = self.ca_requests.contains(&true);
-        let (new, old) = ("2".repeat(64), "1".repeat(64));
+        let new = "2".repeat(64);
+        let old = "1".repeat(64);
         let rotating = is_begun && !self.ca_waiting_for.is_empty();
         v1::RotateCaResponse {
             rotating,
@@ -283,7 +284,8 @@ pub(crate) fn run_within(
     let (stop, stopped) = tokio::sync::oneshot::channel::<()>();
     let (ready, is_ready) = std::sync::mpsc::channel();
     let server = std::thread::spawn({
-        let (fake, socket) = (fake.clone(), socket.clone());
+        let fake = fake.clone();
+        let socket = socket.clone();
         move || serve(fake, socket, &ready, stopped)
     });
     is_ready.recv().expect("the fake daemon listens");
@@ -414,7 +416,8 @@ impl Events for FakeDaemon {
         &self,
         request: Request<v1::WatchEventsRequest>,
     ) -> RpcResult<Self::WatchStream> {
-        let (mut world, request) = (self.world(), request.into_inner());
+        let mut world = self.world();
+        let request = request.into_inner();
         world.event_requests.push(request);
         let after = request.after.map_or(0, |after| after.command);
         let is_later = |response: &v1::WatchEventsResponse| {
@@ -448,7 +451,8 @@ impl Images for FakeDaemon {
         request: Request<Streaming<v1::LoadImagesRequest>>,
     ) -> RpcResult<Self::LoadStream> {
         use v1::load_images_response::Message;
-        let (mut messages, mut archive) = (request.into_inner(), Vec::new());
+        let mut messages = request.into_inner();
+        let mut archive = Vec::new();
         while let Some(message) = messages.message().await? {
             archive.extend(message.bytes);
         }
@@ -824,7 +828,8 @@ impl Control for FakeDaemon {
         &self,
         request: Request<v1::UpdateFileRequest>,
     ) -> RpcResult<v1::UpdateFileResponse> {
-        let (mut world, request) = (self.world(), request.into_inner());
+        let mut world = self.world();
+        let request = request.into_inner();
         let file = world.file(request.kind, &request.file)?;
         let services = world.users(&file).map(|service| service.id.clone());
         let response = v1::UpdateFileResponse {
@@ -841,7 +846,8 @@ impl Control for FakeDaemon {
         &self,
         request: Request<v1::RemoveFileRequest>,
     ) -> RpcResult<v1::RemoveFileResponse> {
-        let (mut world, request) = (self.world(), request.into_inner());
+        let mut world = self.world();
+        let request = request.into_inner();
         world.file(request.kind, &request.file)?;
         world.files_removed.push(request.file);
         Ok(Response::new(v1::RemoveFileResponse {}))
@@ -851,7 +857,8 @@ impl Control for FakeDaemon {
         &self,
         request: Request<v1::GetFileRequest>,
     ) -> RpcResult<v1::GetFileResponse> {
-        let (world, request) = (self.world(), request.into_inner());
+        let world = self.world();
+        let request = request.into_inner();
         let file = world.file(request.kind, &request.file)?;
         let uses = world.users(&file).map(|service| v1::FileUse {
             service_name: service.spec.as_ref().expect("a spec").name.clone(),
@@ -888,7 +895,8 @@ impl Control for FakeDaemon {
         &self,
         request: Request<v1::StoreLoginRequest>,
     ) -> RpcResult<v1::StoreLoginResponse> {
-        let (mut world, request) = (self.world(), request.into_inner());
+        let mut world = self.world();
+        let request = request.into_inner();
         let login = request.login.expect("the client sends one");
         if world.rejects_credentials {
             return Err(Status::permission_denied(format!(

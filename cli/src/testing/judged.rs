@@ -72,7 +72,8 @@ impl TestJudge {
         service: &v1::Service,
         elapsed: Duration,
     ) -> ServiceProgress {
-        let (mut service, mut down) = (read_service(service), Down::new());
+        let mut service = read_service(service);
+        let mut down = Down::new();
         let tasks: Vec<Task> = seen
             .tasks
             .iter()

@@ -2,7 +2,8 @@
 
 /// Returns the text on the screen after `written` was sent to it.
 pub(crate) fn after(written: &str) -> String {
-    let (mut lines, mut row) = (vec![String::new()], 0);
+    let mut lines = vec![String::new()];
+    let mut row = 0;
     let mut rest = written;
     while let Some(next) = rest.chars().next() {
         if let Some((up, behind)) = rest

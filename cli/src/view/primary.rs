@@ -7,11 +7,10 @@ use crate::object::Task;
 /// `tasks` are those of one service.
 #[must_use]
 pub fn warning(tasks: &[Task]) -> Option<String> {
-    let mut running = Vec::from_iter(
-        tasks
-            .iter()
-            .filter(|task| task.is_active() && !task.is_lost()),
-    );
+    let mut running: Vec<_> = tasks
+        .iter()
+        .filter(|task| task.is_active() && !task.is_lost())
+        .collect();
     let name = &running.first()?.service_name;
     if running
         .iter()

@@ -89,7 +89,8 @@ where
             };
             match stream.message().await {
                 Ok(Some(response)) => {
-                    (self.attempt, self.lost_at) = (Attempt::Resumed, None);
+                    self.attempt = Attempt::Resumed;
+                    self.lost_at = None;
                     self.is_reported = false;
                     return Ok(StreamEvent::Response(response));
                 }
@@ -145,7 +146,8 @@ mod tests {
 
     /// Returns how long a wait lasts. `is_electing` says which attempts find a majority of the managers.
     async fn time_to_give_up(is_electing: fn(u32) -> bool) -> Duration {
-        let (began, mut attempts) = (Instant::now(), 0..);
+        let began = Instant::now();
+        let mut attempts = 0..;
         let mut stream = ResumingStream::<(), _>::new(async |_| {
             let mut rejection = Status::unavailable("no leader");
             if attempts.next().is_some_and(is_electing) {

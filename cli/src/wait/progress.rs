@@ -303,7 +303,8 @@ fn sentence(
 /// Returns text such as `2 of 3 running, 1 preparing`, or the progress of a rollout, such as `1 of
 /// 3 updated; 2 still run the old version`. For a job, it is `7 of 10 complete, 3 running`.
 fn overall(service: &Service, views: &[SlotTasks<'_>], counts_all_versions: bool) -> String {
-    let (goal, of) = (goal(service), views.len());
+    let goal = goal(service);
+    let of = views.len();
     let running = snapshot::count(views, goal);
     // A slot that waits for its turn while its old task serves counts as running the old version.
     let is_reported = |view: &&SlotTasks<'_>| match view.phase {

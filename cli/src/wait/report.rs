@@ -34,7 +34,8 @@ pub fn outcome(
     let Some(service) = &snapshot.service else {
         return Some(Err(removed(name)));
     };
-    let (name, slots) = (&service.spec.name, snapshot.slots());
+    let name = &service.spec.name;
+    let slots = snapshot.slots();
     let of = |wanted: Slot| slots.iter().find(|slot| slot.slot == wanted);
     let text = match outcome {
         ServiceOutcome::Served => converged(service, &slots),
@@ -151,7 +152,8 @@ pub fn failed_task(name: &str, failure: &Failure) -> TaskProblem {
 }
 
 fn keeps_failing(service: &Service, view: &SlotTasks<'_>) -> String {
-    let (name, what) = (&service.spec.name, unstable(service));
+    let name = &service.spec.name;
+    let what = unstable(service);
     let failures = view.task.map_or(0, Task::failures_in_a_row);
     let has_ended = |task: &Task| task.status.state == TaskState::Complete;
     let once = if view.last_failure.is_some_and(has_ended) {
@@ -194,7 +196,8 @@ fn clue(views: &[&SlotTasks<'_>]) -> &'static str {
 
 /// Reports a failed slot whose next attempt is too far away.
 fn put_off(service: &Service, view: &SlotTasks<'_>) -> String {
-    let (name, what) = (&service.spec.name, unstable(service));
+    let name = &service.spec.name;
+    let what = unstable(service);
     let delay = view.task.and_then(|task| task.spec.restart.delay);
     format!(
         "{what}: {name}.{} {}, and its restart delay is {}{}\ncheck `muster service {} \

@@ -44,8 +44,14 @@ pub async fn confirm(host: &Host, specs: &[&ServiceSpec]) -> Result<(), Error> {
     let routed = specs
         .iter()
         .filter(|spec| !spec.endpoint.routes.is_empty() || spec.enables_traefik());
-    let owners = BTreeSet::from_iter(specs.iter().filter_map(|spec| spec.task.network_owner()));
-    let names = &BTreeSet::from_iter(routed.map(|spec| spec.name.as_str())) | &owners;
+    let owners: BTreeSet<_> = specs
+        .iter()
+        .filter_map(|spec| spec.task.network_owner())
+        .collect();
+    let names = &routed
+        .map(|spec| spec.name.as_str())
+        .collect::<BTreeSet<_>>()
+        | &owners;
     if names.is_empty() {
         return Ok(());
     }
@@ -63,7 +69,8 @@ async fn confirm_chosen(
     is_chosen: impl Fn(&v1::RouteInfo) -> bool,
     owners: &BTreeSet<&str>,
 ) -> Result<(), Error> {
-    let (began, mut refused_since) = (Instant::now(), None);
+    let began = Instant::now();
+    let mut refused_since = None;
     while began.elapsed() < CHECK_MAX || refused_since.is_some() {
         let listed = match Daemon::connect(host).await {
             Ok(daemon) => list(&daemon)
@@ -128,6 +135,10 @@ impl ClosedRoutes {
     }
 
     pub async fn warn_of_new(self, daemon: &Daemon, out: &mut Out) {
-        out.warn(&Vec::from_iter(&Self::read(daemon).await.0 - &self.0));
+        out.warn(
+            &(&Self::read(daemon).await.0 - &self.0)
+                .into_iter()
+                .collect::<Vec<_>>(),
+        );
     }
 }

@@ -148,10 +148,8 @@ fn a_task_that_failed_before_must_show_more() {
 #[test]
 fn a_task_on_a_node_that_is_down_is_not_taken_to_run() {
     let web = web("--replicas 2");
-    let (one, two) = (
-        task(&web, 1, "t1", TaskState::Running),
-        task(&web, 2, "t2", TaskState::Running),
-    );
+    let one = task(&web, 1, "t1", TaskState::Running);
+    let two = task(&web, 2, "t2", TaskState::Running);
     let lost = v1::Task {
         node_down: true,
         ..two.clone()
@@ -170,7 +168,8 @@ fn a_task_on_a_node_that_is_down_is_not_taken_to_run() {
         }),
         ..task.clone()
     };
-    let (one, lost) = (of_node(&one, "1"), of_node(&lost, "2"));
+    let one = of_node(&one, "1");
+    let lost = of_node(&lost, "2");
     Scenario::new(Change::Spec)
         .at(0, &everywhere, &[&one, &lost])
         .says(expect![[r#"
@@ -181,10 +180,8 @@ fn a_task_on_a_node_that_is_down_is_not_taken_to_run() {
 #[test]
 fn a_service_that_was_scaled_down_may_keep_any_of_its_slots() {
     let web = web("--replicas 2");
-    let (one, three) = (
-        task(&web, 1, "t1", TaskState::Running),
-        task(&web, 3, "t3", TaskState::Running),
-    );
+    let one = task(&web, 1, "t1", TaskState::Running);
+    let three = task(&web, 3, "t3", TaskState::Running);
     let mut two = task(&web, 2, "t2", TaskState::Running);
     two.desired = v1::DesiredState::Remove.into();
     Scenario::new(Change::Spec)
@@ -198,10 +195,8 @@ fn a_service_that_was_scaled_down_may_keep_any_of_its_slots() {
 fn an_update_that_is_complete_but_for_what_no_node_takes_has_not_failed() {
     let mut web = web("--replicas 3 --replicas-max-per-node 2");
     web.rollout = Some(rollout("completed", web.template_version));
-    let (one, two) = (
-        task(&web, 1, "t1", TaskState::Running),
-        task(&web, 2, "t2", TaskState::Running),
-    );
+    let one = task(&web, 1, "t1", TaskState::Running);
+    let two = task(&web, 2, "t2", TaskState::Running);
     let why = "no node fits: the only one is at the limit of 2 replicas per node";
     let three = waiting(task(&web, 3, "t3", TaskState::Pending), why);
     let tasks = [&one, &two, &three];
@@ -384,7 +379,8 @@ fn a_slot_that_waits_for_its_next_attempt_is_not_given_up() {
         task.waiting = Some("restart delayed until 2026-11-22T00:00:04.000Z".to_owned());
         task
     };
-    let (first, second) = (rejected("t1", 0), rejected("t2", 1));
+    let first = rejected("t1", 0);
+    let second = rejected("t2", 1);
     let mut last = rejected("t3", 2);
     last.waiting =
         Some("all 2 restarts are used up; update the service, or use --force".to_owned());
@@ -414,10 +410,8 @@ fn a_scale_waits_for_replicas_while_an_update_is_held_and_says_that_it_is() {
     let mut before = web.clone();
     before.template_version = 10;
     let old = |slot: u32, name: &str, state| task(&before, slot, name, state);
-    let (one, two) = (
-        old(1, "t1", TaskState::Running),
-        old(2, "t2", TaskState::Starting),
-    );
+    let one = old(1, "t1", TaskState::Running);
+    let two = old(2, "t2", TaskState::Starting);
     let grown = old(2, "t2", TaskState::Running);
     let canary = task(&web, 1, "t3", TaskState::Running);
     let held = v1::Rollout {
@@ -476,7 +470,8 @@ fn an_update_paused_during_a_scale_is_reported_with_its_failures() {
         template_version: 10,
         ..task(&web, slot, name, TaskState::Running)
     };
-    let (one, two) = (old(1, "t1"), old(2, "t2"));
+    let one = old(1, "t1");
+    let two = old(2, "t2");
     let scene = Scenario::after(&moving).at(0, &web, &[&one, &two]);
     let failure = v1::RolloutFailure {
         task_id: "t3".to_owned(),
@@ -508,10 +503,8 @@ fn a_new_replica_under_a_held_update_is_judged_by_its_own_health_check() {
         template_version: 10,
         ..self::web("--replicas 2")
     };
-    let (one, two) = (
-        task(&before, 1, "t1", TaskState::Running),
-        task(&before, 2, "t2", TaskState::Running),
-    );
+    let one = task(&before, 1, "t1", TaskState::Running);
+    let two = task(&before, 2, "t2", TaskState::Running);
     Scenario::after(&held)
         .at(0, &web, &[&one])
         .at(1, &web, &[&one, &two])
@@ -533,7 +526,8 @@ fn repeated_rejections_are_counted_up_to_the_last() {
         task.waiting = Some("restart delayed until 2026-11-22T00:00:04.000Z".to_owned());
         task
     };
-    let (second, third) = (rejected("t2", 1), rejected("t3", 2));
+    let second = rejected("t2", 1);
+    let third = rejected("t3", 2);
     Scenario::new(Change::Spec).at(0, &web, &[&second]).at(1, &web, &[&second, &third]).says(expect![[r#"
         0s going
         1s failed: service web does not stay up: web.1 failed 3 times in a row
@@ -575,7 +569,8 @@ fn repeated_successful_exits_are_reported_with_evidence() {
     let web = web("");
     let mut done = task(&web, 1, "t1", TaskState::Complete);
     let status = done.status.as_mut().unwrap();
-    (status.message, status.exit_code) = ("finished".to_owned(), Some(0));
+    status.message = "finished".to_owned();
+    status.exit_code = Some(0);
     status.evidence = Some(v1::Evidence {
         log_tail: vec!["nothing to do".to_owned()],
         ..v1::Evidence::default()

@@ -179,7 +179,8 @@ impl World {
                     target: "/data".to_owned(),
                     read_only: false,
                 }));
-            let (id, spec) = (service_id(number), Box::new(spec));
+            let id = service_id(number);
+            let spec = Box::new(spec);
             self.commit(Command::CreateService { id, spec });
         }
     }
@@ -308,7 +309,8 @@ fn millis(duration: Duration) -> f64 {
 /// Returns the time of one plan. It is repeated, because the kernel updates the CPU time only
 /// every few milliseconds.
 fn typical(world: &mut World, dirty_of: impl Fn(&World) -> DirtySet) -> Duration {
-    let (begun, mut plans) = (cpu(), 0);
+    let begun = cpu();
+    let mut plans = 0;
     while plans < 3 || cpu() - begun < Duration::from_millis(200) {
         let dirty = dirty_of(world);
         world.plan(&dirty);
@@ -349,7 +351,8 @@ fn measure(nodes: usize, services: usize, replicas: usize) -> Duration {
     let lost = node_id(nodes / 2);
     world.liveness.down(lost, world.now);
     let planned = typical(&mut world, |world| {
-        let (state, liveness) = (&world.state, &world.liveness);
+        let state = &world.state;
+        let liveness = &world.liveness;
         let mut dirty = OutageWatch::default().changed(state, liveness, world.now);
         dirty.add(slots_of_nodes(state, &[lost].into()));
         dirty
@@ -381,7 +384,8 @@ fn compare_volumes() {
             (10_000, usize::from(has_volumes) * 10_000)
         );
         let everything = typical(&mut world, |_| DirtySet::Everything);
-        let (settled, at) = (world.state.clone(), world.at);
+        let settled = world.state.clone();
+        let at = world.at;
         for service in settled.services() {
             let mut spec = Box::new(service.spec.clone());
             spec.task.force_update += 1;
@@ -392,7 +396,8 @@ fn compare_volumes() {
             });
         }
         let update = typical(&mut world, |_| DirtySet::Everything);
-        (world.state, world.at) = (settled, at);
+        world.state = settled;
+        world.at = at;
         let mut spec = Box::new(ServiceSpec::new("web", "registry.local/app:1"));
         spec.mode = Mode::Replicated { replicas: 1_000 };
         world.commit(Command::CreateService {
@@ -435,7 +440,8 @@ fn check_losses() {
             liveness: &world.liveness,
             now: world.now,
         };
-        let (begun, losses) = (cpu(), host_loss::check(view, &query));
+        let begun = cpu();
+        let losses = host_loss::check(view, &query);
         let took = cpu() - begun;
         let is_complete = |loss: &HostLoss| {
             loss.effects

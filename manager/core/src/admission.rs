@@ -263,7 +263,8 @@ fn check_rights(state: &State, change: &Change, token: &AccessToken) -> Result<(
     };
     let mut policy = PolicyCheck::new(state, token);
     for (before, after) in change.services() {
-        let (name, stack) = (&after.name, owner(&after.labels));
+        let name = &after.name;
+        let stack = owner(&after.labels);
         check_owner(before, after)?;
         match extent(before, after) {
             ChangeExtent::Scale => continue,
@@ -273,7 +274,8 @@ fn check_rights(state: &State, change: &Change, token: &AccessToken) -> Result<(
         }
         let stack = stack.unwrap_or(EVERY_STACK);
         if before.is_none() && !policy.may_name(stack, name) {
-            let (name, stack) = (name.clone(), stack.to_owned());
+            let name = name.clone();
+            let stack = stack.to_owned();
             return Err(MissingRight::OtherName { name, stack });
         }
         if !change.is_rollback
@@ -291,7 +293,8 @@ fn check_rights(state: &State, change: &Change, token: &AccessToken) -> Result<(
     }
     let stack = change.stack.as_deref().unwrap_or(EVERY_STACK);
     for object in &change.objects {
-        let (name, is_new) = (&object.name, object.operation == Operation::Create);
+        let name = &object.name;
+        let is_new = object.operation == Operation::Create;
         let kind = match object.kind {
             ObjectKind::Service => continue,
             ObjectKind::Network => GrantKind::Network,

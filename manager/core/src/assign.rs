@@ -412,7 +412,8 @@ mod tests {
 
     #[test]
     fn a_terminated_task_is_not_to_run_again_on_a_node_that_has_lost_its_records() {
-        let (node, service) = (fixture::node(1), fixture::service(1));
+        let node = fixture::node(1);
+        let service = fixture::service(1);
         let running = fixture::task(1, &service, 1, &node);
         let mut terminated = fixture::task(2, &service, 2, &node);
         terminated.status.state = TaskState::Complete;

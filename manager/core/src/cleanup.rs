@@ -97,17 +97,19 @@ mod tests {
         });
         let mut unpinned = fixture::service(2);
         let container = &mut Arc::make_mut(&mut unpinned.template).spec.container;
-        (container.image, container.pin) = ("nginx".to_owned(), None);
+        container.image = "nginx".to_owned();
+        container.pin = None;
         state.put_service(unpinned);
         assert_eq!(
-            Vec::from_iter(needed_images(&state)),
+            needed_images(&state).into_iter().collect::<Vec<_>>(),
             ["docker.io/nginx:latest", "present", "previous", "running"]
         );
     }
 
     #[test]
     fn a_task_is_old_after_the_retention_if_it_has_a_successor() {
-        let (service, nodes) = (fixture::service(1), [fixture::node(1), fixture::node(2)]);
+        let service = fixture::service(1);
+        let nodes = [fixture::node(1), fixture::node(2)];
         let task = |number, slot, node: usize, at| {
             terminated(fixture::task(number, &service, slot, &nodes[node]), at)
         };

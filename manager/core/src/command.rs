@@ -523,7 +523,8 @@ mod tests {
         let mut spec = ServiceSpec::new("web", "app:1");
         let mount = FileMount::new(FileKind::Secret, "db");
         spec.task.container.files.push(mount);
-        let (id, spec) = (ServiceId::from_bits(1), Box::new(spec));
+        let id = ServiceId::from_bits(1);
+        let spec = Box::new(spec);
         assert_eq!(Command::CreateService { id, spec }.format(), FILES);
         let id = FileId::from_bits(1);
         assert_eq!(Command::RemoveFile { id }.format(), FILES);
@@ -541,7 +542,8 @@ mod tests {
         ] {
             let mut spec = ServiceSpec::new("import", "app:1");
             spec.mode = mode;
-            let (id, spec) = (ServiceId::from_bits(1), Box::new(spec));
+            let id = ServiceId::from_bits(1);
+            let spec = Box::new(spec);
             assert_eq!(Command::CreateService { id, spec }.format(), JOBS);
         }
     }
@@ -560,7 +562,8 @@ mod tests {
     /// A manager of the previous release would derive a different state from the entry.
     #[test]
     fn a_plan_has_the_newest_format_of_its_actions() {
-        let (id, version) = (TaskId::from_bits(1), Version(1));
+        let id = TaskId::from_bits(1);
+        let version = Version(1);
         let plan = |actions| Command::Execute {
             term: Term(1),
             actions,

@@ -128,7 +128,8 @@ fn remaining_volumes(state: &State, down: &Down, node: NodeId) -> Vec<TaskProgre
     let Some(drain) = state.operations().drains.get(&node) else {
         return Vec::new();
     };
-    let (mut liveness, now) = (Liveness::default(), state.stamped());
+    let mut liveness = Liveness::default();
+    let now = state.stamped();
     for id in state.nodes().map(|node| node.id) {
         if down.contains(&id) {
             liveness.down(id, now)

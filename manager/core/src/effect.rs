@@ -111,7 +111,8 @@ pub(crate) fn desire(task: &mut Task, desired: DesiredState) {
 pub(crate) fn set_claim(task: &mut Task, since: Option<Timestamp>) {
     let checks = &mut task.status.checks;
     if let Some(claim) = &mut checks.primary_since {
-        (*claim, checks.is_superseded) = (since.unwrap_or(*claim), since.is_none());
+        *claim = since.unwrap_or(*claim);
+        checks.is_superseded = since.is_none();
     }
 }
 

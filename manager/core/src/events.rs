@@ -52,7 +52,8 @@ pub fn between(before: &State, after: &State) -> Vec<Event> {
     small::between(before, after, &mut events);
     let nodes: BTreeSet<_> = before.nodes.keys().chain(after.nodes.keys()).collect();
     for id in nodes {
-        let (before, after) = (before.nodes.get(id), after.nodes.get(id));
+        let before = before.nodes.get(id);
+        let after = after.nodes.get(id);
         of_node(before, after, &mut events);
         of_liveness(before, after, &mut events);
     }

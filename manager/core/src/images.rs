@@ -27,10 +27,8 @@ pub(crate) const UNTAGGED: &str = "<none>";
 /// Returns the last image that was pushed under this name, or the one with its digest.
 #[must_use]
 pub fn named<'a>(state: &'a State, name: &str) -> Option<&'a ClusterImage> {
-    let (tag, digest) = (
-        pin::full_tag(name),
-        name.split_once('@').map(|(_, digest)| digest),
-    );
+    let tag = pin::full_tag(name);
+    let digest = name.split_once('@').map(|(_, digest)| digest);
     state.images().iter().rfind(|image| {
         digest.map_or(image.name == tag, |digest| {
             image.digest == digest
@@ -258,8 +256,9 @@ pub fn is_contradicted(state: &State, image: &ClusterImage) -> bool {
 /// Returns the images that a backup of the state includes.
 #[must_use]
 pub fn needed(state: &State) -> Vec<&ClusterImage> {
-    let mut digests =
-        BTreeSet::from_iter(restorable(state).filter_map(|task| kept_for(state, task)));
+    let mut digests: BTreeSet<_> = restorable(state)
+        .filter_map(|task| kept_for(state, task))
+        .collect();
     let images = state.images().iter().rev();
     images
         .filter(|image| digests.remove(image.digest.as_str()))

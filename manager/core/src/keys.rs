@@ -146,9 +146,10 @@ fn of_stage<'a>(state: &'a State, stage: &RotationStage) -> Vec<PendingKey<'a>> 
             })
             .map(|node| PendingKey::NodeCertificate(node.id))
             .collect(),
-        RotationStage::Account { is_refused } => Vec::from_iter(
-            (!is_refused && has_exposed_account(state)).then_some(PendingKey::AcmeAccount),
-        ),
+        RotationStage::Account { is_refused } => (!is_refused && has_exposed_account(state))
+            .then_some(PendingKey::AcmeAccount)
+            .into_iter()
+            .collect::<Vec<_>>(),
         RotationStage::Certificates => (state.keys().certificates.iter())
             .filter_map(|(host, former)| {
                 let row = state.routing().managed.get(host);
@@ -296,7 +297,9 @@ pub fn orphaned_admins(state: &State, now: Timestamp) -> impl Iterator<Item = (&
 /// Returns what is left from before the last rotation, with its name.
 #[must_use]
 pub fn exposed(state: &State, now: Timestamp) -> Vec<(ExposedKind, String)> {
-    let (keys, routing, access) = (state.keys(), state.routing(), state.access());
+    let keys = state.keys();
+    let routing = state.routing();
+    let access = state.access();
     let mut all = Vec::new();
     let mut check = |kind, name: &str, sealed: Option<&SealedContent>| {
         all.extend(
@@ -309,11 +312,10 @@ pub fn exposed(state: &State, now: Timestamp) -> Vec<(ExposedKind, String)> {
     let mounts = state
         .services()
         .flat_map(|service| &service.spec.task.container.files);
-    let mounted = BTreeSet::from_iter(
-        mounts
-            .filter_map(|file| file.pin)
-            .map(|pin| (pin.file_id, pin.revision)),
-    );
+    let mounted: BTreeSet<_> = mounts
+        .filter_map(|file| file.pin)
+        .map(|pin| (pin.file_id, pin.revision))
+        .collect();
     for (files, kind) in [
         (FileKind::Secret, ExposedKind::Secret),
         (FileKind::Config, ExposedKind::Config),

@@ -64,7 +64,8 @@ impl LeaseTiming {
             .max(PERIOD_MIN);
         let mut lease = spec.lease;
         while Duration::from_secs(nodes.into()) > heartbeat.saturating_mul(rate_max) {
-            (heartbeat, lease) = (heartbeat.saturating_mul(2), lease.saturating_mul(2));
+            heartbeat = heartbeat.saturating_mul(2);
+            lease = lease.saturating_mul(2);
         }
         Self { heartbeat, lease }
     }

@@ -38,11 +38,10 @@ pub(crate) fn claim(task: &Task) -> Option<Timestamp> {
 
 /// Returns the tasks that claim to be the primary, beginning with the one that is.
 pub(crate) fn claimants(state: &State, service: ServiceId) -> Vec<&Task> {
-    let mut all = Vec::from_iter(
-        state
-            .tasks_of_service(service)
-            .filter(|task| claim(task).is_some()),
-    );
+    let mut all: Vec<_> = state
+        .tasks_of_service(service)
+        .filter(|task| claim(task).is_some())
+        .collect();
     all.sort_by_key(|task| (claim(task), task.id));
     all
 }
@@ -119,7 +118,8 @@ impl<'a> DisruptionBudget<'a> {
             unconfirmed: BTreeSet::new(),
             changes_at: None,
         };
-        let (mut slots, mut available) = (BTreeSet::new(), BTreeSet::new());
+        let mut slots = BTreeSet::new();
+        let mut available = BTreeSet::new();
         for task in tasks.filter(|task| task.desired <= DesiredState::Running) {
             slots.insert(task.slot);
             let Some(node) = task.node_id.filter(|_| budget.protects(task)) else {
@@ -200,11 +200,10 @@ impl<'a> DisruptionBudget<'a> {
         &mut self,
         tasks: impl Iterator<Item = &'t Task>,
     ) -> Result<(), BudgetExceeded> {
-        let slots = BTreeSet::from_iter(
-            tasks
-                .filter(|task| self.protects(task))
-                .map(|task| task.slot),
-        );
+        let slots: BTreeSet<_> = tasks
+            .filter(|task| self.protects(task))
+            .map(|task| task.slot)
+            .collect();
         let more = count(&(&slots - &self.unavailable));
         if slots.is_empty() || count(&self.unavailable).saturating_add(more) <= self.max {
             self.unavailable.extend(slots);
@@ -235,7 +234,7 @@ pub(crate) fn check_stop(
     view: Option<ClusterView<'_>>,
     tasks: &[&Task],
 ) -> Result<(), BudgetExceeded> {
-    let services = BTreeSet::from_iter(tasks.iter().map(|task| task.service_id));
+    let services: BTreeSet<_> = tasks.iter().map(|task| task.service_id).collect();
     for service in services.into_iter().filter_map(|id| state.service(id)) {
         let is_own = |task: &&Task| task.service_id == service.id;
         if let Some(mut budget) =
@@ -257,7 +256,11 @@ pub fn check_next_step(
     if row.spec.is_restore() || !row.stops_next() {
         return Ok(());
     }
-    check_stop(state, view, &Vec::from_iter(row.tasks(state)))
+    check_stop(
+        state,
+        view,
+        &row.tasks(state).into_iter().collect::<Vec<_>>(),
+    )
 }
 
 /// Returns the services with a budget that a backup of these volumes may freeze or stop.

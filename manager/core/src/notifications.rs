@@ -99,8 +99,10 @@ pub fn announcement(problem: &Problem) -> (String, AnnouncedProblem) {
 impl ProblemTracker {
     pub fn observe(&mut self, problems: &[Problem], knows_all_nodes: bool, now: Timestamp) {
         self.informed_at = self.informed_at.or(Some(now)).filter(|_| knows_all_nodes);
-        for (id, problem) in
-            BTreeMap::from_iter(problems.iter().map(|problem| (problem.id(), problem)))
+        for (id, problem) in problems
+            .iter()
+            .map(|problem| (problem.id(), problem))
+            .collect::<BTreeMap<_, _>>()
         {
             let known = self.seen.get(&id).filter(|known| self.holds(known));
             let tracked = TrackedProblem {
@@ -222,8 +224,10 @@ impl ProblemTracker {
         let young = holding.clone().filter(|(id, one)| {
             !webhook.announced.contains_key(*id) && self.now.since(one.since) < webhook.delay
         });
-        let young = BTreeSet::from_iter(young.map(|(_, one)| one.problem.subject.to_string()));
-        let open = BTreeSet::from_iter(holding.map(|(_, one)| &one.incident));
+        let young: BTreeSet<_> = young
+            .map(|(_, one)| one.problem.subject.to_string())
+            .collect();
+        let open: BTreeSet<_> = holding.map(|(_, one)| &one.incident).collect();
         let ended = webhook.announced.iter().filter(|(id, problem)| {
             self.seen
                 .get(*id)
@@ -316,7 +320,7 @@ mod tests {
                 ..one.clone()
             });
             tracker.observe(
-                &Vec::from_iter(present.chain(root.clone())),
+                &present.chain(root.clone()).collect::<Vec<_>>(),
                 true,
                 Timestamp::from_millis(second * 1_000),
             );
@@ -371,7 +375,8 @@ mod tests {
 
     #[test]
     fn the_first_outage_of_a_known_problem_is_announced() {
-        let (mut webhook, mut tracker) = (webhook(WebhookFormat::Slack), ProblemTracker::default());
+        let mut webhook = webhook(WebhookFormat::Slack);
+        let mut tracker = ProblemTracker::default();
         let is_sent = |second: &u64| {
             let mut problem = Problem::new(SubjectKind::Service, "web", ProblemCause::NoPrimary);
             problem
@@ -382,7 +387,7 @@ mod tests {
             webhook.announced.extend(due.begun.iter().map(announcement));
             !due.is_empty()
         };
-        assert_eq!(Vec::from_iter((0..600).filter(is_sent)), [60, 160]);
+        assert_eq!((0..600).filter(is_sent).collect::<Vec<_>>(), [60, 160]);
     }
 
     /// Returns the seconds of the messages about one problem. A new leader knows nothing for 30 s, and so does

@@ -201,8 +201,10 @@ mod tests {
 
     #[test]
     fn a_lost_task_is_replaced_before_a_large_new_service_is_filled() {
-        let (lost, other) = (fixture::node(1), fixture::node(2));
-        let (mut large, small) = (fixture::service(1), fixture::service(2));
+        let lost = fixture::node(1);
+        let other = fixture::node(2);
+        let mut large = fixture::service(1);
+        let small = fixture::service(2);
         large.spec.mode = Mode::Replicated {
             replicas: u32::try_from(ACTIONS_MAX * 2).expect("a number of replicas"),
         };

@@ -182,7 +182,7 @@ impl Simulation {
             let service = self.state.service(*id);
             service.is_none_or(|service| service.version == entry)
         };
-        let targets = Vec::from_iter(touched.services.into_iter().filter(is_target));
+        let targets: Vec<_> = touched.services.into_iter().filter(is_target).collect();
         for service in targets.iter().filter_map(|id| self.state.service(*id)) {
             if awaits_hook(service) {
                 self.hooks.insert(service.id, single::hook_id(service));
@@ -205,7 +205,8 @@ impl Simulation {
         }
         // The state may have the tasks of a dry run, and of the changes that were pending after it.
         self.ids = SequentialIds(2 * WORK_MAX as u128);
-        (self.dirty, self.work_left) = (slots_of_nodes(&self.state, nodes), *budget);
+        self.dirty = slots_of_nodes(&self.state, nodes);
+        self.work_left = *budget;
         self.settle();
         *budget = self.work_left;
         (!self.is_partial).then_some(self.state)
@@ -299,7 +300,7 @@ impl Simulation {
     pub fn finish(mut self) -> Preview {
         let mut changes = changes::of(&self);
         // The job of a `before_update` is listed only if it cannot start.
-        let jobs = BTreeSet::from_iter(self.hooks.values());
+        let jobs: BTreeSet<_> = self.hooks.values().collect();
         changes.retain(|(id, _), _| !jobs.contains(id) || self.state.service(*id).is_some());
         self.remove_unrelated(&mut changes);
         let with_hook = self.hooks.keys().filter_map(|id| self.state.service(*id));

@@ -119,7 +119,8 @@ pub fn list(state: &State, facts: &LeaderFacts<'_>) -> Vec<Problem> {
 /// A failed deployment is a problem until the next deployment or rollback.
 fn of_stack(stack: &Stack) -> Option<Problem> {
     let latest = stack.latest()?;
-    let (revision, detail) = (latest.number, latest.failure.as_ref()?.summary());
+    let revision = latest.number;
+    let detail = latest.failure.as_ref()?.summary();
     let cause = match latest.status {
         RevisionStatus::Failed if stack.is_rolling_back() => {
             ProblemCause::RollbackFailed { revision, detail }

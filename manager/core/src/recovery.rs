@@ -89,12 +89,11 @@ pub fn recovered(
     cluster.incarnation = next_incarnation(cluster, at);
     cluster.version = version;
 
-    let lost = Vec::from_iter(
-        state
-            .managers()
-            .filter(|node| node.id != survivor.id)
-            .cloned(),
-    );
+    let lost: Vec<_> = state
+        .managers()
+        .filter(|node| node.id != survivor.id)
+        .cloned()
+        .collect();
     let displaced = state
         .nodes()
         .filter(|node| node.id != survivor.id && node.address == survivor.address);
@@ -225,7 +224,8 @@ mod tests {
 
     /// Returns a cluster with three managers and a task on each of the first two.
     fn lost() -> State {
-        let (nodes, service) = ([manager(1), manager(2), manager(3)], fixture::service(1));
+        let nodes = [manager(1), manager(2), manager(3)];
+        let service = fixture::service(1);
         let tasks = [
             fixture::task(1, &service, 1, &nodes[0]),
             fixture::task(2, &service, 2, &nodes[1]),
@@ -329,7 +329,8 @@ mod tests {
 
     #[test]
     fn a_displaced_node_leaves_its_networks_and_its_jobs() {
-        let (mut state, [gone, other]) = (lost(), [2, 3].map(NodeId::from_bits));
+        let mut state = lost();
+        let [gone, other] = [2, 3].map(NodeId::from_bits);
         let container = |node_id: NodeId| AttachedContainer {
             task_id: TaskId::from_bits(node_id.bits() + 100),
             node_id,

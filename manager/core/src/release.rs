@@ -84,10 +84,8 @@ pub(crate) fn current(state: &State, stack: &str) -> Release {
 /// Returns the release that undoes the deployment in progress. Objects that the deployment has not changed stay as
 /// they are now, because others may have changed them meanwhile.
 pub(crate) fn undoing(state: &State, stack: &Stack) -> Option<Release> {
-    let (baseline, failed) = (
-        stack.deployment.baseline.as_deref()?,
-        &stack.latest()?.release,
-    );
+    let baseline = stack.deployment.baseline.as_deref()?;
+    let failed = &stack.latest()?.release;
     let mut release = current(state, &stack.name);
     let has_changed_service = |step: &&DeploymentStep| {
         let both = state

@@ -162,7 +162,8 @@ pub fn services_with(
         find_authenticators(&mut rules, |name| Some(state.service_named(name)?.id));
         remove_identity_headers(&mut rules);
         if !rules.is_empty() || has_routes(settings, &service.spec) {
-            let (name, split) = (service.spec.name.clone(), canary::split(state, service));
+            let name = service.spec.name.clone();
+            let split = canary::split(state, service);
             routed.insert(
                 service.id,
                 RoutedService {
@@ -215,9 +216,9 @@ fn remove_identity_headers(rules: &mut [RouteRule]) {
             };
             Some(&auth.headers)
         });
-        BTreeSet::from_iter(lists.flatten().cloned())
+        lists.flatten().cloned().collect::<BTreeSet<_>>()
     };
-    let mut all = BTreeSet::from_iter(rules.iter().flat_map(headers_of));
+    let mut all: BTreeSet<_> = rules.iter().flat_map(headers_of).collect();
     // These hold credentials that the service checks itself. The proxy sets the others.
     all.retain(|name| {
         ![

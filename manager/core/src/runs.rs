@@ -170,7 +170,8 @@ impl RunAgenda {
         service: &Service,
         progress: &ScheduleState,
     ) -> Option<RunCommand> {
-        let (settings, at) = (service.spec.runs.schedule()?, self.now);
+        let settings = service.spec.runs.schedule()?;
+        let at = self.now;
         if let Some(run) = progress.running()
             && let Some((result, detail, _)) =
                 self.outcome(state, down, service, run.started_at, settings.timeout)

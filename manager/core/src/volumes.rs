@@ -103,11 +103,10 @@ fn upcoming_where(state: &State, is_wanted: fn(&ServiceSpec) -> bool) -> Vec<Cow
         .stacks()
         .filter(|stack| stack.is_active())
         .filter_map(|stack| stack.target());
-    let specs = Vec::from_iter(
-        targets
-            .flat_map(|release| release.services.values())
-            .map(|one| &one.spec),
-    );
+    let specs: Vec<_> = targets
+        .flat_map(|release| release.services.values())
+        .map(|one| &one.spec)
+        .collect();
     let replaced: BTreeSet<&str> = specs.iter().map(|spec| spec.name.as_str()).collect();
     let has_mounts = |spec: &ServiceSpec| !spec.task.container.mounts.is_empty() && is_wanted(spec);
     let drafted = specs
@@ -174,7 +173,8 @@ fn mounted<'a>(
 ) -> impl Iterator<Item = MountedVolume<'a>> {
     let mounts = template.spec.container.mounts.iter();
     mounts.filter_map(move |mount| {
-        let (pinning, source) = (pinning(mount)?, fill(mount.data_source()?));
+        let pinning = pinning(mount)?;
+        let source = fill(mount.data_source()?);
         let (name, storage) = match &mount.source {
             MountSource::Volume { options, .. } if options.is_local() => (source, None),
             MountSource::Volume { options, .. } => {
@@ -327,7 +327,8 @@ pub fn users(state: &State) -> BTreeMap<Cow<'_, str>, VolumeUsers<'_>> {
 pub fn node_of(state: &State, volume: &Volume) -> Option<NodeId> {
     let is_elsewhere = |node: NodeId| {
         let rank = |copy: VolumeCopy| (copy != VolumeCopy::Remote).then(|| copy.is_data());
-        let (known, name) = (state.volumes(), &volume.name);
+        let known = state.volumes();
+        let name = &volume.name;
         volume.storage.is_some()
             && volume.content == ExpectedContent::New
             && known
@@ -354,7 +355,7 @@ pub fn unknown_generation(state: &State, volume: &Volume) -> Option<VolumeObstac
         let holders = known
             .copies(&volume.name)
             .filter(|(_, copy)| copy.generation_of(volume).is_some());
-        let mut nodes = Vec::from_iter(holders.map(|(node, _)| node_name(state, node)));
+        let mut nodes: Vec<_> = holders.map(|(node, _)| node_name(state, node)).collect();
         nodes.sort();
         VolumeObstacle::Copies { nodes }
     })

@@ -26,7 +26,7 @@ pub(crate) fn tsig_key(content: &[u8]) -> Option<(String, Vec<u8>, TsigAlgorithm
         .map(str::trim)
         .filter(|line| !line.starts_with('#') && !line.starts_with("// "));
     let words = lines.flat_map(|line| line.split([' ', '\t', ':', ';', '"', '{', '}']));
-    let words = Vec::from_iter(words.filter(|word| !word.is_empty()));
+    let words: Vec<_> = words.filter(|word| !word.is_empty()).collect();
     let (algorithm, name, key) = match words[..] {
         [algorithm, name, key] => (algorithm, name, key),
         ["key", "-", "id", name, ref fields @ ..] | ["key", name, ref fields @ ..] => {

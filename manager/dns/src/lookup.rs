@@ -59,11 +59,10 @@ async fn within<T>(
 /// Returns the address of `host:port` that accepts a connection first.
 pub(crate) async fn reachable(server: &str) -> Result<SocketAddr, DnsError> {
     within(CONNECT_TIMEOUT, server.to_owned(), async {
-        let attempts = Vec::from_iter(
-            lookup_host(server)
-                .await?
-                .map(|address| TcpStream::connect(address).boxed()),
-        );
+        let attempts: Vec<_> = lookup_host(server)
+            .await?
+            .map(|address| TcpStream::connect(address).boxed())
+            .collect();
         if attempts.is_empty() {
             return Err("it has no address".into());
         }
@@ -115,7 +114,7 @@ async fn resolver(named: Option<&String>) -> Result<SocketAddr, DnsError> {
             .parse()
             .ok()
     });
-    for ip in Vec::<IpAddr>::from_iter(ips) {
+    for ip in ips.into_iter().collect::<Vec<IpAddr>>() {
         if let Ok(address) = reachable(&SocketAddr::new(ip, PORT).to_string()).await {
             return Ok(address);
         }
@@ -200,8 +199,11 @@ impl ZoneServers {
         let resolver = resolver(zone.resolver.as_ref().or(zone.server.as_ref())).await?;
         let names = targets(primary.unwrap_or(resolver), &zone.name, RecordType::NS).await?;
         let found = join_all(names.into_iter().map(|name| async move {
-            let mut all =
-                Vec::from_iter(ips(resolver, &name).await.unwrap_or_default().into_keys());
+            let mut all: Vec<_> = ips(resolver, &name)
+                .await
+                .unwrap_or_default()
+                .into_keys()
+                .collect();
             // The server of a zone knows no names outside of it.
             if all.is_empty()
                 && let Ok(Ok(found)) =
@@ -209,11 +211,10 @@ impl ZoneServers {
             {
                 all.extend(found.map(|address| address.ip()));
             }
-            Vec::from_iter(
-                all.into_iter()
-                    .take(SERVERS_MAX)
-                    .map(|ip| (format!("{name} ({ip})"), (ip, PORT).into())),
-            )
+            all.into_iter()
+                .take(SERVERS_MAX)
+                .map(|ip| (format!("{name} ({ip})"), (ip, PORT).into()))
+                .collect::<Vec<_>>()
         }));
         let mut servers = found.await.concat();
         servers.extend(zone.server.clone().zip(primary));
@@ -224,7 +225,7 @@ impl ZoneServers {
         &self,
         ask: impl Fn(SocketAddr) -> F,
     ) -> BTreeMap<String, T> {
-        let queries = Vec::from_iter(self.0.iter().map(|(_, address)| ask(*address)));
+        let queries: Vec<_> = self.0.iter().map(|(_, address)| ask(*address)).collect();
         let results = join_all(queries).await.into_iter().zip(&self.0);
         results
             .filter_map(|(result, (name, _))| Some((name.clone(), result.ok()?)))

@@ -43,10 +43,8 @@ impl ZoneClient {
                 credentials::TOKEN
             },
         };
-        let (token, limit) = (
-            || credentials::token(secret).ok_or_else(malformed),
-            Some(REQUEST_TIMEOUT),
-        );
+        let token = || credentials::token(secret).ok_or_else(malformed);
+        let limit = Some(REQUEST_TIMEOUT);
         let updater = match zone.provider {
             DnsProvider::Rfc2136 => {
                 let (name, key, algorithm) = credentials::tsig_key(secret).ok_or_else(malformed)?;
@@ -82,7 +80,8 @@ impl ZoneClient {
     }
 
     async fn call<T>(&self, call: impl Future<Output = Result<T, Error>>) -> Result<T, DnsError> {
-        let (provider, zone) = (self.provider(), self.zone.name.clone());
+        let provider = self.provider();
+        let zone = self.zone.name.clone();
         let error = match timeout(CALL_TIMEOUT, Box::pin(call)).await {
             Ok(Ok(value)) => return Ok(value),
             Ok(Err(error)) => error,

@@ -182,7 +182,8 @@ impl Auditor {
             .map(|CallerName(name)| name.clone())
             .unwrap_or_default();
         let caller = parts.extensions.get::<Caller>().copied();
-        let (replica, mut token) = (&self.handle.replica, None);
+        let replica = &self.handle.replica;
+        let mut token = None;
         if let Some(Caller::Token(id)) = caller {
             // A manager that is cut off does not know of removed tokens.
             if replica.leading().is_some() || !self.handle.knows_leader() {

@@ -107,10 +107,8 @@ impl Auditor {
     }
 
     pub(super) async fn record(&self, call: AuditedCall) {
-        let (call, leadership) = (
-            call.bounded(),
-            self.handle.replica.leadership().borrow().clone(),
-        );
+        let call = call.bounded();
+        let leadership = self.handle.replica.leadership().borrow().clone();
         let committed = async {
             match leadership {
                 Leadership::Me { .. } => self.propose(call.clone()).await.is_ok(),
@@ -132,7 +130,8 @@ impl Auditor {
     }
 
     pub async fn deny(&self, mut call: AuditedCall, reason: &str) {
-        (call.result, call.detail) = (AuditResult::Denied, reason.to_owned());
+        call.result = AuditResult::Denied;
+        call.detail = reason.to_owned();
         self.record_limited(call).await;
     }
 
@@ -238,7 +237,8 @@ impl Audit for Auditor {
             ..request
         };
         let reads = others.iter().map(|(_, peer)| {
-            let (mut client, request) = (self.client(peer), request.clone());
+            let mut client = self.client(peer);
+            let request = request.clone();
             async move {
                 timeout(READ_TIMEOUT, client.list_audit(request))
                     .await

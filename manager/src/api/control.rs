@@ -150,7 +150,8 @@ impl control_server::Control for Control {
         request: Request<v1::GetServiceRequest>,
     ) -> RpcResult<v1::GetServiceResponse> {
         self.up_to_date().await?;
-        let (closed, down) = (self.handle.closed_ports(), self.handle.leases.down_now());
+        let closed = self.handle.closed_ports();
+        let down = self.handle.leases.down_now();
         let wanted = request.into_inner().service;
         let service = self
             .handle
@@ -164,7 +165,8 @@ impl control_server::Control for Control {
         _request: Request<v1::ListServicesRequest>,
     ) -> RpcResult<v1::ListServicesResponse> {
         self.up_to_date().await?;
-        let (closed, down) = (self.handle.closed_ports(), self.handle.leases.down_now());
+        let closed = self.handle.closed_ports();
+        let down = self.handle.leases.down_now();
         let services = self
             .handle
             .replica
@@ -208,7 +210,8 @@ impl control_server::Control for Control {
         request: Request<v1::ListTasksRequest>,
     ) -> RpcResult<v1::ListTasksResponse> {
         self.up_to_date().await?;
-        let (wanted, down) = (request.into_inner(), self.handle.leases.down_now());
+        let wanted = request.into_inner();
+        let down = self.handle.leases.down_now();
         let tasks = self
             .handle
             .replica

@@ -62,10 +62,8 @@ impl Events for Service {
         } = request.into_inner();
         let place = self.handle.streams.admit()?;
         let newest = self.caught_up().await?;
-        let (until, now) = (
-            until.map(Timestamp::from_millis),
-            self.handle.platform.clock.now(),
-        );
+        let until = until.map(Timestamp::from_millis);
+        let now = self.handle.platform.clock.now();
         let position = match (after, since) {
             (Some(after), _) => after.into(),
             (None, Some(_)) => Position::default(),
@@ -104,10 +102,8 @@ impl Events for Service {
             if node.is_some_and(|node| node != Some(caller.node_id)) {
                 return Err(Status::permission_denied("the task runs on another node"));
             }
-            (request.by, request.audit_id) = (
-                self.handle.user_on(caller.node_id, &request.by),
-                String::new(),
-            );
+            request.by = self.handle.user_on(caller.node_id, &request.by);
+            request.audit_id = String::new();
         }
         exec::propose(&self.handle, request).await?;
         Ok(Response::new(v1::NoteExecResponse {}))

@@ -237,7 +237,8 @@ where
 
     async fn serve_until_done(&self, call: &Call) -> http::Response<Body> {
         let mut leadership = self.handle.replica().leadership();
-        let (mut failed_at, mut reached) = (None, ReachedManagers::Nobody);
+        let mut failed_at = None;
+        let mut reached = ReachedManagers::Nobody;
         loop {
             let now = leadership.borrow_and_update().clone();
             let attempt = async {

@@ -14,10 +14,8 @@ use super::{
 };
 
 pub(crate) fn create(cluster_key: &ClusterKey) -> Result<AccessCertificate, CertificateError> {
-    let (key, mut params) = (
-        rcgen::KeyPair::generate()?,
-        routes::params_for("access.muster")?,
-    );
+    let key = rcgen::KeyPair::generate()?;
+    let mut params = routes::params_for("access.muster")?;
     params
         .distinguished_name
         .push(rcgen::DnType::CommonName, "Muster access port");

@@ -192,10 +192,8 @@ pub(super) fn serial() -> Result<SerialNumber, CaError> {
 }
 
 pub(super) fn valid_for(params: &mut CertificateParams, now: Timestamp, span: Duration) {
-    let (epoch, now) = (
-        rcgen::date_time_ymd(1970, 1, 1),
-        now.since(Timestamp::EPOCH),
-    );
+    let epoch = rcgen::date_time_ymd(1970, 1, 1);
+    let now = now.since(Timestamp::EPOCH);
     params.not_before = epoch + now.saturating_sub(CLOCK_SKEW);
     params.not_after = epoch + now + span;
 }

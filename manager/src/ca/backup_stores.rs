@@ -85,6 +85,6 @@ pub(crate) fn directory(volume: &str) -> String {
         .map_or(0, u64::from_be_bytes);
     format!(
         "{VOLUMES_DIRECTORY}/{}-{short:016x}",
-        String::from_iter(plain)
+        plain.into_iter().collect::<String>()
     )
 }

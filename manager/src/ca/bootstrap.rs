@@ -128,7 +128,8 @@ pub fn take_over(
         .cluster()
         .zip(state.authority())
         .ok_or(BootstrapError::NoAuthority)?;
-    let (root, validity) = (authority.root.digest, cluster.spec.certificate_validity);
+    let root = authority.root.digest;
+    let validity = cluster.spec.certificate_validity;
     // This is the Raft id that `recovery` gives to the node.
     let part = CertifiedRole::Manager(recovery::next_raft_id(cluster, now));
     let certificate_pem =

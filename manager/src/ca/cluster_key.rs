@@ -137,7 +137,8 @@ impl ClusterKey {
         // Random nonces of 96 bits. A cluster encrypts a few values a day at most, far fewer than it
         // would take for nonces to repeat.
         let nonce: [u8; NONCE_LEN] = random()?;
-        let (id, mut sealed) = (self.0.read_locked().current, plaintext.to_vec());
+        let id = self.0.read_locked().current;
+        let mut sealed = plaintext.to_vec();
         self.find(id)?
             .sealing_key()
             .seal_in_place_append_tag(
@@ -150,10 +151,8 @@ impl ClusterKey {
     }
 
     pub fn open(&self, sealed: &[u8], about: &[u8]) -> Result<Vec<u8>, SealError> {
-        let (format, id) = (
-            *sealed.first().ok_or(SealError::Unopened)?,
-            KeyId::of_sealed(sealed),
-        );
+        let format = *sealed.first().ok_or(SealError::Unopened)?;
+        let id = KeyId::of_sealed(sealed);
         if ![SEALED_FORMAT, KeyId::SEALED_FORMAT].contains(&format) {
             return Err(SealError::Format(format));
         }
@@ -249,10 +248,8 @@ mod tests {
 
     #[test]
     fn sealed_data_opens_only_with_the_same_key_and_purpose() {
-        let (key, other) = (
-            ClusterKey::generate().unwrap(),
-            ClusterKey::generate().unwrap(),
-        );
+        let key = ClusterKey::generate().unwrap();
+        let other = ClusterKey::generate().unwrap();
         let sealed = key.seal(b"the CA's key", b"ca").unwrap();
         assert_eq!(key.open(&sealed, b"ca").unwrap(), b"the CA's key");
         assert_eq!(
@@ -274,10 +271,8 @@ mod tests {
     #[test]
     fn a_former_key_opens_only_what_it_has_encrypted() {
         let key = ClusterKey::generate().unwrap();
-        let (stolen, token) = (
-            ClusterKey::from_bytes(&key.bytes()).unwrap(),
-            TokenId::from_bits(1),
-        );
+        let stolen = ClusterKey::from_bytes(&key.bytes()).unwrap();
+        let token = TokenId::from_bits(1);
         let id = key.add_new().unwrap();
         let before = key.seal(b"before", b"").unwrap();
         assert_eq!(key.bytes_with(&[]), stolen.bytes());
@@ -312,7 +307,8 @@ mod tests {
 
     #[test]
     fn a_tokens_secret_is_the_same_wherever_it_is_made() {
-        let (key, one) = (ClusterKey::generate().unwrap(), TokenId::from_bits(1));
+        let key = ClusterKey::generate().unwrap();
+        let one = TokenId::from_bits(1);
         assert_eq!(
             key.join_secret(one),
             ClusterKey::from_bytes(&key.bytes())

@@ -113,9 +113,11 @@ impl IdentityKeeper {
     /// lost. Each connection uses the identity that is current at that time. The reason for a
     /// failure is in the source of the error, where [`DialError::behind`] finds it.
     pub fn channel(&self, address: &str, expect: ExpectedPeer) -> Result<Channel, DialError> {
-        let (keeper, to) = (self.clone(), address.to_owned());
+        let keeper = self.clone();
+        let to = address.to_owned();
         let connector = tower::service_fn(move |_uri: Uri| {
-            let (keeper, to) = (keeper.clone(), to.clone());
+            let keeper = keeper.clone();
+            let to = to.clone();
             async move { keeper.dial(&to, expect, Alpn::Grpc).await.map(TokioIo::new) }
         });
         Ok(endpoint(address)?.connect_with_connector_lazy(connector))
@@ -148,10 +150,13 @@ pub async fn dial_pinned(address: &str, digest: Digest) -> Result<(Channel, Stri
         address: address.to_owned(),
     })?;
     let root = pem::encode(&pem::Pem::new("CERTIFICATE", root.to_vec()));
-    let (first, to) = (Arc::new(Mutex::new(Some(first))), address.to_owned());
+    let first = Arc::new(Mutex::new(Some(first)));
+    let to = address.to_owned();
     let connector = tower::service_fn(move |_uri: Uri| {
         let first = first.locked().take();
-        let (config, name, to) = (Arc::clone(&config), name.clone(), to.clone());
+        let config = Arc::clone(&config);
+        let name = name.clone();
+        let to = to.clone();
         async move {
             match first {
                 Some(stream) => Ok(TokioIo::new(stream)),

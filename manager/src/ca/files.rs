@@ -22,7 +22,8 @@ pub(crate) fn open(
 }
 
 fn about(pin: FilePin) -> Vec<u8> {
-    let (id, revision) = (pin.file_id.bits(), pin.revision.0);
+    let id = pin.file_id.bits();
+    let revision = pin.revision.0;
     [
         b"muster stored file, 1".as_slice(),
         &id.to_be_bytes(),

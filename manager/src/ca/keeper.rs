@@ -177,10 +177,8 @@ impl IdentityKeeper {
         let Some((leaf, rest)) = chain.split_first() else {
             return PresentedCertificate::Nothing;
         };
-        let (current, unix) = (
-            self.current(),
-            UnixTime::since_unix_epoch(Duration::from_millis(now.millis())),
-        );
+        let current = self.current();
+        let unix = UnixTime::since_unix_epoch(Duration::from_millis(now.millis()));
         if let Some(identity) = current.verified.get(chain, unix) {
             return PresentedCertificate::Certificate(identity);
         }

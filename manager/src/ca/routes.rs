@@ -190,7 +190,7 @@ pub(crate) fn constrain_root<'a>(
         .into_iter()
         .chain(RANGES)
         .map(|name| name.trim_start_matches('.').to_owned());
-    let permitted = Vec::from_iter(private.chain(others));
+    let permitted: Vec<_> = private.chain(others).collect();
     let subtree = |name: &String| {
         name.parse().map_or_else(
             |_| GeneralSubtree::DnsName(name.clone()),
@@ -222,7 +222,8 @@ pub(crate) fn create_root(
     cluster: ClusterId,
     now: Timestamp,
 ) -> Result<StoredCertificate> {
-    let (params, key) = (root_params(cluster, now), KeyPair::generate()?);
+    let params = root_params(cluster, now);
+    let key = KeyPair::generate()?;
     read(
         cluster_key,
         &(params.self_signed(&key)?.pem() + &key.serialize_pem()),
@@ -241,7 +242,8 @@ pub(crate) fn sign_locally(
         &root.chain,
         KeyPair::from_pem(&open(cluster_key, &root.key)?)?,
     )?;
-    let (mut params, key) = (params_for(host)?, KeyPair::generate()?);
+    let mut params = params_for(host)?;
+    let key = KeyPair::generate()?;
     params
         .distinguished_name
         .push(DnType::OrganizationName, "Muster");
@@ -264,10 +266,8 @@ mod tests {
 
     #[test]
     fn a_bundle_needs_the_right_key_and_a_valid_leaf_at_any_place() {
-        let (cluster_key, now) = (
-            ClusterKey::generate().unwrap(),
-            Timestamp::from_millis(1 << 41),
-        );
+        let cluster_key = ClusterKey::generate().unwrap();
+        let now = Timestamp::from_millis(1 << 41);
         let root = create_root(&cluster_key, ClusterId::from_bits(1), now).unwrap();
         let leaf = sign_locally(&cluster_key, &root, "*.a.test", now).unwrap();
         let [root_key, key] = [&root, &leaf].map(|one| open(&cluster_key, &one.key).unwrap());

@@ -212,7 +212,8 @@ async fn a_server_other_than_the_expected_node_is_rejected() {
 
 #[tokio::test]
 async fn a_certificate_of_another_ca_is_worth_nothing() {
-    let (authority, other) = (authority(), self::authority());
+    let other = self::authority();
+    let authority = authority();
     let server = Server::start(keeper(&authority, MANAGER, Role::Manager)).await;
     // The caller trusts the server, but presents a certificate of its own CA for the same cluster
     // and node.
@@ -287,17 +288,16 @@ async fn an_expired_certificate_counts_during_its_grace_period() {
 #[test]
 fn a_verified_chain_vouches_for_no_other_chain_and_no_other_roots() {
     use rustls::pki_types::{CertificateDer, pem::PemObject};
-    let (authority, other) = (authority(), self::authority());
+    let other = self::authority();
+    let authority = authority();
     let manager = keeper(&authority, MANAGER, Role::Manager);
     let [own, foreign] = [&authority, &other].map(|issuer| {
         let pem = credentials(issuer, WORKER, Role::Worker).cert_pem;
         [CertificateDer::from_pem_slice(pem.as_bytes()).unwrap()]
     });
     let next = credentials(&other, MANAGER, Role::Manager);
-    let (moment, rejected) = (
-        now(),
-        PresentedCertificate::Invalid(InvalidCertificate::OtherAuthority),
-    );
+    let moment = now();
+    let rejected = PresentedCertificate::Invalid(InvalidCertificate::OtherAuthority);
 
     let first = manager.presented(Some(&own), moment);
     assert_eq!(certificate(first).node_id, WORKER);
@@ -388,7 +388,8 @@ async fn sessions_are_resumed_and_never_under_a_former_identity() {
 
 #[tokio::test]
 async fn a_root_is_exchanged_without_a_moment_in_which_anybody_is_rejected() {
-    let (old, new) = (authority(), authority());
+    let old = authority();
+    let new = authority();
     let both = format!("{}{}", new.cert_pem(), old.cert_pem());
     let crossed = old.certify(&new, WallClock.now()).unwrap();
     let nodes = [
@@ -400,10 +401,8 @@ async fn a_root_is_exchanged_without_a_moment_in_which_anybody_is_rejected() {
         keeper(&old, NodeId::from_bits(12), Role::Manager),
         keeper(&old, NodeId::from_bits(13), Role::Worker),
     ];
-    let (server, server_away) = (
-        Server::start(nodes[0].clone()).await,
-        Server::start(away[0].clone()).await,
-    );
+    let server = Server::start(nodes[0].clone()).await;
+    let server_away = Server::start(away[0].clone()).await;
     let visit = |from: &IdentityKeeper| {
         let from = from.clone();
         let server = &server;
@@ -589,7 +588,8 @@ fn a_ca_read_back_signs_for_the_same_cluster() {
 
 #[test]
 fn mismatched_keys_and_certificates_are_rejected() {
-    let (authority, other) = (authority(), self::authority());
+    let other = self::authority();
+    let authority = authority();
     assert!(Authority::from_pem("", authority.key_pem()).is_err());
     assert!(Authority::from_pem(authority.cert_pem(), "").is_err());
     assert!(matches!(
@@ -597,10 +597,8 @@ fn mismatched_keys_and_certificates_are_rejected() {
         Err(CaError::AnotherKey)
     ));
 
-    let (ours, theirs) = (
-        credentials(&authority, WORKER, Role::Worker),
-        credentials(&other, WORKER, Role::Worker),
-    );
+    let ours = credentials(&authority, WORKER, Role::Worker);
+    let theirs = credentials(&other, WORKER, Role::Worker);
     let rejected = |credentials| IdentityKeeper::new(credentials).expect_err("rejected");
     let mixed = Credentials {
         key_pem: theirs.key_pem.clone(),

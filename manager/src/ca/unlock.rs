@@ -58,7 +58,8 @@ mod tests {
 
     #[test]
     fn only_the_same_key_unlocks() {
-        let (key, other) = (generate().unwrap(), generate().unwrap());
+        let key = generate().unwrap();
+        let other = generate().unwrap();
         let locked = lock(&key, b"keys").unwrap();
         assert_eq!(unlock(&key, &locked).unwrap(), b"keys");
         assert_eq!(unlock(&other, &locked), Err(SealError::Unopened));

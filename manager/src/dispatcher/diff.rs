@@ -305,10 +305,8 @@ mod tests {
             assignments: list.iter().map(|a| (a.task_id, a.clone())).collect(),
             ..View::default()
         };
-        let (kept, gone) = (
-            assignment(1, 5, DesiredState::Running),
-            assignment(2, 5, DesiredState::Remove),
-        );
+        let kept = assignment(1, 5, DesiredState::Running);
+        let gone = assignment(2, 5, DesiredState::Remove);
         let changed = assignment(3, 5, DesiredState::Shutdown);
         let before = tasks(&[
             kept.clone(),

@@ -162,7 +162,8 @@ mod tests {
             tail: None,
             since: None,
         };
-        let (task, credit) = (TaskId::from_bits(1), CREDIT);
+        let task = TaskId::from_bits(1);
+        let credit = CREDIT;
         let open = OpenRequest {
             stream: STREAM,
             task,

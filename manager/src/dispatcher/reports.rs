@@ -128,7 +128,9 @@ impl Service {
     }
 
     fn gather(&mut self, first: Submission) -> (Vec<(NodeId, TaskReport)>, Vec<CommitSender>) {
-        let (mut reports, mut waiter, mut bytes) = (Vec::new(), Vec::new(), 0);
+        let mut reports = Vec::new();
+        let mut waiter = Vec::new();
+        let mut bytes = 0;
         let mut next = Some(first);
         while let Some(submission) = next {
             bytes += submission.bytes;

@@ -77,7 +77,8 @@ impl RouteTables {
 
     /// Shares unchanged parts with the table before, so they are compared quickly.
     fn build(&self, state: &State, before: &RouteTable) -> RouteTable {
-        let (routing, mut secrets) = (state.routing(), BTreeMap::new());
+        let routing = state.routing();
+        let mut secrets = BTreeMap::new();
         let mut table = RouteTable {
             settings: routing.settings.proxy.clone(),
             ..RouteTable::default()
@@ -169,12 +170,11 @@ impl RouteTables {
         service: &RoutedService,
         room: &mut usize,
     ) -> BTreeMap<String, String> {
-        let names = BTreeSet::from_iter(
-            service
-                .rules
-                .iter()
-                .filter_map(|rule| rule.forward.error_page.as_ref()),
-        );
+        let names: BTreeSet<_> = service
+            .rules
+            .iter()
+            .filter_map(|rule| rule.forward.error_page.as_ref())
+            .collect();
         let pages = names.into_iter().filter_map(|name| {
             let page = read_page(&self.content(state, FileKind::Config, name).ok()?).ok()?;
             *room = room.checked_sub(page.len())?;

@@ -386,7 +386,9 @@ impl Session {
             .map(TaskReport::try_from)
             .collect();
         let reports = reports.map_err(|error| status::malformed(&error))?;
-        let (batcher, node, sequence) = (self.batcher.clone(), self.node, message.sequence);
+        let batcher = self.batcher.clone();
+        let node = self.node;
+        let sequence = message.sequence;
         self.unsettled.push_back(
             async move {
                 batcher
@@ -418,7 +420,8 @@ impl Session {
     }
 
     fn check(&mut self) -> Result<(), Status> {
-        let (node, down) = (self.node, self.down.borrow_and_update().clone());
+        let node = self.node;
+        let down = self.down.borrow_and_update().clone();
         let shutting_down = self.shutting_down.borrow_and_update().clone();
         let (next, orders, timing, routes) = self
             .replica

@@ -58,7 +58,8 @@ impl SharedViews {
                     same.unwrap_or_else(|| Arc::new(service)),
                 )
             });
-            (*known, *view) = (basis, services.collect());
+            *known = basis;
+            *view = services.collect();
         }
         view.clone()
     }

@@ -349,7 +349,9 @@ impl NodeVolumes {
                 task.is_some_and(|task| task.node_id == Some(self.node))
             };
             let running = running.iter().filter_map(|id| id.parse().ok());
-            Vec::from_iter(unreported::in_use(state, running.filter(is_own)))
+            unreported::in_use(state, running.filter(is_own))
+                .into_iter()
+                .collect::<Vec<_>>()
         });
         for names in names.chunks(NAMES_MAX) {
             let names = names.to_vec();
@@ -394,7 +396,8 @@ impl NodeVolumes {
         if !state.uses_provenance() {
             return BTreeMap::new();
         }
-        let (known, mut all) = (state.volumes(), host_storage::all(state));
+        let known = state.volumes();
+        let mut all = host_storage::all(state);
         let admitted = &mut self.latest().admitted;
         admitted.retain(|name, (_, at)| at.elapsed() < ADMISSION_MAX && known.get(name).is_none());
         for (name, (storage, _)) in admitted {

@@ -325,7 +325,8 @@ impl Store {
 
     /// Returns at most `most` events from a position on.
     fn range(&self, from: Position, most: usize) -> Result<Vec<Row>, StoreError> {
-        let (from, to) = (key(from), FORMAT_KEY.to_owned());
+        let from = key(from);
+        let to = FORMAT_KEY.to_owned();
         if from >= to {
             return Ok(Vec::new());
         }

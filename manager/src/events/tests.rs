@@ -30,7 +30,8 @@ fn open(dir: &tempfile::TempDir) -> History {
 
 /// Returns the commands of all events, and the floor.
 async fn all(history: &History) -> (Vec<u64>, (Position, Timestamp)) {
-    let (mut commands, mut after) = (Vec::new(), Position::default());
+    let mut commands = Vec::new();
+    let mut after = Position::default();
     loop {
         let page = history.read(after).await.expect("a history");
         let Some(last) = page.events.last() else {
@@ -202,7 +203,9 @@ fn events_return_to_the_disk_once_and_with_their_floor() {
         disk.keep(3).unwrap();
         drop(disk);
         let mut memory = store::Store::in_memory();
-        memory.add(&Vec::from_iter((2..=last).map(event))).unwrap();
+        memory
+            .add(&(2..=last).map(event).collect::<Vec<_>>())
+            .unwrap();
         drop(memory.merged_into(dir.path()).unwrap());
 
         let mut disk = store::Store::open(dir.path()).unwrap();

@@ -54,7 +54,8 @@ impl Writer {
 
     pub(super) fn run(mut self, mut orders: mpsc::Receiver<WriterRequest>, waiting: &AtomicUsize) {
         self.publish();
-        let (mut next, mut due) = (None, Instant::now());
+        let mut next = None;
+        let mut due = Instant::now();
         while let Some(order) = next.take().or_else(|| self.next_order(&mut orders, due)) {
             self.return_to_disk();
             match order {

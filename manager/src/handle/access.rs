@@ -117,7 +117,8 @@ impl Handle {
 
     /// The call does not wait for the entry.
     pub(crate) fn note_use(&self, token: &AccessToken) {
-        let (id, now) = (token.id, self.platform.clock.now());
+        let id = token.id;
+        let now = self.platform.clock.now();
         self.access
             .used_at
             .locked()
@@ -125,9 +126,8 @@ impl Handle {
         if self.replica.leading().is_none() || !self.replica.read(State::uses_provenance) {
             return;
         }
-        let (mut proposed, is_recent) = (self.access.use_proposed_at.locked(), |at| {
-            now.since(at) < USE_PRECISION
-        });
+        let mut proposed = self.access.use_proposed_at.locked();
+        let is_recent = |at| now.since(at) < USE_PRECISION;
         if !token
             .used_at
             .max(proposed.get(&id).copied())
@@ -135,7 +135,8 @@ impl Handle {
         {
             proposed.retain(|_, at| is_recent(*at));
             proposed.insert(id, now);
-            let (replica, stop) = (self.replica.clone(), self.streams.stop().clone());
+            let replica = self.replica.clone();
+            let stop = self.streams.stop().clone();
             self.streams.spawn(self.platform.run(async move {
                 stop.run_until_cancelled(replica.propose(AccessCommand::NoteUse { id }.into()))
                     .await;
@@ -158,7 +159,8 @@ impl Handle {
 
     /// Returns when the calls of this token have to end, with the reason.
     pub async fn revoked(&self, id: TokenId, client: &str) -> Status {
-        let (mut changes, mut led_at) = (self.replica.changes(), Instant::now());
+        let mut changes = self.replica.changes();
+        let mut led_at = Instant::now();
         loop {
             if let Err(why) = self
                 .replica

@@ -12,7 +12,7 @@ pub(crate) fn digest(variants: &[ImageVariant]) -> String {
     if let [only] = variants {
         return only.config.clone();
     }
-    let configs = String::from_iter(variants.iter().map(|one| one.config.as_str()));
+    let configs: String = variants.iter().map(|one| one.config.as_str()).collect();
     format!("sha256:{}", digest_of(configs.as_bytes()))
 }
 

@@ -106,13 +106,12 @@ impl OperationRunner {
 
     async fn lead(&self, term: Option<muster_types::version::Term>) {
         let mut ids = RandomIds(Arc::clone(&self.platform.random));
-        let (mut round, mut check_at, mut expire_at) = (
-            Round::default(),
-            Instant::now(),
-            Instant::now() + EXPIRY_INTERVAL,
-        );
+        let mut round = Round::default();
+        let mut check_at = Instant::now();
+        let mut expire_at = Instant::now() + EXPIRY_INTERVAL;
         while term.is_some() && self.replica.leading() == term {
-            let (liveness, now) = (self.leases.liveness(), self.platform.clock.now());
+            let liveness = self.leases.liveness();
+            let now = self.platform.clock.now();
             let commands = self.replica.read(|state| {
                 let view = ClusterView {
                     state,
@@ -211,7 +210,8 @@ impl OperationRunner {
             let Some(job) = self.job(state, row, None, round) else {
                 continue;
             };
-            let (id, host) = (job.id.clone(), Arc::clone(&self.host));
+            let id = job.id.clone();
+            let host = Arc::clone(&self.host);
             let of_state = row.spec.volumes.is_empty().then(|| {
                 self.back_up_state(job.clone(), row.spec.store().unwrap_or_default().to_owned())
             });
@@ -241,12 +241,11 @@ impl OperationRunner {
         mut job: v1::VolumeJob,
         store: String,
     ) -> impl Future<Output = v1::VolumeJobStatus> + use<> {
-        let (replica, host) = (self.replica.clone(), Arc::clone(&self.host));
-        let (key, down, now) = (
-            self.cluster_key.clone(),
-            self.leases.down_now(),
-            self.platform.clock.now(),
-        );
+        let replica = self.replica.clone();
+        let host = Arc::clone(&self.host);
+        let key = self.cluster_key.clone();
+        let down = self.leases.down_now();
+        let now = self.platform.clock.now();
         async move {
             let copier = EngineImageCopier {
                 replica: &replica,
@@ -268,11 +267,10 @@ impl OperationRunner {
                     "the store still has a former password; run `muster cluster rotate-keys`",
                 );
             }
-            job.images = Vec::from_iter(
-                images::needed(&state)
-                    .into_iter()
-                    .map(|image| show(&state, image)),
-            );
+            job.images = images::needed(&state)
+                .into_iter()
+                .map(|image| show(&state, image))
+                .collect::<Vec<_>>();
             let encode = move || {
                 let mut bytes = Vec::new();
                 backup::write(&mut bytes, &state, &key, now)
@@ -392,11 +390,11 @@ impl OperationRunner {
         // The files at a path of the host stay, with the record that they are superseded.
         let is_kept = muster_core::volumes::host_storage::of(state, &copy.name).is_some();
         let session = session.filter(|_| !is_kept);
-        let (request, is_member) = (
-            Request::Expire(expiry(state, copy)),
-            state.node(copy.node).is_some(),
-        );
-        let (replica, sessions, copy) = (self.replica.clone(), self.sessions.clone(), copy.clone());
+        let request = Request::Expire(expiry(state, copy));
+        let is_member = state.node(copy.node).is_some();
+        let replica = self.replica.clone();
+        let sessions = self.sessions.clone();
+        let copy = copy.clone();
         round.requests.spawn(platform::inherit(async move {
             let is_gone = match session {
                 Some(session) => {

@@ -149,7 +149,8 @@ impl RouteKeeper {
 
     /// Returns when this manager no longer leads, and aborts its jobs.
     async fn lead(self: &Arc<Self>) {
-        let (began, mut jobs) = (Instant::now(), JoinSet::new());
+        let began = Instant::now();
+        let mut jobs = JoinSet::new();
         let mut running: BTreeMap<String, (bool, AbortHandle)> = BTreeMap::new();
         let mut next_lookups = BTreeMap::<String, Instant>::new();
         while self.replica.leading().is_some() {
@@ -158,7 +159,8 @@ impl RouteKeeper {
             }
             next_lookups.retain(|_, at| Instant::now() < *at);
             running.retain(|_, (_, job)| !job.is_finished());
-            let (state, now) = (self.replica.read(State::clone), self.platform.clock.now());
+            let state = self.replica.read(State::clone);
+            let now = self.platform.clock.now();
             let mut acme_jobs = running.values().filter(|(is_acme, _)| *is_acme).count();
             for (work, host, row) in
                 certificates::due(state.routing(), &self.tables.of(&state), now)
@@ -251,13 +253,12 @@ impl RouteKeeper {
                         .map(|(error, _)| (error, self.platform.clock.now()));
                 }
                 CertificateWork::SignLocally | CertificateWork::SignStandIn => {
-                    let (root, now) = (
-                        local_root(&self.replica, cluster_key, &self.platform).await?,
-                        self.platform.clock.now(),
-                    );
+                    let root = local_root(&self.replica, cluster_key, &self.platform).await?;
+                    let now = self.platform.clock.now();
                     let signed = ca::routes::sign_locally(cluster_key, &root, &host, now)?;
                     if work == CertificateWork::SignStandIn {
-                        (row.renew_at, row.issued) = (signed.not_before, Some(signed));
+                        row.renew_at = signed.not_before;
+                        row.issued = Some(signed);
                     } else {
                         row.succeed(signed, now);
                     }

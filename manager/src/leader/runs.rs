@@ -35,7 +35,8 @@ pub(crate) struct RunStarter {
 
 impl RunStarter {
     pub(crate) async fn run(self, stop: CancellationToken) {
-        let (mut changes, mut term) = (self.replica.changes(), None);
+        let mut changes = self.replica.changes();
+        let mut term = None;
         stop.run_until_cancelled(async {
             loop {
                 changes.mark_unchanged();
@@ -56,7 +57,8 @@ impl RunStarter {
 
     /// Returns the time until the next pass.
     async fn pass(&self) -> Duration {
-        let (down, now) = (self.leases.down_now(), self.platform.clock.now());
+        let down = self.leases.down_now();
+        let now = self.platform.clock.now();
         let (agenda, abandoned) = self
             .replica
             .read(|state| (runs::agenda(state, &down, now), self.abandoned(state)));

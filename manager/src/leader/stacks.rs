@@ -50,7 +50,8 @@ impl Deployer {
 
     /// Returns when this term is over.
     async fn lead(&self) {
-        let (term, began) = (self.replica.leading(), Instant::now());
+        let term = self.replica.leading();
+        let began = Instant::now();
         let mut driver = DeploymentDriver::default();
         let mut ids = RandomIds(Arc::clone(&self.platform.random));
         while term.is_some() && self.replica.leading() == term {
@@ -59,7 +60,8 @@ impl Deployer {
                 let _timed_out = timeout(IDLE_INTERVAL, self.wake.notified()).await;
                 continue;
             }
-            let (liveness, now) = (self.leases.liveness(), self.platform.clock.now());
+            let liveness = self.leases.liveness();
+            let now = self.platform.clock.now();
             let commands = self.replica.read(|state| {
                 let view = ClusterView {
                     state,

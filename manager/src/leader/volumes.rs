@@ -135,7 +135,8 @@ impl Surveyor {
                 continue;
             };
             self.running.insert(volumes.node);
-            let (volumes, replica) = (Arc::clone(volumes), self.replica.clone());
+            let volumes = Arc::clone(volumes);
+            let replica = self.replica.clone();
             self.surveys.spawn(platform::inherit(async move {
                 if let Err(error) = volumes.survey(&replica, names, false).await {
                     tracing::debug!(node = %volumes.node, error, "the node's volumes are unknown");
@@ -169,7 +170,8 @@ impl Surveyor {
     /// Returns the names for the node's next survey if one is due. No names stand for all.
     fn due(&self, volumes: &NodeVolumes) -> Option<Vec<String>> {
         self.replica.read(|state| {
-            let (known, mut latest) = (state.volumes(), volumes.latest());
+            let known = state.volumes();
+            let mut latest = volumes.latest();
             let has_data = state.uses_provenance() || known.pinned().next().is_some();
             if latest
                 .surveyed_at
@@ -190,9 +192,12 @@ impl Surveyor {
                     state.uses_provenance() && latest.superseded.get(&volume.name) != Some(marker)
                 });
             let due = unclaimed.chain(earlier.map(|(volume, _)| volume));
-            Some(Vec::from_iter(BTreeSet::from_iter(
-                due.map(|volume| volume.name.clone()),
-            )))
+            Some(
+                due.map(|volume| volume.name.clone())
+                    .collect::<BTreeSet<_>>()
+                    .into_iter()
+                    .collect::<Vec<_>>(),
+            )
             .filter(|names| !names.is_empty())
         })
     }

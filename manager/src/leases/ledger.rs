@@ -94,7 +94,8 @@ impl Ledger {
             .collect();
         *self = Self::default();
         self.liveness.begin(now.state);
-        let (begun, ticked) = (now, now);
+        let begun = now;
+        let ticked = now;
         self.leading = Some(LeaderState {
             timing,
             begun,

@@ -217,7 +217,8 @@ async fn replicate(
 ) -> Result<Replication, OpenError> {
     let failure = opened.log.failure().clone();
     let appended = opened.log.appended();
-    let (snapshots, transport) = (opened.snapshots, platform.transport.clone());
+    let snapshots = opened.snapshots;
+    let transport = platform.transport.clone();
     let dir = platform.disk.history(&storage::dir(&config.data_dir));
     // It is outside of the manager's directory, which a recovery and a demotion remove.
     let audit = dir.as_ref().map(|_| {
@@ -298,7 +299,8 @@ pub(super) async fn start(
         appended,
     } = replicate(&config, &platform, settings, opened).await?;
     let clock: Arc<dyn Clock> = Arc::new(StateClock::new(platform.clock.clone(), shared.clone()));
-    let (stop, mut tasks) = (CancellationToken::new(), JoinSet::new());
+    let stop = CancellationToken::new();
+    let mut tasks = JoinSet::new();
     let (disk_space, disk_watcher) =
         disk_watch::new(platform.disk.clone(), config.data_dir.clone(), store);
     let (leading, leadership, quorum_contact) =

@@ -105,7 +105,8 @@ mod tests {
 
     #[test]
     fn an_address_that_failed_too_often_waits_and_others_do_not() {
-        let (mut table, now) = (AttemptTable::default(), Instant::now());
+        let mut table = AttemptTable::default();
+        let now = Instant::now();
         for _ in 1..FAILED_MAX {
             table.failed(address(1), now);
         }
@@ -127,7 +128,8 @@ mod tests {
 
     #[test]
     fn the_table_is_bounded_and_one_host_is_one_address() {
-        let (mut table, now) = (AttemptTable::default(), Instant::now());
+        let mut table = AttemptTable::default();
+        let now = Instant::now();
         for number in 0..u32::try_from(ADDRESSES_MAX * 2).expect("small") {
             table.failed(address(number), now + Duration::from_micros(number.into()));
         }

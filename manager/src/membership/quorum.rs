@@ -43,10 +43,8 @@ pub(crate) fn without(managers: &Managers, leaving: NodeId) -> Result<(), Quorum
             .iter()
             .filter(|(node, manager)| manager.voter && **node != leaving)
     };
-    let (left, up) = (
-        voters().count(),
-        voters().filter(|(_, manager)| manager.reachable).count(),
-    );
+    let left = voters().count();
+    let up = voters().filter(|(_, manager)| manager.reachable).count();
     let needed = left / 2 + 1;
     match left {
         0 => Err(QuorumLost::NobodyLeft { node: leaving }),

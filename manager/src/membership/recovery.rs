@@ -107,11 +107,9 @@ pub async fn found(
 /// Replaces the current store with the new one. After a crash, a repeated call continues where the
 /// first one stopped. Once complete, it does nothing.
 pub fn put_in_place(data_dir: &Path) -> Result<(), RecoveryError> {
-    let (new, present, former) = (
-        data_dir.join(NEW),
-        storage::dir(data_dir),
-        data_dir.join(FORMER),
-    );
+    let new = data_dir.join(NEW);
+    let present = storage::dir(data_dir);
+    let former = data_dir.join(FORMER);
     if !new.exists() {
         return Ok(());
     }

@@ -192,7 +192,7 @@ fn paragraphs(incidents: &[Incident<'_>], due: &Notification) -> Vec<(String, bo
                 next_step.map(|step| cut(&format!("  Next step: {step}"), REASON_BYTES_MAX)),
             ];
             paragraphs.push((
-                Vec::from_iter(lines.into_iter().flatten()).join("\n"),
+                lines.into_iter().flatten().collect::<Vec<_>>().join("\n"),
                 problem != incident.root,
             ));
         }
@@ -218,12 +218,16 @@ fn fit(all: Vec<(String, bool)>, room: usize) -> Vec<String> {
         .filter(|(_, is_effect)| !is_effect)
         .map(|(text, _)| text.len() + 1)
         .sum();
-    let (count, mut used) = (all.len(), [0, of_others]);
-    let mut paragraphs = Vec::from_iter(all.into_iter().filter_map(|(text, is_effect)| {
-        let bytes = &mut used[usize::from(is_effect)];
-        *bytes += text.len() + 1;
-        (*bytes <= room).then_some(text)
-    }));
+    let count = all.len();
+    let mut used = [0, of_others];
+    let mut paragraphs: Vec<_> = all
+        .into_iter()
+        .filter_map(|(text, is_effect)| {
+            let bytes = &mut used[usize::from(is_effect)];
+            *bytes += text.len() + 1;
+            (*bytes <= room).then_some(text)
+        })
+        .collect();
     if paragraphs.len() < count {
         paragraphs.push(format!(
             "and {} more; see `muster status`",
@@ -247,7 +251,7 @@ fn card(title: &str, text: &str, link: Option<String>) -> Value {
     json!({"type": "message", "attachments": [{
         "contentType": "application/vnd.microsoft.card.adaptive",
         "content": {
-            "type": "AdaptiveCard", "version": "1.4", "body": Vec::from_iter(blocks), "actions": action.as_slice(),
+            "type": "AdaptiveCard", "version": "1.4", "body": blocks.into_iter().collect::<Vec<_>>(), "actions": action.as_slice(),
         },
     }]})
 }

@@ -76,14 +76,13 @@ pub(crate) async fn post(
         .timeout(POST_TIMEOUT)
         .redirect(reqwest::redirect::Policy::none())
         .build();
-    let (client, url) = (
-        client.map_err(|error| error.to_string())?,
-        url(handle, webhook)?,
-    );
+    let client = client.map_err(|error| error.to_string())?;
+    let url = url(handle, webhook)?;
     let cluster = handle
         .replica
         .read(|state| ClusterLabel::of(state, handle.config.cluster_id.to_string()));
-    let (mut rejected, mut result) = (None, Ok(()));
+    let mut rejected = None;
+    let mut result = Ok(());
     for (bytes, problems) in &SIZES[usize::from(webhook.format == WebhookFormat::Discord)..] {
         if webhook.format == WebhookFormat::Json {
             due.truncate(*problems);
@@ -141,7 +140,7 @@ async fn rejection(mut response: reqwest::Response, url: &reqwest::Url) -> PostF
                 word
             }
         });
-        let text = Vec::from_iter(words).join(" ");
+        let text = words.into_iter().collect::<Vec<_>>().join(" ");
         reason += &format!(" ({})", cut(&text, EXPLANATION_BYTES_MAX));
     }
     PostFailure {

@@ -70,7 +70,8 @@ const WINDOW_BYTES: u32 = 2 << 20;
 /// Returns a channel that connects with the first call, and again with the first call after a
 /// break.
 pub(crate) fn channel(connect: &Arc<dyn Connect>, peer: &Peer, ping_max: Duration) -> Channel {
-    let (connect, peer) = (connect.clone(), peer.clone());
+    let connect = connect.clone();
+    let peer = peer.clone();
     let ping_max = ping_max * connect.timeout_factor();
     let connector = tower::service_fn(move |_uri: Uri| {
         connected(

@@ -65,7 +65,8 @@ impl Slowdown {
     /// Returns the factor that at least two recent episodes call for, or 1.
     #[must_use]
     pub fn factor(&self) -> u32 {
-        let (mut worst, mut second) = (1, 1);
+        let mut worst = 1;
+        let mut second = 1;
         for episode in self.0.locked().iter() {
             if episode.began.elapsed() < WINDOW {
                 second = second.max(episode.factor.min(worst));

@@ -93,7 +93,8 @@ impl Service {
                         .wait_for(|now| part(now) != ElectionRole::None)
                         .await
                         .ok()?;
-                    (since, has_stood) = (Instant::now(), false);
+                    since = Instant::now();
+                    has_stood = false;
                 }
                 ElectionRole::Alone => {
                     self.raft.trigger().elect().await.ok()?;
@@ -105,7 +106,8 @@ impl Service {
                 ElectionRole::Voter => {
                     let last_seen = self.contact.leader();
                     if last_seen > since {
-                        (since, has_stood) = (last_seen, false);
+                        since = last_seen;
+                        has_stood = false;
                     }
                     sleep_until(since + self.random.duration(self.range(has_stood))).await;
                     // The slowdown may have grown meanwhile.
@@ -119,7 +121,8 @@ impl Service {
                         && part(&metrics.borrow_and_update()) == ElectionRole::Voter
                     {
                         self.stand(since).await?;
-                        (since, has_stood) = (Instant::now(), true);
+                        since = Instant::now();
+                        has_stood = true;
                     }
                 }
             }
@@ -135,7 +138,8 @@ impl Service {
                 election_range(self.timeout, slowdown)
             }
         };
-        let (plain, slow) = (range(&Slowdown::default()), range(self.contact.slowdown()));
+        let plain = range(&Slowdown::default());
+        let slow = range(self.contact.slowdown());
         let size = stretch(self.shared.read(|state| state.nodes().len()));
         let range = slow.start.max(plain.start * size)..slow.end.max(plain.end * size);
         // A leader with a full disk takes only removals, so managers with room go first.

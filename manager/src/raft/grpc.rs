@@ -382,7 +382,8 @@ mod tests {
         let grpc = Grpc::new(Arc::new(NoConnector));
         let link = |number| grpc.link(&node(number).peer, SizeClass::Short);
         let is_same = |one: &Link, other: &Link| Arc::ptr_eq(&one.last_seen, &other.last_seen);
-        let (first, second) = (link(1), link(2));
+        let first = link(1);
+        let second = link(2);
         assert!(
             is_same(&first, &link(1)) && is_same(&second, &link(2)),
             "nodes without a Raft id share nothing"

@@ -291,7 +291,8 @@ impl SnapshotReceiver {
         // Only the newest two of the kept snapshots stay, and the one being installed must be among
         // them. So there is one installation at a time.
         let _alone = installing.one.lock().await;
-        let (file, offered) = (self.file.file(), self.offer.meta.clone());
+        let file = self.file.file();
+        let offered = self.offer.meta.clone();
         let kept = snapshots
             .run(move |snapshots| snapshots.keep(&file, &offered))
             .await;

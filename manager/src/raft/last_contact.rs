@@ -52,7 +52,8 @@ struct FollowerAck {
 
 impl LastContact {
     pub(crate) fn new(slowdown: Slowdown) -> Self {
-        let (responses, followed) = (BTreeMap::new(), BTreeMap::new());
+        let responses = BTreeMap::new();
+        let followed = BTreeMap::new();
         let times = Mutex::new(ContactTimes {
             leader: Instant::now(),
             appends: BTreeMap::new(),
@@ -272,13 +273,11 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_follower_of_an_earlier_term_does_not_back_a_later_leader() {
         let contact = LastContact::new(Slowdown::default());
-        let (sets, later) = (
-            [set([1, 2, 3])],
-            LeaderId {
-                term: 5,
-                node_id: 1,
-            },
-        );
+        let sets = [set([1, 2, 3])];
+        let later = LeaderId {
+            term: 5,
+            node_id: 1,
+        };
         contact.follows(2, LEADER, Instant::now());
         assert_eq!(contact.quorum_contact(1, later, &sets), None);
         contact.follows(2, later, Instant::now());

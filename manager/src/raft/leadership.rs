@@ -208,8 +208,8 @@ pub(crate) fn new(
     contact: LastContact,
     timeout: ElectionTimeout,
 ) -> (Service, watch::Receiver<Leadership>, QuorumContact) {
-    let ((leadership, led), (quorum_contact, reported)) =
-        (watch::channel(Leadership::default()), watch::channel(None));
+    let (leadership, led) = watch::channel(Leadership::default());
+    let (quorum_contact, reported) = watch::channel(None);
     let confirmed = QuorumContact {
         metrics: raft.metrics(),
         contact: contact.clone(),
@@ -248,10 +248,8 @@ impl Service {
     }
 
     fn publish(&self, metrics: &Metrics) {
-        let (now, confirmed) = (
-            Leadership::of(metrics, &self.contact, self.timeout),
-            latest_contact(metrics, &self.contact),
-        );
+        let now = Leadership::of(metrics, &self.contact, self.timeout);
+        let confirmed = latest_contact(metrics, &self.contact);
         self.leadership.send_if_modified(|held| {
             let changed = *held != now;
             if changed {
@@ -275,10 +273,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_leader_has_caught_up_after_an_entry_of_its_term_and_while_others_follow() {
-        let (contact, vote) = (
-            LastContact::new(Slowdown::default()),
-            Vote::new_committed(4, 1),
-        );
+        let contact = LastContact::new(Slowdown::default());
+        let vote = Vote::new_committed(4, 1);
         let group = Membership::new(vec![BTreeSet::from([1, 2, 3])], None);
         let metrics = Metrics {
             vote,

@@ -167,7 +167,8 @@ impl Members {
     pub async fn probe_group(&self) -> Group {
         let started = Instant::now();
         loop {
-            let (mut group, waited) = (self.now(), started.elapsed());
+            let mut group = self.now();
+            let waited = started.elapsed();
             let missed = |id: &u64| {
                 group
                     .silence
@@ -373,13 +374,11 @@ impl Members {
             })
         });
         let calls = targets.map(|target| {
-            let (network, ballot) = (
-                self.network.clone(),
-                Ballot {
-                    vote_request: vote_request.clone(),
-                    why: Candidacy::PreVote,
-                },
-            );
+            let network = self.network.clone();
+            let ballot = Ballot {
+                vote_request: vote_request.clone(),
+                why: Candidacy::PreVote,
+            };
             async move {
                 let sent = Instant::now();
                 let response = network.call(&target, Call::Vote, ballot).await;

@@ -119,7 +119,9 @@ impl Link {
     async fn heartbeat(&mut self, request: Append) -> Result<Appended, TransportError> {
         let was_overdue = std::mem::replace(&mut self.is_overdue, true);
         if was_overdue && (self.probe.as_ref()).is_none_or(AbortOnDropHandle::is_finished) {
-            let (network, target, vote) = (self.network.clone(), self.target.clone(), request.vote);
+            let network = self.network.clone();
+            let target = self.target.clone();
+            let vote = request.vote;
             let probe = async move {
                 // `append` records the response.
                 let _ = timeout(PROBE_MAX, network.append(&target, empty_append(vote))).await;
@@ -132,12 +134,14 @@ impl Link {
     }
 
     async fn carry(&mut self, request: Append, last: LogId) -> Result<Appended, TransportError> {
-        let (vote, prev, leader_commit) =
-            (request.vote, request.prev_log_id, request.leader_commit);
+        let vote = request.vote;
+        let prev = request.prev_log_id;
+        let leader_commit = request.leader_commit;
         self.load.take_if(|load| !load.begins(&request));
         let is_of_before = self.load.is_some();
         let outlasts_cut = self.failed_at == Some((vote, prev));
-        let (network, target) = (self.network.clone(), self.target.clone());
+        let network = self.network.clone();
+        let target = self.target.clone();
         let load = self.load.get_or_insert_with(|| {
             let sending =
                 async move { network.append_beating(&target, request, outlasts_cut).await };
@@ -222,7 +226,8 @@ impl RaftNetworkFactory<TypeConfig> for Network {
 impl Network {
     /// Sends an append, and records the member as a follower if its response shows that it follows.
     async fn append(&self, target: &Target, request: Append) -> Result<Appended, TransportError> {
-        let (leader_id, sent) = (*request.vote.leader_id(), Instant::now());
+        let leader_id = *request.vote.leader_id();
+        let sent = Instant::now();
         let has_entries = !request.entries.is_empty();
         let message = wire::encode(&self.peers.seal(target.raft_id, request))?;
         let response = self.deliver(target, Call::Append, message).await;
@@ -447,7 +452,8 @@ impl RaftNetwork<TypeConfig> for Link {
         _option: RPCOption,
     ) -> Result<SnapshotTaken, StreamingError<TypeConfig, Fatal<u64>>> {
         let send = async {
-            let (snapshots, file) = (&self.network.snapshots, snapshot.snapshot.clone());
+            let snapshots = &self.network.snapshots;
+            let file = snapshot.snapshot.clone();
             // An unreadable snapshot reports its error when its chunks are read.
             let bytes = snapshots
                 .run(move |snapshots| snapshots.bytes(&file))

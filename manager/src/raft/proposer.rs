@@ -71,7 +71,8 @@ pub(crate) struct Proposer {
 
 /// Returns the encoded size of a command, or rejects a command that is too large.
 pub(crate) fn checked_len(command: &Command) -> Result<usize, ProposeError> {
-    let (bytes, max) = (encoded_len(command), COMMAND_BYTES_MAX);
+    let bytes = encoded_len(command);
+    let max = COMMAND_BYTES_MAX;
     if bytes > max {
         return Err(ProposeError::TooLarge { bytes, max });
     }
@@ -144,7 +145,8 @@ impl Proposer {
             .max()
             .unwrap_or_else(Instant::now);
         let at = self.clock.now();
-        let (mut entries, mut responses) = (Vec::new(), ResponseSenders::new());
+        let mut entries = Vec::new();
+        let mut responses = ResponseSenders::new();
         for Proposal {
             call,
             request,
@@ -162,11 +164,9 @@ impl Proposer {
         }
         let batch = Batch::new(entries);
         debug_assert!(batch.survives_encoding(), "{batch:?} does not come back");
-        let (raft, leadership, failure) = (
-            self.raft.clone(),
-            self.leadership.clone(),
-            self.failure.clone(),
-        );
+        let raft = self.raft.clone();
+        let leadership = self.leadership.clone();
+        let failure = self.failure.clone();
         async move {
             let written = tokio::select! {
                 biased;

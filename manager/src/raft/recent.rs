@@ -100,7 +100,8 @@ impl Tail {
         let place = |index: u64| {
             usize::try_from(index.saturating_sub(first.log_id.index)).unwrap_or(usize::MAX)
         };
-        let (from, to) = (place(from), place(to));
+        let from = place(from);
+        let to = place(to);
         Some(
             self.entries
                 .iter()
@@ -278,7 +279,8 @@ mod tests {
     #[tokio::test]
     async fn the_cache_returns_the_same_entries_as_the_log() {
         let (_dir, opened) = fresh();
-        let (mut log, mut recent) = (opened.log.clone(), CachedLog::new(opened.log));
+        let mut log = opened.log.clone();
+        let mut recent = CachedLog::new(opened.log);
         let large = BYTES_MAX / 70;
         let append = |term, indexes: std::ops::Range<u64>, commands| {
             indexes.map(move |at| entry(term, at, commands))

@@ -264,7 +264,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             .await;
         let (meta, state) = installed.map_err(|why| self.snapshot_failed(&why))?;
         self.select_key(&state);
-        let (history, shared) = (self.history.clone(), Arc::clone(&self.shared));
+        let history = self.history.clone();
+        let shared = Arc::clone(&self.shared);
         // Comparing large states takes a while. The events come first so that a reader who sees
         // the new state also finds them.
         let replaced = self.snapshots.run(move |_| {
@@ -296,7 +297,8 @@ impl RaftSnapshotBuilder<TypeConfig> for Builder {
         self.audit.sync().await;
         let state = Arc::new(std::mem::take(&mut self.state));
         loop {
-            let (meta, state) = (self.meta.clone(), state.clone());
+            let meta = self.meta.clone();
+            let state = state.clone();
             match self
                 .snapshots
                 .run(move |snapshots| snapshots.save(meta, &state))

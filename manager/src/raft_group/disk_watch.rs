@@ -99,7 +99,8 @@ fn needs_full_followers(members: &Members) -> bool {
     if full.is_empty() {
         return false;
     }
-    let (group, me) = (members.now(), members.me());
+    let group = members.now();
+    let me = members.me();
     let is_full = |id: &&u64| {
         full.contains(id)
             && group

@@ -59,7 +59,8 @@ fn successors(group: &Group, me: u64) -> Vec<u64> {
 impl Succession {
     /// Returns once another manager leads.
     pub(crate) async fn hand_over(&self) -> Result<(), HandOverError> {
-        let (began, me) = (Instant::now(), self.members.me());
+        let began = Instant::now();
+        let me = self.members.me();
         if !self.members.is_leading() {
             return Err(HandOverError::NotLeader);
         }

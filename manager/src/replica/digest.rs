@@ -64,10 +64,8 @@ mod tests {
 
     #[test]
     fn the_same_state_has_the_same_digest() {
-        let (one, other) = (
-            of(&State::default()).unwrap(),
-            of(&State::default()).unwrap(),
-        );
+        let one = of(&State::default()).unwrap();
+        let other = of(&State::default()).unwrap();
         assert_eq!(one, other);
         assert_eq!((one.applied_index, one.digest.len()), (0, 64));
     }

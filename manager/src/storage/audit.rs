@@ -215,14 +215,12 @@ impl FileSeries {
                 .mode(0o700)
                 .create(path.with_file_name(""))?,
         }
-        let (mut file, mut last) = (
-            OpenOptions::new()
-                .read(true)
-                .append(true)
-                .create(true)
-                .open(path)?,
-            *b"\n",
-        );
+        let mut file = OpenOptions::new()
+            .read(true)
+            .append(true)
+            .create(true)
+            .open(path)?;
+        let mut last = *b"\n";
         file.read_at(&mut last, file.metadata()?.len().saturating_sub(1))?;
         if last != *b"\n" {
             file.write_all(b"\n")?;
@@ -231,7 +229,8 @@ impl FileSeries {
     }
 
     fn read(&self, query: &AuditQuery) -> io::Result<Vec<AuditRecord>> {
-        let (mut found, mut ids) = (Vec::new(), BTreeSet::new());
+        let mut found = Vec::new();
+        let mut ids = BTreeSet::new();
         for path in self.paths.iter().filter(|path| path.exists()) {
             for record in newest_first(&fs::read(path)?) {
                 if found.len() >= query.limit || record.index > 0 && record.at < query.since {

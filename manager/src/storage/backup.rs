@@ -195,7 +195,8 @@ mod tests {
     use super::*;
 
     fn written() -> (ClusterKey, Vec<u8>) {
-        let (key, mut bytes) = (ClusterKey::generate().unwrap(), Vec::new());
+        let key = ClusterKey::generate().unwrap();
+        let mut bytes = Vec::new();
         write(
             &mut bytes,
             &State::default(),
@@ -291,7 +292,8 @@ mod tests {
                 &CommandEntry::new(Timestamp::EPOCH, None, command),
             );
         }
-        let (key, mut sample) = (ClusterKey::from_bytes(&[7; 32]).unwrap(), Vec::new());
+        let key = ClusterKey::from_bytes(&[7; 32]).unwrap();
+        let mut sample = Vec::new();
         write(&mut sample, &state, &key, Timestamp::EPOCH).unwrap();
         sample.truncate(sample.len() - SHA256_OUTPUT_LEN);
         muster_fuzz::bytes(&[sample], |input| {

@@ -197,12 +197,15 @@ mod tests {
     /// bytes of log, snapshots would take fifty times as much as the log.
     #[test]
     fn snapshots_of_a_growing_state_take_about_as_much_as_the_log() {
-        let (mut compaction, mut newest, mut written) = (new(), None, 0);
+        let mut compaction = new();
+        let mut newest = None;
+        let mut written = 0;
         let mut size = 0;
         for index in 1..=1_000 {
             let log = index * 1_000;
             if compaction.next(newest, at(index, log), || size) == Some(CompactionStep::Snapshot) {
-                (newest, size) = (Some(index), log / 10);
+                newest = Some(index);
+                size = log / 10;
                 written += size;
             }
         }

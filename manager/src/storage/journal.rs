@@ -132,7 +132,8 @@ impl Journal {
         let locked = lock(dir, &log)?;
         let watermark = Watermark::open(dir)?;
         let contents = read_all(dir)?;
-        let (number, reached) = (contents.number, watermark.reached());
+        let number = contents.number;
+        let reached = watermark.reached();
         if number < reached {
             let what = format!(
                 "writes that were acknowledged are missing from its log (it ends at {number} of {reached})"
@@ -242,7 +243,8 @@ impl Contents {
         self.check()?;
         let number = self.number + 1;
         let segment = self.newest();
-        let (first, appended) = (segment.first(), segment.append(number, batch));
+        let first = segment.first();
+        let appended = segment.append(number, batch);
         self.failed = appended.is_err();
         let locations = appended?;
         self.number = number;
@@ -303,7 +305,8 @@ impl Contents {
     fn due(&self, segment_bytes: u64, hold_bytes: u64) -> Option<u64> {
         let valid: u64 = self.segments.iter().map(|segment| segment.valid).sum();
         let mut written: u64 = self.segments.iter().map(Segment::bytes).sum();
-        let (mut dead, mut oldest) = (0, self.segments[0].first());
+        let mut dead = 0;
+        let mut oldest = self.segments[0].first();
         for (segment, next) in self.segments.iter().zip(self.segments.iter().skip(1)) {
             let few = segment.valid <= segment_bytes / MOVED_SHARE;
             if !few && written < 2 * valid + SPARE_SEGMENTS * segment_bytes {
@@ -365,7 +368,8 @@ impl Store for Journal {
     }
 
     fn range(&self, from: &[u8], to: &[u8], bytes_max: usize) -> io::Result<Vec<Pair>> {
-        let (mut found, mut bytes) = (Vec::new(), 0);
+        let mut found = Vec::new();
+        let mut bytes = 0;
         {
             let contents = self.contents();
             for (key, place) in contents

@@ -123,7 +123,8 @@ impl Log {
         let (bounds, bytes) = check(&*store, covered).map_err(|why| rejected(why, dir))?;
         let appended = AppendedBytes::default();
         appended.add(bytes);
-        let (bounds, failure) = (Mutex::new(bounds), Failure::default());
+        let bounds = Mutex::new(bounds);
+        let failure = Failure::default();
         Ok(Self(Arc::new(Inner {
             commits,
             store,
@@ -252,7 +253,8 @@ fn each_entry(
     mut assembler: Assembler,
     mut take: impl FnMut(Entry, usize) -> Result<ControlFlow<()>, ReadError>,
 ) -> Result<(), ReadError> {
-    let (mut start, end) = (codec::key(from, 0), codec::key(to, 0));
+    let mut start = codec::key(from, 0);
+    let end = codec::key(to, 0);
     let mut size = 0;
     while start < end {
         let records = store.range(&start, &end, READ_BYTES_MAX)?;

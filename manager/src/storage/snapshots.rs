@@ -110,7 +110,8 @@ impl Snapshots {
             .and_then(|()| remove_unfinished(&*files, &dir))
             .map_err(unusable)?;
         let (newest, state) = opened.unzip();
-        let (newest, opened) = (Mutex::new(newest), Mutex::new(state));
+        let newest = Mutex::new(newest);
+        let opened = Mutex::new(state);
         Ok(Self {
             disk,
             files,

@@ -119,7 +119,8 @@ impl TestDir {
 
     /// Returns every file in the directory.
     fn contents(&self) -> BTreeMap<PathBuf, Vec<u8>> {
-        let (mut files, mut dirs) = (BTreeMap::new(), vec![self.path()]);
+        let mut files = BTreeMap::new();
+        let mut dirs = vec![self.path()];
         while let Some(dir) = dirs.pop() {
             for entry in fs::read_dir(dir).unwrap() {
                 let path = entry.unwrap().path();
@@ -578,7 +579,8 @@ async fn making_a_directory_can_be_cut_short_anywhere() {
 #[test]
 fn a_log_is_there_for_sure_before_its_marker_says_so() {
     let dir = TestDir::new();
-    let (log, marker) = (dir.path().join(journal::LOG), dir.path().join(MARKER));
+    let log = dir.path().join(journal::LOG);
+    let marker = dir.path().join(MARKER);
     let (tx, seen) = std::sync::mpsc::channel();
     watch(move |sync| {
         if let Sync::Dir(of) = sync

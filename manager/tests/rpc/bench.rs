@@ -209,10 +209,8 @@ impl Bench {
     }
 
     async fn start_with(peer: PeerIdentity, log_format: u16) -> Self {
-        let (key, node_key) = (
-            ClusterKey::generate().expect("random"),
-            NodeKey::generate().expect("random"),
-        );
+        let key = ClusterKey::generate().expect("random");
+        let node_key = NodeKey::generate().expect("random");
         let spec = ClusterSpec {
             no_new_privileges: true,
             lease: LEASE,
@@ -244,15 +242,14 @@ impl Bench {
             preflight: host.clone(),
             election_timeout: ElectionTimeout::DEFAULT,
         };
-        let (platform, begin) = (
-            Platform::of_host(Arc::new(SingleNodeTransport)),
-            Start::Cluster(begun.bootstrap),
-        );
+        let platform = Platform::of_host(Arc::new(SingleNodeTransport));
+        let begin = Start::Cluster(begun.bootstrap);
         let manager = soon("opening", Manager::open(config, platform, begin))
             .await
             .expect("opens");
         let handle = manager.handle();
-        let (stop_manager, stop_server) = (CancellationToken::new(), CancellationToken::new());
+        let stop_manager = CancellationToken::new();
+        let stop_server = CancellationToken::new();
         let mut tasks = JoinSet::new();
         let stop = stop_manager.clone();
         tasks.spawn(async move { manager.run(stop).await.expect("runs") });

@@ -85,7 +85,8 @@ async fn only_the_node_of_a_task_gets_the_credentials_for_its_image() {
     let task = agent.assigned.keys().next().expect("a task").clone();
     let dispatcher = bench.dispatcher();
     let fetch = |task_id: &str| {
-        let (mut dispatcher, task_id) = (dispatcher.clone(), task_id.to_owned());
+        let mut dispatcher = dispatcher.clone();
+        let task_id = task_id.to_owned();
         async move {
             let request = v1::FetchLoginRequest { task_id };
             let response = soon("fetch", dispatcher.fetch_login(request)).await?;

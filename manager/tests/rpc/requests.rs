@@ -68,7 +68,8 @@ async fn a_service_is_created_once() {
 #[tokio::test]
 async fn the_same_request_sent_twice_at_once_creates_one_service() {
     let bench = Bench::start().await;
-    let (mut one, mut other) = (bench.control.clone(), bench.control.clone());
+    let mut one = bench.control.clone();
+    let mut other = bench.control.clone();
     let both = async {
         tokio::join!(
             one.create_service(with_request_id(1, creation("web"))),

@@ -197,7 +197,8 @@ async fn a_session_closes_with_the_lease_that_it_began_with() {
         .expect("read")
         .into_inner();
     let mut spec = cluster.spec.expect("it has settings");
-    (spec.heartbeat_ms, spec.lease_ms) = (500, 1_500);
+    spec.heartbeat_ms = 500;
+    spec.lease_ms = 1_500;
     let request = v1::UpdateClusterRequest {
         version: cluster.version,
         spec: Some(spec),

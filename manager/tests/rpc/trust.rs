@@ -194,11 +194,10 @@ async fn a_rotation_completes_once_every_node_has_shown_a_certificate_of_the_new
         "{rejected}"
     );
 
-    let (old, new) = (
-        Some(before.root_digest.as_str()),
-        Some(begun.root_digest.as_str()),
-    );
-    let (first, second) = (JoiningHost::new(NODE.bits()).await, &newcomer);
+    let old = Some(before.root_digest.as_str());
+    let new = Some(begun.root_digest.as_str());
+    let first = JoiningHost::new(NODE.bits()).await;
+    let second = &newcomer;
     // The renewal is repeated, as after a lost response.
     for _ in 0..2 {
         for newcomer in [&first, second] {

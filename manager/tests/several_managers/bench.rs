@@ -251,7 +251,8 @@ impl TestManager {
     pub(crate) async fn create_until_purged(&self, first: u64, bytes: usize) -> u64 {
         self.propose(service_of(first, bytes)).await;
         let members = self.handle().members();
-        let (created, mut number) = (members.now().last, first);
+        let created = members.now().last;
+        let mut number = first;
         while members.now().purged < Some(created) {
             number += 1;
             assert!(number < first + 10_000, "the log is never purged");
@@ -310,7 +311,8 @@ fn identify(mut request: Request<()>) -> Result<Request<()>, Status> {
         request.extensions_mut().insert(Caller::Nobody);
     }
     if let Some(id) = request.metadata().get(CALLER) {
-        let (node_id, role) = (id.to_str().unwrap().parse().unwrap(), Role::Manager);
+        let node_id = id.to_str().unwrap().parse().unwrap();
+        let role = Role::Manager;
         let identity = PeerIdentity {
             cluster_id: CLUSTER,
             node_id,

@@ -100,7 +100,8 @@ async fn a_reader_that_moves_to_another_manager_gets_each_event_once() {
 async fn a_manager_that_does_not_lead_knows_the_last_event() {
     let bench = Bench::of(3).await;
     bench.agreed().await;
-    let (mut number, mut checked) = (0, 0);
+    let mut number = 0;
+    let mut checked = 0;
     while checked < 20 {
         number += 1;
         assert!(number < 200, "the follower always responds late");
@@ -110,7 +111,8 @@ async fn a_manager_that_does_not_lead_knows_the_last_event() {
             until: Some(u64::MAX),
             ..v1::WatchEventsRequest::default()
         };
-        let (follower, began) = (bench.one(3), Instant::now());
+        let follower = bench.one(3);
+        let began = Instant::now();
         let responses = client(follower).await.watch(request).await;
         // A follower that cannot catch up in time serves the history that it has.
         if began.elapsed() >= Duration::from_millis(500) {

@@ -186,10 +186,8 @@ async fn a_manager_whose_calls_are_rejected_comes_back_without_an_election() {
 async fn a_leader_whose_followers_have_no_room_leads_on_and_says_why_nothing_changes() {
     let bench = Bench::of(3).await;
     let leader = bench.one(1);
-    let (replica, began) = (
-        leader.handle().replica(),
-        leader.handle().replica().leading(),
-    );
+    let replica = leader.handle().replica();
+    let began = leader.handle().replica().leading();
     let mut session = Session::open(leader).await;
     for id in [2, 3] {
         bench.one(id).faults.full.store(true, Ordering::Relaxed);

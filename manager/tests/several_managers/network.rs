@@ -234,10 +234,8 @@ enum ConnectionKind {
 impl Connect for PlainConnector {
     fn connect(&self, peer: &Peer) -> BoxFuture<'static, io::Result<Stream>> {
         let other = u64::try_from(peer.node_id.bits()).unwrap();
-        let (connection, address) = (
-            self.wires.connection((self.me, other)),
-            peer.address.clone(),
-        );
+        let connection = self.wires.connection((self.me, other));
+        let address = peer.address.clone();
         let bytes_per_s = match self.carries {
             ConnectionKind::Calls => self.wires.calls_bytes_per_s(),
             ConnectionKind::Snapshots => self.wires.snapshots_bytes_per_s(),

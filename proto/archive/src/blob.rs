@@ -91,7 +91,9 @@ fn deflate_parts(content: &[u8]) -> io::Result<Vec<u8>> {
 /// The search for matches is slowest in data that has none.
 fn deflate_part(part: &[u8]) -> io::Result<Vec<u8>> {
     let strides = part.chunks(STRIDE_BYTES);
-    let sample = Vec::from_iter(strides.map(|stride| &stride[..stride.len().min(SAMPLE_BYTES)]));
+    let sample: Vec<_> = strides
+        .map(|stride| &stride[..stride.len().min(SAMPLE_BYTES)])
+        .collect();
     let sample = sample.concat();
     let shrinks = deflate(&sample, LEVEL)?.len() < sample.len() * 49 / 50;
     deflate(part, if shrinks { LEVEL } else { Compression::none() })
@@ -120,7 +122,8 @@ mod tests {
 
     /// Returns the blob's size and its content. A holder takes only one member.
     fn round_trip(layer: &[u8]) -> (usize, Vec<u8>) {
-        let (mut blob, mut content) = (Vec::new(), Vec::new());
+        let mut blob = Vec::new();
+        let mut content = Vec::new();
         as_blob(layer).unwrap().read_to_end(&mut blob).unwrap();
         let mut decoder = GzDecoder::new(blob.as_slice());
         decoder.read_to_end(&mut content).unwrap();

@@ -70,7 +70,8 @@ fn append(
     path: &Path,
     name: &Path,
 ) -> io::Result<Vec<OsString>> {
-    let (found, mut header) = (fs::symlink_metadata(path)?, Header::new_gnu());
+    let found = fs::symlink_metadata(path)?;
+    let mut header = Header::new_gnu();
     header.set_metadata(&found);
     if found.is_symlink() {
         builder.append_link(&mut header, name, fs::read_link(path)?)?;
@@ -114,7 +115,8 @@ impl CopyTarget {
         if name_of(name) != name {
             return Err(io::Error::other("the name of the copy is a path"));
         }
-        let (needs_directory, path) = (path.ends_with('/'), Path::new(path));
+        let needs_directory = path.ends_with('/');
+        let path = Path::new(path);
         let error = match open_directory(path) {
             Ok(directory) => {
                 return Ok(Self {
@@ -155,7 +157,9 @@ impl CopyTarget {
         input: impl Read,
         mut admit: impl FnMut(&OwnedFd, u64) -> io::Result<()>,
     ) -> io::Result<Vec<PathBuf>> {
-        let (mut entries, mut left_out, mut has_root) = (TarEntries::new(input), Vec::new(), false);
+        let mut entries = TarEntries::new(input);
+        let mut left_out = Vec::new();
+        let mut has_root = false;
         while let Some(entry) = entries.next_entry()? {
             let below = relative(&entry.path);
             let shown: PathBuf = self.path.components().chain(below.components()).collect();
@@ -178,9 +182,11 @@ impl CopyTarget {
 
     /// Returns the directory of an entry, and its name there.
     fn locate<'a>(&'a self, below: &'a Path) -> io::Result<(OwnedFd, &'a OsStr)> {
-        let (mut directory, mut name) = (self.directory.try_clone()?, self.name.as_os_str());
+        let mut directory = self.directory.try_clone()?;
+        let mut name = self.name.as_os_str();
         for next in below {
-            (directory, name) = (open_below(&directory, name)?, next);
+            directory = open_below(&directory, name)?;
+            name = next;
         }
         Ok((directory, name))
     }
@@ -266,10 +272,8 @@ impl CopyTarget {
         if entry.kind == EntryType::Symlink {
             sys::symlinkat(link, directory, name)?;
             if let Some((user, group)) = owner {
-                let (user, group) = (
-                    Uid::from_raw_unchecked(user),
-                    Gid::from_raw_unchecked(group),
-                );
+                let user = Uid::from_raw_unchecked(user);
+                let group = Gid::from_raw_unchecked(group);
                 sys::chownat(
                     directory,
                     name,
@@ -361,7 +365,8 @@ fn overwrite(directory: &OwnedFd, from: &OsStr, to: &OsStr) -> io::Result<()> {
             opened => Ok(File::from(opened?)),
         }
     };
-    let (mut new, mut mounted) = (open(from, OFlags::RDONLY)?, open(to, OFlags::WRONLY)?);
+    let mut new = open(from, OFlags::RDONLY)?;
+    let mut mounted = open(to, OFlags::WRONLY)?;
     let room = sys::fallocate(
         &mounted,
         sys::FallocateFlags::KEEP_SIZE,

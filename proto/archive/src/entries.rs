@@ -102,7 +102,8 @@ impl<R: Read> TarEntries<R> {
             let rest = self.content + self.padding;
             (self.skip)(&mut self.input, rest)?;
             self.position += rest;
-            (self.content, self.padding) = (0, 0);
+            self.content = 0;
+            self.padding = 0;
             let Some(header) = self.header()? else {
                 return Ok(None);
             };
@@ -132,7 +133,8 @@ impl<R: Read> TarEntries<R> {
         let mut sparse = None;
         if kind.is_gnu_sparse() {
             let (map, bytes) = SparseMap::of_header(header, &mut self.input)?;
-            (sparse, self.position) = (Some(map), self.position + bytes);
+            sparse = Some(map);
+            self.position = self.position + bytes;
         }
         let has_content = kind.is_file() || kind.is_contiguous() || kind.is_gnu_sparse();
         self.begin(if has_content { size } else { 0 })?;
@@ -152,7 +154,8 @@ impl<R: Read> TarEntries<R> {
             .checked_next_multiple_of(BLOCK)
             .filter(|end| self.position.checked_add(*end).is_some())
             .ok_or_else(|| damaged("an entry has an impossible size"))?;
-        (self.content, self.padding) = (size, padded - size);
+        self.content = size;
+        self.padding = padded - size;
         Ok(())
     }
 

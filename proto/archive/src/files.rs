@@ -84,7 +84,8 @@ pub struct ArchiveFiles<R> {
 
 impl<R: Read + Seek> ArchiveFiles<R> {
     pub fn read(archive: R) -> Result<Self> {
-        let (mut files, mut links) = (BTreeMap::new(), BTreeMap::new());
+        let mut files = BTreeMap::new();
+        let mut links = BTreeMap::new();
         let mut entries = TarEntries::seeking(archive);
         let mut names = 0;
         while let Some(entry) = entries.next_entry().map_err(of_header)? {
@@ -102,7 +103,8 @@ impl<R: Read + Seek> ArchiveFiles<R> {
                 }
                 (EntryType::Link, Some(link)) => drop(links.insert(path, inside(link))),
                 (EntryType::Regular | EntryType::Continuous, _) => {
-                    let (position, size) = (entry.position, entry.size);
+                    let position = entry.position;
+                    let size = entry.size;
                     files.insert(path, Extent { position, size });
                 }
                 _ => {}

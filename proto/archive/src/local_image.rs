@@ -92,7 +92,8 @@ fn items(value: &Value) -> std::slice::Iter<'_, Value> {
 impl IndexEntry {
     /// Returns the entry of an index's member.
     fn with(&self, member: &Value) -> Self {
-        let (mut entry, annotations) = (self.clone(), &member["annotations"]);
+        let mut entry = self.clone();
+        let annotations = &member["annotations"];
         entry
             .names
             .extend(NAME_ANNOTATIONS.map(|key| string(&annotations[key])));
@@ -164,7 +165,7 @@ fn listed(files: &mut ArchiveFiles<Arc<File>>) -> Result<Vec<ListedImage>, Archi
 fn digest_of(bytes: &[u8]) -> String {
     let digest = ring::digest::digest(&ring::digest::SHA256, bytes);
     let digits = digest.as_ref().iter().map(|byte| format!("{byte:02x}"));
-    format!("sha256:{}", String::from_iter(digits))
+    format!("sha256:{}", digits.into_iter().collect::<String>())
 }
 
 impl LocalImage {
@@ -225,8 +226,8 @@ impl LocalImage {
             }
             let layers = variant.layers.iter().zip(&image.layers);
             for (digest, path) in layers.chain([(&variant.config, &image.config)]) {
-                let (Extent { position, size }, archive) =
-                    (files.place(path)?, Arc::clone(&archive));
+                let Extent { position, size } = files.place(path)?;
+                let archive = Arc::clone(&archive);
                 self.blobs.insert(
                     digest.clone(),
                     ArchivedFile {
@@ -262,8 +263,11 @@ mod tests {
             let mut image = LocalImage::default();
             let added = image.add(File::open(path).unwrap(), "app:1");
             added.unwrap_or_else(|error| panic!("{tool}: {error}"));
-            let found =
-                BTreeSet::from_iter(image.variants.iter().map(|one| &*one.platform.architecture));
+            let found: BTreeSet<_> = image
+                .variants
+                .iter()
+                .map(|one| &*one.platform.architecture)
+                .collect();
             assert_eq!(found, architectures.split(' ').collect(), "{tool}");
             assert_eq!(image.is_in_registry, is_in_registry, "{tool}");
             for (digest, file) in &image.blobs {

@@ -101,7 +101,8 @@ impl Tree {
     /// It opens no file before it knows that all of them fit, and takes nothing of the budget if it fails.
     pub fn read(source: &Path, hollow: &[&Path], budget: &mut TreeBudget) -> io::Result<Self> {
         let root = fs::canonicalize(source).map_err(at(source))?;
-        let (mut left, mut found) = (*budget, Vec::new());
+        let mut left = *budget;
+        let mut found = Vec::new();
         let mut pending = vec![(root, PathBuf::new())];
         left.take(0)?;
         while let Some((path, name)) = pending.pop() {
@@ -133,7 +134,9 @@ impl Tree {
             } else {
                 continue;
             };
-            let (mode, uid, gid) = (stat.mode() & 0o1777, stat.uid(), stat.gid());
+            let mode = stat.mode() & 0o1777;
+            let uid = stat.uid();
+            let gid = stat.gid();
             tree.0.insert(
                 name,
                 TreeNode {
@@ -150,7 +153,13 @@ impl Tree {
 
     /// Adds a directory, with those above it, unless the path exists or is below something else than a directory.
     pub fn add_directory(&mut self, path: &Path) {
-        for above in Vec::from_iter(path.ancestors()).into_iter().rev() {
+        for above in path
+            .ancestors()
+            .into_iter()
+            .collect::<Vec<_>>()
+            .into_iter()
+            .rev()
+        {
             let node = self
                 .0
                 .entry(above.to_owned())
@@ -164,7 +173,8 @@ impl Tree {
     /// Gives root whatever everybody may read. Two people with the same read-only files then send the same archive.
     pub fn drop_needless_owners(&mut self) {
         for node in self.0.values_mut().filter(|node| node.is_public()) {
-            (node.uid, node.gid) = (0, 0);
+            node.uid = 0;
+            node.gid = 0;
         }
     }
 
@@ -176,7 +186,8 @@ impl Tree {
     pub fn pack(&self) -> io::Result<Vec<u8>> {
         let mut builder = Builder::new(GzEncoder::new(Vec::new(), Compression::new(2)));
         for (path, node) in &self.0 {
-            let (mut header, name) = (Header::new_gnu(), Path::new(".").join(path));
+            let mut header = Header::new_gnu();
+            let name = Path::new(".").join(path);
             header.set_mode(node.mode);
             header.set_uid(node.uid.into());
             header.set_gid(node.gid.into());
@@ -204,14 +215,15 @@ impl Tree {
     pub fn unpack(archive: &[u8]) -> io::Result<Self> {
         let invalid = |why: &str| io::Error::new(io::ErrorKind::InvalidData, why);
         let mut entries = TarEntries::new(GzDecoder::new(archive).take(PLAIN_BYTES_MAX));
-        let (mut tree, mut budget) = (Self::default(), TreeBudget::default());
+        let mut tree = Self::default();
+        let mut budget = TreeBudget::default();
         while let Some(entry) = entries.next_entry()? {
             budget.take(entry.size)?;
             let names = entry
                 .path
                 .components()
                 .filter(|name| *name != Component::CurDir);
-            let path = PathBuf::from_iter(names);
+            let path: PathBuf = names.into_iter().collect();
             let is_in_directory = path.parent().is_none_or(|above| {
                 let above = tree.0.get(above);
                 above.is_some_and(|above| above.content == NodeContent::Directory)
@@ -235,7 +247,9 @@ impl Tree {
                 }
                 (_, _) => return Err(invalid("the archive has a special file")),
             };
-            let (mode, uid, gid) = (entry.mode & 0o1777, entry.uid, entry.gid);
+            let mode = entry.mode & 0o1777;
+            let uid = entry.uid;
+            let gid = entry.gid;
             if tree
                 .0
                 .insert(
@@ -283,7 +297,8 @@ mod tests {
     #[test]
     fn files_arrive_with_their_modes_and_without_their_times() {
         let dir = tempfile::tempdir().unwrap();
-        let (root, long) = (dir.path(), "é long name ".repeat(15));
+        let root = dir.path();
+        let long = "é long name ".repeat(15);
         for name in ["conf/empty", "data/pg"] {
             fs::create_dir_all(root.join(name)).unwrap();
         }
@@ -295,7 +310,7 @@ mod tests {
         let _socket = std::os::unix::net::UnixListener::bind(root.join("app.sock")).unwrap();
 
         let tree = read(root).unwrap();
-        let paths = Vec::from_iter(tree.0.keys().map(|path| path.to_str().unwrap()));
+        let paths: Vec<_> = tree.0.keys().map(|path| path.to_str().unwrap()).collect();
         assert_eq!(
             paths,
             [
@@ -330,7 +345,8 @@ mod tests {
     #[test]
     fn files_past_the_limit_are_refused_and_cost_no_budget() {
         let dir = tempfile::tempdir().unwrap();
-        let (file, mut budget) = (dir.path().join("large"), TreeBudget::default());
+        let file = dir.path().join("large");
+        let mut budget = TreeBudget::default();
         let mut outcome = |length| {
             File::create(&file).unwrap().set_len(length).unwrap();
             let read = Tree::read(dir.path(), &[], &mut budget);

@@ -88,7 +88,8 @@ fn before_migration(stack: &Stack, name: &str) -> Option<String> {
 }
 
 fn waits_for(stack: &Stack, service: &str, other: &str) -> bool {
-    let (mut seen, mut next) = (BTreeSet::new(), vec![service]);
+    let mut seen = BTreeSet::new();
+    let mut next = vec![service];
     while let Some(name) = next.pop() {
         let service = stack.services.get(name).filter(|_| seen.insert(name));
         let dependencies = service.into_iter().flat_map(|one| &one.depends_on);

@@ -75,11 +75,9 @@ impl Build {
             .flatten()
             .filter(|(key, node)| !key.starts_with("x-") && !node.is_null())
         {
-            let (flags, path, flag) = (
-                &mut command.flags,
-                format!("{path}.{key}"),
-                key.replace('_', "-"),
-            );
+            let flags = &mut command.flags;
+            let path = format!("{path}.{key}");
+            let flag = key.replace('_', "-");
             let items = || node.as_list().unwrap_or(std::slice::from_ref(node)).iter();
             let mut pairs = |flag: &str| {
                 flags.extend(node.as_map().into_iter().flatten().map(|(name, value)| {
@@ -179,7 +177,8 @@ impl Build {
         inputs: &dyn ProjectInputs,
         findings: &mut Findings,
     ) {
-        let (context, at) = (self.context(dir), self.node.key);
+        let context = self.context(dir);
+        let at = self.node.key;
         if !context.is_absolute() {
             return;
         }
@@ -284,11 +283,9 @@ pub(crate) fn secrets(root: &Node, values: &ContentVariables) -> BTreeMap<String
 }
 
 fn bases(dockerfile: &str, given: Option<&Node>) -> BTreeSet<String> {
-    let (mut stages, mut arguments, mut found) = (
-        BTreeSet::from(["scratch".to_owned()]),
-        BTreeMap::new(),
-        BTreeSet::new(),
-    );
+    let mut stages = BTreeSet::from(["scratch".to_owned()]);
+    let mut arguments = BTreeMap::new();
+    let mut found = BTreeSet::new();
     let joined = dockerfile.replace("\r\n", "\n").replace("\\\n", " ");
     for line in joined.lines() {
         let words: Vec<_> = line
@@ -348,7 +345,7 @@ mod tests {
                     debian\nFROM build\nFROM scratch\nFROM a:1\nFROM $X\nfrom os import path\n# \
                     FROM b";
         assert_eq!(
-            Vec::from_iter(super::bases(text, None)),
+            super::bases(text, None).into_iter().collect::<Vec<_>>(),
             ["$X", "a:1", "debian", "node:latest"]
         );
     }

@@ -102,7 +102,8 @@ impl<'a> DotenvParser<'a, '_> {
                 "the quote of {name} is not closed; add another {quote} where the value ends"
             ));
         };
-        let (value, line) = (&inside[..end], self.line);
+        let value = &inside[..end];
+        let line = self.line;
         self.line += u32::try_from(value.matches('\n').count()).unwrap_or(u32::MAX);
         self.rest = &inside[end + 1..];
         let after = self.skip_line().trim();

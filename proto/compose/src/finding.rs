@@ -173,7 +173,8 @@ impl Findings {
     pub fn only_mistakes(mut self) -> Self {
         self.entries
             .retain(|entry| entry.level == Severity::Error && !entry.is_unsupported);
-        (self.has_errors, self.left_out) = (!self.entries.is_empty(), 0);
+        self.has_errors = !self.entries.is_empty();
+        self.left_out = 0;
         self
     }
 
@@ -337,7 +338,7 @@ fn joined(members: &[Finding]) -> Option<Finding> {
         }
         FindingKind::DataLoss | FindingKind::Other => None,
     });
-    let names = Vec::from_iter(names.collect::<BTreeSet<String>>());
+    let names: Vec<_> = names.collect::<BTreeSet<String>>().into_iter().collect();
     let listed = show::listed(&names, NAMES_MAX);
     first.text = match (&first.kind, names.len(), members.len()) {
         (FindingKind::UnsetVariable(_), 2.., _) => format!(

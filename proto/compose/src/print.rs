@@ -161,7 +161,8 @@ fn quoted(text: &str) -> String {
 }
 
 fn json(node: &Node, depth: usize, out: &mut String) {
-    let (inner, outer) = (indent(depth + 1), indent(depth));
+    let inner = indent(depth + 1);
+    let outer = indent(depth);
     match &node.value {
         Value::Null => out.push_str("null"),
         Value::Text(text) if is_literal(text) && is_json(&text.text) => out.push_str(&text.text),

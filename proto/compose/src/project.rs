@@ -189,7 +189,7 @@ impl Project {
             Dialect::Compose => discovery::normalized(&of_dir),
         };
         scope.variables.add(NAME_VARIABLE, name.unwrap_or(&of_dir));
-        let files = Vec::from_iter(files.into_iter().map(|path| (path, COMMAND_LINE)));
+        let files: Vec<_> = files.into_iter().map(|path| (path, COMMAND_LINE)).collect();
         let mut root = loader.files(&files, &scope);
         merge::settle(&mut root);
         empty::remove(&mut root);
@@ -275,7 +275,7 @@ fn check_profiles(root: &Node, chosen: &[String], findings: &mut Findings) {
         .into_iter()
         .flat_map(Map::values);
     let lists = services.filter_map(|service| service.get("profiles")?.as_list());
-    let known = BTreeSet::from_iter(lists.flatten().filter_map(Node::as_text));
+    let known: BTreeSet<_> = lists.flatten().filter_map(Node::as_text).collect();
     for name in chosen {
         if name == "*" || name.is_empty() || known.contains(name.as_str()) || findings.has_errors()
         {

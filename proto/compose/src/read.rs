@@ -84,7 +84,7 @@ impl Project {
             } else {
                 format!(
                     "all services belong to other profiles: {}; choose one with --profile",
-                    Vec::from_iter(self.inactive.keys().cloned()).join(", ")
+                    self.inactive.keys().cloned().collect::<Vec<_>>().join(", ")
                 )
             };
             findings.error(
@@ -343,7 +343,8 @@ fn cycle(stack: &Stack) -> Option<Vec<String>> {
     // From any service of the circle or behind it, a step back leads to another one. A service is
     // eventually visited again.
     let mut name = last.iter().copied().find(|name| step(name).is_some())?;
-    let (mut path, mut positions) = (Vec::new(), BTreeMap::new());
+    let mut path = Vec::new();
+    let mut positions = BTreeMap::new();
     loop {
         path.push(name.to_owned());
         if let Some(first) = positions.insert(name, path.len() - 1) {

@@ -121,7 +121,8 @@ pub(crate) fn read(written: &ContainerSpec) -> Result<Vec<FileMount>, SpecError>
                     ))
                 }),
             };
-            (mount.uid, mount.gid) = (number("UID", &target.uid)?, number("GID", &target.gid)?);
+            mount.uid = number("UID", &target.uid)?;
+            mount.gid = number("GID", &target.gid)?;
             if !target.name.is_empty() {
                 mount.target.clone_from(&target.name);
             }

@@ -140,7 +140,8 @@ fn write_attachment(network: &NetworkAttachment, ids: &dyn ObjectIds) -> Attachm
 }
 
 fn write_resources(resources: &ResourceRequirements) -> Resources {
-    let (limits, reservations) = (&resources.limits, &resources.reservations);
+    let limits = &resources.limits;
+    let reservations = &resources.reservations;
     Resources {
         limits: Some(write_limits(limits)),
         reservations: Some(Reservations {

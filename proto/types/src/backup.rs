@@ -54,7 +54,8 @@ pub fn key_generation(directory: &str) -> Option<u32> {
         return Some(1);
     }
     let (generation, tag) = directory.strip_prefix("keys-")?.split_once('-')?;
-    let (generation, tag) = (generation.parse().ok()?, u32::from_str_radix(tag, 16).ok()?);
+    let generation = generation.parse().ok()?;
+    let tag = u32::from_str_radix(tag, 16).ok()?;
     (key_directory(generation, tag) == directory).then_some(generation)
 }
 
@@ -463,7 +464,7 @@ mod tests {
     fn a_change_keeps_the_other_settings() {
         let parsed = |text: &str| {
             let pairs = text.split(' ').filter_map(|pair| pair.split_once('='));
-            policy(&Vec::from_iter(pairs.chain([("store", "s")]))).map(Option::unwrap)
+            policy(&pairs.chain([("store", "s")]).collect::<Vec<_>>()).map(Option::unwrap)
         };
         let zoned = "schedule=@daily time_zone=Europe/Berlin";
         let full = format!("{zoned} command=dump keep=last=2 verify_command=check");

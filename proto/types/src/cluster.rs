@@ -89,7 +89,8 @@ impl ClusterSpec {
 
     /// Replaces that list.
     pub fn require(&mut self, requirements: &BTreeSet<Requirement>) {
-        (self.required, self.must_survive_host_loss) = (BTreeSet::new(), false);
+        self.required = BTreeSet::new();
+        self.must_survive_host_loss = false;
         for requirement in requirements {
             match requirement {
                 Requirement::Practice(practice) => _ = self.required.insert(*practice),

@@ -127,7 +127,10 @@ mod tests {
     fn only_paths_and_disks_of_one_host_are_its_storage() {
         let volume = |options: &str| {
             let options = options.split(' ').map(|one| format!("volume-opt={one}"));
-            format!("source=db,{}", Vec::from_iter(options).join(","))
+            format!(
+                "source=db,{}",
+                options.into_iter().collect::<Vec<_>>().join(",")
+            )
         };
         let bind = |path: &str| format!("type=bind,source={path}");
         for (source, path) in [

@@ -42,7 +42,8 @@ mod tests {
 
     #[test]
     fn poisoned_locks_keep_their_data() {
-        let (mutex, rw_lock) = (Mutex::new(1), RwLock::new(2));
+        let mutex = Mutex::new(1);
+        let rw_lock = RwLock::new(2);
         let panicked = catch_unwind(|| {
             let _guards = (mutex.locked(), rw_lock.write_locked());
             panic!("poisons both locks");

@@ -111,7 +111,8 @@ impl Subnet {
 
     /// Returns the addresses that hosts can have, in order.
     pub fn hosts(self) -> impl Iterator<Item = Ipv4Addr> {
-        let (first, last) = (u32::from(self.first()), u32::from(self.last()));
+        let first = u32::from(self.first());
+        let last = u32::from(self.last());
         (first.saturating_add(1)..last).map(Ipv4Addr::from)
     }
 
@@ -474,11 +475,9 @@ mod tests {
 
     #[test]
     fn subnets_overlap_if_one_covers_the_other() {
-        let (whole, part, other) = (
-            subnet("10.0.0.0/8"),
-            subnet("10.9.0.0/16"),
-            subnet("11.0.0.0/8"),
-        );
+        let whole = subnet("10.0.0.0/8");
+        let part = subnet("10.9.0.0/16");
+        let other = subnet("11.0.0.0/8");
         assert!(whole.overlaps(part) && part.overlaps(whole) && !part.covers(whole));
         assert!(!whole.overlaps(other));
     }

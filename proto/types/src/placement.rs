@@ -61,10 +61,8 @@ impl Platform {
     /// Returns whether a node with these names of Go or of the kernel runs images of the platform.
     #[must_use]
     pub fn runs_on(&self, os: &str, architecture: &str) -> bool {
-        let (own, nodes) = (
-            go_architecture(&self.architecture),
-            go_architecture(architecture),
-        );
+        let own = go_architecture(&self.architecture);
+        let nodes = go_architecture(architecture);
         (self.os.is_empty() || self.os.eq_ignore_ascii_case(os))
             && (own.is_empty()
                 || own == nodes

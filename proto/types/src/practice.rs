@@ -152,7 +152,8 @@ fn judged(spec: &ServiceSpec) -> (ContainerSpec, u64, bool) {
     // Managers choose the pins, and know which files have placeholders.
     container.pin = None;
     for file in &mut container.files {
-        (file.pin, file.has_placeholders) = (None, false);
+        file.pin = None;
+        file.has_placeholders = false;
     }
     let memory_bytes = spec.task.resources.limits.memory_bytes;
     (container, memory_bytes, runs_once(spec))

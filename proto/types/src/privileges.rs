@@ -141,7 +141,14 @@ impl Privileges {
 
 impl fmt::Display for Privileges {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        out.write_str(&Vec::from_iter(self.list().into_iter().map(|(_, text)| text)).join(", "))
+        out.write_str(
+            &self
+                .list()
+                .into_iter()
+                .map(|(_, text)| text)
+                .collect::<Vec<_>>()
+                .join(", "),
+        )
     }
 }
 

@@ -79,7 +79,10 @@ pub fn inside_project(source: &str) -> Option<&str> {
 pub fn word(source: &str, max: usize) -> String {
     let plain = source.trim_start_matches("./").trim_start_matches('/');
     let parts = plain.split(|letter: char| !letter.is_ascii_alphanumeric());
-    let mut word = Vec::from_iter(parts.filter(|part| !part.is_empty())).join("-");
+    let mut word = parts
+        .filter(|part| !part.is_empty())
+        .collect::<Vec<_>>()
+        .join("-");
     let max = max.min(WORD_MAX);
     if word == plain && !word.is_empty() && !word.contains('-') && word.len() <= max {
         return word;

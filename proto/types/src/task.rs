@@ -208,7 +208,8 @@ impl TaskSpec {
     /// Takes the settings of [`SettingsLevel::Restrictions`] from the spec that a client without them has changed.
     pub fn keep_restrictions(&mut self, before: &TaskSpec) {
         self.is_lenient = before.is_lenient;
-        let (new, old) = (&mut self.container, &before.container);
+        let new = &mut self.container;
+        let old = &before.container;
         new.checks.clone_from(&old.checks);
         new.options.no_network = old.options.no_network;
         new.options.network_of.clone_from(&old.options.network_of);
@@ -295,7 +296,8 @@ impl Template {
     /// version that wrote an entry.
     #[must_use]
     pub fn can_keep_container_of(&self, other: &Template) -> bool {
-        let (own, others) = (&self.spec.container, &other.spec.container);
+        let own = &self.spec.container;
+        let others = &other.spec.container;
         if own.image == others.image || own.pin.is_none() {
             return self.has_container_of(other);
         }

@@ -67,7 +67,7 @@ impl Mutation {
         prop_oneof![
             1 => Just(Self::Truncate),
             2 => (1..=RANGE_BYTES_MAX).prop_map(Self::Remove),
-            3 => select(Vec::from_iter(CHARACTERS.chars())).prop_map(Self::Insert),
+            3 => select(CHARACTERS.chars().collect::<Vec<_>>()).prop_map(Self::Insert),
             2 => any::<u8>().prop_map(|byte| Self::Fill(1, byte)),
             1 => (1..=8_usize, select(vec![0, u8::MAX])).prop_map(|(length, byte)| Self::Fill(length, byte)),
             3 => select(NUMBERS).prop_map(Self::Number),

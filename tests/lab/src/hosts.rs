@@ -108,10 +108,8 @@ impl Hosts {
     }
 
     fn make_host(&self, number: usize) -> Host {
-        let (namespace, cable) = (
-            format!("{}-{number}", self.run),
-            format!("v{}-{number}", &self.run[7..]),
-        );
+        let namespace = format!("{}-{number}", self.run);
+        let cable = format!("v{}-{number}", &self.run[7..]);
         let [a, b] = self.network;
         let port = BridgePort {
             outside: None,

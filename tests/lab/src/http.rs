@@ -53,7 +53,8 @@ impl Http {
     pub fn send(&self, request: RequestBuilder) -> Result<(HeaderMap, String)> {
         self.runtime.block_on(async {
             let response = request.send().await?;
-            let (status, headers) = (response.status(), response.headers().clone());
+            let status = response.status();
+            let headers = response.headers().clone();
             let body = response.text().await?;
             anyhow::ensure!(status.is_success(), "{status}: {}", body.trim());
             Ok((headers, body))

@@ -153,7 +153,8 @@ impl Cluster {
     }
 
     fn hand_over(&self, host: usize) {
-        let (raft_id, trace) = (self.hosts[host].raft_id, self.world.trace.clone());
+        let raft_id = self.hosts[host].raft_id;
+        let trace = self.world.trace.clone();
         if let Some(leader) = self.leader() {
             tokio::spawn(async move {
                 let requested = leader

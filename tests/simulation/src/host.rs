@@ -102,7 +102,8 @@ impl Host {
     #[must_use]
     pub fn new(world: World, raft_id: u64, clock: SkewedClock) -> Self {
         let chance = SeededRng::new(world.seed, &format!("host {raft_id}"));
-        let (clock, platter) = (Arc::new(clock), Arc::default());
+        let clock = Arc::new(clock);
+        let platter = Arc::default();
         Self {
             raft_id,
             clock,
@@ -181,7 +182,8 @@ impl Host {
             trace,
             invariants,
         } = self.world.clone();
-        let (raft_id, lives) = (self.raft_id, self.lives);
+        let raft_id = self.raft_id;
+        let lives = self.lives;
         trace.event(format_args!("{raft_id}: starts"));
         let chance = |what: &str| SeededRng::new(seed, &format!("{what} {raft_id} {lives}"));
         let process = Arc::new(Process::default());

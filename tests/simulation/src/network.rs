@@ -232,12 +232,10 @@ impl SimTransport {
             Delivery::Lost => pending().await,
         };
         if let Some(after) = again {
-            let (network, from, message, what) = (
-                self.network.clone(),
-                self.from,
-                message.clone(),
-                what.clone(),
-            );
+            let network = self.network.clone();
+            let from = self.from;
+            let message = message.clone();
+            let what = what.clone();
             tokio::spawn(async move {
                 sleep(after).await;
                 if let Some(Ok(port)) = network.reach(from, to, &what) {

@@ -38,7 +38,8 @@ pub struct RunReport {
 /// Does the whole run for this seed on the current runtime.
 pub async fn run(seed: u64, print: Verbosity, bug: Option<PlantedBug>) -> RunReport {
     let trace = Trace::new(print);
-    let (invariants, ledger) = (Invariants::new(trace.clone()), Ledger::default());
+    let invariants = Invariants::new(trace.clone());
+    let ledger = Ledger::default();
     let network = Network::new(SeededRng::new(seed, "network"), trace.clone());
     let world = World {
         seed,
@@ -77,7 +78,8 @@ async fn live_through_faults(cluster: &mut Cluster, ledger: &Ledger, volumes: &V
             Instant::now(),
         ));
     }
-    let (agents, mut agents_at) = (SeededRng::new(seed, "agents"), Instant::now());
+    let agents = SeededRng::new(seed, "agents");
+    let mut agents_at = Instant::now();
     let mut fault_at = Instant::now() + faults.millis(0..300);
     while Instant::now() < end {
         let next = clients
@@ -99,10 +101,8 @@ async fn live_through_faults(cluster: &mut Cluster, ledger: &Ledger, volumes: &V
         if next == agents_at {
             // A session stays with its manager even if another manager leads by this time.
             for (_term, leader) in cluster.believing() {
-                let (chance, invariants) = (
-                    SeededRng::new(agents.draw(), "round"),
-                    cluster.world.invariants.clone(),
-                );
+                let chance = SeededRng::new(agents.draw(), "round");
+                let invariants = cluster.world.invariants.clone();
                 let volumes = volumes.clone();
                 tokio::spawn(async move {
                     agents::serve(&leader, &chance, &volumes, &invariants).await
@@ -128,12 +128,11 @@ fn act(cluster: &Cluster, ledger: &Ledger, volumes: &Volumes, chance: &SeededRng
     let Some(manager) = leader.or_else(|| cluster.hosts[anyone].handle()) else {
         return;
     };
-    let (ledger, trace, invariants) = (
-        ledger.clone(),
-        cluster.world.trace.clone(),
-        cluster.world.invariants.clone(),
-    );
-    let (step, volumes) = (SeededRng::new(chance.draw(), "step"), volumes.clone());
+    let ledger = ledger.clone();
+    let trace = cluster.world.trace.clone();
+    let invariants = cluster.world.invariants.clone();
+    let step = SeededRng::new(chance.draw(), "step");
+    let volumes = volumes.clone();
     tokio::spawn(async move {
         if step.permille(250) {
             let seen = clients::read(&manager, &ledger).await;

@@ -83,11 +83,9 @@ async fn serve(cluster: &Cluster, tasks: &mut BTreeSet<TaskId>) -> Option<RunRec
 }
 
 pub async fn run(seed: u64, days: Range<u32>) -> Result<String, String> {
-    let (trace, chance, mut tasks) = (
-        Trace::new(Verbosity::Nothing),
-        SeededRng::new(seed, "nights"),
-        BTreeSet::new(),
-    );
+    let trace = Trace::new(Verbosity::Nothing);
+    let chance = SeededRng::new(seed, "nights");
+    let mut tasks = BTreeSet::new();
     let world = World {
         seed,
         network: Network::new(SeededRng::new(seed, "network"), trace.clone()),
@@ -117,7 +115,8 @@ pub async fn run(seed: u64, days: Range<u32>) -> Result<String, String> {
         })
         .await?;
     for (number, day) in (1..).zip(days.clone()) {
-        let (lead, began) = (Duration::from_millis(500), Instant::now());
+        let lead = Duration::from_millis(500);
+        let began = Instant::now();
         set_clocks(&cluster, due(day), lead);
         // The leader reads its clock after a change.
         drop(cluster.propose(Command::NOTHING).await);

@@ -102,7 +102,8 @@ async fn starve(
     chance: &SeededRng,
     duration: Duration,
 ) -> Observed {
-    let (end, mut seen) = (Instant::now() + duration, Observed::default());
+    let end = Instant::now() + duration;
+    let mut seen = Observed::default();
     let mut hosts = vec![(Instant::now(), false); cluster.hosts.len()];
     while Instant::now() < end {
         match starvation {
@@ -128,7 +129,8 @@ async fn starve(
         seen.terms
             .insert(cluster.believing().iter().map(|(term, _)| term.0).max());
         if let Some(leader) = cluster.leader() {
-            let (group, own) = (leader.members().now(), leader.members().me());
+            let group = leader.members().now();
+            let own = leader.members().me();
             let voters = group.voters.iter();
             seen.unreachable
                 .extend(voters.filter(|id| !group.is_reachable(**id, own)));

@@ -204,7 +204,8 @@ impl Volumes {
         if let Some(is_accepted) = inner.started.get(&assignment.task_id) {
             return *is_accepted;
         }
-        let (place, claim) = ((node, name.clone()), assignment.volumes.first());
+        let place = (node, name.clone());
+        let claim = assignment.volumes.first();
         let staged = claim.and_then(|claim| inner.staged(&place, claim));
         let history = inner.histories.entry(name.clone()).or_default();
         // The rules of the agent's `VolumeDirectory`. `None` rejects the task, and `Some(None)` starts it empty.

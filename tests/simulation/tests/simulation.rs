@@ -71,7 +71,8 @@ fn further_seeds_hold() {
 }
 
 fn assert_seeds_hold((first, last): (u64, u64)) {
-    let (next, failed) = (AtomicU64::new(first), Mutex::new(Vec::new()));
+    let next = AtomicU64::new(first);
+    let failed = Mutex::new(Vec::new());
     thread::scope(|scope| {
         for _ in 0..thread::available_parallelism().map_or(1, usize::from) {
             scope.spawn(|| {
@@ -104,10 +105,8 @@ fn assert_seeds_hold((first, last): (u64, u64)) {
 fn the_same_seed_gives_the_same_trace() {
     for seed in [3, 7, 11] {
         let trace = |output: Output| String::from_utf8(output.stdout).expect("text");
-        let (once, again) = (
-            trace(run(seed, &["--print", "everything"])),
-            trace(run(seed, &["--print", "everything"])),
-        );
+        let once = trace(run(seed, &["--print", "everything"]));
+        let again = trace(run(seed, &["--print", "everything"]));
         let differ = once
             .lines()
             .zip(again.lines())

@@ -26,7 +26,8 @@ impl Sessions {
         let request = "GET /ws HTTP/1.1\r\nHost: shop.test\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\
                        Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\n\r\n";
         stream.write_all(request.as_bytes()).expect("a request");
-        let (mut websocket, mut head) = (BufReader::new(stream), String::new());
+        let mut websocket = BufReader::new(stream);
+        let mut head = String::new();
         while websocket.read_line(&mut head).expect("a response") > 2 {}
         assert!(head.starts_with("HTTP/1.1 101"), "{head}");
 

@@ -358,7 +358,8 @@ http { access_log off; server { listen 81; location / {
 fn a_new_record_starts_an_attempt_whose_challenge_passes_a_cdn() {
     require!(present().and(require::command(&["nginx", "-v"])));
     let mut site = AcmeSite::start(1, 81, 86_400);
-    let (node, records) = (site.hosts.address(1), site.file("records"));
+    let node = site.hosts.address(1);
+    let records = site.file("records");
     fs::write(site.file("cdn.conf"), CDN).unwrap();
     let cdn = site
         .hosts
@@ -439,10 +440,8 @@ fn a_wildcard_waits_for_a_secondary_through_a_change_of_the_leader() {
 fn a_cname_leads_a_challenge_into_a_zone() {
     require!(present().and(knot::present()));
     let site = AcmeSite::with_dns_port(1, 81, 86_400, 53);
-    let (own, other) = (
-        Knot::start(&site.hosts, 1, "example.com", None),
-        Knot::start(&site.hosts, 0, "example.org", None),
-    );
+    let own = Knot::start(&site.hosts, 1, "example.com", None);
+    let other = Knot::start(&site.hosts, 0, "example.org", None);
     own.update(
         "add _acme-challenge.vpn CNAME proof\nadd _acme-challenge.loop CNAME _acme-challenge.loop",
     );

@@ -64,7 +64,9 @@ fn a_client_resolves_the_shop_through_a_power_cut() {
         .expect("a third host");
     let knot = Knot::start(&shop.site.hosts, keepers[0], "shop.test", None);
     knot.add_to(&cluster[0]);
-    let mut all = Vec::from_iter((0..3).map(|host| shop.site.hosts.address(host).to_string()));
+    let mut all: Vec<_> = (0..3)
+        .map(|host| shop.site.hosts.address(host).to_string())
+        .collect();
     all.iter()
         .for_each(|ip| drop(cluster[0].ok(&["node", "update", "--public-addr", ip, ip])));
     cluster[0].ok(&["address", "add", "shop.test"]);
@@ -94,10 +96,11 @@ fn records_follow_a_lost_leader_a_drain_and_a_shutdown_but_no_daemon() {
     require!(busybox::present().and(knot::present()));
     let (mut laptop, knot) = start(&engine::real(), 3);
     laptop.ok(&format!("{ADD} --ttl 5"));
-    let (all, leader) = (ips(&laptop, &[0, 1, 2]), laptop.cluster.leader());
+    let all = ips(&laptop, &[0, 1, 2]);
+    let leader = laptop.cluster.leader();
     assert_eq!(knot.values("edge", "A"), all);
     laptop.while_powered_off(leader, |laptop| {
-        let others = Vec::from_iter((0..3).filter(|host| *host != leader));
+        let others: Vec<_> = (0..3).filter(|host| *host != leader).collect();
         let began = Instant::now();
         knot.wait_for("edge", "A", &ips(laptop, &others));
         println!("the leader has left the zone after {:?}", began.elapsed());
@@ -250,15 +253,11 @@ fn a_restored_cluster_waits_for_the_decision_and_its_original_then_stops() {
     laptop.ok(&format!(
         "{ADD}; head -c 32 /dev/urandom >key; admin backup --key-file key saved"
     ));
-    let (spare, own) = (
-        Daemon::start_at(binary(), Engine::Sim, laptop.hosts.place(3)),
-        knot.address,
-    );
+    let spare = Daemon::start_at(binary(), Engine::Sim, laptop.hosts.place(3));
+    let own = knot.address;
     (0..3).for_each(|host| laptop.hosts.deafen(3, host));
-    let (copy, serial) = (
-        format!("muster -H {}", spare.host()),
-        knot.values("@", "SOA"),
-    );
+    let copy = format!("muster -H {}", spare.host());
+    let serial = knot.values("@", "SOA");
     laptop.ok(&format!("{copy} restore --key-file key --advertise-addr {own} saved 2>&1 | grep 'came with a backup'"));
     laptop.ok(&format!("{copy} node update --public-addr {own} self"));
     let zone = format!(
@@ -284,14 +283,10 @@ fn providers_with_an_api_take_records_and_their_errors_are_explained() {
     require!(knot::present());
     let mut laptop = Laptop::with_nodes(binary(), &Engine::Sim, 1, 1);
     laptop.write("mock.py", include_str!("dns_providers.py"));
-    let (_mock, mut place) = (
-        laptop.spawn(1, &format!("exec {PYTHON} mock.py")),
-        laptop.hosts.place(0),
-    );
-    let (providers, mock): (_, Ipv4Addr) = (
-        ["cloudflare", "desec", "digitalocean"],
-        laptop.hosts.address(1),
-    );
+    let _mock = laptop.spawn(1, &format!("exec {PYTHON} mock.py"));
+    let mut place = laptop.hosts.place(0);
+    let providers = ["cloudflare", "desec", "digitalocean"];
+    let mock: Ipv4Addr = laptop.hosts.address(1);
     place.prefix.push("env".to_owned());
     place.prefix.extend(
         providers.map(|name| format!("{}_API_ENDPOINT=http://{mock}/{name}", name.to_uppercase())),

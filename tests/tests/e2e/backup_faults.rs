@@ -101,7 +101,8 @@ fn a_full_target_changes_nothing_and_a_host_that_returns_keeps_its_copy_unused()
             .and_then(|()| backup_store::present())
     );
     let mut lab = with_volume(2, 1);
-    let (server, target) = (S3Server::start(&lab.hosts, 0), lab.cluster[0].node_id());
+    let server = S3Server::start(&lab.hosts, 0);
+    let target = lab.cluster[0].node_id();
     server.add_to(&lab.cluster[0]);
     for (wrong, reason) in [
         (("9000", "9001"), "is unreachable"),

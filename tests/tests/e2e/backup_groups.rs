@@ -150,7 +150,7 @@ fn volumes_with_one_schedule_share_their_runs_and_others_stay_apart() {
     lab.create_with(
         "db",
         mounts,
-        &Vec::from_iter(arguments.iter().map(String::as_str)),
+        &arguments.iter().map(String::as_str).collect::<Vec<_>>(),
     );
     lab.until_shown("volume inspect db", "\"Step\"");
     lab.until_shown("volume ls --filter name=redo", "ago");

@@ -52,7 +52,7 @@ fn until_locks(repository: &Path, count: usize) {
             .into_iter()
             .flatten()
             .flatten();
-        let names = Vec::from_iter(files.map(|file| file.file_name()));
+        let names: Vec<_> = files.map(|file| file.file_name()).collect();
         let is_reached = names.len() == count && names.iter().all(|name| name.len() == 64);
         is_reached.then_some(()).ok_or(names)
     });
@@ -119,7 +119,7 @@ fn a_damaged_backup_blocks_only_what_needs_it() {
         &format!("cp snapshots/{oldest}* ../intact; truncate -s 0 snapshots/{oldest}*"),
     );
     let warned = |line: &str| {
-        let printed = lab.cluster[0].run(&Vec::from_iter(line.split(' ')));
+        let printed = lab.cluster[0].run(&line.split(' ').collect::<Vec<_>>());
         assert!(
             printed.stderr.contains(&format!("snapshots/{oldest}")),
             "{printed:?}"
@@ -196,7 +196,8 @@ impl Proxy {
                 .write_all(b"HTTP/1.1 503 Busy\r\nConnection: close\r\nContent-Length: 0\r\n\r\n");
         }
         let mut store = TcpStream::connect(store)?;
-        let (mut from, mut to) = (store.try_clone()?, client.try_clone()?);
+        let mut from = store.try_clone()?;
+        let mut to = client.try_clone()?;
         thread::spawn(move || {
             std::io::copy(&mut from, &mut to).and_then(|_| to.shutdown(Shutdown::Both))
         });
@@ -213,7 +214,8 @@ impl Proxy {
 fn a_busy_store_with_object_lock_takes_backups_and_a_restore_reads_whole_packs() {
     require!(busybox::present().and_then(|()| backup_store::present()));
     let lab = with_volume(1, 0);
-    let (server, address) = (S3Server::start(&lab.hosts, 0), lab.hosts.address(0));
+    let server = S3Server::start(&lab.hosts, 0);
+    let address = lab.hosts.address(0);
     server.create_locked_bucket("locked");
     let namespace = NetworkNamespace::named(lab.hosts.namespace(0));
     let listener = namespace

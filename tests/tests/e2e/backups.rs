@@ -75,7 +75,8 @@ fn assert_same(original: &Path, copy: &Path) {
 fn restic_reads_each_kind_of_backup_and_restores_and_moves_keep_every_file() {
     require!(busybox::present().and_then(|()| backup_store::present()));
     let lab = BusyboxCluster::make(binary(), 2);
-    let (manager, server) = (&lab.cluster[0], S3Server::start(&lab.hosts, 0));
+    let manager = &lab.cluster[0];
+    let server = S3Server::start(&lab.hosts, 0);
     let [first, second] = [0, 1].map(|host| lab.cluster[host].node_id());
     server.add_to(manager);
     lab.muster(&format!("volume create --node {second} db"));
@@ -93,10 +94,8 @@ fn restic_reads_each_kind_of_backup_and_restores_and_moves_keep_every_file() {
             "app",
             &format!("echo {round} >/v/round && touch -d '2020-01-01 00:00' /v/round"),
         );
-        let (before, printed) = (
-            task(),
-            lab.muster(&format!("volume backup --method {method} --keep last=2 db")),
-        );
+        let before = task();
+        let printed = lab.muster(&format!("volume backup --method {method} --keep last=2 db"));
         assert_eq!(
             (task() != before, printed.contains("frozen")),
             (method == "stop", method == "snapshot"),

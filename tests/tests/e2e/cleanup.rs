@@ -35,7 +35,8 @@ fn a_clean_up_keeps_what_specs_need_and_what_cannot_be_pulled() {
     let held = || {
         let pulled = pushed.iter().map(|image| image.id.clone());
         let all = pulled.chain(["used", "unused"].map(|version| loaded.name(version)));
-        Vec::from_iter(all.map(|name| engine::image_id(&name).is_some()))
+        all.map(|name| engine::image_id(&name).is_some())
+            .collect::<Vec<_>>()
     };
     let counts = |table: &str| {
         let row = table.lines().find(|row| row.ends_with("done"));

@@ -224,10 +224,8 @@ fn a_missing_image_is_retried_and_reported() {
 #[muster_lab::test(full(embedded, docker))]
 fn daemons_share_an_engine_and_touch_only_their_own() {
     let images = Images::make(&["1.0.0"]);
-    let (one, other) = (
-        Daemon::cluster(binary(), engine::real()),
-        Daemon::cluster(binary(), engine::real()),
-    );
+    let one = Daemon::cluster(binary(), engine::real());
+    let other = Daemon::cluster(binary(), engine::real());
     for daemon in [&one, &other] {
         daemon.ok(&[
             "service",

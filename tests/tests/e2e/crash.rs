@@ -73,7 +73,8 @@ fn killed_in_the_middle_of_create() {
 fn killed_in_the_middle_of_an_update() {
     let images = Images::make(&["1.0.0", "2.0.0"]);
     let mut daemon = Daemon::cluster(binary(), engine::real());
-    let (first, second) = (images.name("1.0.0"), images.name("2.0.0"));
+    let first = images.name("1.0.0");
+    let second = images.name("2.0.0");
     let new_id = engine::image_id(&second).unwrap();
     daemon.ok(&[
         "service",

@@ -51,10 +51,8 @@ pub(crate) struct Client {
 
 impl Client {
     fn start(site: &HostCluster, managers: usize) -> Self {
-        let (acknowledged, stop) = (
-            Arc::<Mutex<BTreeSet<u64>>>::default(),
-            Arc::<AtomicBool>::default(),
-        );
+        let acknowledged = Arc::<Mutex<BTreeSet<u64>>>::default();
+        let stop = Arc::<AtomicBool>::default();
         let sockets: Vec<String> = site
             .cluster
             .nodes()
@@ -62,7 +60,8 @@ impl Client {
             .take(managers)
             .map(|node| node.host())
             .collect();
-        let (noted, stopped) = (Arc::clone(&acknowledged), Arc::clone(&stop));
+        let noted = Arc::clone(&acknowledged);
+        let stopped = Arc::clone(&stop);
         let thread = thread::spawn(move || {
             let mut attempts = (1..).zip(sockets.iter().cycle());
             while !stopped.load(Ordering::Relaxed) {

@@ -76,7 +76,8 @@ impl Client {
     /// Sends a request and returns the host that responded.
     fn send(&mut self, request: &str) -> io::Result<String> {
         self.0.get_mut().write_all(request.as_bytes())?;
-        let (mut length, mut first) = (0, String::new());
+        let mut length = 0;
+        let mut first = String::new();
         self.0.read_line(&mut first)?;
         loop {
             let mut line = String::new();
@@ -128,7 +129,8 @@ fn clients_of_a_host_without_power_are_served_elsewhere() {
     let dead = format!("on-{WORKER}");
     // The ingress prefers the backend with the fewest connections. All connections are therefore
     // kept until two of them lead to the worker.
-    let (mut of_worker, mut of_others) = (Vec::new(), Vec::new());
+    let mut of_worker = Vec::new();
+    let mut of_others = Vec::new();
     let (mut kept, uploading) = wait::until("two clients of the worker's task", || {
         let mut client = Client::connect(ingress).map_err(|error| error.to_string())?;
         let by = client.send(GET).map_err(|error| error.to_string())?;

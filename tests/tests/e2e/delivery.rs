@@ -375,7 +375,8 @@ fn a_program_finds_the_driver_of_a_cdi_device() {
     require!(busybox::present().and_then(|()| command(&["cc", "--version"])));
     fs::create_dir_all("/var/run/cdi").expect("a directory");
     let file = tempfile::NamedTempFile::with_suffix_in(".yaml", "/var/run/cdi").expect("a file");
-    let (laptop, class) = (laptop(1), format!("card{:x}", rand::random::<u32>()));
+    let laptop = laptop(1);
+    let class = format!("card{:x}", rand::random::<u32>());
     laptop.write(
         "load.c",
         "#include <dlfcn.h>\nint main(int n, char **a) { return !dlopen(a[1], RTLD_NOW); }",

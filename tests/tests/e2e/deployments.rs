@@ -170,10 +170,8 @@ fn check_version(daemon: &Daemon, version: u32) {
 
 #[muster_lab::test(gate)]
 fn a_release_is_planned_deployed_and_rolled_back_as_a_whole() {
-    let (daemon, file) = (
-        Daemon::cluster(binary(), Engine::Sim),
-        ComposeFile::new(SHOP),
-    );
+    let daemon = Daemon::cluster(binary(), Engine::Sim);
+    let file = ComposeFile::new(SHOP);
     file.deployed(&daemon, 1, &[]);
     let plan = file.deployed(&daemon, 2, &["--dry-run"]);
     expect![[r#"
@@ -253,7 +251,8 @@ fn a_release_is_planned_deployed_and_rolled_back_as_a_whole() {
 
 #[muster_lab::test(full)]
 fn a_deployment_survives_its_client_and_its_leader_at_each_step() {
-    let (mut cluster, file) = (with_worker(binary()), ComposeFile::new(SHOP));
+    let mut cluster = with_worker(binary());
+    let file = ComposeFile::new(SHOP);
     file.deployed(&cluster[0], 1, &[]);
     let releases = (2..).zip(SERVICES).chain([(100, "shop_web")]);
     for (revision, (version, service)) in (2..).zip(releases) {
@@ -261,7 +260,8 @@ fn a_deployment_survives_its_client_and_its_leader_at_each_step() {
         let via = (leader + 1) % 3;
         let mut client = file.spawn(&cluster[via], version);
         wait::until("the step to begin", || {
-            let (image, history) = (image(&cluster[via], service), history(&cluster[via]));
+            let image = image(&cluster[via], service);
+            let history = history(&cluster[via]);
             let has_begun = image == format!("app:{version}") || history.contains("roll");
             if has_begun { Ok(()) } else { Err(image) }
         });
@@ -286,10 +286,8 @@ fn a_deployment_survives_its_client_and_its_leader_at_each_step() {
 
 #[muster_lab::test(gate)]
 fn two_deployments_of_one_stack_run_one_after_the_other() {
-    let (daemon, file) = (
-        Daemon::cluster(binary(), Engine::Sim),
-        ComposeFile::new(SHOP),
-    );
+    let daemon = Daemon::cluster(binary(), Engine::Sim);
+    let file = ComposeFile::new(SHOP);
     let clients = [1, 2].map(|version| file.spawn(&daemon, version));
     for mut client in clients {
         assert!(client.wait().expect("the client exits").success());
@@ -310,10 +308,8 @@ fn a_stack_larger_than_a_log_entry_is_deployed() {
     let mut text =
         "services:\n  web: {image: 'app:1', configs: [c0, c1, c2, c3, c4]}\nconfigs:\n".to_owned();
     text.extend((0..5).map(|number| format!("  c{number}: {{file: large}}\n")));
-    let (daemon, file) = (
-        Daemon::cluster(binary(), Engine::Sim),
-        ComposeFile::new(&text),
-    );
+    let daemon = Daemon::cluster(binary(), Engine::Sim);
+    let file = ComposeFile::new(&text);
     fs::write(file.0.path().join("large"), "x".repeat(1000 << 10)).expect("a file");
     file.deployed(&daemon, 1, &[]);
     assert_eq!(daemon.ok(&["config", "ls", "--quiet"]).lines().count(), 5);

@@ -58,10 +58,8 @@ fn with_a_small_disk(mebibytes: u64, mut daemon: Daemon) -> (SmallDisk, Daemon) 
 
 fn init_with_image(daemon: &mut Daemon) {
     daemon.init();
-    let (image, file) = (
-        busybox::ImageFiles::default().into_image("app:1", &serde_json::json!({})),
-        tempfile::NamedTempFile::new().unwrap(),
-    );
+    let image = busybox::ImageFiles::default().into_image("app:1", &serde_json::json!({}));
+    let file = tempfile::NamedTempFile::new().unwrap();
     fs::write(&file, image.archive("app:1").unwrap()).unwrap();
     daemon.ok(&["image", "load", &file.path().to_string_lossy()]);
 }
@@ -244,7 +242,7 @@ fn what_has_filled_the_disk_is_named_and_can_be_removed() {
         Daemon::prepare(binary(), Engine::Embedded, Loopback::random().place(0)),
     );
     init_with_image(&mut daemon);
-    let run = |daemon: &Daemon, line: &str| daemon.ok(&Vec::from_iter(line.split(' ')));
+    let run = |daemon: &Daemon, line: &str| daemon.ok(&line.split(' ').collect::<Vec<_>>());
     run(&daemon, "cluster update --backups optional");
     // It takes each block that becomes free.
     let fill =
@@ -340,12 +338,13 @@ fn a_task_that_exits_on_a_full_disk_has_its_lost_lines_counted() {
     let daemon = Daemon::prepare(binary(), Engine::Embedded, Loopback::random().place(0));
     let dir = daemon.data_dir().join("engine");
     fs::create_dir_all(&dir).unwrap();
-    let (_disk, mut daemon) = (SmallDisk::mount(&dir, MEBIBYTES).unwrap(), daemon);
+    let _disk = SmallDisk::mount(&dir, MEBIBYTES).unwrap();
+    let mut daemon = daemon;
     daemon.restart();
     init_with_image(&mut daemon);
     let line = "service create -d --name hog --restart-condition none app:1 sh -c";
     let script = "cat /dev/zero >/a 2>&-; seq 200000";
-    daemon.ok(&Vec::from_iter(line.split(' ').chain([script])));
+    daemon.ok(&line.split(' ').chain([script]).collect::<Vec<_>>());
     wait::until("each line to be in the log or in a notice", || {
         let log = daemon.run(&["service", "logs", "--raw", "hog"]);
         let notices = log.stderr.lines().filter(|line| line.contains(" lost, "));

@@ -42,7 +42,8 @@ fn a_mount_of_dockers_socket_is_the_api_of_the_tasks_node() {
     let mut services = Vec::new();
     for container in engine::containers(&manager.cluster_id()) {
         let inside = ContainerProcess::of(&container.id).expect("the container runs");
-        let (full, reading) = (inside.file("/docker.sock"), inside.file("/reading.sock"));
+        let full = inside.file("/docker.sock");
+        let reading = inside.file("/reading.sock");
         let itself = format!("GET /containers/{}/json", container.id);
         for line in [itself.as_str(), "GET /networks", "GET /events?until=1"] {
             for socket in [&full, &reading] {

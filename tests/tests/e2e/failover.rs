@@ -33,7 +33,8 @@ fn tasks_of_a_dead_leaders_host_run_elsewhere() {
     let mut cluster = Cluster::of(binary(), 3);
     web(&cluster, 6);
     let leader = cluster.leader();
-    let (other, dead) = (cluster.after(leader), cluster[leader].node_id());
+    let other = cluster.after(leader);
+    let dead = cluster[leader].node_id();
     cluster[leader].kill();
     wait::until("all replicas to run elsewhere", || {
         let placed = placed(&cluster, other);
@@ -50,7 +51,8 @@ fn tasks_of_a_dead_leaders_host_run_elsewhere() {
 fn clients_are_sent_to_no_node_that_is_down() {
     let cluster = Cluster::local(binary(), &Engine::Sim, 3, 1);
     cluster.wait_ready(0);
-    let (port, away) = (reserve_port().to_string(), cluster[3].node_id());
+    let port = reserve_port().to_string();
+    let away = cluster[3].node_id();
     let create = [
         "service", "create", "--quiet", "--name", "web", "--mode", "global", "--env",
     ];
@@ -209,7 +211,8 @@ fn a_rollback_continues_after_the_leader_is_killed() {
 #[muster_lab::test(full, lease = 10)]
 fn a_drain_continues_after_the_leader_is_killed() {
     let mut cluster = on_workers();
-    let (from, to) = (cluster[3].node_id(), cluster[4].node_id());
+    let from = cluster[3].node_id();
+    let to = cluster[4].node_id();
     let other = kill_leader_after(
         &mut cluster,
         &["node", "update", "--availability", "drain", &from],

@@ -97,7 +97,8 @@ fn has_responded(site: &HostCluster, name: &str) {
 }
 
 fn rejections(site: &HostCluster) {
-    let (node, engine) = (&site.cluster[HOST], &site.engines[HOST]);
+    let node = &site.cluster[HOST];
+    let engine = &site.engines[HOST];
     let image_name = site.images.name("1.0.0");
     run(engine, &image_name, "hosts-own", "host");
     let task = block_on(async {
@@ -281,7 +282,10 @@ fn a_container_that_was_renamed_before_an_upgrade_stays_its_tasks() {
         block_on(async {
             let docker = image::connect(&socket).await.expect("a client");
             let listed = docker.list_containers(None).await.expect("a list");
-            Vec::from_iter(listed.into_iter().filter_map(|found| found.id))
+            listed
+                .into_iter()
+                .filter_map(|found| found.id)
+                .collect::<Vec<_>>()
         })
     };
     let before = running();

@@ -49,9 +49,11 @@ fn a_power_cut_of_each_host_of_the_shop_does_what_was_predicted() {
     let mut shop = Shop::prepare(binary());
     assert!(shop.deploy("1.0.0").status.success());
     shop.wait_open("1.0.0");
-    let (whole, mut stopped) = (replicas(&shop.site.cluster[0]), Vec::new());
+    let whole = replicas(&shop.site.cluster[0]);
+    let mut stopped = Vec::new();
     for host in 0..HOSTS {
-        let (mut expected, other) = (whole.clone(), (host + 1) % HOSTS);
+        let mut expected = whole.clone();
+        let other = (host + 1) % HOSTS;
         for effect in prediction(&shop.site.cluster[host]) {
             println!("without host {host}: {}", effect["Summary"]);
             if let Some(count) = effect["Service"]
@@ -64,7 +66,8 @@ fn a_power_cut_of_each_host_of_the_shop_does_what_was_predicted() {
         let wait_for = |shop: &Shop, expected: &BTreeMap<String, u64>, is_down| {
             wait::until(&format!("the replicas {expected:?}"), || {
                 let daemon = &shop.site.cluster[other];
-                let (nodes, found) = (daemon.run(&["node", "ls"]).stdout, replicas(daemon));
+                let nodes = daemon.run(&["node", "ls"]).stdout;
+                let found = replicas(daemon);
                 (nodes.contains("Down") == is_down && found == *expected)
                     .then_some(())
                     .ok_or((nodes, found))

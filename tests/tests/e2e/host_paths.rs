@@ -26,10 +26,8 @@ use crate::{
 /// returns where the test finds that.
 pub(crate) fn separate_in(cluster: &mut Cluster, dir: &Path, host: usize) -> PathBuf {
     let binary = binary();
-    let (own, starter) = (
-        dir.join(format!("project{host}")),
-        dir.join(format!("muster{host}")),
-    );
+    let own = dir.join(format!("project{host}"));
+    let starter = dir.join(format!("muster{host}"));
     shell(dir, &format!("mkdir -p project project{host}"));
     let script = format!(
         "#!/bin/sh\nexec unshare --mount sh -c 'mount --bind {} {}/project && exec \"$@\"' sh \
@@ -423,10 +421,8 @@ fn an_upgrade_pins_a_bind_mount_and_restarts_nothing() {
         ),
     );
     lab.shell("db", "echo first >/data/rows");
-    let (task, backup) = (
-        lab.muster("service ps --quiet db"),
-        format!("volume backup {}", data.display()),
-    );
+    let task = lab.muster("service ps --quiet db");
+    let backup = format!("volume backup {}", data.display());
     for host in [0, 1] {
         lab.cluster[host].stop();
         lab.cluster[host].install(Path::new(binary()));

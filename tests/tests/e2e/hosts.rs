@@ -66,7 +66,8 @@ fn hosts_can_be_cut_off_and_leave_nothing_behind() {
     hosts.heal(0);
     connects();
 
-    let (name, dir) = (hosts.namespace(0).to_owned(), hosts.dir().to_owned());
+    let name = hosts.namespace(0).to_owned();
+    let dir = hosts.dir().to_owned();
     drop(daemon);
     drop(hosts);
     let left = Command::new("ip")

@@ -213,10 +213,8 @@ impl Scenario {
 fn postgresql_keeps_its_rows_whichever_host_is_killed() {
     require!(shop::present().and_then(|()| backup_store::present()));
     let database = Database::deploy(1);
-    let (manager, server) = (
-        &database.site.cluster[0],
-        S3Server::start(&database.site.hosts, 0),
-    );
+    let manager = &database.site.cluster[0];
+    let server = S3Server::start(&database.site.hosts, 0);
     server.add_to(manager);
     if database.site.host_of_volume(0, "shop_db") != 0 {
         database.muster(&format!("volume move shop_db --to {}", manager.node_id()));

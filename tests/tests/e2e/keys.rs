@@ -207,7 +207,8 @@ fn a_rotation_and_a_restore_name_the_credentials_that_return() {
 fn a_host_was_stolen() {
     require!(busybox::present().and(command(&["restic", "version"])));
     let mut laptop = Laptop::new(binary(), &engine::real(), 3);
-    let (own, stolen) = (laptop.cluster[1].node_id(), laptop.cluster[2].node_id());
+    let own = laptop.cluster[1].node_id();
+    let stolen = laptop.cluster[2].node_id();
     laptop.load_busybox(&["app:1"]);
     laptop.ok(&format!(
         "admin cluster update --access-host m.test; mkdir store; admin backup-store add nas $PWD/store >old
@@ -282,7 +283,8 @@ fn a_host_was_stolen() {
         let dump = std::fs::read(laptop.home().join("dump")).expect("a file");
         muster_manager::storage::backup::read(&dump).expect("a backup")
     };
-    let (before, after) = (keys("cluster -p old"), keys("keys-2-*/cluster -p new"));
+    let before = keys("cluster -p old");
+    let after = keys("keys-2-*/cluster -p new");
     assert_eq!(
         [&before, &after].map(|backup| backup.cluster_key.later_ids().len()),
         [0, 1]
@@ -564,7 +566,8 @@ fn a_restore_finds_the_newest_keys_at_s3() {
     require!(hosts::present().and(backup_store::present()));
     let laptop = Laptop::with_nodes(binary(), &Engine::Sim, 1, 1);
     let server = S3Server::start(&laptop.hosts, 0);
-    let (url, credentials) = (server.url(), server.dir.join("s3.env"));
+    let url = server.url();
+    let credentials = server.dir.join("s3.env");
     laptop.ok(&format!(
         "cp {} s3; admin secret create s3 s3
         admin backup-store add nas {url} --credentials s3 >old",

@@ -82,7 +82,8 @@ fn each_line_reaches_an_http_sink_or_is_counted() {
     let mut laptop = start();
     laptop.write("server.py", SERVER);
     let _server = laptop.spawn(2, &format!("{PYTHON} server.py 2>/dev/null"));
-    let (sink, set) = (laptop.hosts.address(2), "admin cluster update --log-sink");
+    let set = "admin cluster update --log-sink";
+    let sink = laptop.hosts.address(2);
     laptop.ok(&format!(
         "{CREATE} --name web --log-driver json-file --log-opt max-size=1m app:1 sleep 999"
     ));
@@ -207,7 +208,8 @@ fn a_tls_sink_gets_lines_only_with_a_trusted_certificate() {
     require!(busybox::present().and_then(|()| require::command(&["openssl", "version"])));
     let mut laptop = Laptop::with_nodes(binary(), &engine::real(), 1, 1);
     laptop.load_busybox(&["app:1"]);
-    let (sink, set) = (laptop.hosts.address(1), "admin cluster update --log-sink");
+    let set = "admin cluster update --log-sink";
+    let sink = laptop.hosts.address(1);
     laptop.ok(&format!(
         r#"make="openssl req -x509 -newkey rsa:2048 -nodes"
         for ca in ca trusted; do $make -subj /CN=$ca -keyout $ca.key -out $ca.crt; done

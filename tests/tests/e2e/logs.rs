@@ -40,7 +40,10 @@ fn the_logs_of_100_services_on_one_node_are_complete() {
     };
     assert_eq!(tasks(&[]).len(), 200);
     assert_eq!(tasks(&["--search", "FROM S7"]).len(), 22);
-    assert_eq!(Vec::from_iter(tasks(&["s7"])), ["shop_s7.1", "shop_s7.2"]);
+    assert_eq!(
+        tasks(&["s7"]).into_iter().collect::<Vec<_>>(),
+        ["shop_s7.1", "shop_s7.2"]
+    );
 }
 
 #[muster_lab::test(full)]

@@ -134,10 +134,12 @@ fn with_one_member_lost_no_update_drain_or_backup_stops_a_second() {
     let on_worker =
         |slot| Some((slot, host_of(&laptop, &format!("db-{slot}")))).filter(|(_, host)| *host > 0);
     let (lost, host) = [2, 3].into_iter().find_map(on_worker).expect("a worker");
-    let (other, reason) = (5 - lost, format!("shop_db.{lost} is not ready"));
+    let other = 5 - lost;
+    let reason = format!("shop_db.{lost} is not ready");
     laptop.ok("mkdir store; admin backup-store add nas $PWD/store --schedule @yearly");
     let ids = script("running | cut -d' ' -f1 | sort");
-    let (before, mut commands) = (laptop.ok(&ids), Vec::new());
+    let before = laptop.ok(&ids);
+    let mut commands = Vec::new();
     laptop.while_powered_off(host, |laptop| {
         laptop.until("admin node ls | grep Down");
         laptop.until(&script(&format!(

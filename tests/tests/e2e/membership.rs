@@ -129,7 +129,8 @@ fn joins_through_addresses_without_a_manager_are_rejected() {
 fn advertised_addresses_are_checked() {
     let cluster = Cluster::of(binary(), 1);
     let host = newcomer();
-    let (token, address) = (token(&cluster[0], &[]), cluster[0].address().to_string());
+    let token = token(&cluster[0], &[]);
+    let address = cluster[0].address().to_string();
     let unreachable = format!("{}:{PORT}", Loopback::random().address(3));
     is_rejected(
         &host,
@@ -180,7 +181,8 @@ fn a_cluster_is_not_initialized_with_an_unusable_address() {
 #[muster_lab::test(gate)]
 fn a_daemon_rejects_to_advertise_an_address_that_does_not_lead_to_it() {
     let mut cluster = Cluster::of(binary(), 1);
-    let (here, there) = (cluster[0].place.clone(), Loopback::random().place(0));
+    let here = cluster[0].place.clone();
+    let there = Loopback::random().place(0);
     cluster[0].stop();
     cluster[0].move_to(DaemonAddress {
         address: there.address,
@@ -226,10 +228,8 @@ fn a_worker_learns_the_addresses_of_later_managers() {
     let address = cluster[2].address().to_string();
     for _ in 0..2 {
         wait::until("the worker to name the new manager", || {
-            let (users, info) = (
-                cluster[1].run(&["service", "ls"]),
-                cluster[1].run(&["info"]),
-            );
+            let users = cluster[1].run(&["service", "ls"]);
+            let info = cluster[1].run(&["info"]);
             let sent_there = users
                 .stderr
                 .trim_end()
@@ -269,7 +269,8 @@ fn joining_twice_is_rejected_and_changes_nothing() {
 fn a_join_without_a_quorum_is_rejected_and_leaves_nothing_behind() {
     let mut cluster = Cluster::of(binary(), 3);
     let host = newcomer();
-    let (token, address) = (token(&cluster[0], &[]), cluster[0].address().to_string());
+    let token = token(&cluster[0], &[]);
+    let address = cluster[0].address().to_string();
     cluster[1].kill();
     cluster[2].kill();
     is_rejected(
@@ -305,7 +306,8 @@ fn roles_change_and_quorum_is_guarded() {
 
     // One of three managers is down. Losing another one would leave one of two.
     let leader = cluster.leader();
-    let (away, other) = (cluster.after(leader), cluster.after(cluster.after(leader)));
+    let away = cluster.after(leader);
+    let other = cluster.after(cluster.after(leader));
     cluster[away].kill();
     wait::until("the manager to be seen as unreachable", || {
         let shown = cluster[leader].ok(&["node", "ls", "--format", "{{.ManagerStatus}}"]);
@@ -319,10 +321,8 @@ fn roles_change_and_quorum_is_guarded() {
     assert!(said.contains("only 1 of 2 managers would be up"), "{said}");
     let said = cluster[other].rejected(&["leave"]);
     assert!(said.contains("only 1 of 2 managers would be up"), "{said}");
-    let (safe, forced) = (
-        said.find("start the others again first"),
-        said.find("--force"),
-    );
+    let safe = said.find("start the others again first");
+    let forced = said.find("--force");
     assert!(safe.is_some() && safe < forced, "{said}");
     // The manager that is down can be removed.
     cluster[leader].ok(&["node", "demote", &ids[away]]);
@@ -348,10 +348,8 @@ fn the_leader_is_demoted_and_hands_over_first() {
 fn a_manager_that_was_demoted_and_promoted_while_it_was_off_returns_as_a_manager() {
     let mut cluster = Cluster::of(binary(), 3);
     let leader = cluster.leader();
-    let (off, id) = (
-        cluster.after(leader),
-        cluster[cluster.after(leader)].node_id(),
-    );
+    let off = cluster.after(leader);
+    let id = cluster[cluster.after(leader)].node_id();
     cluster[off].kill();
     wait::until("the manager to be seen as unreachable", || {
         let shown = cluster[leader].ok(&["node", "ls", "--format", "{{.ManagerStatus}}"]);
@@ -453,7 +451,8 @@ fn one_of_two_managers_is_demoted_and_leaves_at_once() {
 fn a_forced_leave_warns_that_the_others_lose_their_quorum() {
     let mut cluster = Cluster::of(binary(), 3);
     let leader = cluster.leader();
-    let (away, other) = (cluster.after(leader), cluster.after(cluster.after(leader)));
+    let away = cluster.after(leader);
+    let other = cluster.after(cluster.after(leader));
     cluster[away].kill();
     let printed = cluster[other].run(&["leave", "--force"]);
     assert!(
@@ -552,10 +551,8 @@ fn nodes_that_come_back_with_another_address_are_found() {
         cluster[number].stop();
         cluster[number].move_to(network.place(number));
         cluster[number].restart();
-        let (id, address) = (
-            cluster[number].node_id(),
-            cluster[number].address().to_string(),
-        );
+        let id = cluster[number].node_id();
+        let address = cluster[number].address().to_string();
         wait::until("the new address to be known", || {
             // The node may lead for a moment before the others know its address.
             let shown = cluster[leader].run(&[
@@ -578,7 +575,8 @@ fn nodes_that_come_back_with_another_address_are_found() {
 fn a_manager_with_an_empty_directory_does_not_vote_as_its_former_self() {
     let mut cluster = Cluster::of(binary(), 3);
     let leader = cluster.leader();
-    let (wiped, other) = (cluster.after(leader), cluster.after(cluster.after(leader)));
+    let wiped = cluster.after(leader);
+    let other = cluster.after(cluster.after(leader));
     cluster[wiped].kill();
     fs::remove_dir_all(cluster[wiped].data_dir().join("manager")).unwrap();
     let said = cluster[wiped].rejects_to_start();
@@ -653,16 +651,15 @@ fn identity(of: &Daemon) -> IdentityKeeper {
 fn workers_reject_a_removed_node() {
     let mut cluster = Cluster::local(binary(), &Engine::Sim, 1, 2);
     cluster.wait_ready(0);
-    let (keeper, removed) = (identity(&cluster[2]), cluster[2].node_id());
+    let keeper = identity(&cluster[2]);
+    let removed = cluster[2].node_id();
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
         .expect("a runtime");
     let call_worker = |worker: &Daemon| {
-        let (address, node) = (
-            worker.address().to_string(),
-            worker.node_id().parse().expect("an id"),
-        );
+        let address = worker.address().to_string();
+        let node = worker.node_id().parse().expect("an id");
         runtime.block_on(async {
             let channel = keeper
                 .channel(&address, ExpectedPeer::Node(node))

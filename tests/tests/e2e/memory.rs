@@ -23,9 +23,8 @@ fn tasks_get_their_reservations_and_leave_the_host_its_memory() {
         "admin service create -q --name kept --reserve-memory 64m --reserve-cpu 0.5 \
         --update-monitor 1ms app:1 sleep 4711",
     );
-    let (process, until) = (laptop.ok("pgrep -xf 'sleep 4711'"), |script: &str| {
-        laptop.until(&format!("{READ}set -x; {script}"))
-    });
+    let process = laptop.ok("pgrep -xf 'sleep 4711'");
+    let until = |script: &str| laptop.until(&format!("{READ}set -x; {script}"));
     until("value cpu cpu.{shares,weight} | grep -Ex '1536|150'");
     until("(( total - $(limit) >= 256 && total - $(limit) <= 1025 ))");
     laptop.ok("admin service update -q --reserve-memory 32m --reserve-cpu 0 kept");

@@ -92,7 +92,8 @@ pub(crate) const HEALTH_CHECK: &str = "--health-http=8000/healthz";
 /// Makes the published service call another one until the change is done, and at least `least` times.
 /// No request may fail. Returns the number of requests.
 pub(crate) fn call_during(web: SocketAddr, name: &str, least: u32, change: impl FnOnce()) -> u32 {
-    let (is_done, request_count) = (AtomicBool::new(false), AtomicU32::new(0));
+    let is_done = AtomicBool::new(false);
+    let request_count = AtomicU32::new(0);
     let batch = least.min(BATCH);
     let path = format!("/ask?name={name}&count={batch}");
     let client = || {

@@ -168,7 +168,7 @@ volumes: {{data: {{}}}}"
     for (name, problems) in [("ops", 4), ("blog", 3)] {
         let messages = laptop.ok(&format!("test ! -e shop; cat {name}"));
         println!("{messages}");
-        let [begun, ended] = Vec::from_iter(messages.lines())[..] else {
+        let [begun, ended] = messages.lines().collect::<Vec<_>>()[..] else {
             panic!("two messages")
         };
         assert!(begun.starts_with("Muster: prod: blog.example.test is offline, because "));

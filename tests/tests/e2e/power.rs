@@ -191,7 +191,8 @@ fn wait_requests(loads: &[&Load]) {
 fn a_host_without_power_fails_only_requests_sent_to_it_before_it_is_known_as_down() {
     require!(site::present());
     let mut testbed = PowerTestbed::make();
-    let (kept, one_each) = (testbed.kept_to_each(), testbed.load(Connections::OneEach));
+    let kept = testbed.kept_to_each();
+    let one_each = testbed.load(Connections::OneEach);
     let all: Vec<&Load> = kept.iter().chain(&one_each).collect();
     wait_requests(&all);
     let before: Vec<Tally> = kept.iter().map(Load::tally).collect();
@@ -203,11 +204,9 @@ fn a_host_without_power_fails_only_requests_sent_to_it_before_it_is_known_as_dow
     testbed.nft(&COUNTER.replace("LOST", &testbed.site.hosts.address(LOST).to_string()));
     let later = testbed.load(Connections::OneEach);
     wait_requests(&later.iter().collect::<Vec<_>>());
-    let (kept, one_each, later) = (
-        testbed.finish(kept),
-        testbed.finish(one_each),
-        total(&testbed.finish(later)),
-    );
+    let kept = testbed.finish(kept);
+    let one_each = testbed.finish(one_each);
+    let later = total(&testbed.finish(later));
     // The replacement of the lost replica usually responds as well.
     assert!(
         total(&one_each).responses.len() >= HOSTS,

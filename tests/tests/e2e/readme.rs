@@ -72,7 +72,8 @@ struct ReadmeCommand {
 }
 
 fn commands() -> Vec<ReadmeCommand> {
-    let (mut commands, mut section) = (Vec::<ReadmeCommand>::new(), "");
+    let mut commands = Vec::<ReadmeCommand>::new();
+    let mut section = "";
     let mut lines = README.lines().chain(TOUR.lines());
     while let Some(line) = lines.next() {
         assert!(!line.contains("```"), "indent the README's code blocks");
@@ -84,7 +85,7 @@ fn commands() -> Vec<ReadmeCommand> {
             let rest = lines.by_ref().map_while(|line| line.strip_prefix("    "));
             let script = format!(
                 "cat >shop/compose.yml <<'END'\nservices:\n{}\nEND",
-                Vec::from_iter(rest).join("\n")
+                rest.into_iter().collect::<Vec<_>>().join("\n")
             );
             commands.push(ReadmeCommand {
                 section,
@@ -162,7 +163,8 @@ impl Shell {
             substitutions: Vec::new(),
         };
         for host in 0..count {
-            let (address, mut place) = (shell.hosts.address(host), shell.hosts.place(host));
+            let address = shell.hosts.address(host);
+            let mut place = shell.hosts.place(host);
             if is_loopback {
                 place.listen = ([127, 0, 0, 1], PORT).into();
                 place.address = place.listen;

@@ -85,7 +85,8 @@ fn a_rebalance_continues_after_the_leader_is_killed() {
     let mut cluster = Cluster::local(binary(), &Engine::Sim, 3, 0);
     cluster.wait_ready(0);
     let leader = cluster.leader();
-    let (other, id) = ((leader + 1) % 3, cluster[(leader + 2) % 3].node_id());
+    let other = (leader + 1) % 3;
+    let id = cluster[(leader + 2) % 3].node_id();
     let elsewhere = format!("node.id!={}", cluster[leader].node_id());
     let create = [
         "service",

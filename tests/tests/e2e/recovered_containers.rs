@@ -86,11 +86,10 @@ fn quorum_lost_and_recovered_with_containers_untouched() {
 #[muster_lab::test(full(embedded, docker), lease = 300)]
 fn a_manager_that_was_restored_elsewhere_contacts_the_workers() {
     let dir = tempfile::tempdir().unwrap();
-    let (file, secret) = (
-        dir.path().join("cluster.backup"),
-        passphrase(dir.path(), "correct horse battery"),
-    );
-    let (file, secret) = (file.to_str().unwrap(), secret.to_str().unwrap());
+    let file = dir.path().join("cluster.backup");
+    let secret = passphrase(dir.path(), "correct horse battery");
+    let file = file.to_str().unwrap();
+    let secret = secret.to_str().unwrap();
     let images = Images::make(&["1.0.0"]);
     let mut cluster = Cluster::local(binary(), &engine::real(), 1, 1);
     let id = cluster[0].cluster_id();

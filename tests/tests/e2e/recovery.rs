@@ -142,11 +142,10 @@ fn a_recovery_is_rejected_on_a_demoted_manager() {
 fn unusable_backups_are_rejected() {
     let dir = tempfile::tempdir().unwrap();
     let path = |name: &str| dir.path().join(name).to_str().unwrap().to_owned();
-    let (right, wrong) = (
-        passphrase(dir.path(), "right passphrase"),
-        passphrase(dir.path(), "wrong passphrase"),
-    );
-    let (right, wrong) = (right.to_str().unwrap(), wrong.to_str().unwrap());
+    let right = passphrase(dir.path(), "right passphrase");
+    let wrong = passphrase(dir.path(), "wrong passphrase");
+    let right = right.to_str().unwrap();
+    let wrong = wrong.to_str().unwrap();
     let cluster = Cluster::of(binary(), 1);
     create(&cluster[0], "web");
     let file = path("good.backup");
@@ -196,11 +195,10 @@ fn unusable_backups_are_rejected() {
 #[muster_lab::test(gate)]
 fn a_backup_is_restored_on_new_addresses() {
     let dir = tempfile::tempdir().unwrap();
-    let (file, secret) = (
-        dir.path().join("cluster.backup"),
-        passphrase(dir.path(), "correct horse battery"),
-    );
-    let (file, secret) = (file.to_str().unwrap(), secret.to_str().unwrap());
+    let file = dir.path().join("cluster.backup");
+    let secret = passphrase(dir.path(), "correct horse battery");
+    let file = file.to_str().unwrap();
+    let secret = secret.to_str().unwrap();
     let cluster = Cluster::of(binary(), 3);
     create(&cluster[0], "web");
     let old = cluster[0].cluster_id();
@@ -243,11 +241,10 @@ fn a_backup_is_restored_on_new_addresses() {
 #[muster_lab::test(full)]
 fn former_managers_that_return_after_a_restore_elsewhere_go_on_as_workers() {
     let dir = tempfile::tempdir().unwrap();
-    let (file, secret) = (
-        dir.path().join("cluster.backup"),
-        passphrase(dir.path(), "correct horse battery"),
-    );
-    let (file, secret) = (file.to_str().unwrap(), secret.to_str().unwrap());
+    let file = dir.path().join("cluster.backup");
+    let secret = passphrase(dir.path(), "correct horse battery");
+    let file = file.to_str().unwrap();
+    let secret = secret.to_str().unwrap();
     let mut cluster = Cluster::of(binary(), 3);
     create(&cluster[0], "web");
     cluster[0].ok(&["backup", "--passphrase-file", secret, file]);

@@ -146,7 +146,8 @@ fn a_private_image_is_pulled_with_the_clusters_credentials() {
 fn call_api(daemon: &Daemon, request: &str, credentials: &str, body: &str) -> String {
     let socket = daemon.socket().with_file_name("docker.sock");
     let mut stream = UnixStream::connect(socket).expect("the daemon listens");
-    let (credentials, length) = (URL_SAFE.encode(credentials), body.len());
+    let credentials = URL_SAFE.encode(credentials);
+    let length = body.len();
     let headers = format!("X-Registry-Auth: {credentials}\r\nContent-Length: {length}");
     write!(stream, "{request} HTTP/1.0\r\n{headers}\r\n\r\n{body}").expect("the daemon reads");
     io::read_to_string(stream).expect("a response")
@@ -246,10 +247,8 @@ fn an_image_that_runs_is_found_by_its_tag_while_its_registry_is_away() {
     require!(registry::present());
     let mut registry = Registry::start();
     let pushed = registry.push("1.0.0", "app", "1");
-    let (daemon, image) = (
-        Daemon::cluster(binary(), engine::real()),
-        registry.name("app:1"),
-    );
+    let daemon = Daemon::cluster(binary(), engine::real());
+    let image = registry.name("app:1");
     let create = |name| {
         daemon.run(&[
             "service",

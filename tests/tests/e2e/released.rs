@@ -179,7 +179,8 @@ impl WebService {
         );
         cluster.wait_ready(0);
         let port = reserve_port();
-        let (publish, image) = (format!("{port}:8000"), images.name("1.0.0"));
+        let publish = format!("{port}:8000");
+        let image = images.name("1.0.0");
         let create = [
             "service",
             "create",
@@ -222,7 +223,8 @@ impl WebService {
     fn install_everywhere(&mut self, binary: &Path) {
         let before = self.containers();
         for node in 0..self.cluster.nodes().len() {
-            let (other, manager) = (self.cluster.after(node), usize::from(node == 0));
+            let other = self.cluster.after(node);
+            let manager = usize::from(node == 0);
             let target = self.target(other);
             wait::until("the next node to serve", || {
                 self.runtime.block_on(load::get(target))
@@ -349,7 +351,8 @@ fn data_from_before_security_options_opens_whole() {
             .map_err(|_| "it needs ../shared/released")
     );
     require!(hosts::present());
-    let (release, hosts) = (released::BEFORE_SECURITY_OPTIONS, Hosts::make(1));
+    let release = released::BEFORE_SECURITY_OPTIONS;
+    let hosts = Hosts::make(1);
     drop(restored(release));
 
     let daemon = open_embedded(release, &hosts);
@@ -370,7 +373,7 @@ fn data_from_before_security_options_opens_whole() {
     );
     check_specs(&daemon, release);
     let create = "service create --dry-run --name new --network none tools:1";
-    let planned = daemon.ok(&Vec::from_iter(create.split(' ')));
+    let planned = daemon.ok(&create.split(' ').collect::<Vec<_>>());
     assert!(planned.starts_with("start"), "{planned}");
 }
 
@@ -388,7 +391,7 @@ fn settings_that_the_last_release_stored_as_labels_keep_working() {
     daemon.wait_running("shop_db", 1);
     daemon.wait_running("shop_web", 2);
     check_specs(&daemon, release);
-    let line = |line: &str| daemon.ok(&Vec::from_iter(line.split(' ')));
+    let line = |line: &str| daemon.ok(&line.split(' ').collect::<Vec<_>>());
     let shows = |command: &str, text: &str| {
         let shown = line(command);
         assert!(shown.contains(text), "{command}: {shown}");

@@ -114,7 +114,8 @@ impl WebService {
     fn check(&self, tallies: &[Tally]) {
         for (target, tally) in self.targets.iter().zip(tallies) {
             assert_eq!(tally.failed, 0, "through {target}: {tally:#?}");
-            let (first, second) = (of(tally, "version 1.0.0 "), of(tally, "version 2.0.0 "));
+            let first = of(tally, "version 1.0.0 ");
+            let second = of(tally, "version 2.0.0 ");
             assert!(
                 first >= RESPONDING_MIN && second >= RESPONDING_MIN,
                 "through {target}: {tally:#?}"

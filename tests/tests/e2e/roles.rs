@@ -94,7 +94,8 @@ async fn request(admin: &Daemon, caller: &Daemon, rpc: &str, stack: &str) -> Opt
         .expect("the service");
     let [new, network, site, data] =
         ["new", "default", "site", "data"].map(|name| format!("{stack}_{name}"));
-    let (kind, labels) = (v1::FileKind::Config as i32, web.spec.labels.clone());
+    let kind = v1::FileKind::Config as i32;
+    let labels = web.spec.labels.clone();
     let spec = v1::ServiceSpec {
         labels: labels.clone(),
         ..(&ServiceSpec::new(&new, "app:1")).into()
@@ -220,7 +221,8 @@ async fn allowed(admin: &Daemon, callers: &[Daemon], rpc: &str, stack: &str) -> 
             _ => Vec::new(),
         });
         // An election says nothing about the role.
-        let (mut result, began) = (call(caller, rpc, &message).await, std::time::Instant::now());
+        let mut result = call(caller, rpc, &message).await;
+        let began = std::time::Instant::now();
         while result
             .as_ref()
             .is_err_and(|status| status.code() == Code::Unavailable)
@@ -275,10 +277,8 @@ fn every_rpc_needs_its_role_and_its_stack_on_every_manager() {
     let leader = laptop.cluster.leader();
     for host in [leader, laptop.cluster.after(leader)] {
         let table = block_on(async {
-            let (admin, address) = (
-                connect(&laptop.cluster[0].host(), "").await,
-                format!("https://{}:7443", laptop.hosts.address(host)),
-            );
+            let admin = connect(&laptop.cluster[0].host(), "").await;
+            let address = format!("https://{}:7443", laptop.hosts.address(host));
             let callers =
                 futures_util::future::join_all(tokens.iter().map(|token| connect(&address, token)))
                     .await;
@@ -572,18 +572,14 @@ fn a_deployer_reaches_neither_the_host_nor_another_stack_without_a_grant() {
 /// The name of a secret is its own, but the pin is another stack's.
 fn the_pin_of_another_stack_is_denied(laptop: &Laptop) {
     let pinned = block_on(async {
-        let (admin, ci) = (
-            connect(&laptop.cluster[0].host(), "").await,
-            connect(
-                &format!("https://{}:7443", laptop.hosts.address(0)),
-                &laptop.ok("cat ci"),
-            )
-            .await,
-        );
-        let (mut web, other) = (
-            ci.service("shop_web").await.expect("a service"),
-            admin.service("shop_other_web").await.expect("a service"),
-        );
+        let admin = connect(&laptop.cluster[0].host(), "").await;
+        let ci = connect(
+            &format!("https://{}:7443", laptop.hosts.address(0)),
+            &laptop.ok("cat ci"),
+        )
+        .await;
+        let mut web = ci.service("shop_web").await.expect("a service");
+        let other = admin.service("shop_other_web").await.expect("a service");
         web.spec.task.container.files[0].pin = other.spec.task.container.files[0].pin;
         ci.control()
             .update_service(PreparedUpdate::request(&web, &web.spec))

@@ -257,10 +257,8 @@ const TRAEFIK_LABELS: [&str; 5] = [
 fn routes_change_without_new_tasks_and_mistakes_are_explained() {
     require!(site::present().and(require::command(&["openssl", "version"])));
     let (clients, site) = start(1, 1);
-    let (tasks, image) = (
-        muster(&site, "service ps -q web"),
-        site.images.name("1.0.0"),
-    );
+    let tasks = muster(&site, "service ps -q web");
+    let image = site.images.name("1.0.0");
     let [certificate, key] = self_signed(site.hosts.dir(), "own", "DNS:*.example.com");
     let [_, other_key] = self_signed(site.hosts.dir(), "other", "DNS:other");
     for (line, expected) in [

@@ -54,7 +54,8 @@ fn production_never_gets_the_data_of_staging() {
     require!(busybox::present());
     let (mut lab, store) = beside_production();
     lab.cluster[1].init();
-    let (staging, before) = (&lab.cluster[1], files(Path::new(&store)));
+    let staging = &lab.cluster[1];
+    let before = files(Path::new(&store));
     staging.ok(&["cluster", "update", "--backups", "optional"]);
     let add = format!("backup-store add nas {store} --password-file {store}/password");
     says(run(staging, &format!("{add} --read-only")), true, "nas");
@@ -182,10 +183,8 @@ fn a_rehearsal_leaves_the_store_alone_until_it_replaces_the_original() {
 /// Returns two nodes and a store, with a service on the first that notes each of its tasks in a shared file.
 fn with_shared_writer() -> (BusyboxCluster, String, impl Fn() -> usize) {
     let lab = BusyboxCluster::make(binary(), 2);
-    let (dir, other) = (
-        lab.hosts.dir().display().to_string(),
-        lab.cluster[1].node_id(),
-    );
+    let dir = lab.hosts.dir().display().to_string();
+    let other = lab.cluster[1].node_id();
     std::fs::create_dir(format!("{dir}/share")).expect("a directory");
     let flags = format!(
         "--mount type=bind,source={dir}/share,target=/s --label muster.scope.{dir}/share=shared \
@@ -344,10 +343,8 @@ fn the_backup_of_another_cluster_is_not_the_last_one_of_a_restored_volume() {
     require!(busybox::present());
     let (mut lab, store) = beside_production();
     let password = format!("--password-file {store}/password");
-    let (state, own) = (
-        lab.hosts.dir().join("state").display().to_string(),
-        lab.muster("volume backups --quiet db"),
-    );
+    let state = lab.hosts.dir().join("state").display().to_string();
+    let own = lab.muster("volume backups --quiet db");
     std::fs::write(format!("{state}.key"), [7; 32]).expect("a file");
     lab.muster(&format!("backup --key-file {state}.key {state}"));
     lab.cluster[1].init();

@@ -66,7 +66,8 @@ impl ShopScenario {
 
     /// Restarts each daemon with this binary, while customers and sessions use its host.
     fn restart_each_daemon(&mut self, binary: &Path) -> Tally {
-        let (before, mut total) = (self.running(), Tally::default());
+        let before = self.running();
+        let mut total = Tally::default();
         let open = |host| Sessions::open(&self.shop, host, "first");
         let mut sessions: Vec<_> = (0..HOSTS).map(open).collect();
         for host in 0..HOSTS {

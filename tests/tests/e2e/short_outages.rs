@@ -33,9 +33,9 @@ fn pools(lab: &BusyboxCluster) -> Vec<TcpStream> {
             .and_then(|ip| ip.parse().ok())
             .expect(text)
     };
-    let mut servers = BTreeSet::from_iter(
-        (1..=HOSTS).map(|slot| address(&lab.shell(&format!("echo.{slot}"), "hostname -i"))),
-    );
+    let mut servers: BTreeSet<_> = (1..=HOSTS)
+        .map(|slot| address(&lab.shell(&format!("echo.{slot}"), "hostname -i")))
+        .collect();
     let clients = namespace::holders(&servers);
     assert_eq!(clients.len(), HOSTS);
     let service: Value = serde_json::from_str(&lab.muster("service inspect echo")).expect("JSON");
@@ -146,10 +146,8 @@ fn containers_and_idle_connections_outlast_cuts_of_6_and_20_seconds() {
                 "follower" => (leader + 1) % MANAGERS,
                 _ => leader,
             };
-            let (known, context) = (
-                tasks(&lab, ""),
-                format!("a cut of {seconds} s of the {kind}"),
-            );
+            let known = tasks(&lab, "");
+            let context = format!("a cut of {seconds} s of the {kind}");
             wait_for_acknowledgements(&lab);
             lab.hosts.cut_for(host, Duration::from_secs(seconds));
             lab.cluster.wait_managers(0, MANAGERS);
@@ -183,7 +181,8 @@ esac; done"#;
 
 fn exchange(stream: &mut TcpStream, request: &str) {
     stream.write_all(request.as_bytes()).expect(request);
-    let (mut response, mut byte) = (Vec::new(), [0]);
+    let mut response = Vec::new();
+    let mut byte = [0];
     while !response.ends_with(b"ping\n") {
         let read = stream.read_exact(&mut byte);
         assert!(

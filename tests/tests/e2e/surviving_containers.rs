@@ -46,7 +46,8 @@ fn tasks_of_a_dead_worker_run_elsewhere_and_its_surplus_stops_when_it_returns() 
         &images.name("1.0.0"),
     ]);
     cluster[0].wait_running("web", 4);
-    let (id, dead) = (cluster[0].cluster_id(), cluster[3].node_id());
+    let id = cluster[0].cluster_id();
+    let dead = cluster[3].node_id();
     cluster[3].kill();
     wait::until("all replicas to run elsewhere", || {
         let placed = placed(&cluster, 0);

@@ -50,10 +50,8 @@ fn a_backup_is_verified_without_network_and_without_touching_the_cluster() {
     );
     lab.muster("volume backup db");
     lab.shell("app", "echo second >/v/rows");
-    let (task, verified) = (
-        lab.muster("service ps --quiet app"),
-        lab.muster("volume backups --quiet db"),
-    );
+    let task = lab.muster("service ps --quiet app");
+    let verified = lab.muster("volume backups --quiet db");
     let checked = verify(
         &lab,
         "grep first /v/rows && echo lost | tee /v/rows /logs/rows && ! ip -o address | grep -vw lo",

@@ -34,7 +34,7 @@ fn join_anew(lab: &BusyboxCluster, host: usize) {
     lab.cluster[host].ok(&["leave", "--force"]);
     let join = lab.muster("join-token worker");
     let (_, join) = join.split_once("muster ").expect("a command");
-    lab.cluster[host].ok(&Vec::from_iter(join.split_whitespace().take(4)));
+    lab.cluster[host].ok(&join.split_whitespace().take(4).collect::<Vec<_>>());
 }
 
 #[muster_lab::test(full(embedded, docker))]
@@ -71,12 +71,11 @@ fn a_copy_that_missed_its_successor_waits_and_two_with_writes_are_a_conflict() {
     lab.until_shown("volume ls", "node-down");
     let states = || {
         let stored = fs::read_dir(lab.hosts.dir().join("store/cluster/snapshots"));
-        BTreeSet::from_iter(
-            stored
-                .expect("a repository")
-                .flatten()
-                .map(|one| one.file_name()),
-        )
+        stored
+            .expect("a repository")
+            .flatten()
+            .map(|one| one.file_name())
+            .collect::<BTreeSet<_>>()
     };
     let earlier = states();
     lab.muster(&format!("volume restore db --node {new}"));
@@ -142,7 +141,7 @@ fn a_restore_names_the_loss_of_what_a_later_host_wrote_and_keeps_both_copies() {
     lab.power_off(2);
 
     lab.muster("leave --force");
-    let restored = lab.cluster[0].run(&Vec::from_iter(restore.split(' ')));
+    let restored = lab.cluster[0].run(&restore.split(' ').collect::<Vec<_>>());
     let loss = "has 1 pinned volume, and does not know hosts that joined after it";
     assert!(
         restored.status.success() && restored.stderr.contains(loss),

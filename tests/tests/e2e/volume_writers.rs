@@ -39,7 +39,7 @@ fn a_drain_waits_for_a_run_that_reads_the_volume_which_it_moves() {
          source=db,target=/v,readonly {} sh -c",
         lab.image
     );
-    lab.cluster[0].ok(&Vec::from_iter(create.split(' ').chain([script])));
+    lab.cluster[0].ok(&create.split(' ').chain([script]).collect::<Vec<_>>());
     lab.muster("job start --detach dump");
     lab.until_shell("dump", "true");
     let node = lab.cluster[1].node_id();
@@ -126,10 +126,8 @@ fn start_with(lab: &BusyboxCluster, name: &str, bind: &str, script: &str) {
         }),
         ..ContainerCreateBody::default()
     };
-    let (docker, options) = (
-        client(lab),
-        CreateContainerOptionsBuilder::new().name(name).build(),
-    );
+    let docker = client(lab);
+    let options = CreateContainerOptionsBuilder::new().name(name).build();
     block_on(async {
         docker
             .create_container(Some(options), body)
@@ -262,7 +260,8 @@ fn no_data_is_set_aside_frozen_or_pruned_under_a_container_of_compose() {
 fn a_container_reaches_a_device_through_its_mount_on_the_host() {
     require!(busybox::present().and_then(|()| small_disk::present()));
     let lab = BusyboxCluster::make(binary(), 1);
-    let (dir, device) = (lab.hosts.dir(), LoopDevice::formatted(lab.hosts.dir()));
+    let dir = lab.hosts.dir();
+    let device = LoopDevice::formatted(lab.hosts.dir());
     let options = format!("volume-opt=type=ext4,volume-opt=device={}", device.0);
     lab.create(
         "db",
@@ -352,7 +351,8 @@ fn a_task_waits_for_a_container_that_has_a_part_of_its_path_or_writes_from_above
     add_directory(&lab);
     let above = lab.hosts.dir().join("shop");
     std::fs::create_dir_all(above.join("data/part")).expect("a directory");
-    let (above, path) = (above.display(), format!("{}/data", above.display()));
+    let path = format!("{}/data", above.display());
+    let above = above.display();
     start(&lab, "monitor", &format!("{above}:/v"));
     start_with(&lab, "reader", &format!("{above}:/v:ro"), "cd /v/data");
     start(&lab, "part", &format!("{path}/part:/v"));
@@ -537,7 +537,7 @@ fn a_task_waits_for_a_database_of_the_host_unless_its_service_shares_the_data() 
     assert!(!lab.try_shell("db", "true").status.success());
 
     let update = "service update --detach --label-add muster.shares_data=yes db";
-    let printed = lab.cluster[0].run(&Vec::from_iter(update.split(' ')));
+    let printed = lab.cluster[0].run(&update.split(' ').collect::<Vec<_>>());
     assert!(printed.stderr.contains("has no effect"), "{printed:?}");
     lab.muster("service update --detach --label-add muster.shares_data=true db");
     lab.until_shell("db", "true");

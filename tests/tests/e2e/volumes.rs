@@ -198,7 +198,7 @@ fn a_task_waits_for_a_volume_that_is_gone_or_has_several_copies() {
         "{scaled:?}"
     );
     let limited = "service update --detach --replicas 3 --replicas-max-per-node 2 app";
-    let scaled = lab.cluster[0].run(&Vec::from_iter(limited.split(' ')));
+    let scaled = lab.cluster[0].run(&limited.split(' ').collect::<Vec<_>>());
     assert!(scaled.stderr.contains("only 2 of 3 replicas"), "{scaled:?}");
     lab.muster("service scale --detach app=2");
     rejected(&lab, &format!("node rm {second}"), "would lose volume data");

@@ -116,7 +116,8 @@ fn newer(dir: &Path, present: &File) -> io::Result<Option<File>> {
 
 /// Returns the log's files, newest first.
 fn files(dir: &Path) -> io::Result<Vec<File>> {
-    let (mut files, mut inodes) = (Vec::new(), BTreeSet::new());
+    let mut files = Vec::new();
+    let mut inodes = BTreeSet::new();
     for age in 0..FILES_MAX {
         match File::open(path(dir, age)) {
             Ok(file) => {
@@ -181,7 +182,8 @@ pub(super) fn parse(record: &[u8]) -> Option<Line> {
     let mut parts = record.strip_suffix(b"\n")?.splitn(4, |byte| *byte == b' ');
     let time = str::from_utf8(parts.next()?).ok()?;
     let (seconds, nanos) = time.split_once('.')?;
-    let (seconds, nanos): (u64, u64) = (seconds.parse().ok()?, nanos.parse().ok()?);
+    let seconds: u64 = seconds.parse().ok()?;
+    let nanos: u64 = nanos.parse().ok()?;
     let stream = parts.next()?;
     let is_stderr = STREAMS.iter().position(|name| name.as_bytes() == stream)? == 1;
     let is_whole = match parts.next()? {

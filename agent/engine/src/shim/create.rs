@@ -168,7 +168,8 @@ fn connect(
         stdio::give_pipe(pipe.0.as_fd(), ids).map_err(failed)?;
         Ok::<_, Error>(pipe)
     };
-    let (stdout, stderr) = (pipe()?, pipe()?);
+    let stdout = pipe()?;
+    let stderr = pipe()?;
     let builder = builder.with_stdout(stdout.1).with_stderr(stderr.1);
     let builder = if definition.stdin_open {
         let stdin = pipe()?;

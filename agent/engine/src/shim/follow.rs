@@ -190,7 +190,8 @@ impl Follower {
 
     fn take_output(&mut self, ready: &[bool]) {
         let mut block = [0; BLOCK_BYTES];
-        let (log, mut ready) = (&mut self.log, ready.iter());
+        let log = &mut self.log;
+        let mut ready = ready.iter();
         self.output.retain(|(number, stream)| {
             if ready.next() != Some(&true) {
                 return true;

@@ -57,7 +57,8 @@ pub(super) fn attach_all(
     // Volumes are filled from the image, before any mount hides a part of it.
     let sources = mounts.iter().map(|mount| prepare::source(mount, root, dir));
     let sources: Vec<PathBuf> = sources.collect::<Result<_>>()?;
-    let (mut late, mut to_protect) = (Vec::new(), Vec::new());
+    let mut late = Vec::new();
+    let mut to_protect = Vec::new();
     for (mount, source) in mounts.into_iter().zip(sources) {
         let rejected =
             |why| Error::Rejected(format!("nothing can be mounted at {}: {why}", mount.target));
@@ -68,7 +69,8 @@ pub(super) fn attach_all(
             MountSource::Volume { .. } | MountSource::Tmpfs { .. } => (PRIVATE, true),
         };
         if is_late(&target) {
-            let (propagation, read_only) = (propagation.to_owned(), mount.read_only);
+            let propagation = propagation.to_owned();
+            let read_only = mount.read_only;
             late.push(LateMount {
                 source,
                 target,
@@ -112,10 +114,13 @@ fn is_late(target: &Path) -> bool {
 
 /// Follows the links in a path of the container, also those that lead to nothing.
 fn resolve(root: &Path, path: &str) -> std::result::Result<PathBuf, String> {
-    let (mut resolved, mut rest, mut links) = (PathBuf::new(), PathBuf::from(path), 0);
+    let mut resolved = PathBuf::new();
+    let mut rest = PathBuf::from(path);
+    let mut links = 0;
     loop {
         let mut parts = rest.components();
-        let (next, mut after) = (parts.next(), parts.as_path().to_owned());
+        let next = parts.next();
+        let mut after = parts.as_path().to_owned();
         match next {
             None => return Ok(Path::new("/").join(resolved)),
             Some(Component::RootDir) => resolved.clear(),

@@ -54,7 +54,8 @@ pub(super) fn complete_image(root: &Path) -> std::result::Result<(), pathrs::err
 
 /// Makes sure that the source of a mount exists, and returns its path. `dir` is the container's.
 pub(super) fn source(mount: &Mount, root: &Path, dir: &Path) -> Result<PathBuf> {
-    let (target, place) = (&mount.target, filesystem::place(dir, &mount.target));
+    let target = &mount.target;
+    let place = filesystem::place(dir, &mount.target);
     let unprepared =
         |error| Error::failed(format_args!("cannot prepare the volume at {target}"), error);
     match &mount.source {

@@ -63,7 +63,8 @@ impl<W: Write> Archive<W> {
     }
 
     fn add(&mut self, entry: &WalkedEntry<'_>) -> io::Result<()> {
-        let (path, found) = (entry.path, &entry.metadata);
+        let path = entry.path;
+        let found = &entry.metadata;
         // A layer has no other devices than whiteouts.
         if self.purpose == Purpose::Layer && found.kind() == FileType::CharacterDevice {
             let name = [WHITEOUT, path.file_name().unwrap_or_default().as_bytes()].concat();

@@ -77,7 +77,8 @@ struct Tree {
 impl Tree {
     fn put(&mut self, entry: &TarEntry, content: &mut impl Read) -> io::Result<()> {
         self.space.take(ENTRY_BYTES)?;
-        let (path, metadata) = (self.resolve(&entry.path)?, metadata(entry)?);
+        let path = self.resolve(&entry.path)?;
+        let metadata = metadata(entry)?;
         let there = self.destination.kind(&path)?;
         match (there, entry.kind) {
             (None, _) | (Some(FileType::Directory), EntryType::Directory) => {}
@@ -111,7 +112,7 @@ impl Tree {
     /// Returns the path below the root, and creates the directories above it that the archive has not listed.
     fn resolve(&mut self, path: &Path) -> io::Result<PathBuf> {
         let parts = path.components().filter(|part| *part != Component::CurDir);
-        let path = PathBuf::from_iter(parts);
+        let path: PathBuf = parts.into_iter().collect();
         if !path
             .components()
             .all(|part| matches!(part, Component::Normal(_)))
@@ -175,7 +176,8 @@ impl Tree {
             });
         let mut part = Vec::new();
         for (offset, length) in extents {
-            let (mut position, mut extent) = (*offset, content.take(*length));
+            let mut position = *offset;
+            let mut extent = content.take(*length);
             loop {
                 part.clear();
                 let read = (&mut extent)

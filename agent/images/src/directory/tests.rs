@@ -41,7 +41,8 @@ fn sample(root: &Path) {
 #[test]
 fn a_directory_comes_back_with_owners_modes_times_links_and_attributes() {
     let scratch = tempfile::tempdir().expect("a directory");
-    let (source, copy) = (scratch.path().join("source"), scratch.path().join("copy"));
+    let source = scratch.path().join("source");
+    let copy = scratch.path().join("copy");
     sample(&source);
     let archive = exported(&source);
     import(archive.as_slice(), &copy).expect("imported");
@@ -91,7 +92,8 @@ fn archive(entries: &[(EntryType, &str, &str)]) -> Vec<u8> {
 
 #[test]
 fn a_path_beyond_the_limit_is_rejected_before_its_directories_exist() {
-    let (mut builder, mut header) = (Builder::new(Vec::new()), Header::new_gnu());
+    let mut builder = Builder::new(Vec::new());
+    let mut header = Header::new_gnu();
     header.set_size(0);
     header.set_mode(0o644);
     header.set_uid(0);
@@ -101,10 +103,8 @@ fn a_path_beyond_the_limit_is_rejected_before_its_directories_exist() {
         .append_data(&mut header, path, &[][..])
         .expect("appended");
     let scratch = tempfile::tempdir().expect("a directory");
-    let (archive, volume) = (
-        builder.into_inner().expect("finished"),
-        scratch.path().join("volume"),
-    );
+    let archive = builder.into_inner().expect("finished");
+    let volume = scratch.path().join("volume");
     let error = import(archive.as_slice(), &volume).expect_err("rejected");
     assert!(error.to_string().contains("4096 bytes"), "{error}");
     assert_eq!(fs::read_dir(volume).expect("created").count(), 0);

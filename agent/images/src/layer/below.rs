@@ -131,7 +131,8 @@ fn follow_link(root: &OwnedFd, below: &[OwnedFd], path: &Path) -> io::Result<Opt
     else {
         return Ok(None);
     };
-    let (mut to, mut reached) = (root.try_clone()?, PathBuf::from("/"));
+    let mut to = root.try_clone()?;
+    let mut reached = PathBuf::from("/");
     for part in target.iter().skip(1) {
         reached.push(part);
         let is_new = mkdirat(&to, part, Mode::RWXU).is_ok();
@@ -164,10 +165,13 @@ fn merge(parent: &OwnedFd, name: &OsStr, to: &OwnedFd, depth: usize) -> io::Resu
 
 /// Returns the path without links that a container with these layers would reach.
 fn resolve(layers: &[OwnedFd], path: &Path) -> io::Result<PathBuf> {
-    let (mut resolved, mut rest, mut links) = (PathBuf::from("/"), path.to_owned(), 0);
+    let mut resolved = PathBuf::from("/");
+    let mut rest = path.to_owned();
+    let mut links = 0;
     loop {
         let mut parts = rest.components();
-        let (next, mut after) = (parts.next(), parts.as_path().to_owned());
+        let next = parts.next();
+        let mut after = parts.as_path().to_owned();
         match next {
             None => return Ok(resolved),
             Some(Component::RootDir) => resolved = "/".into(),
@@ -176,10 +180,8 @@ fn resolve(layers: &[OwnedFd], path: &Path) -> io::Result<PathBuf> {
             Some(Component::Normal(name)) => match entry(layers, &resolved, name)? {
                 Some((parent, FileType::Symlink)) if links < LINKS_MAX => {
                     let link = readlinkat(&parent, name, Vec::new())?;
-                    (after, links) = (
-                        Path::new(OsStr::from_bytes(link.as_bytes())).join(after),
-                        links + 1,
-                    );
+                    after = Path::new(OsStr::from_bytes(link.as_bytes())).join(after);
+                    links = links + 1;
                 }
                 Some(_) | None => resolved.push(name),
             },

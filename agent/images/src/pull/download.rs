@@ -71,7 +71,8 @@ impl<'a> Download<'a> {
             if self.failures >= ATTEMPTS_MAX || !self.may_pass(&error) {
                 return Err(error);
             }
-            let (layer, at) = (&self.layer.digest, self.received);
+            let layer = &self.layer.digest;
+            let at = self.received;
             tracing::debug!(layer, at, %error, "reading a layer again");
             sleep(self.store.shared.retry_policy.delay * 2_u32.pow(self.failures - 1)).await;
         }
@@ -97,7 +98,8 @@ impl<'a> Download<'a> {
             self.take(piece?).await?;
         }
         if self.received < self.layer.size {
-            let (here, size) = (self.received, self.layer.size);
+            let here = self.received;
+            let size = self.layer.size;
             let wrong = format!("it sent {here} of {size} bytes of a layer");
             return Err(RegistryError::Unreachable(wrong).into());
         }

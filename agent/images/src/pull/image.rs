@@ -125,7 +125,8 @@ async fn pull_from(
 impl Plan {
     /// Tries the members of an index in turn, because one without a platform may be for another.
     async fn read(repository: &Repository, version: &Version) -> Result<Self, PullError> {
-        let (mut left, mut named) = (vec![version.clone()], None);
+        let mut left = vec![version.clone()];
+        let mut named = None;
         let mut rejection = ContentError::Damaged("its index leads to no image".to_owned());
         for _ in 0..Index::DOCUMENTS_MAX {
             let Some(version) = left.pop() else { break };
@@ -158,9 +159,11 @@ impl Plan {
         let config = repository.document(&manifest.config.digest).await?;
         let file = ConfigFile::parse(&config)?;
         check_platform(&file.config.os, &file.config.architecture)?;
-        let (layers, diff_ids) = (manifest.layers, file.diff_ids);
+        let layers = manifest.layers;
+        let diff_ids = file.diff_ids;
         if layers.len() != diff_ids.len() {
-            let (here, there) = (layers.len(), diff_ids.len());
+            let here = layers.len();
+            let there = diff_ids.len();
             let wrong = format!("its manifest has {here} layers, and its configuration {there}");
             return Err(ContentError::Damaged(wrong).into());
         }
@@ -233,7 +236,8 @@ impl<'a> LayerFetcher<'a> {
         below: Option<oneshot::Receiver<()>>,
         kept: oneshot::Sender<()>,
     ) -> Result<(), PullError> {
-        let (name, layer) = (&self.plan.names[index], &self.plan.layers[index]);
+        let name = &self.plan.names[index];
+        let layer = &self.plan.layers[index];
         // Other images may have the same layer.
         let fetching = self.store.fetching(name);
         let _fetching = fetching.lock().await;

@@ -187,7 +187,12 @@ mod tests {
             let Ok(value) = HeaderValue::from_bytes(input) else {
                 return false;
             };
-            bearer_challenge(&HeaderMap::from_iter([(WWW_AUTHENTICATE, value)])).is_some()
+            bearer_challenge(
+                &[(WWW_AUTHENTICATE, value)]
+                    .into_iter()
+                    .collect::<HeaderMap>(),
+            )
+            .is_some()
         });
     }
 }

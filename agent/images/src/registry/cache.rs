@@ -46,7 +46,8 @@ impl Cache {
     }
 
     pub(super) fn keep(&self, repository: String, bytes: Vec<u8>) -> Arc<[u8]> {
-        let (digest, bytes) = (digest::of(&bytes), Arc::<[u8]>::from(bytes));
+        let digest = digest::of(&bytes);
+        let bytes = Arc::<[u8]>::from(bytes);
         let mut documents = self.documents.locked();
         documents.push_back(Document {
             repository,
@@ -62,7 +63,8 @@ impl Cache {
     }
 
     pub(super) fn check_limit(&self, account: &str) -> Result<(), RegistryError> {
-        let (mut limits, now) = (self.limits.locked(), Instant::now());
+        let mut limits = self.limits.locked();
+        let now = Instant::now();
         limits.retain(|_, until| *until > now);
         limits
             .get(account)

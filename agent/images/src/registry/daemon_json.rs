@@ -115,7 +115,8 @@ impl InsecureRegistries {
 impl Range {
     fn parse(text: &str) -> Option<Self> {
         let (first, prefix) = text.split_once('/')?;
-        let (first, prefix) = (first.parse().ok()?, prefix.parse().ok()?);
+        let first = first.parse().ok()?;
+        let prefix = prefix.parse().ok()?;
         let range = Self { first, prefix };
         (prefix <= range.bits()).then_some(range)
     }

@@ -182,7 +182,8 @@ mod tests {
         let mut client = ClientConnection::new(client.into(), name.try_into().unwrap())?;
         let mut server = ServerConnection::new(server.into())?;
         while server.is_handshaking() {
-            let (mut up, mut down) = (Vec::new(), Vec::new());
+            let mut up = Vec::new();
+            let mut down = Vec::new();
             client.write_tls(&mut up).unwrap();
             server.read_tls(&mut &up[..]).unwrap();
             server.process_new_packets()?;

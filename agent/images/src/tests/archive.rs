@@ -64,7 +64,8 @@ fn image(content: &str) -> ImageParts {
 #[tokio::test]
 async fn archives_of_docker_hold_several_images() {
     require!(require::root());
-    let (one, two) = (image("one"), image("two"));
+    let one = image("one");
+    let two = image("two");
     let archive = docker(&[("web:1", &one), ("", &two)]);
     for bytes in [gzip(&archive), archive] {
         let home = tempfile::tempdir().expect("a directory");
@@ -155,7 +156,8 @@ async fn bad_archives_say_what_is_missing() {
 #[tokio::test]
 async fn an_archive_that_is_cut_off_anywhere_is_named() {
     let archive = docker(&[("web:1", &image("one"))]);
-    let (gzip, zstd) = (gzip(&archive), zstd(&archive));
+    let gzip = gzip(&archive);
+    let zstd = zstd(&archive);
     // The archive ends with two blocks of zeros, which nobody needs.
     let ends = (0..archive.len() - 1024).step_by(256);
     let plain = ends.map(|end| archive[..end].to_vec());

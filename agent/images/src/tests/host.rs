@@ -40,10 +40,12 @@ async fn a_killed_daemon_leaves_nothing_but_whole_layers() {
         Layer::new().file("one", &noise(300_000)).bytes(),
         Layer::new().file("two", &noise(200_000)).bytes(),
     ]);
-    let (one, two) = (blob_path(&image.layers[0]), blob_path(&image.layers[1]));
+    let one = blob_path(&image.layers[0]);
+    let two = blob_path(&image.layers[1]);
     // The first layer hangs, or has been kept and the second one hangs.
     for (path, kept) in [(&one, 0), (&two, 1)] {
-        let (home, registry) = (tempfile::tempdir().expect("a directory"), Registry::start());
+        let home = tempfile::tempdir().expect("a directory");
+        let registry = Registry::start();
         let name = registry.push("1", &image);
         registry.fail(path, &[Fault::Hang(150_000)]);
         let mut daemon = Command::new("/proc/self/exe")
@@ -88,7 +90,8 @@ fn mount_disk(dir: &Path, size: &str) {
     let nothing = None::<&str>;
     let private = MsFlags::MS_PRIVATE | MsFlags::MS_REC;
     mount(nothing, "/", nothing, private, nothing).expect("private");
-    let (kind, flags) = (Some("tmpfs"), MsFlags::empty());
+    let kind = Some("tmpfs");
+    let flags = MsFlags::empty();
     mount(nothing, dir, kind, flags, Some(size)).expect("a disk");
 }
 
@@ -115,7 +118,8 @@ async fn a_full_disk_is_named_and_gets_its_space_back() {
     require!(require::root());
     let home = tempfile::tempdir().expect("a directory");
     mount_disk(home.path(), "size=1m");
-    let (store, registry) = (open(home.path()), Registry::start());
+    let store = open(home.path());
+    let registry = Registry::start();
     let small = registry.push(
         "small",
         &ImageParts::new(&[Layer::new().file("a", b"a").bytes()]),

@@ -38,7 +38,8 @@ fn assert_empty(store: &Store) {
 async fn an_image_arrives_with_its_layers() {
     require!(require::root());
     let home = tempfile::tempdir().expect("a directory");
-    let (store, registry) = (open(home.path()), Registry::start());
+    let store = open(home.path());
+    let registry = Registry::start();
     let image = ImageParts::new(&[
         Layer::new().dir("etc", 0o755).file("etc/a", b"one").bytes(),
         Layer::new().file("etc/b", b"two").bytes(),
@@ -72,7 +73,8 @@ async fn a_broken_connection_continues_at_its_offset() {
     let whole = [100_000, 150_000, usize::MAX].map(Fault::Break);
     for (faults, ignores_ranges) in [(faults, false), (whole, true)] {
         let home = tempfile::tempdir().expect("a directory");
-        let (store, registry) = (open(home.path()), Registry::start());
+        let store = open(home.path());
+        let registry = Registry::start();
         let image = large(300_000);
         let name = registry.push("1", &image);
         let path = blob_path(&image.layers[0]);
@@ -93,7 +95,8 @@ async fn a_connection_that_hangs_is_replaced() {
     let home = tempfile::tempdir().expect("a directory");
     // The timeout also applies to the requests that have to succeed.
     let store = super::open_with(home.path(), std::time::Duration::from_secs(3));
-    let (registry, image) = (Registry::start(), large(300_000));
+    let registry = Registry::start();
+    let image = large(300_000);
     let name = registry.push("1", &image);
     let faults = [Fault::Hang(100_000), Fault::Break(usize::MAX)];
     registry.fail(&blob_path(&image.layers[0]), &faults);
@@ -160,7 +163,8 @@ async fn images_that_lie_about_themselves_are_rejected() {
         (ImageParts::new(&[b"no archive".to_vec()]), "damaged"),
     ] {
         let home = tempfile::tempdir().expect("a directory");
-        let (store, registry) = (open(home.path()), Registry::start());
+        let store = open(home.path());
+        let registry = Registry::start();
         let name = registry.push("1", &image);
         let error = store.pull(&name, None, &silent).await.expect_err(words);
         assert!(matches!(error, PullError::Content(_)), "{error:?}");
@@ -172,7 +176,8 @@ async fn images_that_lie_about_themselves_are_rejected() {
 #[tokio::test]
 async fn wrong_and_endless_documents_are_rejected() {
     let home = tempfile::tempdir().expect("a directory");
-    let (store, registry) = (open(home.path()), Registry::start());
+    let store = open(home.path());
+    let registry = Registry::start();
     let image = large(10);
     registry.push("1", &image);
     let digest = digest::of(&image.manifest);
@@ -209,7 +214,8 @@ async fn wrong_and_endless_documents_are_rejected() {
 async fn an_index_leads_to_the_image_of_this_platform() {
     require!(require::root());
     let home = tempfile::tempdir().expect("a directory");
-    let (store, registry) = (open(home.path()), Registry::start());
+    let store = open(home.path());
+    let registry = Registry::start();
     let image = large(10);
     registry.push("own", &image);
     let member = |architecture: &str, digest: &str| {
@@ -280,13 +286,12 @@ async fn all_kinds_of_credentials_are_accepted() {
         (token("refresh_token=id%2F1"), identity),
     ] {
         let home = tempfile::tempdir().expect("a directory");
-        let (store, registry) = (open(home.path()), Registry::start());
+        let store = open(home.path());
+        let registry = Registry::start();
         let name = registry.push("1", &large(10));
         registry.guard(guard);
-        let (good, wrong) = (
-            credentials(secret),
-            credentials(Secret::Password("wrong".to_owned())),
-        );
+        let good = credentials(secret);
+        let wrong = credentials(Secret::Password("wrong".to_owned()));
         let host = registry.address.to_string();
         assert_eq!(store.check_credentials(&host, &good).await, Ok(()));
         let rejected = store.check_credentials(&host, &wrong).await;
@@ -313,7 +318,8 @@ async fn all_kinds_of_credentials_are_accepted() {
 #[tokio::test]
 async fn an_overloaded_token_server_does_not_reject_credentials() {
     let home = tempfile::tempdir().expect("a directory");
-    let (store, registry) = (open(home.path()), Registry::start());
+    let store = open(home.path());
+    let registry = Registry::start();
     let name = registry.push("1", &large(10));
     registry.guard(AuthScheme::Busy);
     let response = store.resolve(&name, None).await;
@@ -346,7 +352,8 @@ async fn insecure_registries_need_no_tls() {
 async fn a_busy_registry_does_not_seem_to_require_credentials() {
     for status in [429, 503] {
         let home = tempfile::tempdir().expect("a directory");
-        let (store, registry) = (open(home.path()), Registry::start());
+        let store = open(home.path());
+        let registry = Registry::start();
         let name = registry.push("1", &large(10));
         registry.fail("/v2/", &[Fault::Status(status, "slow down")]);
         registry.fail("/v2/web/manifests/1", &[Fault::Status(status, "slow down")]);
@@ -369,7 +376,8 @@ async fn a_busy_registry_does_not_seem_to_require_credentials() {
 #[tokio::test]
 async fn unresponsive_registries_are_distinguished() {
     let home = tempfile::tempdir().expect("a directory");
-    let (store, registry) = (open(home.path()), Registry::start());
+    let store = open(home.path());
+    let registry = Registry::start();
     let missing = store.resolve(&registry.name("none"), None).await;
     assert!(
         matches!(missing, Err(RegistryError::Missing(_))),
@@ -392,7 +400,8 @@ async fn unresponsive_registries_are_distinguished() {
 async fn everybody_who_wants_an_image_shares_one_pull() {
     require!(require::root());
     let home = tempfile::tempdir().expect("a directory");
-    let (store, registry) = (open(home.path()), Registry::start());
+    let store = open(home.path());
+    let registry = Registry::start();
     let image = large(10_000);
     let name = registry.push("1", &image);
     let pulls = (0..20).map(|_| store.pull(&name, None, &silent));
@@ -406,14 +415,13 @@ async fn everybody_who_wants_an_image_shares_one_pull() {
 async fn images_with_a_common_layer_fetch_it_once() {
     require!(require::root());
     let home = tempfile::tempdir().expect("a directory");
-    let (store, registry) = (open(home.path()), Registry::start());
+    let store = open(home.path());
+    let registry = Registry::start();
     let base = Layer::new().file("base", &noise(10_000)).bytes();
     let image =
         |name: &str| ImageParts::new(&[base.clone(), Layer::new().file(name, b"x").bytes()]);
-    let (one, two) = (
-        registry.push("1", &image("one")),
-        registry.push("2", &image("two")),
-    );
+    let one = registry.push("1", &image("one"));
+    let two = registry.push("2", &image("two"));
     let pulls = tokio::join!(
         store.pull(&one, None, &silent),
         store.pull(&two, None, &silent)
@@ -431,7 +439,8 @@ async fn images_with_a_common_layer_fetch_it_once() {
 #[tokio::test]
 async fn a_pull_that_nobody_waits_for_stops_and_cleans_up() {
     let home = tempfile::tempdir().expect("a directory");
-    let (store, registry) = (open(home.path()), Registry::start());
+    let store = open(home.path());
+    let registry = Registry::start();
     let image = large(300_000);
     let name = registry.push("1", &image);
     registry.fail(&blob_path(&image.layers[0]), &[Fault::Hang(200_000)]);
@@ -454,7 +463,8 @@ async fn a_pull_that_nobody_waits_for_stops_and_cleans_up() {
 async fn huge_sizes_of_present_layers_do_not_overflow_the_progress() {
     require!(require::root());
     let home = tempfile::tempdir().expect("a directory");
-    let (store, registry) = (open(home.path()), Registry::start());
+    let store = open(home.path());
+    let registry = Registry::start();
     let image = ImageParts::new(&["a", "b"].map(|path| Layer::new().file(path, b"one").bytes()));
     let name = registry.push("1", &image);
     store.pull(&name, None, &silent).await.expect("an image");

@@ -232,7 +232,8 @@ fn read(stream: &TcpStream) -> Option<Request> {
     let mut first = String::new();
     lines.read_line(&mut first).ok()?;
     let mut words = first.split(' ');
-    let (method, path) = (words.next()?.to_owned(), words.next()?);
+    let method = words.next()?.to_owned();
+    let path = words.next()?;
     let mut request = Request {
         method,
         path: path.split('?').next()?.to_owned(),

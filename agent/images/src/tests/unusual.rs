@@ -52,7 +52,8 @@ async fn the_challenge_of_each_request_gets_a_response() {
         }
     }
 
-    let (front, back) = (Registry::start(), Registry::start());
+    let front = Registry::start();
+    let back = Registry::start();
     back.push("1", &parts);
     back.guard(token);
     let manifests =
@@ -72,10 +73,8 @@ async fn the_challenge_of_each_request_gets_a_response() {
     assert_eq!(pull(&front.name("1"), None).await, parts.id());
     // The second pull has the manifest already, and begins with a layer.
     let home = tempfile::tempdir().expect("a directory");
-    let (store, pinned) = (
-        open(home.path()),
-        format!("{}/web@{}", front.address, digest::of(&parts.manifest)),
-    );
+    let store = open(home.path());
+    let pinned = format!("{}/web@{}", front.address, digest::of(&parts.manifest));
     for _ in 0..2 {
         store.pull(&pinned, None, &silent).await.expect("an image");
         store.prune(true, &Default::default()).expect("pruned");
@@ -84,11 +83,9 @@ async fn the_challenge_of_each_request_gets_a_response() {
 
 #[tokio::test]
 async fn a_registry_without_head_still_returns_the_digest() {
-    let (home, registry, parts) = (
-        tempfile::tempdir().expect("a directory"),
-        Registry::start(),
-        image(b"a"),
-    );
+    let home = tempfile::tempdir().expect("a directory");
+    let registry = Registry::start();
+    let parts = image(b"a");
     let name = registry.push("1", &parts);
     registry.fail(
         "/v2/web/manifests/1",
@@ -103,12 +100,11 @@ async fn a_registry_without_head_still_returns_the_digest() {
 
 #[tokio::test]
 async fn failing_pulls_spare_the_allowance_of_the_registry() {
-    let (home, registry, parts) = (
-        tempfile::tempdir().expect("a directory"),
-        Registry::start(),
-        image(b"a"),
-    );
-    let (store, digest) = (open(home.path()), digest::of(&parts.manifest));
+    let home = tempfile::tempdir().expect("a directory");
+    let registry = Registry::start();
+    let parts = image(b"a");
+    let store = open(home.path());
+    let digest = digest::of(&parts.manifest);
     let tagged = registry.push("1", &parts);
     registry.fail(&blob_path(&parts.layers[0]), &[Fault::Status(500, "")]);
     registry.fail(
@@ -141,7 +137,9 @@ async fn failing_pulls_spare_the_allowance_of_the_registry() {
 #[tokio::test]
 async fn the_best_member_of_an_index_is_chosen() {
     require!(require::root());
-    let (registry, own, other) = (Registry::start(), image(b"own"), image(b"other"));
+    let registry = Registry::start();
+    let own = image(b"own");
+    let other = image(b"other");
     registry.push("own", &own);
     registry.push("other", &other);
     let architecture = if cfg!(target_arch = "x86_64") {
@@ -202,11 +200,10 @@ async fn layers_may_refer_to_those_below_and_have_sparse_files() {
         .file("lib/b", b"b")
         .extended(&fields)
         .file("GNUSparseFile.0/holes", &sparse);
-    let (home, registry) = (tempfile::tempdir().expect("a directory"), Registry::start());
-    let (store, name) = (
-        open(home.path()),
-        registry.push("1", &ImageParts::new(&[lower.bytes(), upper.bytes()])),
-    );
+    let home = tempfile::tempdir().expect("a directory");
+    let registry = Registry::start();
+    let store = open(home.path());
+    let name = registry.push("1", &ImageParts::new(&[lower.bytes(), upper.bytes()]));
     let top = store.layers().join(
         &store
             .pull(&name, None, &silent)

@@ -33,7 +33,8 @@ impl<S: Duplex> HopStream for FramedStream<S> {
 
 /// Returns when both directions have closed or one has failed.
 pub(super) async fn both_ways(hop: &mut impl HopStream, task: &mut impl Duplex) -> io::Result<()> {
-    let (mut up, mut down) = (CopyDirection::default(), CopyDirection::default());
+    let mut up = CopyDirection::default();
+    let mut down = CopyDirection::default();
     poll_fn(|cx| -> Poll<io::Result<()>> {
         let sent = up.poll(&mut *hop, &mut *task, cx)?;
         if down.poll(&mut *task, &mut *hop, cx)?.is_ready() {

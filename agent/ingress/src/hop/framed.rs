@@ -180,7 +180,8 @@ mod tests {
     const FRAMES: &[u8] = b"\0\x02ab\0\x01c\0\0";
 
     fn decode(bytes: &[u8]) -> io::Result<Vec<u8>> {
-        let (mut stream, mut all) = (FramedStream::new(bytes), Vec::new());
+        let mut stream = FramedStream::new(bytes);
+        let mut all = Vec::new();
         stream.read_to_end(&mut all).now_or_never().unwrap()?;
         Ok(all)
     }
@@ -208,7 +209,8 @@ mod tests {
             };
             let receive = async {
                 for _ in 0..2 {
-                    let (mut stream, mut all) = (FramedStream::new(&mut far), Vec::new());
+                    let mut stream = FramedStream::new(&mut far);
+                    let mut all = Vec::new();
                     stream.read_to_end(&mut all).await.unwrap();
                     assert_eq!(all, message);
                 }

@@ -71,7 +71,8 @@ pub(super) async fn send(
 pub(super) async fn receive(stream: &mut ReadHalf<'_>) -> io::Result<(Request, Vec<OwnedFd>)> {
     let request = message::receive(stream).await?;
     let count = stream.read_u32().await?;
-    let (stream, mut descriptors) = (stream.as_ref(), Vec::new());
+    let stream = stream.as_ref();
+    let mut descriptors = Vec::new();
     for _ in 0..count {
         let one = stream.async_io(Interest::READABLE, || descriptor::receive(stream));
         descriptors.push(one.await?);

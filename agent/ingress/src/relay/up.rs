@@ -66,7 +66,8 @@ impl Relay {
                 Poll::Ready(Err(_)) => Err(RelayAction::Close),
             };
         }
-        let (held, bulk) = (&mut self.held, &mut self.up_bulk);
+        let held = &mut self.held;
+        let bulk = &mut self.up_bulk;
         match read(&mut self.client, cx, |bytes, _| {
             bulk.saw(bytes.len());
             held.extend_from_slice(bytes)
@@ -108,7 +109,8 @@ impl Relay {
 
     /// Passes on those held bytes that the backend may have.
     fn let_through(&mut self, cx: &mut Context<'_>) -> Transfer {
-        let (is_up_empty, begins) = (self.is_up_empty(), self.begins_request());
+        let is_up_empty = self.is_up_empty();
+        let begins = self.begins_request();
         let Some(backend) = self
             .backend
             .as_mut()

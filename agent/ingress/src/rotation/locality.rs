@@ -61,7 +61,9 @@ pub(super) struct RemoteTurn {
 impl Locality {
     /// Notes the count of clients that the task's node has reported.
     pub(super) fn report(&mut self, task: TaskId, peer_clients: u64, now: Instant) {
-        let (mut ratio, mut backlog, mut surplus) = (0.0, 0.0, 0.0);
+        let mut ratio = 0.0;
+        let mut backlog = 0.0;
+        let mut surplus = 0.0;
         if let Some(last) = self.flows.get(&task) {
             let interval = now.duration_since(last.reported_at);
             if interval < INTERVAL_MIN {
@@ -69,7 +71,8 @@ impl Locality {
             }
             // A task that hangs gets no new chance while its clients still wait.
             if last.surplus > 0.0 {
-                (backlog, surplus) = (last.backlog, last.surplus);
+                backlog = last.backlog;
+                surplus = last.surplus;
             }
             let own = (self.clients - last.own_clients) as f64;
             // A new process counts from zero.

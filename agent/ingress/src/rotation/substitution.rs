@@ -80,7 +80,9 @@ impl Rotation {
     ) -> Option<BackendChoice> {
         let route = self.routes.get(&destination)?;
         let key = LocalityKey::of(destination, route)?;
-        let (here, members, own) = (self.node, &self.members, &self.own);
+        let here = self.node;
+        let members = &self.members;
+        let own = &self.own;
         let mut locals = route.backends.iter().filter(|backend| {
             backend.node_id == here
                 && own.contains_key(&backend.task_id)
@@ -191,10 +193,8 @@ mod tests {
         }
 
         fn pick(&mut self, node: usize, penalty: fn(TaskId) -> u8) -> BackendChoice {
-            let (route, tried) = (
-                Destination::Routed(SERVICE, TARGET),
-                FailedBackends::default(),
-            );
+            let route = Destination::Routed(SERVICE, TARGET);
+            let tried = FailedBackends::default();
             match self.nodes[node].pick(route, &tried, self.now, penalty) {
                 PickResult::Backend(choice) => choice,
                 other => panic!("{other:?}"),
@@ -203,7 +203,8 @@ mod tests {
 
         /// Runs for 5 s, with rates in requests per 100 ms. Returns each task's requests, and the local percentage.
         fn run(&mut self, rates: &[usize]) -> (Vec<usize>, usize) {
-            let (mut served, mut local) = (vec![0_usize; self.places.len()], 0_usize);
+            let mut served = vec![0_usize; self.places.len()];
+            let mut local = 0_usize;
             for step in 0..5_000_usize {
                 self.now += Duration::from_millis(1);
                 for (node, _) in rates

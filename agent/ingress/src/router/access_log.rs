@@ -54,7 +54,7 @@ pub(super) fn field(bytes: impl AsRef<[u8]>) -> String {
 /// Returns the messages of an error and of its sources.
 pub(super) fn causes(error: &(dyn std::error::Error + 'static)) -> String {
     let all = std::iter::successors(Some(error), |error| error.source());
-    Vec::from_iter(all.map(ToString::to_string)).join(": ")
+    all.map(ToString::to_string).collect::<Vec<_>>().join(": ")
 }
 
 #[derive(Debug, Default)]
@@ -76,7 +76,8 @@ impl AccessLog {
             return tracing::info!("{line}");
         };
         let queue = self.queue.get_or_init(|| {
-            let ((queue, lines), path) = (mpsc::sync_channel(QUEUE_LINES_MAX), path.clone());
+            let (queue, lines) = mpsc::sync_channel(QUEUE_LINES_MAX);
+            let path = path.clone();
             tokio::task::spawn_blocking(move || write_all(&path, bytes_max, &lines));
             queue
         });

@@ -89,10 +89,8 @@ impl PasswordChecker {
             return Some(false);
         };
         // An unknown user takes as long as a wrong password.
-        let (is_user, hash) = (
-            users.contains_key(&user),
-            users.get(&user).unwrap_or(any_hash).0.clone(),
-        );
+        let is_user = users.contains_key(&user);
+        let hash = users.get(&user).unwrap_or(any_hash).0.clone();
         let key = digest::digest(&digest::SHA256, format!("{hash}{password}").as_bytes())
             .as_ref()
             .to_vec();

@@ -111,7 +111,8 @@ async fn open(
     shared: &Arc<ProxyState>,
     guards: (ClientGuard, OwnedSemaphorePermit),
 ) -> Option<ClientStream> {
-    let (local, router) = (socket.local_addr().ok()?, &shared.router);
+    let local = socket.local_addr().ok()?;
+    let router = &shared.router;
     let table = router.index().table.clone();
     let mut port = local.port();
     if table.settings.proxy_protocol
@@ -195,10 +196,8 @@ impl hyper::service::Service<Request<Incoming>> for RequestHandler {
             request.version() != hyper::Version::HTTP_2 && request.body().is_end_stream(),
             Relaxed,
         );
-        let (exchange, activity) = (
-            Exchange::begin(self.0.clone(), request.version()),
-            &self.0.activity,
-        );
+        let exchange = Exchange::begin(self.0.clone(), request.version());
+        let activity = &self.0.activity;
         if request.body().is_end_stream() && !request.headers().contains_key(hyper::header::UPGRADE)
         {
             activity
@@ -281,8 +280,8 @@ impl<F: Future<Output = ()> + Send + 'static> hyper::rt::Executor<F> for StreamE
 async fn serve_http2(stream: ClientStream, mut alarms: Alarms<'_>) {
     let handler = RequestHandler(stream.client.clone());
     let client = stream.client.clone();
-    let ((executor, mut opened), mut streams) =
-        (mpsc::unbounded_channel(), FuturesUnordered::new());
+    let (executor, mut opened) = mpsc::unbounded_channel();
+    let mut streams = FuturesUnordered::new();
     let mut connection = http2::Builder::new(StreamExecutor(executor))
         .max_concurrent_streams(STREAMS_MAX)
         .max_header_list_size(super::headers::HEAD_BYTES_MAX)
@@ -316,7 +315,8 @@ async fn watch_limits(client: &ClientInfo) -> Alarm {
             .log_failure(client.peer, cause.to_owned());
         alarm
     };
-    let (mut moved_at, mut head) = (Instant::now(), None);
+    let mut moved_at = Instant::now();
+    let mut head = None;
     loop {
         tokio::select! {
             () = client.shared.abort.cancelled() => return Alarm::Abort,

@@ -73,7 +73,8 @@ impl VersionCounters {
             counters: self,
             is_counted: false,
         };
-        let (mut response, began) = (pin!(response), tokio::time::Instant::now());
+        let mut response = pin!(response);
+        let began = tokio::time::Instant::now();
         let in_time = timeout(OVERDUE, &mut response).await;
         request.is_counted = true;
         let response = if let Ok(response) = in_time {

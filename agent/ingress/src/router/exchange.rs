@@ -249,7 +249,8 @@ impl Drop for ResponseBody {
                 std::mem::replace(&mut self.content, ResponseContent::Own(Bytes::new()))
             && let Some(rest) = self.exchange.client.shared.router.pool.put(upstream.link)
         {
-            let (client, lease) = (self.exchange.client.clone(), upstream.lease);
+            let client = self.exchange.client.clone();
+            let lease = upstream.lease;
             client.activity.requests_open.fetch_add(1, Relaxed);
             tokio::spawn(async move {
                 let _timed_out = timeout(UPLOAD_REST_MAX, rest).await;

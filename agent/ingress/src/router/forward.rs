@@ -252,11 +252,9 @@ impl BackendConnector for TaskChooser<'_> {
 fn copy_for_retry(request: &BackendRequest) -> Option<BackendRequest> {
     (request.method().is_idempotent() && request.body().is_end_stream()).then(|| {
         let mut copy = Request::new(RequestBody::default());
-        (*copy.method_mut(), *copy.uri_mut(), *copy.version_mut()) = (
-            request.method().clone(),
-            request.uri().clone(),
-            request.version(),
-        );
+        *copy.method_mut() = request.method().clone();
+        *copy.uri_mut() = request.uri().clone();
+        *copy.version_mut() = request.version();
         copy.headers_mut().clone_from(request.headers());
         copy
     })
@@ -293,7 +291,8 @@ pub(super) async fn send(
     upgrade: Option<OnUpgrade>,
 ) -> Response<ResponseContent> {
     let shared = &*exchange.client.shared;
-    let (mut rule, mut moved) = (rule, None);
+    let mut rule = rule;
+    let mut moved = None;
     let mut chooser = TaskChooser::new(&exchange.client, rule, request.headers());
     let expects_continue = request.headers().contains_key(header::EXPECT);
     let upload = request.body().state();
@@ -311,7 +310,8 @@ pub(super) async fn send(
                 "no task of the service accepts requests\n",
             );
         };
-        let (copy, task) = (copy_for_retry(&request), upstream.link.key.task);
+        let copy = copy_for_retry(&request);
+        let task = upstream.link.key.task;
         exchange.task = Some(task);
         if let Some(login) = chooser.login {
             login.tasks.locked().insert(rule.service_id, task);
@@ -355,7 +355,8 @@ pub(super) async fn send(
         if upstream.link.expires_at.is_none() {
             chooser.blame(task);
         }
-        (request, exchange.task) = (again, None);
+        request = again;
+        exchange.task = None;
     }
 }
 
@@ -380,7 +381,8 @@ fn switch_protocols(
         .spawn(shared.abort.clone().run_until_cancelled_owned(async move {
             let Upstream { mut link, lease } = upstream;
             if let (Ok(task), Ok(client)) = (link.wait(task).await, client.await) {
-                let (mut client, mut task) = (TokioIo::new(client), TokioIo::new(task));
+                let mut client = TokioIo::new(client);
+                let mut task = TokioIo::new(task);
                 let copy = copy_bidirectional(&mut client, &mut task);
                 drop(lease.deposed.run_until_cancelled(copy).await);
             }

@@ -181,12 +181,10 @@ pub(super) fn rewrite(
     protocol: BackendProtocol,
 ) {
     let may_upgrade = request.version() == Version::HTTP_11 && protocol == BackendProtocol::Http;
-    let (has_body, expects_body) = (
-        !request.body().is_end_stream(),
-        matches!(
-            *request.method(),
-            Method::POST | Method::PUT | Method::PATCH
-        ),
+    let has_body = !request.body().is_end_stream();
+    let expects_body = matches!(
+        *request.method(),
+        Method::POST | Method::PUT | Method::PATCH
     );
     let headers = request.headers_mut();
     let has_item = |name, wanted: &[u8]| {
@@ -292,7 +290,8 @@ mod tests {
     #[test]
     fn fuzz_headers_of_clients() {
         let trusted = [AddressRange::try_from("10.0.0.0/8".to_owned()).unwrap()];
-        let (proxy, client) = (IpAddr::from([10, 0, 0, 1]), IpAddr::from([192, 0, 2, 7]));
+        let proxy = IpAddr::from([10, 0, 0, 1]);
+        let client = IpAddr::from([192, 0, 2, 7]);
         let samples = ["198.51.100.1, [2001:db8::1]:443, 10.0.0.2", "a=b; slot=7"];
         muster_fuzz::bytes(&samples, |input| {
             let Ok(value) = HeaderValue::from_bytes(input) else {

@@ -233,7 +233,8 @@ impl RouteIndex {
 
     pub(super) fn key_for(&self, host: &str) -> Option<Arc<CertifiedKey>> {
         let name = self.certified_name(host)?;
-        let ([first, second], served) = (self.keys.get(name)?, self.table.certificates.get(name)?);
+        let [first, second] = self.keys.get(name)?;
+        let served = self.table.certificates.get(name)?;
         let now = || Timestamp::EPOCH + SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
         let (key, served) = match &served.successor {
             Some((at, next)) if *at <= now() => (second, &**next),
@@ -314,7 +315,7 @@ pub(super) fn without_parameters(path: &str) -> String {
     let names = path
         .split('/')
         .filter_map(|segment| segment.split(';').next());
-    Vec::from_iter(names).join("/")
+    names.into_iter().collect::<Vec<_>>().join("/")
 }
 
 /// Returns the path as the most lenient server reads it, or `None` if it has a dot segment or a zero byte.
@@ -326,10 +327,8 @@ pub(super) fn normalize(path: &str) -> Option<Cow<'_, str>> {
     if is_plain {
         return Some(path.into());
     }
-    let (decoded, mut normal) = (
-        percent_encoding::percent_decode_str(path).decode_utf8_lossy(),
-        String::new(),
-    );
+    let decoded = percent_encoding::percent_decode_str(path).decode_utf8_lossy();
+    let mut normal = String::new();
     for segment in decoded.split(['/', '\\']) {
         let name = segment.split(';').next().unwrap_or_default();
         if matches!(name, "." | "..") || segment.contains('\0') {

@@ -67,10 +67,8 @@ pub(super) async fn apply(
                 removes_header,
                 ..
             } => {
-                let (passwords, sent) = (
-                    &exchange.client.shared.router.passwords,
-                    request.headers().get(header::AUTHORIZATION).cloned(),
-                );
+                let passwords = &exchange.client.shared.router.passwords;
+                let sent = request.headers().get(header::AUTHORIZATION).cloned();
                 password_verdict(Box::pin(passwords.check(origin.address, users, sent)).await)?;
                 if *removes_header {
                     request.headers_mut().remove(header::AUTHORIZATION);

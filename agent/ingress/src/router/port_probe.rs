@@ -113,7 +113,8 @@ fn head_request(host: &str, path: &str) -> String {
 async fn send(mut stream: TcpStream, request: &[u8], limit: Duration) -> ProbeReply {
     let exchange = async {
         stream.write_all(request).await?;
-        let (mut start, mut status) = ([0; "HTTP/1.1 ".len()], [0; 3]);
+        let mut start = [0; "HTTP/1.1 ".len()];
+        let mut status = [0; 3];
         stream.read_exact(&mut start).await?;
         io::Result::Ok(match start {
             [0, _, _, 4, 0, 0, 0, 0, 0] => ProbeReply::Http2,

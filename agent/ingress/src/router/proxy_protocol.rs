@@ -60,7 +60,8 @@ mod tests {
             b"\r\n\r\n\0\r\nQUIT\n\x21\x11\0\x0caaaabbbbccddGET /",
         ];
         muster_fuzz::bytes(&samples, |input| {
-            let (mut rest, direct) = (input, (IpAddr::from([192, 0, 2, 9]), 80));
+            let mut rest = input;
+            let direct = (IpAddr::from([192, 0, 2, 9]), 80);
             let client = read(&mut rest, direct)
                 .now_or_never()
                 .expect("a slice is ready");

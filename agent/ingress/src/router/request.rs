@@ -96,12 +96,11 @@ async fn admit(
     exchange: &mut Exchange,
     request: &mut Request<Incoming>,
 ) -> Result<Arc<IndexedRule>, OwnResponse> {
-    let (client, index) = (&*exchange.client, exchange.client.shared.router.index());
+    let client = &*exchange.client;
+    let index = exchange.client.shared.router.index();
     let settings = &index.table.settings;
-    let (origin, authority) = (
-        RequestOrigin::of(client, request.headers(), &settings.trusted_proxies),
-        authority(request),
-    );
+    let origin = RequestOrigin::of(client, request.headers(), &settings.trusted_proxies);
+    let authority = authority(request);
     if is_too_large(request) {
         let status = StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE;
         return Err(text(status, "the head of the request is above 64 KiB\n").into());
@@ -182,9 +181,11 @@ async fn admit(
 /// Returns the rule that the request matches now, if its own has moved meanwhile. A request to an authenticator has
 /// matched none.
 pub(super) fn moved_rule(exchange: &Exchange, rule: &IndexedRule) -> Option<Arc<IndexedRule>> {
-    let (client, head) = (&exchange.client, exchange.head.as_ref()?);
+    let client = &exchange.client;
+    let head = exchange.head.as_ref()?;
     exchange.rule.as_deref().filter(|it| ptr::eq(*it, rule))?;
-    let (index, host) = (client.shared.router.index(), host_of(head.host.as_ref()?)?);
+    let index = client.shared.router.index();
+    let host = host_of(head.host.as_ref()?)?;
     let schemes = [client.scheme, head.scheme];
     let found = find(&index, schemes, &host, &head.method, head.uri.path());
     found.ok().filter(|found| rule.has_moved_to(found))

@@ -15,7 +15,9 @@ pub(super) enum LinePart {
 impl LinePart {
     /// Returns `None` if the bytes need no change.
     pub(super) fn encode(&mut self, bytes: &[u8]) -> Option<Vec<u8>> {
-        let (mut encoded, mut copied, mut valid_end) = (Vec::new(), 0, 0);
+        let mut encoded = Vec::new();
+        let mut copied = 0;
+        let mut valid_end = 0;
         for (at, &byte) in bytes.iter().enumerate() {
             let is_rejected = match (*self, byte) {
                 (Self::Rest, _) => break,
@@ -65,7 +67,7 @@ mod tests {
             const REST: &[u8] = b" HTTP/1.1\r\nA: <\r\n\r\nGET /<";
             let (mut part, request) = (LinePart::Method, [b"GET /", &target[..], REST].concat());
             let chunks = request.chunks(size).flat_map(|chunk| part.encode(chunk).unwrap_or_else(|| chunk.to_vec()));
-            let encoded = Vec::from_iter(chunks);
+            let encoded: Vec<_> = chunks.into_iter().collect();
             let encoded = encoded[4..].strip_suffix(REST).unwrap();
             proptest::prop_assert!(hyper::Uri::try_from(encoded).is_ok());
             proptest::prop_assert!(percent_encoding::percent_decode(&encoded[1..]).eq(target));

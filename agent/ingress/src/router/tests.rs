@@ -101,14 +101,15 @@ struct TestRouter {
 impl TestRouter {
     /// The routes have neither a port nor TLS.
     async fn start(routes: &[&str]) -> Self {
-        let ([a, b], drops) = (rand::random::<[u8; 2]>(), Arc::<AtomicUsize>::default());
-        let (mut view, mut backends, mut port) = (View::default(), Vec::new(), 0);
+        let [a, b] = rand::random::<[u8; 2]>();
+        let drops = Arc::<AtomicUsize>::default();
+        let mut view = View::default();
+        let mut backends = Vec::new();
+        let mut port = 0;
         for task in [1, 2] {
-            let (address, task_id, drops) = (
-                Ipv4Addr::new(127, a | 1, b, 200 + task).into(),
-                TaskId::from_bits(task.into()),
-                drops.clone(),
-            );
+            let address = Ipv4Addr::new(127, a | 1, b, 200 + task).into();
+            let task_id = TaskId::from_bits(task.into());
+            let drops = drops.clone();
             let listener = TcpListener::bind((address, port)).await.unwrap();
             port = listener.local_addr().unwrap().port();
             view.offers.insert(
@@ -135,10 +136,8 @@ impl TestRouter {
             .unwrap()
             .into_std()
             .unwrap();
-        let (address, table) = (
-            listener.local_addr().unwrap(),
-            Arc::make_mut(&mut view.routes),
-        );
+        let address = listener.local_addr().unwrap();
+        let table = Arc::make_mut(&mut view.routes);
         let rules = routes
             .iter()
             .map(|route| (&parse::route(&format!("{route},port={port},tls=off")).unwrap()).into())
@@ -166,13 +165,11 @@ impl TestRouter {
             )]
             .into(),
         );
-        let ((orders, received), proxy) = (
-            watch::channel(ProxyOrder {
-                view: view.into(),
-                sockets,
-            }),
-            Proxy::new(NODE, Arc::new(NoNodes), false),
-        );
+        let (orders, received) = watch::channel(ProxyOrder {
+            view: view.into(),
+            sockets,
+        });
+        let proxy = Proxy::new(NODE, Arc::new(NoNodes), false);
         let running = proxy.clone();
         tokio::spawn(async move { running.run(received, drop, &CancellationToken::new()).await });
         Self {

@@ -47,10 +47,8 @@ fn nameless() -> Option<Arc<CertifiedKey>> {
 
 impl ResolvesServerCert for CertificateResolver {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        let (index, (peer, local)) = (
-            self.index.locked().clone(),
-            ADDRESSES.try_with(|both| *both).ok()?,
-        );
+        let index = self.index.locked().clone();
+        let (peer, local) = ADDRESSES.try_with(|both| *both).ok()?;
         let Some(name) = hello.server_name() else {
             // Behind NAT, the client knows another address.
             let any_address = || {

@@ -74,7 +74,8 @@ impl TestIngress {
             removed_nodes: tokio::sync::watch::Sender::default().subscribe(),
             process: None,
         });
-        let (handle, shutdown) = (ingress.handle(), CancellationToken::new());
+        let handle = ingress.handle();
+        let shutdown = CancellationToken::new();
         let running = tokio::spawn(ingress.run(shutdown.clone()));
         Self {
             handle,
@@ -208,7 +209,8 @@ impl Server {
         let listener = TcpListener::bind(address)
             .await
             .expect("a loopback address of our own is free");
-        let (requests, gate) = (Arc::new(AtomicUsize::new(0)), Arc::new(Semaphore::new(0)));
+        let requests = Arc::new(AtomicUsize::new(0));
+        let gate = Arc::new(Semaphore::new(0));
         let shared = (requests.clone(), gate.clone());
         let accepting = tokio::spawn(async move {
             let mut connections = JoinSet::new();
@@ -270,7 +272,8 @@ impl Connection {
 
     async fn respond(&mut self, head: &str, body: &[u8]) -> Option<()> {
         let mut words = head.split_ascii_whitespace();
-        let (method, path) = (words.next()?, words.next()?);
+        let method = words.next()?;
+        let path = words.next()?;
         let text = match path.split_once('/')?.1 {
             "chunked" => {
                 let chunks = format!(

@@ -199,7 +199,8 @@ async fn refusing_or_silent_node_costs_no_request_and_is_avoided() {
             None => nodes.remove(THERE),
             Some(presence) => nodes.set(THERE, presence),
         }
-        let (before, mut open) = (nodes.dialled(THERE), Vec::new());
+        let before = nodes.dialled(THERE);
+        let mut open = Vec::new();
         while open.len() < 32 || nodes.dialled(THERE) == before {
             let mut client = edges[0].connect().await;
             let response = client.get("/").await.expect("another node responds");
@@ -306,11 +307,9 @@ async fn no_request_fails_while_tasks_are_replaced_on_two_nodes_under_load_on_bo
     for edge in &edges {
         drop::<Client>(edge.connect().await);
     }
-    let (stop_load, responses, mut clients) = (
-        CancellationToken::new(),
-        Arc::new(AtomicUsize::new(0)),
-        JoinSet::new(),
-    );
+    let stop_load = CancellationToken::new();
+    let responses = Arc::new(AtomicUsize::new(0));
+    let mut clients = JoinSet::new();
     edges
         .iter()
         .for_each(|edge| load(edge, &mut clients, &stop_load, &responses));

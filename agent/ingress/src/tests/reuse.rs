@@ -64,7 +64,8 @@ async fn carries_client(stream: &mut DuplexStream) -> bool {
         return false;
     };
     assert!(matches!(response, HopResult::Accepted { .. }));
-    let (mut framed, mut all) = (FramedStream::new(stream), Vec::new());
+    let mut framed = FramedStream::new(stream);
+    let mut all = Vec::new();
     framed.shutdown().await.unwrap();
     let read = framed.read_to_end(&mut all);
     timeout(DEADLINE, read).await.unwrap().unwrap();

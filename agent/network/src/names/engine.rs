@@ -43,7 +43,8 @@ impl EngineResolver {
         transport: Transport,
         is_known: bool,
     ) -> Option<Vec<u8>> {
-        let (from, to) = (self.gateway.into(), (self.container, RELAY_PORT).into());
+        let from = self.gateway.into();
+        let to = (self.container, RELAY_PORT).into();
         let limit = if is_known { CLAIM_MAX } else { RESPONSE_MAX };
         let response = timeout(
             limit,

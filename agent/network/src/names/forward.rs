@@ -33,7 +33,8 @@ pub(super) async fn forward(
 ) -> Option<Vec<u8>> {
     let deadline = Instant::now() + RESPONSE_MAX;
     let mut servers = servers.iter().take(SERVERS_MAX);
-    let (mut pending, mut failed) = (FuturesUnordered::new(), None);
+    let mut pending = FuturesUnordered::new();
+    let mut failed = None;
     loop {
         pending.extend(
             servers

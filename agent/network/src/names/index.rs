@@ -232,10 +232,8 @@ impl Zone {
             let tasks = service.tasks.iter().filter(|task| claim(task) >= least);
             tasks.map(|task| task.address).collect()
         };
-        let (ready, all) = (
-            with_claim(NamePriority::Ready),
-            with_claim(NamePriority::Starting),
-        );
+        let ready = with_claim(NamePriority::Ready);
+        let all = with_claim(NamePriority::Starting);
         let add_to = |addresses: &mut Addresses| {
             match service.virtual_address {
                 Some(address) => addresses.services.push(address),

@@ -312,7 +312,8 @@ mod tests {
 
     #[test]
     fn a_service_has_its_virtual_address() {
-        let (view, from) = (node(), at(1, "10.1.0.10"));
+        let view = node();
+        let from = at(1, "10.1.0.10");
         for name in ["db", "db.", "DB", "db.stack", "Db.Stack."] {
             assert_eq!(addresses(&view, from, name), ["10.1.0.200"], "{name}");
         }
@@ -325,7 +326,8 @@ mod tests {
 
     #[test]
     fn tasks_of_a_service_have_names_of_their_own() {
-        let (view, from) = (node(), at(1, "10.1.0.10"));
+        let view = node();
+        let from = at(1, "10.1.0.10");
         for name in ["tasks.db", "TASKS.db.stack."] {
             assert_eq!(addresses(&view, from, name), ["10.1.0.10", "10.1.0.20"]);
         }
@@ -346,7 +348,8 @@ mod tests {
 
     #[test]
     fn a_task_that_is_not_ready_reaches_itself_by_the_name_of_its_service() {
-        let (own, service) = ("10.1.0.10", "10.1.0.200");
+        let own = "10.1.0.10";
+        let service = "10.1.0.200";
         for (is_ready, has_ready_peer, checks_own_name, expected) in [
             (false, false, false, own),
             (false, true, true, own),
@@ -395,7 +398,8 @@ mod tests {
     #[test]
     fn a_task_knows_the_names_of_all_its_networks() {
         let view = node();
-        let (first, second) = (at(1, "10.1.0.11"), at(2, "10.2.0.11"));
+        let first = at(1, "10.1.0.11");
+        let second = at(2, "10.2.0.11");
         // The network through which it queries counts first.
         assert_eq!(addresses(&view, first, "db"), ["10.1.0.200"]);
         assert_eq!(addresses(&view, second, "db"), ["10.2.0.200"]);
@@ -411,7 +415,8 @@ mod tests {
 
     #[test]
     fn a_container_without_a_task_knows_one_network() {
-        let (view, from) = (node(), at(1, "10.1.0.99"));
+        let view = node();
+        let from = at(1, "10.1.0.99");
         assert_eq!(addresses(&view, from, "db"), ["10.1.0.200"]);
         let far = resolve(&view, from, &query("far", RecordType::A), Transport::Udp);
         assert_eq!(far, Decision::Forward(Vec::new()));
@@ -436,7 +441,8 @@ mod tests {
 
     #[test]
     fn known_names_have_no_other_records() {
-        let (mut view, from) = (node(), at(1, "10.1.0.10"));
+        let mut view = node();
+        let from = at(1, "10.1.0.10");
         view.services.push(service(1, &["idle"], None, &[]));
         let types = [
             RecordType::AAAA,
@@ -476,7 +482,8 @@ mod tests {
 
     #[test]
     fn other_names_go_to_the_name_servers_of_the_task() {
-        let (mut view, from) = (node(), at(1, "10.1.0.11"));
+        let mut view = node();
+        let from = at(1, "10.1.0.11");
         let resolve =
             |view: &View| resolve(view, from, &query("example", RecordType::A), Transport::Udp);
         assert_eq!(
@@ -491,7 +498,8 @@ mod tests {
 
     #[test]
     fn a_service_can_be_the_name_server_of_a_task() {
-        let (mut view, from) = (node(), at(1, "10.1.0.10"));
+        let mut view = node();
+        let from = at(1, "10.1.0.10");
         view.services = vec![service(1, &["dns"], Some("10.1.0.53"), &["10.1.0.20"])];
         view.tasks = vec![local(10, &[from], &["10.1.0.53", "192.0.2.53"])];
         let resolve =
@@ -614,7 +622,8 @@ mod tests {
 
     #[test]
     fn unknown_operations_are_not_implemented() {
-        let (view, from) = (node(), at(1, "10.1.0.10"));
+        let view = node();
+        let from = at(1, "10.1.0.10");
         let mut request = query("db", RecordType::A);
         request.metadata.op_code = OpCode::Notify;
         assert_eq!(

@@ -134,7 +134,9 @@ async fn respond(
         Decision::Ignore => {}
         Decision::Reply(reply) if engine.is_none() => send(socket, &reply, from).await,
         decision @ (Decision::Reply(_) | Decision::Forward(_)) => {
-            let (socket, shared, query) = (socket.clone(), shared.clone(), query.to_vec());
+            let socket = socket.clone();
+            let shared = shared.clone();
+            let query = query.to_vec();
             let tracker = shared.tracker.clone();
             tracker.spawn(async move {
                 if let Some(reply) = shared
@@ -170,7 +172,8 @@ async fn serve_tcp(
                 let Some(client) = sender(network, from) else {
                     continue;
                 };
-                let (shared, closing) = (shared.clone(), closing.clone());
+                let shared = shared.clone();
+                let closing = closing.clone();
                 let tracker = shared.tracker.clone();
                 tracker.spawn(async move {
                     // Clients close connections at any time, so an error means nothing here.

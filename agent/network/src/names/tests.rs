@@ -46,7 +46,8 @@ impl Node {
         };
         let names = DnsServer::with_ports(dir.path().join("resolv.conf"), ports);
         let shutdown = CancellationToken::new();
-        let (running, stop) = (names.clone(), shutdown.clone());
+        let running = names.clone();
+        let stop = shutdown.clone();
         Self {
             net,
             names,
@@ -319,7 +320,8 @@ async fn a_port_that_another_server_holds_is_reported_until_it_is_free() {
 
 #[tokio::test]
 async fn the_next_process_takes_over_without_a_gap() {
-    let (old, next) = (Node::start(8), Node::start(8));
+    let old = Node::start(8);
+    let next = Node::start(8);
     old.set(old.view(200)).await;
     next.names.set(Arc::new(next.view(201)));
     let request = query("db", RecordType::A);
@@ -384,7 +386,8 @@ async fn queries_above_the_limit_fail_at_once() {
 
 #[tokio::test]
 async fn networks_without_clients_take_no_connections() {
-    let (node, other) = (Node::start(12), Node::start(13));
+    let node = Node::start(12);
+    let other = Node::start(13);
     let all_but_one = u32::try_from(CONNECTIONS_MAX - 1).expect("small");
     let slots = node.names.shared.connections.clone();
     let _taken = slots.try_acquire_many_owned(all_but_one).expect("free");

@@ -71,7 +71,8 @@ impl DesiredNetwork {
         places: &PeerLocations,
         source: Option<Ipv4Addr>,
     ) -> Result<Self, String> {
-        let (subnet, gateway) = (network.subnet, network.gateway);
+        let subnet = network.subnet;
+        let gateway = network.gateway;
         let is_host =
             subnet.contains(gateway) && gateway != subnet.first() && gateway != subnet.last();
         if !is_host {

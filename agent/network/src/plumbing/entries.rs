@@ -148,7 +148,8 @@ impl NetworkPorts<'_> {
     /// Returns the entry if it is one of this network and not a learned one.
     fn entry(self, message: &NeighbourMessage) -> Option<ForwardingEntry> {
         let link = message.header.ifindex;
-        let (mut mac, mut to) = (None, None);
+        let mut mac = None;
+        let mut to = None;
         for attribute in &message.attributes {
             match attribute {
                 NeighbourAttribute::LinkLayerAddress(address) => mac = Some(address),

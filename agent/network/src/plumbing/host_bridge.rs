@@ -163,7 +163,8 @@ fn subnets(node: NodeId) -> impl Iterator<Item = Subnet> {
     RANGES.into_iter().flat_map(move |(first, prefix)| {
         let parts: Vec<Subnet> = Subnet::around(first, prefix).parts(PREFIX).collect();
         // The number of parts is a power of two, so an odd step leads to all of them.
-        let (start, step) = (node.bits(), (node.bits() >> 64) | 1);
+        let start = node.bits();
+        let step = (node.bits() >> 64) | 1;
         let count = parts.len();
         (0..count).filter_map(move |number| {
             let at = start.wrapping_add(step.wrapping_mul(number as u128)) % count as u128;

@@ -246,7 +246,10 @@ fn read_info(link: &mut Link, info: LinkInfo) {
 }
 
 fn vxlan(settings: &[InfoVxlan]) -> LinkKind {
-    let (mut number, mut source, mut port, mut learns) = (0, None, 0, false);
+    let mut number = 0;
+    let mut source = None;
+    let mut port = 0;
+    let mut learns = false;
     for setting in settings {
         match setting {
             InfoVxlan::Id(id) => number = *id,

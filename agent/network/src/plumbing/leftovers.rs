@@ -27,7 +27,8 @@ pub(super) async fn listed_gateways(bridge: &str) -> io::Result<Vec<Ipv4Addr>> {
 
 /// Removes the network's bridge unless it has a container or a node.
 pub async fn remove_leftover_bridge(network: NetworkId) -> io::Result<()> {
-    let (kernel, name) = (Kernel::connect()?, bridge(network));
+    let kernel = Kernel::connect()?;
+    let name = bridge(network);
     let snapshot = kernel.snapshot().await?;
     let Some(link) = snapshot.link(&name) else {
         return Ok(());

@@ -50,7 +50,8 @@ fn in_daemon_json(text: &str) -> Vec<String> {
 
 /// `servers` are URLs, or hosts with an optional port.
 fn resolve(servers: &[String], hosts_file: impl FnOnce() -> String) -> BTreeSet<Ipv4Addr> {
-    let (mut addresses, mut names) = (BTreeSet::new(), BTreeSet::new());
+    let mut addresses = BTreeSet::new();
+    let mut names = BTreeSet::new();
     for server in servers {
         let rest = server
             .split_once("://")

@@ -108,7 +108,8 @@ impl HostAddressCache {
     }
 
     fn place(&self, peer: &NetworkPeer, own: &BTreeSet<IpAddr>) -> Result<PeerLocation, String> {
-        let (node, host) = (peer.node_id, host(&peer.node_address));
+        let node = peer.node_id;
+        let host = host(&peer.node_address);
         match self.0.get(host).and_then(|name| name.address) {
             Some(address) if address.is_loopback() || own.contains(&address) => {
                 Ok(PeerLocation::Here)

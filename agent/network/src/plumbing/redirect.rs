@@ -87,7 +87,8 @@ fn rules(to: Option<NameRedirect>) -> String {
         let (first, last) = ports.into_inner();
         format!("ip daddr {gateway} {DNS} masquerade to :{first}-{last}")
     };
-    let (mut relay, mut intercepted) = (String::new(), String::new());
+    let mut relay = String::new();
+    let mut intercepted = String::new();
     if let Some(ResolverPorts { udp, tcp }) = resolver {
         for (protocol, port) in [("udp", udp), ("tcp", tcp)] {
             relay += &format!(

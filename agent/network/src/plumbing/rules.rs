@@ -252,7 +252,8 @@ impl Rules {
             .map(String::as_str)
             .collect();
         if !elements.is_empty() {
-            let (table, elements) = (&self.table, elements.join(", "));
+            let table = &self.table;
+            let elements = elements.join(", ");
             line(
                 text,
                 format_args!("add element ip {table} {set} {{ {elements} }}"),
@@ -321,7 +322,8 @@ fn base(networks: &[NodeNetwork], places: &PeerLocations) -> String {
 "#,
     );
     for network in networks.iter().filter(|network| !network.internal) {
-        let (subnet, bridge) = (network.subnet, bridge(network.id));
+        let subnet = network.subnet;
+        let bridge = bridge(network.id);
         line(
             &mut text,
             format_args!("    ip saddr {subnet} oifname != {bridge:?} masquerade"),
@@ -388,7 +390,8 @@ fn input(networks: &[NodeNetwork]) -> String {
     let mut text =
         String::from("  chain input {\n    type filter hook input priority filter - 10;\n");
     for network in networks.iter().filter(|network| network.internal) {
-        let (subnet, bridge) = (network.subnet, bridge(network.id));
+        let subnet = network.subnet;
+        let bridge = bridge(network.id);
         line(
             &mut text,
             format_args!("    iifname {bridge:?} ip daddr != {subnet} drop"),
@@ -487,7 +490,8 @@ mod tests {
     /// An application with a database of three tasks, one of which leaves, a service without ready
     /// tasks, and an internal network.
     fn view() -> View {
-        let (app, mut internal) = (network(1), network(2));
+        let app = network(1);
+        let mut internal = network(2);
         internal.internal = true;
         internal.encrypted = true;
         let mut waiting = service(1, 2, 1);
@@ -529,7 +533,8 @@ mod tests {
 
     #[test]
     fn a_change_of_tasks_replaces_only_what_differs() {
-        let (before, mut view) = (rules(&view()), view());
+        let before = rules(&view());
+        let mut view = view();
         assert_eq!(before.change_from(&before), "");
         view.services[0].tasks[2].is_ready = false;
         view.services[1].tasks[0].is_ready = true;
@@ -542,7 +547,8 @@ mod tests {
 
     #[test]
     fn another_service_replaces_the_table() {
-        let (before, mut view) = (rules(&view()), view());
+        let before = rules(&view());
+        let mut view = view();
         view.services.push(service(1, 9, 1));
         let after = rules(&view);
         assert!(!after.has_chains_of(&before));
@@ -562,10 +568,11 @@ mod tests {
         let late = |successor: &str| {
             let mut view = view();
             let tasks = &mut view.services[0].tasks;
-            (tasks[1].is_member, tasks[1].is_ready, tasks[1].presence) =
-                (true, false, Presence::Gone);
-            (tasks[1].names, tasks[2].names) =
-                (vec!["db-2".to_owned()], vec![successor.to_owned()]);
+            tasks[1].is_member = true;
+            tasks[1].is_ready = false;
+            tasks[1].presence = Presence::Gone;
+            tasks[1].names = vec!["db-2".to_owned()];
+            tasks[2].names = vec![successor.to_owned()];
             rules(&view).whole().contains("10.1.1.2 : 10.1.1.3")
         };
         assert!(late("db-2") && !late("db-3"));

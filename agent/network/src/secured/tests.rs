@@ -60,7 +60,8 @@ async fn a_link_knows_the_protocol_and_the_peer() {
 
 #[tokio::test]
 async fn both_ends_learn_why_a_handshake_fails() {
-    let ((_, server), (client, _)) = (configs(), configs());
+    let (_, server) = configs();
+    let (client, _) = configs();
     let (here, there) = tokio::io::duplex(5_000);
     let (client, server) = tokio::join!(
         TlsLink::connect(here, client, name()),
@@ -120,7 +121,8 @@ async fn a_handshake_that_is_cut_off_fails() {
 
 #[tokio::test]
 async fn a_message_in_tiny_records_takes_limited_memory() {
-    let ((_, server), (mut here, there)) = (configs(), tokio::io::duplex(5_000));
+    let (_, server) = configs();
+    let (mut here, there) = tokio::io::duplex(5_000);
     // A client's first message that announces 65,000 bytes, each in a record of its own.
     let message = [1, 0, 0xfd, 0xe8].into_iter().chain([0; 60_000]);
     let records: Vec<u8> = message.flat_map(|byte| [22, 3, 1, 0, 1, byte]).collect();

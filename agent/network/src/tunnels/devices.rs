@@ -114,7 +114,8 @@ impl Devices {
     /// Returns whether the name is one that [`view::tap`] gives to devices of this node.
     fn is_own(&self, name: &str) -> bool {
         let pattern = view::tap(NetworkId::from_bits(0), self.node);
-        let (kind, node) = (&pattern[..1], &pattern[1 + (pattern.len() - 1) / 2..]);
+        let kind = &pattern[..1];
+        let node = &pattern[1 + (pattern.len() - 1) / 2..];
         name.len() == pattern.len() && name.starts_with(kind) && name.ends_with(node)
     }
 
@@ -130,7 +131,9 @@ impl Devices {
 impl Device {
     fn open(name: &str, number: u32, switch: &Arc<Switch>) -> io::Result<Self> {
         let tap = Arc::new(Tap::open(name)?);
-        let (switch, source, name) = (Arc::clone(switch), Arc::clone(&tap), name.to_owned());
+        let switch = Arc::clone(switch);
+        let source = Arc::clone(&tap);
+        let name = name.to_owned();
         let reader = tokio::spawn(async move {
             let reason = switch.forward(number, &source).await;
             tracing::warn!(%name, %reason, "a device is gone, and will be made again");

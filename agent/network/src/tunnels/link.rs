@@ -138,8 +138,10 @@ mod tests {
             .map(|(size, number)| vec![number; *size])
             .collect();
         let (here, there) = pair(50_000).await;
-        let (from, to) = (Queue::default(), Queue::default());
-        let (found, done) = (Mutex::new(Vec::new()), tokio::sync::Notify::new());
+        let from = Queue::default();
+        let to = Queue::default();
+        let found = Mutex::new(Vec::new());
+        let done = tokio::sync::Notify::new();
         let receiving = carry(there, &to, |network, frame| {
             let mut found = found.lock().expect("no panic");
             found.push(frame.bytes().to_vec());
@@ -182,7 +184,8 @@ mod tests {
     async fn frames_arrive_across_key_updates_until_the_peer_closes() {
         const UPDATES: u8 = 100;
         let (mut here, there) = pair(50_000).await;
-        let (queue, found) = (Queue::default(), Mutex::new(Vec::new()));
+        let queue = Queue::default();
+        let found = Mutex::new(Vec::new());
         let sending = async move {
             for number in 0..UPDATES {
                 let TlsStream::Client(client) = &mut *here.stream else {

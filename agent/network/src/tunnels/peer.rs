@@ -75,7 +75,8 @@ impl Peer {
 
 impl Links {
     async fn dial(self, id: NodeId, address: String, queue: Arc<Queue>) {
-        let (mut back_off, mut failing_since) = (BACK_OFF_MIN, None);
+        let mut back_off = BACK_OFF_MIN;
+        let mut failing_since = None;
         loop {
             let begun = Instant::now();
             let connected = timeout(CONNECTED_WITHIN, self.connect.connect(id, &address)).await;

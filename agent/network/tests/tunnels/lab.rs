@@ -49,7 +49,8 @@ impl Lab {
     /// Starts the tunnels and waits until both hosts have their devices in their bridges.
     pub(crate) async fn start(workers: usize) -> Self {
         let hosts = Hosts::make(2);
-        let (shutdown, tls) = (CancellationToken::new(), Tls::new());
+        let shutdown = CancellationToken::new();
+        let tls = Tls::new();
         let mut lab = Self {
             hosts,
             tunnels: Vec::new(),
@@ -61,7 +62,8 @@ impl Lab {
             let tunnels = Tunnels::new(node(host), Arc::new(tls.clone()));
             tunnels.set(Arc::new(lab.view(host)));
             lab.tunnels.push(tunnels.clone());
-            let (tls, shutdown) = (tls.clone(), lab.shutdown.clone());
+            let tls = tls.clone();
+            let shutdown = lab.shutdown.clone();
             let run = async move {
                 tokio::select! {
                     () = tunnels.run(shutdown) => {}
@@ -127,7 +129,8 @@ impl Lab {
     /// Makes a bridge on the host, and a namespace with one address that stands for a container.
     pub(crate) fn make_container(&self, host: usize, bridge: &str, network: u8) {
         let on = self.hosts.namespace(host);
-        let (gateway, own) = (address(network, host, 0), address(network, host, 1));
+        let gateway = address(network, host, 0);
+        let own = address(network, host, 1);
         run(&format!(
             "ip -n {on} link add {bridge} address {} type bridge",
             mac(gateway)
@@ -276,7 +279,8 @@ fn prepare(socket: &TcpStream) -> io::Result<()> {
 
 impl LinkConnector for Tls {
     fn connect(&self, _node: NodeId, address: &str) -> BoxFuture<'static, io::Result<TlsLink>> {
-        let (client, address) = (self.client.clone(), address.to_owned());
+        let client = self.client.clone();
+        let address = address.to_owned();
         Box::pin(async move {
             let socket = TcpStream::connect(address).await?;
             prepare(&socket)?;

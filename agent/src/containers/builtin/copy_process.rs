@@ -62,7 +62,7 @@ pub(super) fn run(
 
 /// Runs the process with the arguments after [`PROCESS`].
 pub fn main(args: impl Iterator<Item = OsString>) -> ExitCode {
-    let args = Vec::from_iter(args.map(|arg| arg.to_string_lossy().into_owned()));
+    let args: Vec<_> = args.map(|arg| arg.to_string_lossy().into_owned()).collect();
     let written = if let [container, process, path, name] = &args[..]
         && let Ok(process) = process.parse()
     {
@@ -87,7 +87,8 @@ fn write(container: &ContainerId, process: u32, path: &str, name: &str) -> io::R
         .map_err(unreachable)?;
     let open = |path: &Path| open_inside(&root, path, OFlags::DIRECTORY);
     let target = CopyTarget::find(path, name, Some(owner), open)?;
-    let (input, mut has_joined) = (BufReader::with_capacity(BUFFER_BYTES, io::stdin()), false);
+    let input = BufReader::with_capacity(BUFFER_BYTES, io::stdin());
+    let mut has_joined = false;
     let left_out = target.unpack_checked(input, |directory, bytes| {
         if fstatfs(directory)?.filesystem_type() != TMPFS_MAGIC {
             return Ok(());

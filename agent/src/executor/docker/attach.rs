@@ -216,7 +216,8 @@ impl ExecProcess {
         container: &ContainerId,
         requested_at: Instant,
     ) -> Self {
-        let (mut process, mut unstarted_at) = (None, requested_at);
+        let mut process = None;
+        let mut unstarted_at = requested_at;
         for _ in 0..START_POLLS {
             let polled_at = Instant::now();
             match client.inspect_exec(&id).await {
@@ -314,7 +315,8 @@ mod tests {
     }
 
     async fn all(output: impl Stream<Item = Result<CommandOutput>>) -> (Vec<u8>, Vec<u8>) {
-        let (mut stdout, mut stderr) = (Vec::new(), Vec::new());
+        let mut stdout = Vec::new();
+        let mut stderr = Vec::new();
         let pieces: Vec<_> = output.collect().await;
         for piece in pieces {
             match piece.unwrap() {

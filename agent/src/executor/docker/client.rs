@@ -64,7 +64,8 @@ fn absent(socket: &Path) -> ExecutorError {
 }
 
 pub(super) fn silent(socket: &Path, response_timeout: Duration) -> ExecutorError {
-    let (socket, seconds) = (socket.display(), response_timeout.as_secs());
+    let socket = socket.display();
+    let seconds = response_timeout.as_secs();
     ExecutorError::Unavailable(format!(
         "Docker Engine at {socket} did not respond within {seconds} s; check that it runs"
     ))

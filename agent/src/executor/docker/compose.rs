@@ -99,7 +99,7 @@ fn container(found: &ContainerSummary) -> Container {
         }
         _ => State::Stopped,
     };
-    let mut mounts = Vec::from_iter(found.mounts.iter().flatten().filter_map(mount));
+    let mut mounts: Vec<_> = found.mounts.iter().flatten().filter_map(mount).collect();
     mounts.sort_by(|one, other| one.target.cmp(&other.target));
     Container {
         name: name_of(found).to_owned(),

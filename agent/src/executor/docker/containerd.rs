@@ -77,10 +77,8 @@ async fn plugins(socket: String) -> Option<Vec<Plugin>> {
     let endpoint = Endpoint::from_static("http://containerd");
     let mut client = Grpc::new(endpoint.connect_with_connector(connector).await.ok()?);
     client.ready().await.ok()?;
-    let (path, codec) = (
-        PathAndQuery::from_static(LIST_PLUGINS),
-        ProstCodec::<(), PluginsResponse>::default(),
-    );
+    let path = PathAndQuery::from_static(LIST_PLUGINS);
+    let codec = ProstCodec::<(), PluginsResponse>::default();
     let response = client.unary(Request::new(()), path, codec).await.ok()?;
     Some(response.into_inner().plugins)
 }

@@ -164,7 +164,8 @@ fn host_config(
     host_ports: PortMap,
     setting: &HostEnvironment<'_>,
 ) -> HostConfig {
-    let (task, spec) = (assignment.task_id, &assignment.template.spec.container);
+    let task = assignment.task_id;
+    let spec = &assignment.template.spec.container;
     let EngineOptions {
         sysctls,
         log,
@@ -316,7 +317,8 @@ fn short_bind(mount: &Mount, setting: &HostEnvironment<'_>) -> Option<String> {
     let MountSource::Bind { path, options } = &mount.source else {
         return None;
     };
-    let (target, mode) = (&mount.target, if mount.read_only { "ro" } else { "rw" });
+    let target = &mount.target;
+    let mode = if mount.read_only { "ro" } else { "rw" };
     let propagation = options
         .propagation
         .unwrap_or(Propagation::RecursivePrivate)

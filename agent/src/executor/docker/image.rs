@@ -299,8 +299,10 @@ impl PullProgress {
 
     /// Returns the new percentage if it has grown.
     fn take(&mut self, step: &CreateImageInfo) -> Option<i64> {
-        let (id, detail) = (step.id.as_ref()?, step.progress_detail.as_ref()?);
-        let (current, total) = (detail.current?, detail.total?);
+        let id = step.id.as_ref()?;
+        let detail = step.progress_detail.as_ref()?;
+        let current = detail.current?;
+        let total = detail.total?;
         // Extraction counts the same bytes again.
         let downloading = step.status.as_deref() == Some("Downloading");
         if !downloading || (self.downloads.len() >= Self::MAX && !self.downloads.contains_key(id)) {

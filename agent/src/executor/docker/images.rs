@@ -135,7 +135,8 @@ impl ImageStore for Docker {
         check_room(held.inspected.size.unwrap_or_default().unsigned_abs(), room)?;
         let unwritable =
             |error| ExecutorError::Failed(format!("cannot write its archive: {error}"));
-        let (mut archive, mut parts) = (File::from(archive), client.export_image(&held.name));
+        let mut archive = File::from(archive);
+        let mut parts = client.export_image(&held.name);
         while let Some(part) = parts.next().await {
             let part = part.map_err(failure::of_engine)?;
             archive.write_all(&part).await.map_err(unwritable)?;
@@ -173,7 +174,8 @@ impl ImageStore for Docker {
             ResolveError::Unreachable(format!("no response in {} s", RESPONSE_TIMEOUT.as_secs()))
         })?;
         let found = found.map_err(|error| failure::of_registry(image, error))?;
-        let (described, platforms) = (found.descriptor, found.platforms);
+        let described = found.descriptor;
+        let platforms = found.platforms;
         let platforms = platforms.into_iter().map(|platform| ImagePlatform {
             os: platform.os.unwrap_or_default(),
             architecture: platform.architecture.unwrap_or_default(),
@@ -296,10 +298,8 @@ fn shown(removed: Vec<ImageDeleteResponseItem>, id: &str) -> Vec<String> {
 
 /// Compares a tag as the engine lists it with one that a user wrote.
 fn is_same(listed: &str, written: &str) -> bool {
-    let (listed, written) = (
-        ImageReference::parse(listed),
-        ImageReference::parse(written),
-    );
+    let listed = ImageReference::parse(listed);
+    let written = ImageReference::parse(written);
     written.digest.is_none() && listed.tag == written.tag && listed.is_of(written.name)
 }
 

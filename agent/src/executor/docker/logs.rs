@@ -125,7 +125,8 @@ async fn window(client: &Client, container: &ContainerId, pieces: u32) -> Result
         ..every_stream()
     };
     let mut outputs = pin!(client.logs(&container.0, Some(options)));
-    let (mut window, mut lines) = (LogWindow::default(), LineAssembler::default());
+    let mut window = LogWindow::default();
+    let mut lines = LineAssembler::default();
     let mut count = |whole: usize| {
         window.lines = window
             .lines

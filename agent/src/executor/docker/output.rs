@@ -60,7 +60,8 @@ pub(super) async fn exec(
         return output;
     }
     if let Some(id) = created {
-        let (client, container) = (client.clone(), container.clone());
+        let client = client.clone();
+        let container = container.clone();
         // The result of the check must not wait for an engine that is slow.
         tokio::spawn(async move {
             let process = ExecProcess::find(client, id, &container, Instant::now()).await;

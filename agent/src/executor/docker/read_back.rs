@@ -225,7 +225,8 @@ mod tests {
     #[test]
     fn only_random_ethernet_addresses_in_networks_of_the_cluster_are_wrong() {
         let name = |id| format!("app.{}", NetworkId::from_bits(id));
-        let (right, random) = (mac_address([10, 64, 0, 2].into()), "6e:11:22:33:44:55");
+        let right = mac_address([10, 64, 0, 2].into());
+        let random = "6e:11:22:33:44:55";
         let endpoints = from_value(json!({
             name(1): {"IPAddress": "10.64.0.2", "MacAddress": right},
             name(2): {"IPAddress": "10.64.16.2", "MacAddress": random},

@@ -123,7 +123,8 @@ pub(super) fn definition(
         network_of: _,
         privileges,
     } = options;
-    let (config, id) = (&image.config, assignment.task_id.to_string());
+    let config = &image.config;
+    let id = assignment.task_id.to_string();
     let by_default = || ContainerSpec::default_hostname(assignment.task_id);
     let hostname = match (hostname, *host_network) {
         (Some(own), _) => own.clone(),
@@ -186,10 +187,8 @@ fn in_network_of(inner: &Inner, owner: Option<&str>, own: Definition) -> Result<
         .definition(id)
         .map_err(of_disk)?
         .ok_or(ExecutorError::Gone)?;
-    let (before, after) = (
-        format!("HOSTNAME={}", own.hostname),
-        format!("HOSTNAME={}", owner.hostname),
-    );
+    let before = format!("HOSTNAME={}", own.hostname);
+    let after = format!("HOSTNAME={}", owner.hostname);
     let env = own.env.into_iter().map(|entry| {
         if entry == before {
             after.clone()
@@ -359,7 +358,8 @@ fn capabilities(spec: &ContainerSpec) -> Result<Vec<String>> {
     if spec.options.privileges.is_privileged {
         return Ok(muster_engine::capabilities().map(str::to_owned).collect());
     }
-    let (added, dropped) = (named(&spec.cap_add)?, named(&spec.cap_drop)?);
+    let added = named(&spec.cap_add)?;
+    let dropped = named(&spec.cap_drop)?;
     let mut all: BTreeSet<String> = match (added.contains(ALL), dropped.contains(ALL)) {
         (true, _) => muster_engine::capabilities().map(str::to_owned).collect(),
         (false, true) => BTreeSet::new(),

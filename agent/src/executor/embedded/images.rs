@@ -191,7 +191,8 @@ pub(in crate::executor) async fn remote_declarations(
             "the leader does not have it".to_owned(),
         ));
     }
-    let (image, login) = (wanted(spec), login.map(credentials));
+    let image = wanted(spec);
+    let login = login.map(credentials);
     let config = images.remote_config(&image, login.as_ref()).await;
     config
         .map(declarations)

@@ -128,7 +128,8 @@ impl Inner {
         let Some(definition) = self.containers.definition(id).map_err(of_disk)? else {
             return Ok(None);
         };
-        let (times, state) = (self.containers.times(id), self.state(id)?);
+        let times = self.containers.times(id);
+        let state = self.state(id)?;
         let (process, ports) = match &state {
             State::Running(started) => (started.process, started.ports.clone()),
             State::Created | State::Starting | State::Exited(_) => (0, Vec::new()),

@@ -91,7 +91,8 @@ impl Journal {
     }
 
     pub(super) fn set_health(&self, id: &str, health: HealthDetails) {
-        let (mut state, status) = (self.lock(), health.status);
+        let mut state = self.lock();
+        let status = health.status;
         let Some(container) = state.containers.get_mut(id) else {
             return;
         };

@@ -100,7 +100,8 @@ impl OpenLogFile {
                 lines: LineAssembler::default(),
                 past: VecDeque::new(),
             };
-            let (mut read, mut whole) = (0, 0);
+            let mut read = 0;
+            let mut whole = 0;
             while let Some(line) = open.reader.next().map_err(of_disk)? {
                 read += 1;
                 let (record, is_whole) = record(line);
@@ -141,7 +142,8 @@ impl LogReader {
         container: ContainerId,
         options: LogOptions,
     ) -> Result<Self> {
-        let (id, tail) = (container.0.clone(), options.tail);
+        let id = container.0.clone();
+        let tail = options.tail;
         let open = engine.blocking(move |inner| OpenLogFile::new(inner, &id, tail));
         Ok(Self {
             open: Some(open.await??),

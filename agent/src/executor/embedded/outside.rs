@@ -151,7 +151,8 @@ impl ExternalNetwork {
 
     /// Takes the address and the ports back from a container that has exited or was removed.
     pub(super) async fn release(&self, id: &str) {
-        let (shared, id) = (Arc::clone(&self.0), id.to_owned());
+        let shared = Arc::clone(&self.0);
+        let id = id.to_owned();
         // The rules must follow even if the caller is cancelled.
         let released = tokio::spawn(async move {
             let mut state = shared.state.lock().await;
@@ -240,10 +241,8 @@ impl ExternalNetworkState {
 /// Returns the next free address after the last one.
 fn free(bridge: &HostBridge, state: &BridgeAllocations) -> Option<Ipv4Addr> {
     // The first and the last address of a subnet have other meanings.
-    let (first, last) = (
-        bridge.subnet.first().to_bits() + 1,
-        bridge.subnet.last().to_bits() - 1,
-    );
+    let first = bridge.subnet.first().to_bits() + 1;
+    let last = bridge.subnet.last().to_bits() - 1;
     let begin = state.last.map_or(first, |last| last.to_bits() + 1);
     let candidates = (begin..=last).chain(first..=last);
     let mut candidates = candidates.map(Ipv4Addr::from_bits);

@@ -91,7 +91,8 @@ impl EmbeddedExecutor {
             return Ok(());
         }
         let place = self.0.outside.place(assignment).await?;
-        let (id, assignment) = (assignment.task_id.to_string(), assignment.clone());
+        let id = assignment.task_id.to_string();
+        let assignment = assignment.clone();
         let created = self.blocking(move |inner| {
             let _volumes = inner.volume_users.read_locked();
             let definition = define::definition(inner, &assignment, &image, place)?;

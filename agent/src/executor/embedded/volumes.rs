@@ -97,9 +97,11 @@ impl Volumes {
 
     /// Returns the source of a mount. Creates the volume if it does not exist.
     pub(super) fn source(&self, name: &str, options: &VolumeOptions) -> Result<MountSource> {
-        let (dir, known) = (self.dir.join(name), self.create(name, options)?);
+        let dir = self.dir.join(name);
+        let known = self.create(name, options)?;
         if !options.driver_options.is_empty() && known.driver_options != options.driver_options {
-            let (before, now) = (&known.driver_options, &options.driver_options);
+            let before = &known.driver_options;
+            let now = &options.driver_options;
             // Options can contain passwords, so only their names are shown.
             let all: BTreeSet<&String> = before.keys().chain(now.keys()).collect();
             let differing = all
@@ -191,10 +193,8 @@ impl Volumes {
             Ok(text) => Ok(serde_json::from_slice(&text)?),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 fs::create_dir_all(&dir)?;
-                let (temporary, text) = (
-                    format!("{:x}.new", rand::random::<u64>()),
-                    serde_json::to_vec(options)?,
-                );
+                let temporary = format!("{:x}.new", rand::random::<u64>());
+                let text = serde_json::to_vec(options)?;
                 write_atomically(&record, &temporary, 0o666, Durability::Content, |file| {
                     io::Write::write_all(file, &text)
                 })?;

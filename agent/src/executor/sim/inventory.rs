@@ -78,7 +78,8 @@ impl Inventory for Sim {
 
 impl Sim {
     fn details(&self, id: &ContainerId, container: &Container) -> ContainerDetails {
-        let (now, assignment) = (Instant::now(), &container.assignment);
+        let now = Instant::now();
+        let assignment = &container.assignment;
         let spec = &assignment.template.spec.container;
         let since_epoch = SystemTime::now().duration_since(UNIX_EPOCH);
         let since_epoch = since_epoch.unwrap_or_default();

@@ -16,7 +16,8 @@ pub(super) fn read(
     id: ContainerId,
     options: &LogOptions,
 ) -> BoxStream<'static, Result<LogItem>> {
-    let (inner, node) = (inner.clone(), inner.identity.node_id);
+    let node = inner.identity.node_id;
+    let inner = inner.clone();
     let record = move |text: String| {
         let text = format!("{text}\n").into_bytes();
         Ok(LogItem::Line(LogRecord {

@@ -6,8 +6,10 @@ impl Actor {
     /// Waits until this host has the task's secrets and configs. Returns false if ordered to stop
     /// instead.
     pub(super) async fn has_files(&mut self) -> bool {
-        let (assignment, files) = (self.assignment(), self.context.files.clone());
-        let (mut stop, mut is_hindered) = (self.stop_signal(), false);
+        let assignment = self.assignment();
+        let files = self.context.files.clone();
+        let mut stop = self.stop_signal();
+        let mut is_hindered = false;
         files.attach(&assignment);
         loop {
             let provided = tokio::select! {

@@ -71,7 +71,8 @@ impl Actor {
         if self.phase == Phase::Running {
             self.offer();
         }
-        let (checks, freezes) = (self.spec().checks, self.context.volumes.freezes.clone());
+        let checks = self.spec().checks;
+        let freezes = self.context.volumes.freezes.clone();
         let status = &self.reporter.status;
         let mut verdicts = CheckVerdicts {
             is_healthy: checkup.is_none() || self.phase == Phase::Running,
@@ -92,7 +93,8 @@ impl Actor {
         }));
         // Simulated containers have no image, and listen nowhere.
         if let Some(address) = target.address.filter(|_| executor.images().is_some()) {
-            let (ingress, service) = (self.context.ingress.clone(), self.assignment().service_id);
+            let ingress = self.context.ingress.clone();
+            let service = self.assignment().service_id;
             let sidecar_steps = self.context.network_owners.sidecar_steps.subscribe();
             let prober =
                 RoutedPortProber::new(ingress, service, self.task(), address, sidecar_steps);
@@ -234,7 +236,8 @@ impl Actor {
     /// or the task must stop.
     async fn regain(&mut self, container: &ContainerId, error: ExecutorError) -> Reconnect {
         let mut error = error;
-        let (mut tries, mut was_away) = (0, false);
+        let mut tries = 0;
+        let mut was_away = false;
         loop {
             tries += 1;
             was_away |= matches!(error, ExecutorError::Unavailable(_));

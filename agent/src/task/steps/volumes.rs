@@ -33,7 +33,8 @@ impl Actor {
         }
         self.reporter
             .hindered("waits until the nodes have reported their volumes".to_owned());
-        let (mut stop, mut orders) = (self.stop_signal(), self.orders.clone());
+        let mut stop = self.stop_signal();
+        let mut orders = self.orders.clone();
         let may_use = tokio::select! {
             biased;
             () = stop.given() => false,
@@ -44,7 +45,8 @@ impl Actor {
     }
 
     async fn is_only_writer(&mut self) -> bool {
-        let (assignment, volumes) = (self.assignment(), self.context.volumes.clone());
+        let assignment = self.assignment();
+        let volumes = self.context.volumes.clone();
         let is_written = |claim: &&Claim| {
             assignment
                 .template
@@ -64,21 +66,24 @@ impl Actor {
                 })
         };
         let written = assignment.volumes.iter().filter(is_written);
-        let names =
-            Vec::from_iter(written.map(|claim| (claim.name.clone(), claim.storage.clone())));
+        let names: Vec<_> = written
+            .map(|claim| (claim.name.clone(), claim.storage.clone()))
+            .collect();
         names.is_empty() || self.wait_for(|| volumes.check_for_task(&names)).await
     }
 
     /// Returns false if the task is cancelled meanwhile.
     pub(super) async fn has_no_alias(&mut self) -> bool {
-        let (volumes, orders) = (self.context.volumes.clone(), self.orders.clone());
+        let volumes = self.context.volumes.clone();
+        let orders = self.orders.clone();
         let admit = || volumes.admit_start(orders.borrow().assignment.clone());
         self.wait_for(admit).await
     }
 
     /// Repeats a check of the other writers until it passes, or the task may share its data.
     async fn wait_for<F: Future<Output = Result<()>>>(&mut self, check: impl Fn() -> F) -> bool {
-        let (mut stop, mut is_hindered) = (self.stop_signal(), false);
+        let mut stop = self.stop_signal();
+        let mut is_hindered = false;
         while self.assignment().awaits_writers {
             let began = Instant::now();
             let checked = tokio::select! {
@@ -88,7 +93,8 @@ impl Actor {
             };
             let Err(why) = checked else { break };
             self.reporter.hindered(why.to_string());
-            (self.permit, is_hindered) = (None, true);
+            self.permit = None;
+            is_hindered = true;
             tokio::select! {
                 () = stop.given() => return false,
                 () = tokio::time::sleep(WRITER_INTERVAL + began.elapsed() * REST_FACTOR) => {}

@@ -269,7 +269,8 @@ impl VolumeDirectory {
 /// Returns `None` unless the directory is the copy of a single file. That has left it once it is in its place.
 fn single_file(copy: &Path) -> Option<Option<PathBuf>> {
     let mut entries = fs::read_dir(copy).ok()?.flatten();
-    let (first, second) = (entries.next(), entries.next());
+    let first = entries.next();
+    let second = entries.next();
     let is_file = |entry: &fs::DirEntry| entry.file_type().is_ok_and(|kind| kind.is_file());
     (fs::metadata(copy).ok()?.mode() & 0o7777 == SINGLE_FILE_MODE
         && second.is_none()
@@ -281,7 +282,8 @@ fn copy_metadata(from: &Path, to: &Path) -> io::Result<()> {
     let stat = fs::metadata(from)?;
     chown(to, Some(stat.uid()), Some(stat.gid()))?;
     fs::set_permissions(to, stat.permissions())?;
-    let (mut names, mut value) = (vec![0; ATTRIBUTES_BYTES_MAX], vec![0; ATTRIBUTES_BYTES_MAX]);
+    let mut names = vec![0; ATTRIBUTES_BYTES_MAX];
+    let mut value = vec![0; ATTRIBUTES_BYTES_MAX];
     let length = rustix::fs::listxattr(from, &mut names[..]).unwrap_or_default();
     for name in names[..length]
         .split(|byte| *byte == 0)

@@ -181,9 +181,11 @@ pub(super) async fn feed(
     } = start(executor, &container, argv).await?;
     // The daemon can also stall before it reads for the first time.
     let at_risk_since = process.drops_output_since();
-    let (mut running, mut errors, mut is_empty) =
-        (StopOnDrop(Some(process)), LastMessages::default(), true);
-    let (mut backlog, mut backlog_max) = (BytesMut::new(), 0);
+    let mut running = StopOnDrop(Some(process));
+    let mut errors = LastMessages::default();
+    let mut is_empty = true;
+    let mut backlog = BytesMut::new();
+    let mut backlog_max = 0;
     let mut checks = interval(EXIT_CHECK_INTERVAL);
     checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut pauses = PauseWatch {

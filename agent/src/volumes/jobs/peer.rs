@@ -45,7 +45,8 @@ impl ExpectedPeers {
         id: UploadId,
         node: &str,
     ) -> impl Future<Output = Result<Stream, String>> + use<> {
-        let ((sender, connection), mut waiting) = (oneshot::channel(), self.0.locked());
+        let (sender, connection) = oneshot::channel();
+        let mut waiting = self.0.locked();
         waiting.retain(|_, sender| !sender.is_closed());
         waiting.insert((id, node.to_owned()), sender);
         async {
@@ -94,8 +95,8 @@ pub(super) async fn connect(
 /// Passes bytes between the other node and the process. Succeeds once the process has exited, and everything that it
 /// wrote is sent.
 pub(super) async fn carry(connection: &mut Stream, mut process: UnixStream) -> Result<(), String> {
-    let ((from_peer, to_peer), (from_process, to_process)) =
-        (tokio::io::split(connection), process.split());
+    let (from_peer, to_peer) = tokio::io::split(connection);
+    let (from_process, to_process) = process.split();
     let has_exited = tokio::select! {
         Side::Reader = copy(from_peer, to_process) => false,
         side = copy(from_process, to_peer) => matches!(side, Side::Reader),
@@ -135,7 +136,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn only_the_announced_node_and_operation_are_accepted() {
         for (node, id, is_accepted) in [(1, 7, true), (2, 7, false), (1, 8, false)] {
-            let (peers, (mut near, far)) = (ExpectedPeers::default(), tokio::io::duplex(64));
+            let peers = ExpectedPeers::default();
+            let (mut near, far) = tokio::io::duplex(64);
             let connection =
                 peers.expect(UploadId::from_bits(7), &NodeId::from_bits(1).to_string());
             near.write_u128(id).await.unwrap();

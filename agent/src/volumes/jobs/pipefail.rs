@@ -20,7 +20,9 @@ struct Bars {
 
 fn bars(line: &str) -> Bars {
     let substitutes = line.contains("$(") || line.contains('`');
-    let (mut characters, mut quote, mut found) = (line.chars().peekable(), None, Bars::default());
+    let mut characters = line.chars().peekable();
+    let mut quote = None;
+    let mut found = Bars::default();
     while let Some(character) = characters.next() {
         match (quote, character) {
             (Some(open), _) if open == character => quote = None,
@@ -41,9 +43,12 @@ fn bars(line: &str) -> Bars {
 /// Returns the part of a line that is plain to read, with `_` for each byte that is quoted, escaped or in a comment,
 /// and `;` for each line break that ends a command. A here-document and a quoted substitution end it.
 fn syntax(line: &str) -> String {
-    let (mut syntax, mut quote, mut is_escaped) = (String::new(), None, false);
+    let mut syntax = String::new();
+    let mut quote = None;
+    let mut is_escaped = false;
     for (at, character) in line.char_indices() {
-        let (rest, was_quoted) = (&line[at..], quote.is_some() || is_escaped);
+        let rest = &line[at..];
+        let was_quoted = quote.is_some() || is_escaped;
         match (quote, character) {
             _ if std::mem::take(&mut is_escaped) => {}
             (Some(open), _) if open == character => quote = None,
@@ -74,7 +79,8 @@ fn exit_before_and(line: &str) -> String {
         "if", "elif", "while", "until", "[", "[[", "test", "!", "command", "grep", "break",
         "continue",
     ];
-    let (syntax, mut changed) = (syntax(line), line.to_owned());
+    let syntax = syntax(line);
+    let mut changed = line.to_owned();
     if ["()", "} ||", ") ||", "done ||", "set +e"]
         .iter()
         .any(|mark| syntax.contains(mark))
@@ -186,14 +192,20 @@ mod tests {
             ("runuser -u postgres -- psql -c QUERY", None),
             ("bash /backup.sh -c FILE", None),
         ] {
-            let argv = Vec::from_iter(command.split(' ').map(str::to_owned));
+            let argv: Vec<_> = command.split(' ').map(str::to_owned).collect();
             assert_eq!(position_of_line(&argv), position, "{command}");
         }
     }
 
     /// Returns the output if the command succeeds.
     fn run(argv: &[&str], path: &str) -> Option<String> {
-        let argv = enable(&Vec::from_iter(argv.iter().map(|word| (*word).to_owned()))).ok()?;
+        let argv = enable(
+            &argv
+                .iter()
+                .map(|word| (*word).to_owned())
+                .collect::<Vec<_>>(),
+        )
+        .ok()?;
         let output = Command::new(&argv[0])
             .args(&argv[1..])
             .env("PATH", path)

@@ -48,7 +48,8 @@ pub(super) async fn run(
     mut orders: watch::Receiver<v1::VolumeJob>,
     status: watch::Sender<v1::VolumeJobStatus>,
 ) {
-    let (spec, attempt) = (orders.borrow().clone(), rand::random());
+    let spec = orders.borrow().clone();
+    let attempt = rand::random();
     let mut job = Job {
         host,
         id,
@@ -88,7 +89,8 @@ fn with_state(state: State) -> v1::VolumeJobStatus {
 
 impl Job {
     async fn work(&mut self, mut spec: v1::VolumeJob) -> Result<v1::VolumeJobStatus, String> {
-        let (action, executor) = (spec.action(), self.host.volumes.executor.clone());
+        let action = spec.action();
+        let executor = self.host.volumes.executor.clone();
         let first_step = match action {
             Action::Receive => Some(Step::Prepare),
             Action::Verify if spec.step() == Step::Clean => {
@@ -149,7 +151,8 @@ impl Job {
             check_writers(&self.host.volumes, &spec).await?;
         }
         if writes && last.state() == State::Done {
-            let (id, attempt) = (self.id, self.attempt);
+            let id = self.id;
+            let attempt = self.attempt;
             for (name, directory) in spec.volumes.iter().zip(&directories) {
                 let checked = self.host.volumes.check_swap(
                     name,
@@ -204,7 +207,9 @@ impl Job {
         }
         let stages =
             writes || matches!(spec.action(), Action::BackUpFrozen | Action::BackUpStopped);
-        let (mut directories, id, attempt) = (Vec::new(), self.id, self.attempt);
+        let mut directories = Vec::new();
+        let id = self.id;
+        let attempt = self.attempt;
         let string = |path: PathBuf| path.to_string_lossy().into_owned();
         for name in &spec.volumes {
             let claiming = volumes.claiming.lock().await;
@@ -249,7 +254,9 @@ impl Job {
         spec: &v1::VolumeJob,
         directories: &[VolumeDirectory],
     ) -> Result<v1::VolumeJobStatus, String> {
-        let (host, action, mut orders) = (&self.host, spec.action(), self.orders.clone());
+        let host = &self.host;
+        let action = spec.action();
+        let mut orders = self.orders.clone();
         let containers = || -> Vec<ContainerId> {
             self.orders
                 .borrow()
@@ -259,7 +266,8 @@ impl Job {
                 .collect()
         };
         let (process, data) = VolumeProcess::start(spec).await?;
-        let (process, executor) = (self.process.insert(process), &*host.volumes.executor);
+        let process = self.process.insert(process);
+        let executor = &*host.volumes.executor;
         let mut feed = match &mut self.connection {
             Some(connection) => peer::carry(connection, data).boxed(),
             None if action == Action::BackUpInput => command::feed(
@@ -271,8 +279,11 @@ impl Job {
             .boxed(),
             None => pending().boxed(),
         };
-        let (mut freeze, mut is_released, mut is_fed) = (None, false, false);
-        let (mut permissions, mut is_permitted) = (self.orders.clone(), false);
+        let mut freeze = None;
+        let mut is_released = false;
+        let mut is_fed = false;
+        let mut permissions = self.orders.clone();
+        let mut is_permitted = false;
         loop {
             tokio::select! {
                 biased;
@@ -339,7 +350,7 @@ async fn check_writers(volumes: &Volumes, spec: &v1::VolumeJob) -> Result<(), St
         let storage = spec.storages.get(name).cloned().map(Into::into);
         (name.clone(), storage)
     };
-    let all = Vec::from_iter(spec.volumes.iter().map(with_storage));
+    let all: Vec<_> = spec.volumes.iter().map(with_storage).collect();
     let purpose = match spec.action() {
         Action::BackUpFrozen | Action::BackUpStopped => Purpose::Backup,
         _ => Purpose::Replacement,

@@ -33,7 +33,8 @@ impl VolumeJobs {
             id.is_some_and(|id: UploadId| !running.contains_key(&id))
         };
         for name in found.iter().map(|volume| &volume.name).filter(is_stale) {
-            let (executor, name) = (self.host.volumes.executor.clone(), name.clone());
+            let executor = self.host.volumes.executor.clone();
+            let name = name.clone();
             // The next survey tries again.
             tokio::spawn(async move { executor.volumes()?.remove(&name).await.ok() });
         }

@@ -114,7 +114,8 @@ fn an_open_file_counts_by_its_mode_its_process_and_its_place() {
 
 #[test]
 fn a_task_that_reaches_the_files_of_others_waits_only_for_the_same_mount() {
-    let (volumes, log) = (Path::new("/var/lib/docker/volumes"), Path::new("/var/log"));
+    let volumes = Path::new("/var/lib/docker/volumes");
+    let log = Path::new("/var/log");
     let journal = process("", &log.join("journal/system"), OpenMode::ReadWrite);
     let other = mount(Some("other"), volumes.join("other/_data"));
     let containers = Path::new("/var/lib/docker/containers");

@@ -128,11 +128,9 @@ impl Manager {
             .await
             .unwrap();
         let address = listener.local_addr().unwrap();
-        let (word, received, changed) = (
-            watch::Sender::default(),
-            Arc::default(),
-            watch::Sender::default(),
-        );
+        let word = watch::Sender::default();
+        let received = Arc::default();
+        let changed = watch::Sender::default();
         let service = Service {
             word: word.clone(),
             received: Arc::clone(&received),
@@ -360,11 +358,9 @@ impl Dispatcher for Service {
             return Err(not_leading(leader));
         }
         let (out, outbound) = mpsc::channel(64);
-        let (word, received, changed) = (
-            self.word.subscribe(),
-            Arc::clone(&self.received),
-            self.changed.clone(),
-        );
+        let word = self.word.subscribe();
+        let received = Arc::clone(&self.received);
+        let changed = self.changed.clone();
         tokio::spawn(serve(request.into_inner(), out, word, received, changed));
         Ok(Response::new(Box::pin(ReceiverStream::new(outbound))))
     }

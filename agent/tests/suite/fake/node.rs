@@ -53,7 +53,8 @@ impl Node {
 
     pub(crate) async fn start_with(config: Config) -> Self {
         let agent = Agent::open(config).await.unwrap();
-        let (handle, shutdown) = (agent.handle(), CancellationToken::new());
+        let handle = agent.handle();
+        let shutdown = CancellationToken::new();
         Self {
             handle,
             agent: tokio::spawn(agent.run(shutdown.clone())),

@@ -84,7 +84,8 @@ impl Read for Content {
 
 pub(super) fn input(job: &v1::VolumeJob, control: &Control) -> io::Result<Entries> {
     control.begin(0, job.bytes_per_second);
-    let (now, path) = (source::now_minus(Duration::ZERO), Path::new("/").join(DUMP));
+    let now = source::now_minus(Duration::ZERO);
+    let path = Path::new("/").join(DUMP);
     let metadata = FileMetadata {
         mode: FileType::RegularFile.as_raw_mode() | 0o644,
         mtime: now,

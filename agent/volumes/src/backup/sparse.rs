@@ -94,7 +94,8 @@ impl Uploader<'_> {
     /// Returns `None` unless the entry is such a file, or has some below it.
     fn node(&mut self, path: &Path, entry: &mut Entry) -> RusticResult<Option<Node>> {
         let of_disk = |error| failed(at(path)(error));
-        let (mut content, mut subtree) = (None, None);
+        let mut content = None;
+        let mut subtree = None;
         if entry.metadata.kind() == FileType::Directory {
             let mut nodes = Vec::new();
             for child in &mut entry.children {
@@ -121,13 +122,17 @@ impl Uploader<'_> {
         }
         let mut node = node::of(entry).map_err(of_disk)?;
         // Without it, the node matches whatever time the backup records.
-        (node.content, node.subtree, node.meta.ctime) = (content, subtree, None);
+        node.content = content;
+        node.subtree = subtree;
+        node.meta.ctime = None;
         Ok(Some(node))
     }
 
     fn content(&mut self, file: &File, size: u64, path: &Path) -> RusticResult<Vec<DataId>> {
         let of_disk = |error| failed(at(path)(error));
-        let (mut blobs, mut offset, whole) = (Vec::new(), 0, size - size % BLOCK_BYTES);
+        let mut blobs = Vec::new();
+        let mut offset = 0;
+        let whole = size - size % BLOCK_BYTES;
         while offset < size {
             let data = match seek(file, SeekFrom::Data(offset)) {
                 Err(Errno::NXIO) => size,

@@ -54,7 +54,8 @@ pub(crate) fn blobs(
 ) -> RusticResult<HashMap<DataId, Bytes>> {
     let place = |blob| {
         let entry = repository.get_index_entry(&blob)?;
-        let (offset, length) = (entry.location.offset, entry.location.length);
+        let offset = entry.location.offset;
+        let length = entry.location.length;
         Ok((*entry.pack, offset..offset.saturating_add(length), blob))
     };
     let places = blobs.into_iter().map(place).collect::<RusticResult<_>>()?;
@@ -84,7 +85,8 @@ mod tests {
     #[test]
     fn neighbours_in_a_pack_share_a_request() {
         let [a, b] = ["a", "b"].map(|digit| digit.repeat(64).parse::<Id>().unwrap());
-        let (far, huge) = (GAP_MAX * 2, GAP_MAX * 2 + REQUEST_BYTES_MAX);
+        let far = GAP_MAX * 2;
+        let huge = GAP_MAX * 2 + REQUEST_BYTES_MAX;
         let places = vec![
             (a, 500..600, 1),
             (b, 600..700, 2),
@@ -101,6 +103,6 @@ mod tests {
             (a, huge..huge + 1, vec![5]),
             (b, 600..700, vec![2]),
         ];
-        assert_eq!(Vec::from_iter(made), expected);
+        assert_eq!(made.into_iter().collect::<Vec<_>>(), expected);
     }
 }

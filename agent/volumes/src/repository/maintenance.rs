@@ -26,10 +26,8 @@ use crate::{
 /// Checks that the store has every pack that the index names. A backup refers to them instead of uploading their
 /// content again.
 pub(crate) fn check_packs(repository: &Repository<OpenStatus>, store: &Store) -> RusticResult<()> {
-    let (present, mut missing) = (
-        HashSet::<_>::from_iter(store.list_with_size(FileType::Pack)?),
-        0,
-    );
+    let present: HashSet<_> = store.list_with_size(FileType::Pack)?.into_iter().collect();
+    let mut missing = 0;
     for index in repository.stream_files::<IndexFile>()? {
         missing += index?
             .1
@@ -52,10 +50,8 @@ pub(crate) fn check_snapshot(
     repository: &super::IndexedRepository,
     snapshot: &SnapshotFile,
 ) -> RusticResult<()> {
-    let (mut trees, mut is_complete) = (
-        vec![repository.get_file::<SnapshotFile>(&snapshot.id)?.tree],
-        true,
-    );
+    let mut trees = vec![repository.get_file::<SnapshotFile>(&snapshot.id)?.tree];
+    let mut is_complete = true;
     while let Some(tree) = trees.pop_if(|tree| repository.get_index_entry(tree).is_ok()) {
         for node in repository.get_tree(&tree)?.nodes {
             is_complete &= node
@@ -132,9 +128,11 @@ impl<'a> GroupMoments<'a> {
     /// Takes the job and the earlier snapshots of each volume.
     pub(crate) fn of(parts: &[(&v1::VolumeJob, &'a [SnapshotFile])]) -> Self {
         let moments = |all: &'a [SnapshotFile]| {
-            HashSet::<_>::from_iter(all.iter().filter_map(|one| tag(one, MOMENT)))
+            all.iter()
+                .filter_map(|one| tag(one, MOMENT))
+                .collect::<HashSet<_>>()
         };
-        let present = Vec::from_iter(parts.iter().map(|(job, all)| (job, moments(all))));
+        let present: Vec<_> = parts.iter().map(|(job, all)| (job, moments(all))).collect();
         let mut group = Self::default();
         for (job, all) in parts {
             for (one, moment) in all.iter().filter_map(|one| Some((one, tag(one, MOMENT)?))) {
@@ -191,7 +189,7 @@ pub(crate) fn retain(
         _ => Role::Counted,
     };
     let backups = earlier.iter().map(|one| (local(one), role(one)));
-    let backups = Vec::from_iter(backups.chain([(local(newest), Role::Counted)]));
+    let backups: Vec<_> = backups.chain([(local(newest), Role::Counted)]).collect();
     let is_protected = |one: &SnapshotFile| {
         one.id.to_hex().as_str() == job.verified_backup_id
             || tag(one, MOMENT).is_some_and(|moment| {
@@ -203,9 +201,12 @@ pub(crate) fn retain(
     let forgotten = retention::forgotten(&job.keep, &backups)
         .into_iter()
         .map(|index| &earlier[index]);
-    repository.delete_snapshots(&Vec::from_iter(
-        forgotten.filter(|one| !is_protected(one)).map(|one| one.id),
-    ))
+    repository.delete_snapshots(
+        &forgotten
+            .filter(|one| !is_protected(one))
+            .map(|one| one.id)
+            .collect::<Vec<_>>(),
+    )
 }
 
 /// Nobody has chosen the retention of the default backups, so it removes no others. A schedule counts them as its own.

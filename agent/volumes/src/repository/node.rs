@@ -86,7 +86,8 @@ pub(crate) fn metadata(node: &Node) -> FileMetadata {
         NodeType::Fifo => (FileType::Fifo, 0),
         NodeType::Socket => (FileType::Socket, 0),
     };
-    let (stored, mode) = (&node.meta, node.meta.mode.unwrap_or_default());
+    let stored = &node.meta;
+    let mode = node.meta.mode.unwrap_or_default();
     let special: u32 = SPECIAL_BITS
         .iter()
         .filter(|(_, go)| mode & go != 0)

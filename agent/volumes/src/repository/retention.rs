@@ -18,13 +18,19 @@ pub(super) enum Role {
 /// the last one is counted.
 pub(super) fn forgotten(keep: &BTreeMap<String, u32>, backups: &[(Zoned, Role)]) -> Vec<usize> {
     let with_role = |wanted| (0..backups.len()).filter(move |index| backups[*index].1 == wanted);
-    let counted = Vec::from_iter(with_role(Role::Counted));
-    let times = Vec::from_iter(counted.iter().map(|index| backups[*index].0.clone()));
+    let counted: Vec<_> = with_role(Role::Counted).into_iter().collect();
+    let times: Vec<_> = counted
+        .iter()
+        .map(|index| backups[*index].0.clone())
+        .collect();
     let kept: BTreeSet<usize> = kept(keep, &times)
         .into_iter()
         .map(|at| counted[at])
         .collect();
-    let mut forgotten = Vec::from_iter(counted.into_iter().filter(|index| !kept.contains(index)));
+    let mut forgotten: Vec<_> = counted
+        .into_iter()
+        .filter(|index| !kept.contains(index))
+        .collect();
     let out_of_reach = forgotten
         .iter()
         .copied()
@@ -96,7 +102,10 @@ mod tests {
                 let roles = [('C', Role::Counted), ('E', Role::Extra), ('K', Role::Kept)];
                 (time, BTreeMap::from(roles)[&role])
             });
-            let forgotten = forgotten(&Retention::parse(keep).unwrap().0, &Vec::from_iter(backups));
+            let forgotten = forgotten(
+                &Retention::parse(keep).unwrap().0,
+                &backups.into_iter().collect::<Vec<_>>(),
+            );
             assert_eq!(forgotten, expected, "{keep} of {roles}");
         }
     }
@@ -124,7 +133,7 @@ mod tests {
             ("hourly=2,weekly=2", vec![2, 4, 6]),
         ] {
             let kept = kept(&Retention::parse(keep).unwrap().0, &times);
-            assert_eq!(Vec::from_iter(kept), expected, "{keep}");
+            assert_eq!(kept.into_iter().collect::<Vec<_>>(), expected, "{keep}");
         }
     }
 }

@@ -105,7 +105,8 @@ impl Objects for Directory {
     }
 
     fn directories(&self, prefix: &str) -> Result<Vec<String>> {
-        let (mut found, failed) = (Vec::new(), |error| self.failed(&error));
+        let mut found = Vec::new();
+        let failed = |error| self.failed(&error);
         for entry in present(fs::read_dir(&self.0))
             .map_err(failed)?
             .into_iter()
@@ -126,7 +127,8 @@ impl Objects for Directory {
             let Some(range) = range else {
                 return fs::read(path);
             };
-            let (mut file, length) = (File::open(path)?, range.end - range.start);
+            let mut file = File::open(path)?;
+            let length = range.end - range.start;
             let mut bytes = Vec::with_capacity(usize::try_from(length).unwrap_or_default());
             file.seek(SeekFrom::Start(range.start))?;
             file.take(length).read_to_end(&mut bytes).map(|_| bytes)

@@ -36,8 +36,9 @@ fn moved(job: &v1::VolumeJob, directory: &str) -> v1::VolumeJob {
 fn newest(job: &v1::VolumeJob) -> Result<(String, bool)> {
     let base = Store::open(&moved(job, ""))?;
     let names = base.objects.directories("keys-")?.into_iter();
-    let ordered =
-        BTreeSet::from_iter(names.filter_map(|name| Some((key_generation(&name)?, name))));
+    let ordered: BTreeSet<_> = names
+        .filter_map(|name| Some((key_generation(&name)?, name)))
+        .collect();
     let last = ordered.last().map(|(generation, _)| *generation);
     for (generation, name) in ordered.into_iter().rev() {
         let snapshots = base
@@ -75,10 +76,8 @@ fn of_volumes(job: &v1::VolumeJob) -> Result<Vec<v1::VolumeJob>> {
 
 /// A restore does not look behind the newest directory, and a former password may be stolen.
 pub(crate) fn check_newest(job: &v1::VolumeJob) -> Result<()> {
-    let (own, newest) = (
-        job.repository.clone().unwrap_or_default().key_directory,
-        newest(job)?.0,
-    );
+    let own = job.repository.clone().unwrap_or_default().key_directory;
+    let newest = newest(job)?.0;
     let error = match key_generation(&newest).cmp(&key_generation(&own)) {
         Ordering::Greater => {
             "the store has later backups with another password; give that with \
@@ -121,7 +120,8 @@ pub(crate) fn with_newest(
     work: impl FnOnce(&v1::VolumeJob, Option<LaterKeys>) -> Result<()>,
 ) -> Result<()> {
     let own = job.repository.clone().unwrap_or_default();
-    let ((newest, is_behind), is_dump) = (newest(job)?, job.action() == Action::Dump);
+    let (newest, is_behind) = newest(job)?;
+    let is_dump = job.action() == Action::Dump;
     if newest.is_empty() && own.path == STATE_REPOSITORY {
         check_outermost(&moved(job, ""))?;
     }

@@ -289,7 +289,8 @@ mod tests {
                 }),
                 ..v1::VolumeJob::default()
             };
-            let (store, key) = (Arc::new(Store::open(&job).unwrap()), MasterKey::new());
+            let store = Arc::new(Store::open(&job).unwrap());
+            let key = MasterKey::new();
             Self { dir, store, key }
         }
 
@@ -316,7 +317,8 @@ mod tests {
             let time = Timestamp::now() - SignedDuration::from_mins(minutes);
             let json =
                 serde_json::json!({"time": time, "exclusive": exclusive, "hostname": hostname});
-            let (own, nonce) = (repository.lock(LockMode::Shared).unwrap(), [7; NONCE_BYTES]);
+            let own = repository.lock(LockMode::Shared).unwrap();
+            let nonce = [7; NONCE_BYTES];
             let sealed = own
                 .0
                 .cipher
@@ -329,7 +331,7 @@ mod tests {
             assert_eq!(acquired, allowed, "{json}");
             assert_eq!(
                 repository.files(),
-                Vec::from_iter(stays.then_some(path)),
+                stays.then_some(path).into_iter().collect::<Vec<_>>(),
                 "{json}"
             );
         }

@@ -205,7 +205,9 @@ impl Bucket {
         signed: impl Fn(&rusty_s3::Bucket) -> Url,
         payload: &Payload,
     ) -> Result<Option<Bytes>> {
-        let (began, mut slept, mut backoff) = (Instant::now(), Duration::ZERO, BACKOFF_FIRST);
+        let began = Instant::now();
+        let mut slept = Duration::ZERO;
+        let mut backoff = BACKOFF_FIRST;
         loop {
             let by_host = self
                 .by_host
@@ -245,7 +247,8 @@ impl Bucket {
             {
                 Some(delay) => {
                     (self.sleep)(delay);
-                    (slept, backoff) = (slept + delay, BACKOFF_MAX.min(backoff * 2));
+                    slept = slept + delay;
+                    backoff = BACKOFF_MAX.min(backoff * 2);
                 }
                 None => return Err(self.failed(&what)),
             }
@@ -343,7 +346,8 @@ impl Objects for Bucket {
     }
 
     fn write(&self, path: &str, content: BytesList) -> Result<()> {
-        let (key, content) = (self.key(path), Bytes::from(content.into_vec().concat()));
+        let key = self.key(path);
+        let content = Bytes::from(content.into_vec().concat());
         let md5 = BASE64_STANDARD.encode(Md5::digest(&content));
         let signed = |bucket: &rusty_s3::Bucket| {
             let mut action = bucket.put_object(Some(&self.credentials), &key);

@@ -121,7 +121,8 @@ pub(in crate::run) fn failover(run: &Run, lost: &Machine) -> Result<()> {
     until(250, || processes(run, &desired)).context(Invariant::Convergence)?;
     let manager = &run.lab.machines[(lost.index + 1) % MANAGERS];
     let reported = until(250, || {
-        let (problems, name) = (problems(manager)?, &lost.name);
+        let problems = problems(manager)?;
+        let name = &lost.name;
         let is_listed = problems
             .iter()
             .any(|problem| problem.starts_with(&format!("node-down {name}")));

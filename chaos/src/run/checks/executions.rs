@@ -16,7 +16,8 @@ use crate::run::{
 const START: std::ops::Range<f64> = 10.0..50.0;
 
 pub(super) fn check(record: &Record) -> Vec<String> {
-    let (mut violations, mut tasks) = (Vec::new(), BTreeSet::new());
+    let mut violations = Vec::new();
+    let mut tasks = BTreeSet::new();
     let of = |job: &str| -> Vec<_> {
         record
             .executions

@@ -41,7 +41,8 @@ pub(super) fn check(calls: &[Call]) -> Result<(), String> {
         }
     }
     // No call may be over before one that precedes it in the chain has begun.
-    let (mut value, mut latest_start) = (0, 0.0_f64);
+    let mut value = 0;
+    let mut latest_start = 0.0_f64;
     let mut follow = |calls: &[&Call], value: u64| {
         if let Some(early) = calls.iter().find(|call| call.ended < latest_start) {
             return Err(format!(

@@ -25,12 +25,14 @@ pub(super) fn check(record: &Record) -> Vec<String> {
         .values()
         .flat_map(|all| all.split(|request| request.error.is_none()));
     let violations = series.filter_map(|failed| {
-        let (first, last) = (failed.first()?, failed.last()?);
+        let first = failed.first()?;
+        let last = failed.last()?;
         let (at, _) = record.all_is_well.iter().find(|(began, ended)| {
             let from = began - FAILING_MAX;
             first.began <= from && *ended <= last.began && !is_excused(record, first, from, *ended)
         })?;
-        let (url, host) = (first.entry.exchange().0, first.host + 1);
+        let url = first.entry.exchange().0;
+        let host = first.host + 1;
         Some(format!(
             "all is well at {at:.1} s, and {url} at host{host} fails from {:.1} to {:.1} s: {}",
             first.began,

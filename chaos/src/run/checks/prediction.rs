@@ -16,7 +16,7 @@ pub(in crate::run) struct Prediction(BTreeMap<&'static str, usize>);
 impl Prediction {
     pub(in crate::run) fn without(run: &Run, host: &Machine) -> Result<Self> {
         let effects = until(250, || effects(run, host)).context(Invariant::Prediction)?;
-        let names = Vec::from_iter(lock(&run.desired).services.keys().copied());
+        let names: Vec<_> = lock(&run.desired).services.keys().copied().collect();
         let replicas = names.into_iter().map(|name| {
             let effect = effects.iter().find(|effect| effect["Service"] == name);
             let predicted =
@@ -30,7 +30,8 @@ impl Prediction {
     /// Must follow the failover.
     pub(in crate::run) fn check(&self, run: &Run, lost: &Machine) {
         for (name, predicted) in &self.0 {
-            let (found, host) = (replicas(run, name, lost), &lost.name);
+            let found = replicas(run, name, lost);
+            let host = &lost.name;
             if found != *predicted {
                 let message = format!(
                     "{found} processes of {name} run without {host}, and {predicted} were predicted"

@@ -27,7 +27,7 @@ pub(in crate::run) fn read_back(run: &Run) -> Result<()> {
 
 fn compare(run: &Run, place: &str, acknowledged: &[u64]) -> Result<()> {
     let found = until(250, || Database::connect(run, 0)?.rows()).context(Invariant::Durability)?;
-    let found = BTreeSet::from_iter(found);
+    let found: BTreeSet<_> = found.into_iter().collect();
     let lost: Vec<_> = acknowledged
         .iter()
         .filter(|row| !found.contains(row))

@@ -52,7 +52,9 @@ impl Database {
 }
 
 pub(super) fn client(run: &Run) -> impl FnMut() + Send {
-    let (mut kept, mut row, mut length) = (None, 0, 0);
+    let mut kept = None;
+    let mut row = 0;
+    let mut length = 0;
     move || {
         let connect = || Database::connect(run, rand::random_range(0..HOSTS));
         row += 1;
@@ -74,6 +76,7 @@ pub(super) fn client(run: &Run) -> impl FnMut() + Send {
                 format!("the database had {length} rows, and has {new_length} after another one");
             run.recorder.violation(Invariant::Generation, &message);
         }
-        (kept, length) = (Some(database), new_length);
+        kept = Some(database);
+        length = new_length;
     }
 }

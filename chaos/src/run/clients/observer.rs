@@ -102,7 +102,8 @@ pub(super) fn usage(run: &Run) {
                 kibibytes.parse().unwrap_or(0.0) / 1024.0,
             );
         }
-        let (now, mut record) = (run.recorder.now(), run.recorder.record());
+        let now = run.recorder.now();
+        let mut record = run.recorder.record();
         for ((resource, name), value) in samples {
             record
                 .usage

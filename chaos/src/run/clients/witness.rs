@@ -18,7 +18,8 @@ const PORT: u16 = 9000;
 /// Returns the last arguments of `service create` for a job that reports.
 pub(in crate::run) fn job(run: &Run, name: &str) -> String {
     const PATH: &str = "{{.Task.Slot}}/{{.Task.ID}}/{{.Node.Hostname}}";
-    let (address, image) = (run.lab.address(), Registry::image(1));
+    let address = run.lab.address();
+    let image = Registry::image(1);
     format!("--name {name} -e 'WITNESS=http://{address}:{PORT}/{name}/{PATH}' {image} report")
 }
 

@@ -15,10 +15,8 @@ pub(in crate::run) const FAULT: Fault = Fault {
 };
 
 fn inject<'a>(strike: &'a Strike<'a>) -> Result<Option<Undo<'a>>> {
-    let (cable, address) = (
-        strike.run.lab.hosts.cable(strike.host.index),
-        strike.host.address(),
-    );
+    let cable = strike.run.lab.hosts.cable(strike.host.index);
+    let address = strike.host.address();
     shell(
         "tc qdisc add dev $1 root tbf rate 2mbit burst 8kb limit 1mb",
         &[cable],

@@ -14,7 +14,8 @@ pub(in crate::run) const FAULT: Fault = Fault {
 };
 
 fn inject<'a>(strike: &'a Strike<'a>) -> Result<Option<Undo<'a>>> {
-    let (hosts, host) = (strike.run.lab.hosts.clone(), strike.host.index);
+    let hosts = strike.run.lab.hosts.clone();
+    let host = strike.host.index;
     let period = Duration::from_millis(300 + strike.choice as u64 % 1_200);
     undo(super::repeat(period, move || hosts.cut_for(host, period)))
 }

@@ -13,7 +13,8 @@ pub(in crate::run) const FAULT: Fault = Fault {
 };
 
 fn inject<'a>(strike: &'a Strike<'a>) -> Result<Option<Undo<'a>>> {
-    let (lab, host) = (&strike.run.lab, strike.host);
+    let lab = &strike.run.lab;
+    let host = strike.host;
     // `no-panic` reads the daemon's log, which is not on this disk.
     host.sh(&format!(
         "grep 'panicked at' /var/lib/muster/agent/*.log >>'{}/{}-muster.log' || true",
@@ -24,7 +25,8 @@ fn inject<'a>(strike: &'a Strike<'a>) -> Result<Option<Undo<'a>>> {
     host.wipe()?;
     undo(move || {
         host.power_on()?;
-        let (via, name) = ((host.index + 1) % MANAGERS, &host.name);
+        let via = (host.index + 1) % MANAGERS;
+        let name = &host.name;
         let remove = format!(
             "nodes=$(muster node ls); case $nodes in *{name}*) muster node rm --force {name}; esac"
         );

@@ -72,7 +72,8 @@ impl CommandRunner {
         let (notify, interrupted) = watch::channel(false);
         for kind in [SignalKind::interrupt(), SignalKind::terminate()] {
             let _context = runtime.enter();
-            let (mut signal, notify) = (signal(kind)?, notify.clone());
+            let mut signal = signal(kind)?;
+            let notify = notify.clone();
             runtime.spawn(async move {
                 signal.recv().await;
                 notify.send_replace(true);

@@ -79,7 +79,8 @@ impl SimulatedCluster {
                 Some(Hosts::make(count))
             }
         };
-        let (network, runner) = (Loopback::random(), Arc::new(CommandRunner::new()?));
+        let network = Loopback::random();
+        let runner = Arc::new(CommandRunner::new()?);
         let manager = |index: usize| {
             let name = format!("manager{}", index + 1);
             let own = dir.join(&name);

@@ -77,7 +77,8 @@ fn pause_manager<'a>(strike: &'a Strike<'a>) -> Result<Option<Undo<'a>>> {
 }
 
 fn cut<'a>(strike: &'a Strike<'a>) -> Result<Option<Undo<'a>>> {
-    let (hosts, host) = (strike.run.hosts()?, strike.host.index);
+    let hosts = strike.run.hosts()?;
+    let host = strike.host.index;
     hosts.cut(host);
     record(strike, ManagerFault::Cut)?;
     undo(move || {
@@ -87,7 +88,8 @@ fn cut<'a>(strike: &'a Strike<'a>) -> Result<Option<Undo<'a>>> {
 }
 
 fn one_way<'a>(strike: &'a Strike<'a>, fault: ManagerFault) -> Result<Option<Undo<'a>>> {
-    let (hosts, host) = (strike.run.hosts()?, strike.host.index);
+    let hosts = strike.run.hosts()?;
+    let host = strike.host.index;
     for other in (0..MANAGERS).filter(|other| *other != host) {
         if fault == ManagerFault::Deaf {
             hosts.deafen(host, other);

@@ -33,7 +33,8 @@ fn compare(
     written: Option<&Value>,
     found: &mut Vec<Difference>,
 ) {
-    let (shown, written) = (present(shown), present(written));
+    let shown = present(shown);
+    let written = present(written);
     if shown == written {
         return;
     }
@@ -155,7 +156,8 @@ mod tests {
 
     #[test]
     fn an_object_that_is_written_again_looks_the_same() {
-        let (shown, written) = (json!({"a": 1}), json!({"b": 2}));
+        let shown = json!({"a": 1});
+        let written = json!({"b": 2});
         let kept = difference(&shown, &written);
         let again = written_again(&kept);
         assert_ne!(again, kept);

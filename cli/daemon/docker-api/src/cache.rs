@@ -250,7 +250,8 @@ mod tests {
 
     #[test]
     fn a_response_is_rebuilt_for_another_request_or_state() {
-        let (kept, mut made) = (ResponseCache::default(), 0);
+        let kept = ResponseCache::default();
+        let mut made = 0;
         let first = state(ServiceSpec::new("web", "web:1"));
         let mut second = first.clone();
         let next = LogPosition {
@@ -290,7 +291,8 @@ mod tests {
             (&[], 0),
             (&[(7, 1)], 1),
         ] {
-            let (mut made, mut list) = (0, ListBuilder::after(last));
+            let mut made = 0;
+            let mut list = ListBuilder::after(last);
             for (id, version) in objects {
                 let value = |out: &mut Vec<u8>| {
                     made += 1;
@@ -312,7 +314,8 @@ mod tests {
 
     #[test]
     fn long_responses_outlast_short_ones_within_the_limit() {
-        let (kept, position) = (ResponseCache::default(), (None, LogPosition::default()));
+        let kept = ResponseCache::default();
+        let position = (None, LogPosition::default());
         let entry = |bytes: usize| CacheEntry {
             target: bytes.to_string(),
             position,

@@ -148,7 +148,8 @@ pub(crate) async fn list(api: &Api, call: &Call, kind: FileKind) -> Outcome {
     };
     let filters = Filters::of(call, known)?;
     let passes = |file: &&StoredFile| {
-        let (id, name) = (file.id.to_string(), &file.spec.name);
+        let id = file.id.to_string();
+        let name = &file.spec.name;
         filters.passes("id", |wanted| id.starts_with(wanted))
             && filters.passes("name", |wanted| name.starts_with(wanted))
             && filters.passes("names", |wanted| name == wanted)

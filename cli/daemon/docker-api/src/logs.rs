@@ -44,7 +44,8 @@ pub(crate) async fn of_service(api: &Api, call: &Call, id: &str) -> Outcome {
         |service| &service.spec.name,
     )?;
     let has_terminal = service.template.spec.container.options.tty;
-    let (service, task) = (service.id.to_string(), None);
+    let service = service.id.to_string();
+    let task = None;
     wanted.respond(api, call, service, task, has_terminal).await
 }
 
@@ -67,7 +68,8 @@ pub(crate) async fn of_task(api: &Api, call: &Call, id: &str) -> Outcome {
         }
     };
     let has_terminal = task.template.spec.container.options.tty;
-    let (service, task) = (task.service_id.to_string(), Some(task.id));
+    let service = task.service_id.to_string();
+    let task = Some(task.id);
     wanted.respond(api, call, service, task, has_terminal).await
 }
 
@@ -86,7 +88,8 @@ pub(crate) struct LogOptions {
 
 impl LogOptions {
     pub(crate) fn read(call: &Call) -> Result<Self, ApiError> {
-        let (stdout, stderr) = (call.flag("stdout"), call.flag("stderr"));
+        let stdout = call.flag("stdout");
+        let stderr = call.flag("stderr");
         if !stdout && !stderr {
             return Err(ApiError::malformed(
                 "Bad parameters: you must choose at least one stream",

@@ -172,7 +172,8 @@ pub(crate) async fn remove(api: &Api, _call: &Call, id: &str) -> Outcome {
                 network: id.to_string(),
             };
             let removed = when_tasks_have_stopped(|| {
-                let (mut control, request) = (api.control(), request.clone());
+                let mut control = api.control();
+                let request = request.clone();
                 async move { control.remove_network(request).await }
             });
             removed.await?;

@@ -62,7 +62,8 @@ pub async fn serve(
                 continue;
             }
         };
-        let (api, shutdown) = (Arc::clone(&api), shutdown.clone());
+        let api = Arc::clone(&api);
+        let shutdown = shutdown.clone();
         connections.spawn(async move {
             let uid = stream.peer_cred().ok().map(|peer| peer.uid());
             let service =

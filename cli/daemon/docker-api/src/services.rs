@@ -127,10 +127,8 @@ pub(crate) async fn create(api: &Api, call: &Call) -> Outcome {
     }
     let (spec, mut warnings) = {
         // Only the ids of other objects need the state. A current copy costs a round trip to the majority.
-        let (task, container) = (
-            &written.task_template,
-            &written.task_template.container_spec,
-        );
+        let task = &written.task_template;
+        let container = &written.task_template.container_spec;
         let stands_alone = written.networks.is_empty()
             && task.networks.is_empty()
             && container.secrets.is_empty()
@@ -294,7 +292,8 @@ async fn try_update(
     if !api.seen.is_current(service, change.read) {
         return Err(ApiError::out_of_sequence());
     }
-    let (id, version) = (service.id.to_string(), service.version.0);
+    let id = service.id.to_string();
+    let version = service.version.0;
     if change.goes_back {
         let request = v1::RollbackServiceRequest { id, version };
         return unless_overtaken(api.control().rollback_service(request).await, Vec::new());

@@ -100,7 +100,8 @@ async fn token(api: &Api, role: Role, rotate: TokenRotation) -> Result<String, S
 }
 
 pub(crate) async fn init(api: &Api, call: &Call) -> Outcome {
-    let (request, addresses): (InitRequest, OwnAddresses) = (call.json()?, call.json()?);
+    let request: InitRequest = call.json()?;
+    let addresses: OwnAddresses = call.json()?;
     if request.force_new_cluster && api.daemon.membership().is_some() {
         return recover(api, &addresses).await;
     }
@@ -256,7 +257,8 @@ async fn listen_addr(api: &Api) -> Result<std::net::SocketAddr, ApiError> {
 }
 
 pub(crate) async fn join(api: &Api, call: &Call) -> Outcome {
-    let (request, addresses): (JoinRequest, OwnAddresses) = (call.json()?, call.json()?);
+    let request: JoinRequest = call.json()?;
+    let addresses: OwnAddresses = call.json()?;
     reject_members(api)?;
     if request.remote_addrs.is_empty() {
         return Err(ApiError::malformed(

@@ -55,11 +55,10 @@ pub(crate) async fn ping(api: &Api, call: &Call) -> Outcome {
 }
 
 pub(crate) async fn version() -> Outcome {
-    let (newest, oldest) = (
-        ApiVersion::NEWEST.to_string(),
-        ApiVersion::OLDEST.to_string(),
-    );
-    let (arch, kernel) = (host::go_arch(), host::kernel().await);
+    let newest = ApiVersion::NEWEST.to_string();
+    let oldest = ApiVersion::OLDEST.to_string();
+    let arch = host::go_arch();
+    let kernel = host::kernel().await;
     response::ok(&json!({
         "Platform": {"Name": "Muster"},
         "Components": [

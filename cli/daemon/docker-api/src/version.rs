@@ -37,7 +37,8 @@ impl ApiVersion {
             digits => digits.parse().unwrap_or(u16::MAX),
         };
         let mut numbers = text.split('.').map(number);
-        let (major, minor) = (numbers.next()?, Self(numbers.next().unwrap_or_default()));
+        let major = numbers.next()?;
+        let minor = Self(numbers.next().unwrap_or_default());
         Some(if (major, minor) < (1, Self::OLDEST) {
             Err(ApiError::malformed(format!(
                 "client version {text} is too old. Minimum supported API version is {}, please \

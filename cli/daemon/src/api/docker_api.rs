@@ -77,7 +77,8 @@ impl Daemon for ThisDaemon {
     }
 
     fn channel(&self) -> Channel {
-        let (mut channels, uid) = (self.channels.locked(), client_uid());
+        let mut channels = self.channels.locked();
+        let uid = client_uid();
         if channels.len() > local_user::USERS_MAX {
             channels.clear();
         }
@@ -168,7 +169,8 @@ pub(crate) fn start(
         metrics: metrics::start(host, &tasks, shutdown)?,
     });
     for (listener, access) in sockets {
-        let (incoming, daemon) = (listener.listener()?, Arc::clone(&daemon));
+        let incoming = listener.listener()?;
+        let daemon = Arc::clone(&daemon);
         let shutdown = shutdown.clone();
         tasks.spawn(async move {
             serve(incoming, daemon, access, shutdown).await;

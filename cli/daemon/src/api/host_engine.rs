@@ -69,7 +69,7 @@ impl HostEngine for Service {
         let executor = self.executor().await?;
         let containers = inventory(&*executor)?.containers().await;
         let containers = containers.map_err(|error| rejected(&error))?;
-        let mut containers = Vec::from_iter(containers.into_iter().map(container));
+        let mut containers: Vec<_> = containers.into_iter().map(container).collect();
         if request.get_ref().with_sizes {
             for container in &mut containers {
                 let size = executor

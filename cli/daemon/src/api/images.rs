@@ -194,10 +194,8 @@ impl Images for Service {
         let request = request.into_inner();
         parse::image(&request.image)
             .map_err(|error| Status::invalid_argument(error.to_string()))?;
-        let (engine, credentials) = (
-            self.engine().await?,
-            self.credentials(&request.image, request.login.clone())?,
-        );
+        let engine = self.engine().await?;
+        let credentials = self.credentials(&request.image, request.login.clone())?;
         let lacks_credentials = credentials.is_none() && self.host.is_worker();
         Ok(Response::new(response_stream(move |sender| async move {
             let progress = |text| drop(sender.try_send(Ok(response(Message::Progress(text)))));
@@ -255,7 +253,8 @@ impl Images for Service {
             login: credentials,
         } = request.into_inner();
         parse::image(&image).map_err(|error| Status::invalid_argument(error.to_string()))?;
-        let (engine, credentials) = (self.engine().await?, self.credentials(&image, credentials)?);
+        let engine = self.engine().await?;
+        let credentials = self.credentials(&image, credentials)?;
         let found = engine
             .images()?
             .describe(&image, credentials.as_ref())

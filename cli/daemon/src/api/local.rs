@@ -54,7 +54,8 @@ impl Service {
         W: Future<Output = anyhow::Result<T>> + Send + 'static,
     {
         let (sender, receiver) = oneshot::channel();
-        let (change, shutdown) = (change(Arc::clone(&self.host)), self.shutdown.clone());
+        let change = change(Arc::clone(&self.host));
+        let shutdown = self.shutdown.clone();
         self.changes.spawn(async move {
             let done = tokio::select! {
                 biased;
@@ -348,7 +349,9 @@ impl Local for Service {
 }
 
 fn membership(member: Membership, leaderless: Option<LeaderlessReport>) -> v1::Member {
-    let (managers, trouble, record) = (member.managers(), member.trouble(), member.record);
+    let managers = member.managers();
+    let trouble = member.trouble();
+    let record = member.record;
     let locked = record.is_locked();
     let trouble = trouble.or_else(|| locked.then(|| LOCKED.to_owned()));
     let held = record

@@ -168,7 +168,8 @@ pub(crate) fn record<T>(
 
 /// Sends the record to a manager. The call does not depend on that, because it may be what repairs the cluster.
 pub(crate) async fn audit(host: &Host, record: v1::AuditRecord) {
-    let (by, action) = (record.by.clone(), record.action.clone());
+    let by = record.by.clone();
+    let action = record.action.clone();
     let Ok(Some(membership)) = timeout(AUDIT_TIMEOUT, host.membership()).await else {
         return;
     };

@@ -48,7 +48,8 @@ pub(crate) fn start(
             shutdown.clone(),
         ));
     }
-    let (counting, shutdown) = (exporter.clone(), shutdown.clone());
+    let counting = exporter.clone();
+    let shutdown = shutdown.clone();
     tasks.spawn(async move { shutdown.run_until_cancelled(counting.follow()).await });
     Ok(exporter)
 }

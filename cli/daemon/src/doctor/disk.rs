@@ -93,7 +93,8 @@ fn judge(data_dir: &str, disk: &Disk) -> (Severity, String) {
         file_system,
         ..
     } = disk;
-    let (free, total) = (show::bytes(disk.free_bytes), show::bytes(disk.total_bytes));
+    let free = show::bytes(disk.free_bytes);
+    let total = show::bytes(disk.total_bytes);
     let elsewhere = "mount a local ext4 or xfs there, or give the daemon another --data-dir";
     let make_room = format!(
         "run `muster image prune --cluster` on a manager, or find other files with `du -xh -d 2 {mount_point}`"

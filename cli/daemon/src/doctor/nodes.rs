@@ -214,7 +214,8 @@ impl<'a> Prober<'a> {
             Ok(channel) => NodeDoctorClient::new(channel),
             Err(error) => return Some(Outcome::Rejected(error.to_string())),
         };
-        let (sent_at, sent) = (WallClock.now().millis(), Instant::now());
+        let sent_at = WallClock.now().millis();
+        let sent = Instant::now();
         let first = client.probe(v1::ProbeRequest::default());
         let time = match timeout(self.limit, first).await.ok()? {
             Ok(response) => response.into_inner().time,
@@ -265,7 +266,9 @@ fn judge(contacts: &[Contact], own: &str) -> Vec<Finding> {
     let mut problem = |check, message| findings.push(finding(check, Severity::Problem, message));
     let shrink = "run `sysctl -w net.ipv4.tcp_mtu_probing=1` on both hosts, and give their interfaces the MTU of \
                   the network between them";
-    let (mut outward, mut both, mut skews) = (0, 0, Vec::new());
+    let mut outward = 0;
+    let mut both = 0;
+    let mut skews = Vec::new();
     for Contact { name, outcome, .. } in contacts {
         match outcome {
             Outcome::Unreachable(why) => problem(

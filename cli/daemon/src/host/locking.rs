@@ -89,7 +89,8 @@ pub(crate) async fn follow(host: Arc<Host>, shutdown: CancellationToken) {
             let Some(manager) = manager else {
                 return std::future::pending().await;
             };
-            let (mut applied, mut known) = (manager.replica().changes(), None);
+            let mut applied = manager.replica().changes();
+            let mut known = None;
             // The state may have it already.
             applied.mark_changed();
             while applied.changed().await.is_ok() {

@@ -20,7 +20,8 @@ pub(crate) struct Membership {
 
 impl Membership {
     pub(crate) fn of(member: &Member) -> Self {
-        let (record, agent) = (member.record().clone(), member.agent().clone());
+        let record = member.record().clone();
+        let agent = member.agent().clone();
         Self {
             manager: member.manager().cloned(),
             managers: ManagerAddresses::of(&agent, &record),

@@ -242,9 +242,11 @@ mod tests {
         NodeOrders,
         watch::Sender<Option<NodeOrders>>,
     ) {
-        let (cluster, node) = (ClusterId::from_bits(1), NodeId::from_bits(2));
+        let cluster = ClusterId::from_bits(1);
+        let node = NodeId::from_bits(2);
         let authority = Authority::create(cluster, crate::clock::now()).unwrap();
-        let (now, validity) = (crate::clock::now(), Duration::from_secs(3600));
+        let now = crate::clock::now();
+        let validity = Duration::from_secs(3600);
         let credentials =
             Credentials::issue(&authority, node, CertifiedRole::Worker, now, validity).unwrap();
         let keeper = IdentityKeeper::new(credentials.clone()).unwrap();

@@ -52,11 +52,10 @@ impl Host {
         locks: bool,
         listener: TcpListener,
     ) -> anyhow::Result<Member> {
-        let (cluster_id, node_id) = (
-            ClusterId::from_bits(rand::random()),
-            NodeId::from_bits(rand::random()),
-        );
-        let (node_key, cluster_key) = (NodeKey::generate()?, ClusterKey::generate()?);
+        let cluster_id = ClusterId::from_bits(rand::random());
+        let node_id = NodeId::from_bits(rand::random());
+        let node_key = NodeKey::generate()?;
+        let cluster_key = ClusterKey::generate()?;
         let unlock_key = locks.then(unlock::generate).transpose()?;
         let spec = ClusterSpec::default();
         let public_key = node_key.public_der();

@@ -175,7 +175,8 @@ async fn a_locked_manager_waits_for_its_key() {
     assert!(host.is_locked() && host.membership().await.is_none());
     let reported = host.describe().await.unwrap().0.expect("a member");
     assert_eq!(reported.record.node_id, record.node_id);
-    let (begins, leaves) = (host.init("", false).await, host.leave(Force::No).await);
+    let begins = host.init("", false).await;
+    let leaves = host.leave(Force::No).await;
     for rejected in [begins.unwrap_err(), leaves.unwrap_err()] {
         assert!(
             rejected.to_string().contains("`muster unlock`"),
@@ -346,7 +347,8 @@ async fn a_leave_completes_after_its_client_disconnects() {
 async fn the_membership_of_a_stopping_daemon_does_not_change() {
     let dir = tempfile::tempdir().unwrap();
     let host = Arc::new(host(dir.path()).await);
-    let (changes, shutdown) = (TaskTracker::new(), CancellationToken::new());
+    let changes = TaskTracker::new();
+    let shutdown = CancellationToken::new();
     let service = Service::new(Arc::clone(&host), changes.clone(), shutdown.clone());
     let stopped = host.stop().await;
     let mut init = pin!(service.init(Request::new(v1::InitRequest::default())));
@@ -444,7 +446,8 @@ async fn a_manager_rejects_a_new_address_that_does_not_lead_to_it() {
     let record = begun.init("", false).await.unwrap();
     drop(begun.stop().await);
     drop(begun);
-    let (place, elsewhere) = (settings(dir.path()), settings(dir.path()));
+    let place = settings(dir.path());
+    let elsewhere = settings(dir.path());
     let moved = Settings {
         listen_addr: place.listen_addr,
         ..elsewhere.clone()
@@ -503,8 +506,10 @@ async fn a_member_whose_parts_did_not_start_is_shown_as_one() {
 
 #[tokio::test]
 async fn a_new_node_is_shown_by_its_name_at_once() {
-    let (first_dir, second_dir) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-    let (first, second) = (host(first_dir.path()).await, host(second_dir.path()).await);
+    let first_dir = tempfile::tempdir().unwrap();
+    let second_dir = tempfile::tempdir().unwrap();
+    let first = host(first_dir.path()).await;
+    let second = host(second_dir.path()).await;
     let begun = first.init("", false).await.unwrap();
     let mut users = ControlClient::new(first.proxy());
     let requested = v1::GetJoinTokenRequest {
@@ -541,7 +546,8 @@ async fn a_new_node_is_shown_by_its_name_at_once() {
 #[tokio::test]
 async fn a_worker_accepts_a_new_address_that_it_cannot_reach_itself() {
     let dir = tempfile::tempdir().unwrap();
-    let (place, elsewhere) = (settings(dir.path()), settings(dir.path()));
+    let place = settings(dir.path());
+    let elsewhere = settings(dir.path());
     let begun = Host::open(place.clone(), muster_agent::ingress::Sockets::new())
         .await
         .unwrap();

@@ -61,7 +61,8 @@ fn config(
         .iter()
         .filter(|address| Some(*address) != own.as_ref())
         .cloned();
-    let (settings, data_dir) = (&environment.settings, &environment.data_dir);
+    let settings = &environment.settings;
+    let data_dir = &environment.data_dir;
     let engine = engine::recorded(settings.engine, record.engine).kind;
     muster_agent::Config {
         node_key: muster_types::route::table::SecretString(keeper.credentials().key_pem),

@@ -231,14 +231,12 @@ impl NodeImages for NodeImageStore {
         &self,
         request: Request<v1::BlobList>,
     ) -> Result<Response<v1::BlobStatus>, Status> {
-        let (
-            v1::BlobList {
-                digests,
-                mut sources,
-                removed: _,
-            },
-            this,
-        ) = (request.into_inner(), self.clone());
+        let v1::BlobList {
+            digests,
+            mut sources,
+            removed: _,
+        } = request.into_inner();
+        let this = self.clone();
         // A large layer arrives even if the caller gives up, so a repeated push gets further.
         let copied = tokio::spawn(async move {
             let mut status = v1::BlobStatus::default();

@@ -27,7 +27,9 @@ impl Component {
         F: Future<Output = anyhow::Result<()>> + Send + 'static,
     {
         let shutdown = CancellationToken::new();
-        let (work, stop, failures) = (part(shutdown.clone()), shutdown.clone(), failures.clone());
+        let work = part(shutdown.clone());
+        let stop = shutdown.clone();
+        let failures = failures.clone();
         let task = tokio::spawn(async move {
             let failure = match work.await {
                 Err(error) => error,

@@ -76,7 +76,8 @@ async fn serve(identity: StoredIdentity, directory: PathBuf, slot: Slot) -> anyh
         secured: TlsDialer::new(keeper.clone()),
     };
     let (process, incoming) = Process::new(keeper.node(), Arc::new(dial));
-    let (proxy, networks) = (process.proxy(), directory.clone());
+    let proxy = process.proxy();
+    let networks = directory.clone();
     let options = Options {
         keeper,
         roll: Arc::new(RemovedNodes(process.removed_nodes())),

@@ -60,7 +60,8 @@ fn threads() -> usize {
 
 impl LinkConnector for StoredIdentity {
     fn connect(&self, node: NodeId, address: &str) -> BoxFuture<'static, io::Result<TlsLink>> {
-        let (keeper, address) = (self.present(), address.to_owned());
+        let keeper = self.present();
+        let address = address.to_owned();
         async move {
             let link = keeper.dial_network(&address, node, TlsLink::connect).await;
             let link = link.map_err(io::Error::other)?;

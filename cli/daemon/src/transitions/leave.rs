@@ -189,7 +189,8 @@ fn dissolves_the_cluster(member: &Member) -> String {
         })
     });
     let (services, tasks, others) = counts.unwrap_or_default();
-    let (services, tasks) = (counted(services, "service"), counted(tasks, "task"));
+    let services = counted(services, "service");
+    let tasks = counted(tasks, "task");
     let volumes = member.manager().and_then(|manager| {
         manager
             .replica()
@@ -406,14 +407,16 @@ mod tests {
     #[test]
     fn a_rejection_says_the_safe_way_first_and_what_force_costs() {
         let said = rejection(&few_left(), ID, Role::Manager);
-        let (safe, forced) = (said.find("bring the others back up"), said.find("--force"));
+        let safe = said.find("bring the others back up");
+        let forced = said.find("--force");
         assert!(
             safe.is_some() && safe < forced && said.contains("may then have no quorum"),
             "{said}"
         );
         for role in [Role::Worker, Role::Manager] {
             let said = rejection(&no_response(), ID, role);
-            let (safe, forced) = (said.find("repeat the command"), said.find("--force"));
+            let safe = said.find("repeat the command");
+            let forced = said.find("--force");
             assert!(safe.is_some() && safe < forced, "{said}");
             assert!(
                 said.contains(&format!("`muster node rm --force {ID}`")),

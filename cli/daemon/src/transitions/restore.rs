@@ -73,11 +73,9 @@ pub(crate) async fn prepare(
         cluster_key,
         made_at: _,
     } = backup;
-    let (node_id, node_key, now) = (
-        NodeId::from_bits(rand::random()),
-        NodeKey::generate()?,
-        crate::clock::now(),
-    );
+    let node_id = NodeId::from_bits(rand::random());
+    let node_key = NodeKey::generate()?;
+    let now = crate::clock::now();
     let successor =
         bootstrap::take_over(&state, node_id, &node_key.public_der(), &cluster_key, now)?;
     let mut record = Record {

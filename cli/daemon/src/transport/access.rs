@@ -132,7 +132,8 @@ impl AccessGateway {
     fn calls(self: &Arc<Self>, client: RemoteClient) -> HttpService {
         let this = Arc::clone(self);
         HttpService::new(service_fn(move |request| {
-            let (this, client) = (Arc::clone(&this), client.clone());
+            let this = Arc::clone(&this);
+            let client = client.clone();
             async move {
                 Ok(this
                     .call(&client, request)
@@ -178,7 +179,8 @@ impl AccessGateway {
         parts.extensions.insert(Caller::Token(token.id));
         parts.extensions.insert(CallerName(call.from));
         let revoked = || {
-            let (manager, address) = (self.manager.clone(), client.address.clone());
+            let manager = self.manager.clone();
+            let address = client.address.clone();
             async move { manager.revoked(token.id, &address).await }
         };
         // The input of a command ends too, in case its client does not read the response.

@@ -66,7 +66,8 @@ impl TlsDialer {
         expect: ExpectedPeer,
         alpn: Alpn,
     ) -> impl Future<Output = io::Result<TlsStream<TcpStream>>> + Send + use<> {
-        let (keeper, address) = (self.keeper.clone(), address.to_owned());
+        let keeper = self.keeper.clone();
+        let address = address.to_owned();
         async move { keeper.dial(&address, expect, alpn).await.map_err(as_io) }
     }
 }
@@ -119,7 +120,8 @@ impl DialNode for TlsDialer {
         address: &str,
         grace: IdleGrace,
     ) -> BoxFuture<'static, io::Result<Stream>> {
-        let (permits, address) = (self.handshakes.with(node), address.to_owned());
+        let permits = self.handshakes.with(node);
+        let address = address.to_owned();
         let this = self.clone();
         async move {
             let _permit = permits.acquire_owned().await.map_err(io::Error::other)?;

@@ -128,7 +128,8 @@ impl Managers {
         request: v1::NoteExecRequest,
     ) -> Result<(), ManagerCallError> {
         self.call_any(|channel| {
-            let (mut client, request) = (EventsClient::new(channel), request.clone());
+            let mut client = EventsClient::new(channel);
+            let request = request.clone();
             async move { client.note_exec(request).await.map(drop) }
         })
         .await
@@ -155,8 +156,8 @@ impl Managers {
 
     pub(crate) async fn note_call(&self, record: v1::AuditRecord) -> Result<(), ManagerCallError> {
         self.call_any(|channel| {
-            let (mut client, record) =
-                (v1::audit_client::AuditClient::new(channel), record.clone());
+            let mut client = v1::audit_client::AuditClient::new(channel);
+            let record = record.clone();
             async move { client.note_call(record).await.map(drop) }
         })
         .await

@@ -223,7 +223,8 @@ async fn recheck(connections: Connections, keeper: IdentityKeeper) {
     loop {
         keeper.other_roots(&roots).await;
         roots = keeper.roots();
-        let (connections, keeper) = (connections.clone(), keeper.clone());
+        let connections = connections.clone();
+        let keeper = keeper.clone();
         let checked = tokio::task::spawn_blocking(move || {
             connections.recheck(|shown| {
                 !matches!(

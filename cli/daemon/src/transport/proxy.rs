@@ -168,7 +168,8 @@ impl MemberList for ManagerProxy {
     }
 
     fn changed(&self) -> BoxFuture<'static, ()> {
-        let (mut exchanged, mut heeded) = (self.behind.subscribe(), self.removed.subscribe());
+        let mut exchanged = self.behind.subscribe();
+        let mut heeded = self.removed.subscribe();
         let mut removed = heeded.borrow_and_update().clone();
         removed.mark_unchanged();
         let state = match &*exchanged.borrow_and_update() {
@@ -335,7 +336,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_host_without_a_manager_knows_who_was_removed() {
-        let (proxy, node) = (ManagerProxy::default(), NodeId::from_bits(7));
+        let proxy = ManagerProxy::default();
+        let node = NodeId::from_bits(7);
         proxy.point_to(ManagerAddresses::new(watch::channel(Vec::new()).1, &[]));
         assert_eq!(proxy.membership(node), NodeMembership::Unlisted);
         let changed = proxy.changed();

@@ -130,7 +130,8 @@ impl<S: OverTcp> RelayedStream<S> {
             if let Some(grace) = grace {
                 SockRef::from(self.stream.socket())
                     .set_tcp_user_timeout(Some(grace + PROBE_AGE_MAX))?;
-                (self.activity, self.received_bytes) = (HopActivity::Idle, 0);
+                self.activity = HopActivity::Idle;
+                self.received_bytes = 0;
             }
         }
         Ok(())

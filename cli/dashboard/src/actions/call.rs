@@ -31,7 +31,9 @@ pub(super) enum JobVerb {
 
 impl ActionCall {
     pub(super) async fn prepare(daemon: &Daemon, request: &ActionRequest) -> Result<Self, Error> {
-        let (kind, name, number) = (request.kind, request.name.clone(), request.number);
+        let kind = request.kind;
+        let name = request.name.clone();
+        let number = request.number;
         let job = |verb| {
             Self::Job(
                 verb,
@@ -63,7 +65,8 @@ impl ActionCall {
                             .to_owned(),
                     ));
                 }
-                let (id, version) = (service.id.clone(), service.version);
+                let id = service.id.clone();
+                let version = service.version;
                 if kind == ActionKind::Promote {
                     Self::Promote(service)
                 } else {
@@ -111,8 +114,9 @@ impl ActionCall {
     }
 
     pub(super) async fn make(self, daemon: &Daemon, name: &str) -> Result<String, Error> {
-        let (mut control, mut volumes, mut jobs) =
-            (daemon.control(), daemon.volumes(), daemon.jobs());
+        let mut control = daemon.control();
+        let mut volumes = daemon.volumes();
+        let mut jobs = daemon.jobs();
         let (what, warnings) = match self {
             Self::Update(_, request) => (
                 "update",

@@ -227,8 +227,8 @@ async fn of_restore(
         .ok_or_else(no_backup)?;
     let mut group = daemon.list_volumes(Vec::new(), false).await?;
     group.retain(|one| one.name == volume.name || backup.others.contains(&one.name));
-    let services =
-        std::collections::BTreeSet::from_iter(group.iter().flat_map(|one| &one.services));
+    let services: std::collections::BTreeSet<_> =
+        group.iter().flat_map(|one| &one.services).collect();
     let mut lines = vec![format!("replace {} with {}", volume.name, describe(backup))];
     lines.extend(
         backup
@@ -255,7 +255,7 @@ async fn of_restore(
         .shrunk_from_bytes
         .map(|bytes| format!("the backups before this one had {}", show::bytes(bytes)));
     Ok(ActionPlan {
-        warnings: Vec::from_iter(shrunk),
+        warnings: shrunk.into_iter().collect::<Vec<_>>(),
         ..ActionPlan::new(lines)
     })
 }

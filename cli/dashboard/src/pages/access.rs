@@ -143,9 +143,12 @@ fn grants(view: &View<'_>) -> Markup {
         },
     );
     grants.show(|grants| {
-        let deployed = std::collections::BTreeSet::from_iter(
-            view.cluster.services.iter().map(|one| one.stack()),
-        );
+        let deployed: std::collections::BTreeSet<_> = view
+            .cluster
+            .services
+            .iter()
+            .map(|one| one.stack())
+            .collect();
         let rows = grants.iter().map(|(stack, grant)| {
             vec![
                 match stack.as_str() {

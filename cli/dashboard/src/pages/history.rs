@@ -32,10 +32,8 @@ async fn follow(daemon: &Daemon, slot: &ResultSlot) -> Result<(), Error> {
         .into_inner();
     let mut recent = RecentEvents::new();
     while let Some(first) = stream.message().await? {
-        let (mut batch, until) = (
-            VecDeque::from(first.events),
-            Instant::now() + ON_CHANGE.start,
-        );
+        let mut batch = VecDeque::from(first.events);
+        let until = Instant::now() + ON_CHANGE.start;
         while let Some(more) = timeout_at(until, stream.message())
             .await
             .unwrap_or(Ok(None))?

@@ -49,7 +49,7 @@ pub(super) fn result(view: &View<'_>) -> Markup {
             vec![Cell::Link("nodes", &loss.name), Cell::status((tone, verdict.as_str()))]
         });
         let effects = losses.iter().flat_map(|loss| loss.effects.iter().map(move |one| (loss, one)));
-let mut effects = Vec::from_iter(effects);
+let mut effects: Vec<_> = effects.into_iter().collect();
         effects.sort_by_key(|(_, effect)| (effect.may_stop, Reverse(effect.outcome)));
         let effects = effects.into_iter().map(|(loss, effect)| {
             vec![

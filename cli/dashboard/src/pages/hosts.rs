@@ -76,10 +76,8 @@ pub(super) fn picture(
             )
         });
     }
-    let (more, prefix) = (
-        hosts.len().saturating_sub(HOSTS_MAX),
-        stack.map(|stack| format!("{stack}_")).unwrap_or_default(),
-    );
+    let more = hosts.len().saturating_sub(HOSTS_MAX);
+    let prefix = stack.map(|stack| format!("{stack}_")).unwrap_or_default();
     let legend = html! {
         span.legend {
             @for (tone, word) in PHASES.map(phase) { span { i.task.(tone).(word) {} (word) } }

@@ -81,12 +81,12 @@ pub(super) fn list(view: &View<'_>) -> Markup {
             rows.collect(),
         )
     });
-    let others = Vec::from_iter(
-        view.cluster
-            .services
-            .iter()
-            .filter(|one| one.is_job && !one.has_schedule),
-    );
+    let others: Vec<_> = view
+        .cluster
+        .services
+        .iter()
+        .filter(|one| one.is_job && !one.has_schedule)
+        .collect();
     html! {
         (parts::header("Jobs", None, "Services that run to their end", ""))
         (scheduled)
@@ -100,7 +100,8 @@ pub(super) fn runs(view: &View<'_>, service: &v1::ServiceOverview) -> Markup {
             return Markup::default();
         };
         let rows = job.runs.iter().rev().map(|run| {
-            let (name, end) = (format!("Run {}", run.number), run.finished_at.unwrap_or(view.now.millis()));
+            let name = format!("Run {}", run.number);
+            let end = run.finished_at.unwrap_or(view.now.millis());
             let seconds = end.saturating_sub(run.started_at) / 1_000;
             vec![
                 match run.task_ids.last() {

@@ -98,20 +98,16 @@ pub(super) fn one(view: &View<'_>, name: &str) -> Option<Markup> {
     let ((_, node), tasks) = all(view)
         .zip(hosts::by_node(view, &view.cluster.services))
         .find(|((own, _), _)| *own == name)?;
-    let (usage, description) = (
-        chart::usage(view, &[], &node.id),
-        node.description.clone().unwrap_or_default(),
-    );
+    let usage = chart::usage(view, &[], &node.id);
+    let description = node.description.clone().unwrap_or_default();
     let groups = || tasks.chunk_by(|one, next| one.0.id == next.0.id);
     let rows = groups().map(|tasks| {
-        let (service, worst) = (
-            tasks[0].0,
-            tasks
-                .iter()
-                .map(|(_, task)| task.phase())
-                .max()
-                .unwrap_or_default(),
-        );
+        let service = tasks[0].0;
+        let worst = tasks
+            .iter()
+            .map(|(_, task)| task.phase())
+            .max()
+            .unwrap_or_default();
         let [cpu, memory, _] = super::services::usage_cells(&[service], usage.get());
         vec![
             Cell::Link("services", &service.name),

@@ -21,7 +21,8 @@ fn certificate_state<'a>(view: &View<'_>, certificate: &v1::CertificateInfo) -> 
 }
 
 fn name<'a>(view: &View<'_>, route: &v1::RouteInfo) -> Cell<'a> {
-    let (host, path) = (&route.host, &route.path);
+    let host = &route.host;
+    let path = &route.path;
     let settings = view.load((), ON_CHANGE.end..ON_CHANGE.end, |daemon, ()| async move {
         daemon.routing_settings().await
     });

@@ -141,11 +141,10 @@ pub(super) fn one(view: &View<'_>, name: &str, tab: &[&str]) -> Option<Markup> {
             is_summary,
         )
     };
-    let (concerns, may_exec) = (is_about(SubjectKind::Service, name), view.may(Rpc::Exec));
-    let (has_problem, is_failing) = (
-        view.problems.iter().any(&concerns),
-        tasks::are_failing(view, name),
-    );
+    let concerns = is_about(SubjectKind::Service, name);
+    let may_exec = view.may(Rpc::Exec);
+    let has_problem = view.problems.iter().any(&concerns);
+    let is_failing = tasks::are_failing(view, name);
     let body = match tab {
         [] => html! {
             @let usage = chart::usage(view, &[summary], "");

@@ -98,10 +98,8 @@ impl StackSummary<'_> {
 pub(super) fn list(view: &View<'_>) -> Markup {
     let usage = chart::usage(view, &[], "");
     let rows = all(view).into_iter().map(|(name, stack)| {
-        let ([cpu, memory, requests], (running, desired)) = (
-            services::usage_cells(&stack.services, usage.get()),
-            services::task_counts(&stack.services),
-        );
+        let [cpu, memory, requests] = services::usage_cells(&stack.services, usage.get());
+        let (running, desired) = services::task_counts(&stack.services);
         let latest = stack.revisions.last();
         vec![
             Cell::Link("stacks", name),

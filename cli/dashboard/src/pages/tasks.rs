@@ -64,10 +64,10 @@ fn reason(task: &Task) -> &str {
 pub(super) fn list(view: &View<'_>, service: &v1::ServiceOverview) -> Markup {
     load(view, service).show(|all| {
         // Tasks that were stopped as planned explain nothing.
-        let mut shown = Vec::from_iter(
-            all.iter()
-                .filter(|task| task.status.state != TaskState::Shutdown),
-        );
+        let mut shown: Vec<_> = all
+            .iter()
+            .filter(|task| task.status.state != TaskState::Shutdown)
+            .collect();
         shown.sort_by_key(|task| (!task.is_active(), task.slot, Reverse(task.created_at)));
         let rows = shown.into_iter().map(|task| {
             vec![
@@ -116,7 +116,10 @@ fn last_output(task: &Task) -> String {
         .evidence
         .iter()
         .flat_map(|evidence| evidence.log_tail.iter().chain(&evidence.health));
-    Vec::from_iter(lines.map(|line| console::strip_ansi_codes(line))).join("\n")
+    lines
+        .map(|line| console::strip_ansi_codes(line))
+        .collect::<Vec<_>>()
+        .join("\n")
 }
 
 /// Shows the failure that began the latest series, and the last one if that differs.
@@ -150,10 +153,8 @@ pub(super) fn one(view: &View<'_>, service: &str, id: &str) -> Option<Markup> {
         .services
         .iter()
         .find(|one| one.name == service)?;
-    let (tasks, subtitle) = (
-        load(view, service),
-        html! { "Task of " (parts::link("services", &service.name)) },
-    );
+    let tasks = load(view, service);
+    let subtitle = html! { "Task of " (parts::link("services", &service.name)) };
     let Some(task) = tasks
         .get()
         .and_then(|all| all.iter().find(|task| task.id == id))
@@ -162,7 +163,9 @@ pub(super) fn one(view: &View<'_>, service: &str, id: &str) -> Option<Markup> {
             tasks.show(|_| parts::empty("This task is no longer in the history of its service."));
         return Some(html! { (parts::header("Task", None, subtitle, "")) (gone) });
     };
-    let ((tone, word), status, output) = (state(task), &task.status, last_output(task));
+    let (tone, word) = state(task);
+    let status = &task.status;
+    let output = last_output(task);
     let time = |at: Option<muster_types::time::Timestamp>| {
         at.map(|at| parts::time(at.millis())).unwrap_or_default()
     };

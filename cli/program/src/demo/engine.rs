@@ -52,7 +52,8 @@ impl Engine {
 
 async fn docker(socket: &Path) -> anyhow::Result<Docker> {
     image::connect(socket).await.map_err(|error| {
-        let (socket, why) = (socket.display(), error.into_reason());
+        let socket = socket.display();
+        let why = error.into_reason();
         anyhow!("Docker Engine does not respond at {socket} ({why})")
     })
 }

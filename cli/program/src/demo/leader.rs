@@ -70,7 +70,8 @@ pub(super) async fn lose(
     let died = kill_under_writes(cluster, leader, &mut writer).await?;
     let gap = writer.longest_gap();
     let next = cluster.leader(through).await?;
-    let (after, next) = (clients.tally(), &cluster.nodes[next].name);
+    let after = clients.tally();
+    let next = &cluster.nodes[next].name;
     steps.done(&format!(
         "no write was accepted for {} ms; now {next} leads",
         gap.as_millis()

@@ -238,7 +238,8 @@ async fn request(
 /// Returns the body, and true if the server keeps the connection open.
 async fn read_response(stream: &mut BufReader<TcpStream>) -> anyhow::Result<(String, bool)> {
     let mut line = String::new();
-    let (mut length, mut stays_open) = (0, true);
+    let mut length = 0;
+    let mut stays_open = true;
     if stream
         .read_line(&mut line)
         .await

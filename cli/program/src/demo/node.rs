@@ -27,7 +27,8 @@ impl Node {
         let began = Instant::now();
         while UnixStream::connect(self.daemon.socket()).await.is_err() {
             if self.daemon.exited()?.is_some() || began.elapsed() > DAEMON_START {
-                let (name, log) = (&self.name, self.daemon.log());
+                let name = &self.name;
+                let log = self.daemon.log();
                 bail!("the daemon of {name} did not start: {}", log.trim_end());
             }
             sleep(POLL).await;

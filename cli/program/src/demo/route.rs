@@ -58,11 +58,9 @@ pub(super) async fn add(cluster: &Cluster, steps: &mut Steps) -> anyhow::Result<
         node.muster(&line.split(' ').collect::<Vec<_>>()).await?;
         steps.done(result);
     }
-    let (root, url, began) = (
-        node.muster(&["cert", "root"]).await?,
-        format!("https://{HOST}:{https}"),
-        Instant::now(),
-    );
+    let root = node.muster(&["cert", "root"]).await?;
+    let url = format!("https://{HOST}:{https}");
+    let began = Instant::now();
     steps.next(
         "",
         &format!(

@@ -104,10 +104,8 @@ async fn form(cluster: &mut Cluster, steps: &mut Steps) -> anyhow::Result<()> {
 /// second version's image.
 async fn serve(cluster: &mut Cluster, steps: &mut Steps) -> anyhow::Result<String> {
     steps.next("", "making two images of the demo app");
-    let (first, second) = (
-        cluster.make_image("1.0.0").await?,
-        cluster.make_image("2.0.0").await?,
-    );
+    let first = cluster.make_image("1.0.0").await?;
+    let second = cluster.make_image("2.0.0").await?;
     steps.done(&format!("{first}, {second}"));
 
     let network = talk(cluster, &first, steps).await?;

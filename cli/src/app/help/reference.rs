@@ -82,7 +82,8 @@ fn visible(command: &Command) -> impl Iterator<Item = &Command> {
 
 /// Returns what the long help adds to the short one, wrapped and indented.
 fn details(short: Option<&StyledStr>, long: Option<&StyledStr>) -> Option<String> {
-    let (short, long) = (short.map(fixed).unwrap_or_default(), fixed(long?));
+    let short = short.map(fixed).unwrap_or_default();
+    let long = fixed(long?);
     let added = match long.split_once("\n\n") {
         Some((first, rest)) if first.trim_end_matches('.') == short => rest,
         None if long.trim_end_matches('.') == short => return None,

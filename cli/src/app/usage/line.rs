@@ -47,7 +47,8 @@ impl<'a> CommandLine<'a> {
             begin: 0,
             is_help_command: false,
         };
-        let (mut command, mut next) = (root, None);
+        let mut command = root;
+        let mut next = None;
         for (place, word) in words.iter().enumerate() {
             let kind = match next.take() {
                 Some(NextWord::Rest(kind)) => {

@@ -63,7 +63,8 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
         .get_cluster(v1::GetClusterRequest {})
         .await?;
     let secret = args.secret.choose(context.environment)?;
-    let (mut broken, mut silent_since) = (0, None);
+    let mut broken = 0;
+    let mut silent_since = None;
     let length = loop {
         let is_first = broken == 0 && silent_since.is_none();
         match take(&daemon, &secret, file).await {

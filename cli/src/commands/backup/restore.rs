@@ -134,14 +134,13 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
         ));
     }
     if let Ok(listed) = daemon.access().list_tokens(v1::ListTokensRequest {}).await
-        && let names @ [_, ..] = &Vec::from_iter(
-            listed
-                .into_inner()
-                .tokens
-                .into_iter()
-                .filter(|token| token.is_suspended)
-                .map(|token| token.name),
-        )[..]
+        && let names @ [_, ..] = &listed
+            .into_inner()
+            .tokens
+            .into_iter()
+            .filter(|token| token.is_suspended)
+            .map(|token| token.name)
+            .collect::<Vec<_>>()[..]
     {
         context.out.warn(&[format!(
             "these tokens are suspended, because they may have been removed after the backup: {}; run \

@@ -194,10 +194,8 @@ pub async fn run(command: Command, context: &mut Context<'_>) -> Result<(), Erro
                 .await?;
             let now = context.environment.now();
             let rows = listed.into_inner().stores.into_iter().map(|store| {
-                let (age, state) = (
-                    backups::age(store.state.as_ref(), now),
-                    store.state.unwrap_or_default(),
-                );
+                let age = backups::age(store.state.as_ref(), now);
+                let state = store.state.unwrap_or_default();
                 let next = state
                     .next_at
                     .map(|at| Timestamp::from_millis(at).to_string());
@@ -247,7 +245,8 @@ async fn put(
         keep,
         read_only,
     } = flags;
-    let (name, is_update) = (request.name.clone(), request.is_update);
+    let name = request.name.clone();
+    let is_update = request.is_update;
     if read_only == Some(true) && !is_update && password_file.is_none() {
         return Err(Error::Usage(
             "a read-only store has a password already; give it with --password-file".to_owned(),

@@ -138,7 +138,7 @@ pub fn summary(losses: &[v1::HostLoss], unit: &str) -> String {
         .iter()
         .filter(|loss| Some(LossVerdict::of(loss)) == worst)
         .map(|loss| one_line(&loss.name));
-    let names = match Vec::from_iter(names).as_slice() {
+    let names = match names.into_iter().collect::<Vec<_>>().as_slice() {
         [one] => one.clone(),
         several => format!("any of {}", show::listed(several, NAMES_MAX)),
     };
@@ -154,7 +154,8 @@ pub fn summary(losses: &[v1::HostLoss], unit: &str) -> String {
 
 /// Services that simply restart share a line, and each next step is shown once.
 fn lines(losses: &[v1::HostLoss], unit: &str) -> Vec<String> {
-    let (mut lines, mut steps) = (Vec::new(), BTreeSet::new());
+    let mut lines = Vec::new();
+    let mut steps = BTreeSet::new();
     for loss in losses {
         let mut name = loss.name.clone();
         if loss.nodes != [name.as_str()] {
@@ -178,12 +179,11 @@ fn lines(losses: &[v1::HostLoss], unit: &str) -> Vec<String> {
             (Outcome::Restarts, "restart elsewhere"),
             (Outcome::Continues, "continue, and get new replicas"),
         ] {
-            let names = Vec::from_iter(
-                plain
-                    .iter()
-                    .filter(|one| one.outcome() == outcome)
-                    .map(|one| one.service.clone()),
-            );
+            let names: Vec<_> = plain
+                .iter()
+                .filter(|one| one.outcome() == outcome)
+                .map(|one| one.service.clone())
+                .collect();
             lines.extend(
                 (!names.is_empty())
                     .then(|| format!("  {title}: {}", show::listed(&names, NAMES_MAX))),
@@ -223,6 +223,6 @@ fn object(loss: &v1::HostLoss) -> Value {
         "Name": loss.name,
         "Nodes": loss.nodes,
         "Result": LossVerdict::of(loss).as_str(),
-        "Effects": Vec::from_iter(effects),
+        "Effects": effects.into_iter().collect::<Vec<_>>(),
     })
 }

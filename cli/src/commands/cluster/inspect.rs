@@ -20,7 +20,8 @@ pub struct Args {
 pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     let daemon = context.connect().await?;
     let cluster = daemon.cluster().await?;
-    let (mut shown, mut lines) = (view::cluster::cluster(&cluster), pretty(&cluster));
+    let mut shown = view::cluster::cluster(&cluster);
+    let mut lines = pretty(&cluster);
     if let Some(settings) = daemon.routing_settings().await? {
         super::routing::show(&settings, &mut shown["Spec"]["Routing"], &mut lines);
     }
@@ -46,7 +47,7 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
                 "Privileges": settings.privileges(),
                 "ClusterName": settings.cluster_name(),
                 "LogSink": settings.log_sink(),
-                "Allow": Vec::from_iter(settings.allowed().split_terminator(',')),
+                "Allow": settings.allowed().split_terminator(',').collect::<Vec<_>>(),
                 "SessionMax": session_max.as_secs() * 1_000_000_000
             });
             lines

@@ -165,7 +165,8 @@ async fn follow(
         ..Default::default()
     };
     let mut connected = Some(daemon);
-    let (mut shown, mut progress_at) = (BTreeSet::new(), Instant::now());
+    let mut shown = BTreeSet::new();
+    let mut progress_at = Instant::now();
     loop {
         // Another manager of the context may have to take over.
         let daemon = match connected.take() {

@@ -404,5 +404,9 @@ fn privileges(text: &str) -> Result<String, parse::ParseError> {
             .map(|kind| kind.trim().parse())
             .collect::<Result<_, _>>()?,
     };
-    Ok(Vec::from_iter(kinds.iter().map(ToString::to_string)).join(","))
+    Ok(kinds
+        .iter()
+        .map(ToString::to_string)
+        .collect::<Vec<_>>()
+        .join(","))
 }

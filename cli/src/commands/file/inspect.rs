@@ -26,7 +26,8 @@ pub struct Args {
 pub async fn run(kind: FileKind, args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     let daemon = context.connect().await?;
     let mut each = BatchOutcome::default();
-    let (mut objects, mut rendered) = (Vec::new(), Vec::new());
+    let mut objects = Vec::new();
+    let mut rendered = Vec::new();
     for name in &args.names {
         match daemon.file(kind, name).await {
             Ok((file, details)) => {

@@ -55,7 +55,8 @@ pub async fn run(kind: FileKind, args: Args, context: &mut Context<'_>) -> Resul
         let (file, _) = daemon.file(kind, &args.name).await?;
         let mut labels = file.spec.labels;
         warnings.clear();
-        let (add, remove) = (&args.label_add, &args.label_rm);
+        let add = &args.label_add;
+        let remove = &args.label_rm;
         keyed::labels("label", &mut labels, add, remove, &mut warnings)?;
         Ok::<_, Error>(v1::UpdateFileRequest {
             kind: v1::FileKind::from(kind).into(),

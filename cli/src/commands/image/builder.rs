@@ -39,10 +39,8 @@ pub(crate) enum ImageOrigin {
 impl ImageBuilder {
     /// Returns those in `PATH` in the order of preference, or the one that `MUSTER_BUILDER` names.
     pub(crate) fn installed(environment: &dyn CommandEnvironment) -> Vec<Self> {
-        let (paths, chosen) = (
-            environment.variable("PATH").unwrap_or_default(),
-            environment.variable("MUSTER_BUILDER").unwrap_or_default(),
-        );
+        let paths = environment.variable("PATH").unwrap_or_default();
+        let chosen = environment.variable("MUSTER_BUILDER").unwrap_or_default();
         let find = |name: &'static str| {
             let mut paths = std::env::split_paths(&paths)
                 .filter(|dir| dir.is_absolute())
@@ -185,7 +183,8 @@ impl ImageBuilder {
         build: &BuildCommand,
         platform: Option<&str>,
     ) -> io::Result<String> {
-        let (mut command, dir) = (self.command(["build", "--tag", name]), tempfile::tempdir()?);
+        let mut command = self.command(["build", "--tag", name]);
+        let dir = tempfile::tempdir()?;
         // An attestation has the time of its build.
         command
             .env("BUILDX_NO_DEFAULT_ATTESTATIONS", "1")

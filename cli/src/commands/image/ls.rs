@@ -174,7 +174,7 @@ fn cluster_row(image: v1::ClusterImage, is_full: bool, now: Timestamp) -> Vec<St
         },
         ago(Timestamp::from_millis(image.pushed_at), now),
         show::bytes(image.size_bytes),
-        Vec::from_iter(platforms).join(","),
+        platforms.into_iter().collect::<Vec<_>>().join(","),
         holders.join(","),
         image.services.join(","),
     ]

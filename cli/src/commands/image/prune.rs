@@ -61,7 +61,8 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     for name in &pruned.images {
         context.out.line(one_line(name))?;
     }
-    let (count, size) = (pruned.images.len(), show::bytes(pruned.bytes));
+    let count = pruned.images.len();
+    let size = show::bytes(pruned.bytes);
     context.out.note(format_args!(
         "{} removed, {size} free again",
         counted(count, "image")

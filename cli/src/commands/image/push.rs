@@ -36,7 +36,8 @@ pub struct Args {
 }
 
 pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
-    let (name, mut image) = (args.image, LocalImage::default());
+    let name = args.image;
+    let mut image = LocalImage::default();
     let reference = parse::image(&name).map_err(|error| Error::Usage(error.to_string()))?;
     if reference.digest.is_some() || reference.name == "sha256" {
         return Err(Error::Usage(format!(
@@ -45,15 +46,13 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     }
     let daemon = context.connect().await?;
     for path in &args.archive {
-        let (file, name, mut taken) = (
-            File::open(if path.as_os_str() == "-" {
-                "/dev/stdin".as_ref()
-            } else {
-                path.as_path()
-            }),
-            name.clone(),
-            image,
-        );
+        let file = File::open(if path.as_os_str() == "-" {
+            "/dev/stdin".as_ref()
+        } else {
+            path.as_path()
+        });
+        let name = name.clone();
+        let mut taken = image;
         let added = tokio::task::spawn_blocking(move || {
             taken
                 .add(file?, &name)
@@ -104,7 +103,8 @@ pub(crate) async fn send(
     daemon: &Daemon,
     out: &mut Out,
 ) -> Result<String, Error> {
-    let (mut progress, mut client) = (Progress::default(), daemon.cluster_images());
+    let mut progress = Progress::default();
+    let mut client = daemon.cluster_images();
     let mut request = v1::PushRequest {
         name: name.to_owned(),
         variants: image.variants.iter().map(Into::into).collect(),
@@ -116,13 +116,12 @@ pub(crate) async fn send(
         .iter()
         .filter_map(|digest| image.blobs.get_key_value(digest))
         .collect();
-    let (total, (read, mut position)) = (
-        missing.iter().map(|(_, file)| file.size).sum::<u64>(),
-        watch::channel(0),
-    );
+    let total = missing.iter().map(|(_, file)| file.size).sum::<u64>();
+    let (read, mut position) = watch::channel(0);
     request.node_id = begun.node_id;
     let uploads = async {
-        let (read, mut sent) = (read, 0);
+        let read = read;
+        let mut sent = 0;
         for (digest, file) in &missing {
             let first = v1::BlobChunk {
                 digest: (*digest).clone(),
@@ -192,7 +191,8 @@ async fn upload(
 ) -> Result<u64, Error> {
     let (sender, chunks) = mpsc::channel(4);
     let compressor = tokio::task::spawn_blocking(move || {
-        let (mut input, mut sent) = (as_blob(CountingReader(file.open()?, read))?, 0);
+        let mut input = as_blob(CountingReader(file.open()?, read))?;
+        let mut sent = 0;
         while sender.blocking_send(std::mem::take(&mut chunk)).is_ok()
             && input
                 .by_ref()

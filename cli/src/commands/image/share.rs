@@ -41,14 +41,12 @@ pub(crate) async fn local_images<'a>(
             && (name.starts_with("localhost/")
                 || Registry::of_image(name) == Registry::docker_hub())
     };
-    let (names, builders): (BTreeSet<_>, _) = (
-        names
-            .into_iter()
-            .filter(is_local)
-            .map(str::to_owned)
-            .collect(),
-        ImageBuilder::installed(context.environment),
-    );
+    let names: BTreeSet<_> = names
+        .into_iter()
+        .filter(is_local)
+        .map(str::to_owned)
+        .collect();
+    let builders = ImageBuilder::installed(context.environment);
     if names.is_empty() || builders.is_empty() {
         return Ok(());
     }
@@ -120,12 +118,12 @@ pub(crate) async fn require(
     }
     let located = locate(daemon, names).await?;
     let missing = located.iter().filter(|(_, known)| known.configs.is_empty());
-    let lines = Vec::from_iter(missing.map(|(name, _)| {
+    let lines: Vec<_> = missing.map(|(name, _)| {
         format!(
             "image {name} has pull_policy: never, and is not among the cluster's images; build it here, or run \
              `muster image push {name}`"
         )
-    }));
+    }).collect();
     if lines.is_empty() {
         return Ok(());
     }

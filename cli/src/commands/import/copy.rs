@@ -36,7 +36,8 @@ pub(super) async fn run(
     standalone: &dyn StandaloneCommands,
     out: &mut Out,
 ) -> Result<(), Error> {
-    let (survey, daemon) = (SwarmSurvey::take(clusters).await?, &clusters.daemon);
+    let survey = SwarmSurvey::take(clusters).await?;
+    let daemon = &clusters.daemon;
     let plan = CopyPlan::new(&survey, flags.anonymous_volumes());
     plan.report.iter().try_for_each(|line| out.line(line))?;
     let mut each = BatchOutcome::default();
@@ -91,7 +92,8 @@ async fn copy_labels(daemon: &Daemon, survey: &SwarmSurvey, out: &mut Out) -> Re
             continue;
         };
         retry::when_overtaken(async || {
-            let (own, mut labels) = (daemon.node(&own.id).await?, node.spec.labels.clone());
+            let own = daemon.node(&own.id).await?;
+            let mut labels = node.spec.labels.clone();
             labels.extend(own.labels.clone());
             if labels != own.labels {
                 let request = v1::UpdateNodeRequest {
@@ -128,7 +130,8 @@ async fn copy_files(
     }
     let mut values = secrets::read(engine, &wanted, standalone).await?;
     for (kind, file) in files.iter().copied() {
-        let (kind, name) = (*kind, &file.spec.name);
+        let kind = *kind;
+        let name = &file.spec.name;
         let mut spec = FileSpec {
             kind,
             name: name.clone(),

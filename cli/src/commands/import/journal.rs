@@ -77,7 +77,7 @@ impl SavedService {
 
 pub(super) fn stacks<'a>(services: impl IntoIterator<Item = &'a SavedService>) -> String {
     let names: BTreeSet<_> = services.into_iter().map(|one| one.spec.stack()).collect();
-    Vec::from_iter(names).join(", ")
+    names.into_iter().collect::<Vec<_>>().join(", ")
 }
 
 impl SwitchJournal {
@@ -113,8 +113,9 @@ impl SwitchJournal {
     ) -> Result<(), Error> {
         let path = format!("/configs/{}", self.id);
         let SwarmFile { version, spec, .. } = engine.get(&path).await?;
-        let mut labels =
-            BTreeMap::from_iter(is_finished.map(|value| (FINISHED_LABEL, value.to_string())));
+        let mut labels: BTreeMap<_, _> = is_finished
+            .map(|value| (FINISHED_LABEL, value.to_string()))
+            .collect();
         labels.extend(undo_hosts.map(|hosts| (HOSTS_LABEL, json!(hosts).to_string())));
         let spec = json!({"Name": spec.name, "Data": spec.data, "Labels": labels});
         let path = format!("{path}/update?version={}", version.index);

@@ -26,7 +26,8 @@ fn groups(survey: &SwarmSurvey, anonymous: AnonymousVolumes) -> Vec<Vec<Imported
     let mut groups: Vec<(BTreeSet<ServiceLink>, Vec<ImportedService>)> = Vec::new();
     for found in &survey.services {
         let service = ImportedService::live(survey, found, anonymous);
-        let (mut links, mut members) = (service.links.clone(), Vec::new());
+        let mut links = service.links.clone();
+        let mut members = Vec::new();
         for (mut more, mut others) in
             groups.extract_if(.., |(known, _)| !known.is_disjoint(&service.links))
         {

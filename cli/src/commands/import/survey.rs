@@ -70,7 +70,8 @@ fn counterpart(of: &SwarmNode, nodes: &[Node]) -> Option<Node> {
         Some(host.trim_matches(['[', ']']).to_owned())
     };
     let addresses = [Some(of.status.addr.clone()), host(&of.manager_status.addr)];
-    let only = |test: &dyn Fn(&&Node) -> bool| match Vec::from_iter(nodes.iter().filter(test))[..] {
+    let only = |test: &dyn Fn(&&Node) -> bool| match nodes.iter().filter(test).collect::<Vec<_>>()[..]
+    {
         [node] => Some(node.clone()),
         _ => None,
     };
@@ -104,7 +105,8 @@ impl SwarmSurvey {
                 survey.own_services.insert(own.spec.name.clone(), own);
             }
         }
-        let (own_nodes, own_networks) = (daemon.nodes().await?, daemon.networks().await?);
+        let own_nodes = daemon.nodes().await?;
+        let own_networks = daemon.networks().await?;
         survey.own_networks = own_networks
             .into_iter()
             .map(|one| (one.spec.name.clone(), one.spec))

@@ -282,7 +282,8 @@ impl SwarmSpec {
 
     /// Returns the JSON with further constraints, which the next switch removes again.
     pub(super) fn constrained(&self, mut added: Vec<String>) -> Value {
-        let (mut json, all) = (self.json.clone(), self.constraints());
+        let mut json = self.json.clone();
+        let all = self.constraints();
         added.retain(|constraint| !all.contains(constraint));
         if !added.is_empty() {
             json["Labels"][PIN_LABEL] = added.join(",").into();
@@ -295,7 +296,8 @@ impl SwarmSpec {
 impl SwarmService {
     /// Returns the spec with the ports that Swarm has chosen, and without the constraints of an earlier undo.
     pub(super) fn spec_to_save(&self) -> SwarmSpec {
-        let (mut json, typed) = (self.spec.json.clone(), &self.spec.typed);
+        let mut json = self.spec.json.clone();
+        let typed = &self.spec.typed;
         let key = |port: &Port| {
             (
                 port.target_port,
@@ -311,7 +313,8 @@ impl SwarmService {
             }
         }
         if let Some(added) = typed.labels.get(PIN_LABEL) {
-            let (mut labels, mut constraints) = (typed.labels.clone(), self.spec.constraints());
+            let mut labels = typed.labels.clone();
+            let mut constraints = self.spec.constraints();
             labels.remove(PIN_LABEL);
             constraints.retain(|one| added.split(',').all(|added| added != one));
             json["Labels"] = json!(labels);

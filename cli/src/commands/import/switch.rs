@@ -44,7 +44,8 @@ pub(super) async fn run(
     context: &mut Context<'_>,
 ) -> Result<(), Error> {
     settle(clusters, stack, flags, context.out).await?;
-    let (survey, daemon) = (SwarmSurvey::take(clusters).await?, &clusters.daemon);
+    let survey = SwarmSurvey::take(clusters).await?;
+    let daemon = &clusters.daemon;
     let group = SwitchGroup::find(&survey, stack, flags.anonymous_volumes()).map_err(unchanged)?;
     if group.is_switched() {
         for name in group.removed() {
@@ -84,7 +85,8 @@ pub(super) async fn run(
         digests = pulled.map_err(unchanged)?;
     }
     // A pull can take minutes, in which Swarm may have moved a task or received a deployment.
-    let (survey, checked) = (SwarmSurvey::take(clusters).await?, group);
+    let survey = SwarmSurvey::take(clusters).await?;
+    let checked = group;
     let group = SwitchGroup::find(&survey, stack, flags.anonymous_volumes()).map_err(unchanged)?;
     if let Some(name) = group.changed_since(&checked) {
         return Err(unchanged(format!(
@@ -157,7 +159,8 @@ async fn settle(
             .map(str::to_owned)
             .collect()
     };
-    let (awaited, began) = (open(&survey.tasks, survey.now), Instant::now());
+    let awaited = open(&survey.tasks, survey.now);
+    let began = Instant::now();
     if awaited.is_empty() || group.journal.is_some() {
         return Ok(());
     }
@@ -232,7 +235,8 @@ async fn hand_over(
     timeout: Duration,
     out: &mut Out,
 ) -> Result<Duration, Error> {
-    let (names, began) = (stacks(&journal.services), Instant::now());
+    let names = stacks(&journal.services);
+    let began = Instant::now();
     out.note(format_args!("stopping {names} in Swarm"));
     let removals = stream::iter(&plan.removals)
         .map(|id| engine.delete("services", id))
@@ -262,7 +266,8 @@ pub(super) async fn stopped(
         let tasks: Vec<SwarmTask> = engine.list("/tasks").await?;
         let present: Vec<ObjectId> = engine.list("/services").await?;
         let left = tasks.iter().find(|task| {
-            let (service, node) = (&task.service_id, &task.node_id);
+            let service = &task.service_id;
+            let node = &task.node_id;
             let is_own = journal.services.iter().any(|saved| saved.id == *service);
             task.may_run()
                 && !service.is_empty()

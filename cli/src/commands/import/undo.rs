@@ -126,7 +126,8 @@ async fn restore_held(
     journal: &SwitchJournal,
     out: &mut Out,
 ) -> Vec<String> {
-    let (mut missing, mut names) = (journal.services.clone(), Vec::new());
+    let mut missing = journal.services.clone();
+    let mut names = Vec::new();
     missing.retain(|saved| !survey.own_services.contains_key(saved.spec.name()));
     for saved in missing {
         let spec = ImportedService::from_journal(survey, saved).spec.held();
@@ -188,7 +189,8 @@ async fn late_service(
         let now = services.iter().find(|one| one.spec.name() == name);
         !saved.is_complete()
             && now.is_none_or(|now| {
-                let (counts, before) = (&now.service_status, saved.activity.as_ref());
+                let counts = &now.service_status;
+                let before = saved.activity.as_ref();
                 let needed = before.map_or(counts.desired_tasks, |before| before.running.len());
                 // A global service desires no tasks just after its creation, and fewer if nodes have left.
                 counts.running_tasks < needed.min(counts.desired_tasks.max(1))

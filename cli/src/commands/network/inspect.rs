@@ -34,7 +34,8 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     let daemon = context.connect().await?;
     let nodes = daemon.nodes().await?;
     let mut each = BatchOutcome::default();
-    let (mut objects, mut rendered) = (Vec::new(), Vec::new());
+    let mut objects = Vec::new();
+    let mut rendered = Vec::new();
     for network in &args.networks {
         match daemon.network(network).await {
             Ok((network, members)) => {
@@ -77,10 +78,8 @@ fn pretty(network: &Network, members: &[Member], nodes: &[Node], now: Timestamp)
         lines.under("Virtual address", address.unwrap_or_default());
         for task in &member.tasks {
             let state = if task.is_ready { "" } else { ", not ready" };
-            let (id, node) = (
-                Truncate::Short.id(&task.id),
-                node::name(nodes, &task.node_id),
-            );
+            let id = Truncate::Short.id(&task.id);
+            let node = node::name(nodes, &task.node_id);
             lines.under(
                 "Task",
                 format_args!("{} (task {id} on {node}{state})", task.address),

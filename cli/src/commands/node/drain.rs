@@ -47,7 +47,8 @@ pub(super) async fn until_empty(
     daemon: &Daemon,
     out: &mut Out,
 ) -> Result<(), Error> {
-    let (mut tally, mut latest) = (Tally::default(), DrainStatus::default());
+    let mut tally = Tally::default();
+    let mut latest = DrainStatus::default();
     let timeout = async {
         match wait.timeout {
             Some(timeout) => sleep(timeout).await,
@@ -111,7 +112,8 @@ async fn follow(
 }
 
 fn tallied(wait: &DrainWait<'_>, latest: &DrainStatus) -> TallySnapshot {
-    let (count, most) = (latest.tasks.len(), latest.most);
+    let count = latest.tasks.len();
+    let most = latest.most;
     let of = if count < most {
         format!(" of {most}")
     } else {

@@ -32,7 +32,8 @@ pub struct Args {
 pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     let daemon = context.connect().await?;
     let mut each = BatchOutcome::default();
-    let (mut objects, mut rendered) = (Vec::new(), Vec::new());
+    let mut objects = Vec::new();
+    let mut rendered = Vec::new();
     for node in &args.nodes {
         match daemon.node(node).await {
             Ok(node) => {

@@ -26,7 +26,8 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     let layout = args.shape.layout(context.environment.now())?;
     let daemon = context.connect().await?;
     let mut each = BatchOutcome::default();
-    let (mut nodes, mut tasks) = (Vec::new(), Vec::new());
+    let mut nodes = Vec::new();
+    let mut tasks = Vec::new();
     for node in &args.nodes {
         match daemon.node(node).await {
             Ok(node) => {

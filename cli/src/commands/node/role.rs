@@ -72,7 +72,8 @@ pub async fn demote(args: DemoteArgs, context: &mut Context<'_>) -> Result<(), E
 /// the previous one.
 async fn each(args: &RoleArgs, role: Role, context: &mut Context<'_>) -> Result<(), Error> {
     let daemon = context.connect().await?;
-    let (mut each, mut warnings) = (BatchOutcome::default(), Vec::new());
+    let mut each = BatchOutcome::default();
+    let mut warnings = Vec::new();
     for node in &args.nodes {
         let outcome = change_role(&daemon, node, role, args, &mut warnings, context.out).await;
         each.note(outcome, context.out)?;

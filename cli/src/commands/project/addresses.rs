@@ -47,12 +47,17 @@ pub(super) async fn print(
         tasks.buffered(REQUESTS_MAX).try_collect::<Vec<_>>(),
         daemon.nodes()
     )?;
-    let (mut warnings, mut lines, mut is_any_silent) = (BTreeSet::new(), Vec::new(), false);
+    let mut warnings = BTreeSet::new();
+    let mut lines = Vec::new();
+    let mut is_any_silent = false;
     for (service, tasks) in services.iter().zip(&tasks) {
-        let own = Vec::from_iter(tasks.iter().filter(|task| {
-            let is_current = task.template_version == service.template_version;
-            task.is_active() || is_current && task.status.state == TaskState::Complete
-        }));
+        let own: Vec<_> = tasks
+            .iter()
+            .filter(|task| {
+                let is_current = task.template_version == service.template_version;
+                task.is_active() || is_current && task.status.state == TaskState::Complete
+            })
+            .collect();
         for warning in own
             .iter()
             .filter_map(|task| task.warning()?.strip_prefix(TaskStatus::WARNING))
@@ -82,7 +87,7 @@ pub(super) async fn print(
             ));
         }
     }
-    context.out.warn(&Vec::from_iter(warnings));
+    context.out.warn(&warnings.into_iter().collect::<Vec<_>>());
     if is_quiet {
         return Ok(());
     }
@@ -101,14 +106,16 @@ fn addresses(service: &Service, tasks: &[&Task], nodes: &[Node]) -> Vec<String> 
         .routes
         .iter()
         .filter(|route| route.redirect.is_none());
-    let mut all = Vec::from_iter(routes.map(|route| {
-        let scheme = if route.tls == TlsMode::Off {
-            "http"
-        } else {
-            "https"
-        };
-        format!("{scheme}://{}{}", route.host, route.path)
-    }));
+    let mut all: Vec<_> = routes
+        .map(|route| {
+            let scheme = if route.tls == TlsMode::Off {
+                "http"
+            } else {
+                "https"
+            };
+            format!("{scheme}://{}{}", route.host, route.path)
+        })
+        .collect();
     let ready = || nodes.iter().filter(|node| node.state == NodeState::Ready);
     for port in service
         .ports

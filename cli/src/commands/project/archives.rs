@@ -51,7 +51,8 @@ impl Archives {
         tree: &Tree,
         at: Location,
     ) -> io::Result<Vec<String>> {
-        let (first, archive) = (self.name(source), tree.pack()?);
+        let first = self.name(source);
+        let archive = tree.pack()?;
         let labels = [(NAMESPACE_LABEL, &*self.stack), (SOURCE_LABEL, source)];
         let labels = BTreeMap::from(labels.map(|(key, value)| (key.to_owned(), value.to_owned())));
         let mut names = Vec::new();

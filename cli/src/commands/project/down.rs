@@ -102,7 +102,7 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
         context
             .host
             .consent
-            .require(Vec::from_iter(loss), context.out)
+            .require(loss.into_iter().collect::<Vec<_>>(), context.out)
             .await?;
     }
     rm::run(

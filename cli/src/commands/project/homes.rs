@@ -128,16 +128,15 @@ impl HomeFinder<'_> {
             .iter()
             .map(|one| (&*one.path, &*one.source))
             .collect();
-        let (known, mut homes) = (self.known(), Homes::new());
+        let known = self.known();
+        let mut homes = Homes::new();
         // A directory comes before everything in it.
         for (path, source) in sources {
             let is_data = mounts
                 .iter()
                 .any(|one| !one.read_only && path.starts_with(&one.path));
-            let (local, above) = (
-                LocalState::of(path),
-                nearest(&homes, path).map(|(above, _)| above.clone()),
-            );
+            let local = LocalState::of(path);
+            let above = nearest(&homes, path).map(|(above, _)| above.clone());
             if !is_data || local == LocalState::Special {
                 continue;
             }
@@ -418,7 +417,7 @@ impl HomeFinder<'_> {
             .services
             .values()
             .flat_map(|service| &service.spec.task.container.mounts);
-        let named = Vec::from_iter(mounts.filter_map(Mount::bind_source));
+        let named: Vec<_> = mounts.filter_map(Mount::bind_source).collect();
         let mut all = of_stack
             .chain(restored)
             .map(String::as_str)

@@ -44,7 +44,8 @@ pub(super) async fn check_down(
 ) -> Result<(), Error> {
     match find(project, stack, daemon).await? {
         Some(namesake) if namesake.has_services => {
-            let (name, other) = (&stack.name, namesake.name);
+            let name = &stack.name;
+            let other = namesake.name;
             Err(Error::Failed(format!(
                 "nothing was changed: stack {other} has the name of an included file, and may be this project; add \
                  `-p {other}` to remove it, or `-p {name}` if this project is a separate stack"

@@ -72,17 +72,16 @@ pub(super) fn place(
         archives: Archives::new(&stack.name),
         parts: BTreeMap::new(),
     };
-    let active = Vec::from_iter(
-        written
-            .project_mounts
-            .iter()
-            .filter(|one| written.services.contains_key(&one.service)),
-    );
+    let active: Vec<_> = written
+        .project_mounts
+        .iter()
+        .filter(|one| written.services.contains_key(&one.service))
+        .collect();
     let mut done = BTreeSet::new();
     for mount in &active {
         let own = nearest(&placer.homes, &mount.path).map_or(&mount.path, |(root, _)| root);
         let inner = placer.below(&mount.path).into_iter().map(|(_, root)| root);
-        for root in Vec::from_iter(inner.chain([own]).cloned()) {
+        for root in inner.chain([own]).cloned().collect::<Vec<_>>() {
             if done.insert(root.clone())
                 && let Err(text) = placer.prepare(&root, mount)
             {
@@ -184,7 +183,8 @@ impl MountPlacer<'_> {
     }
 
     fn prepare_read_only(&mut self, mount: &ProjectMount, local: LocalState) -> Result<(), String> {
-        let (ProjectMount { source, path, .. }, finder) = (mount, &self.finder);
+        let ProjectMount { source, path, .. } = mount;
+        let finder = &self.finder;
         let deployed = self.deployed_parts(source, FileLayout::Tree);
         // The node's copy is older than the files that were sent since.
         let former = finder.former(source, path).filter(|_| deployed.is_none());
@@ -284,17 +284,18 @@ impl MountPlacer<'_> {
                     .iter();
                 let below = mounts
                     .filter_map(|other| Path::new(&other.target).strip_prefix(&one.target).ok());
-                Some(BTreeSet::from_iter(
-                    below.filter(|below| below.file_name().is_some()),
-                ))
+                Some(
+                    below
+                        .filter(|below| below.file_name().is_some())
+                        .collect::<BTreeSet<_>>(),
+                )
             });
-        let mut hollow = Vec::from_iter(
-            covered
-                .reduce(|all, one| &all & &one)
-                .into_iter()
-                .flatten()
-                .map(Path::to_owned),
-        );
+        let mut hollow: Vec<_> = covered
+            .reduce(|all, one| &all & &one)
+            .into_iter()
+            .flatten()
+            .map(Path::to_owned)
+            .collect();
         hollow.retain(|below| {
             stack
                 .project_mounts
@@ -306,8 +307,10 @@ impl MountPlacer<'_> {
                 .into_iter()
                 .map(|(below, _)| below.to_owned()),
         );
-        self.archives
-            .read(path, &Vec::from_iter(hollow.iter().map(PathBuf::as_path)))
+        self.archives.read(
+            path,
+            &hollow.iter().map(PathBuf::as_path).collect::<Vec<_>>(),
+        )
     }
 
     /// Returns the parts of the archive that the deployed services have for a source.
@@ -349,10 +352,8 @@ impl MountPlacer<'_> {
             None => self.add_archive(&mount.path, FileLayout::Tree, &mount.target, spec),
         }
         for (below, root) in self.below(&mount.path) {
-            let (inner, target) = (
-                &self.homes[root],
-                Path::new(&mount.target).join(below).display().to_string(),
-            );
+            let inner = &self.homes[root];
+            let target = Path::new(&mount.target).join(below).display().to_string();
             let is_there =
                 home.is_some_and(
                     |(above, outer)| match (&outer.home, root.strip_prefix(above)) {
@@ -470,12 +471,17 @@ impl MountPlacer<'_> {
 
     /// `used` has the paths of the sources that the stack's services mount.
     fn describe(&self, used: &BTreeSet<PathBuf>) -> PlacedMounts {
-        let (mut placed, cluster, mut files) =
-            (PlacedMounts::default(), self.finder.cluster, Vec::new());
+        let mut placed = PlacedMounts::default();
+        let cluster = self.finder.cluster;
+        let mut files = Vec::new();
         let sent = self.finder.stack.project_mounts.iter().filter(|one| {
             self.parts.contains_key(&one.path) && !self.homes.contains_key(&one.path)
         });
-        let sent = Vec::from_iter(sent.map(|one| one.source.clone()).collect::<BTreeSet<_>>());
+        let sent: Vec<_> = sent
+            .map(|one| one.source.clone())
+            .collect::<BTreeSet<_>>()
+            .into_iter()
+            .collect();
         placed.notes.extend((!sent.is_empty()).then(|| {
             format!(
                 "read-only files travel with the stack: {}",
@@ -488,11 +494,11 @@ impl MountPlacer<'_> {
             .project_mounts
             .iter()
             .filter(|one| sent.contains(&one.source) && !one.path.exists());
-        let absent = Vec::from_iter(
-            absent
-                .map(|one| one.source.clone())
-                .collect::<BTreeSet<_>>(),
-        );
+        let absent: Vec<_> = absent
+            .map(|one| one.source.clone())
+            .collect::<BTreeSet<_>>()
+            .into_iter()
+            .collect();
         placed.notes.extend((!absent.is_empty()).then(|| {
             format!(
                 "these are missing here, so they stay as deployed or start empty: {}",

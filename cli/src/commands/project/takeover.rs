@@ -32,7 +32,9 @@ pub(super) fn check(
     cluster: &ClusterView,
     is_named: bool,
 ) -> (Vec<String>, Vec<String>) {
-    let (mut obstacles, mut warnings, name) = (Vec::new(), Vec::new(), &stack.name);
+    let mut obstacles = Vec::new();
+    let mut warnings = Vec::new();
+    let name = &stack.name;
     let is_first = cluster.is_first_deployment();
     for (node, project) in &cluster.found.nodes {
         let names = |state: State| {
@@ -40,10 +42,10 @@ pub(super) fn check(
                 .containers
                 .iter()
                 .filter(|one| stack.services.contains_key(&one.service));
-            let names = Vec::from_iter(
-                own.filter(|one| one.state() == state)
-                    .map(|one| one.name.clone()),
-            );
+            let names: Vec<_> = own
+                .filter(|one| one.state() == state)
+                .map(|one| one.name.clone())
+                .collect();
             (!names.is_empty()).then(|| listed(&names, NAMES_MAX))
         };
         let dir = one_line(&project.working_dir);
@@ -64,7 +66,8 @@ pub(super) fn check(
             .first_key_value()
             .filter(|_| is_first && !is_named)
         {
-            let (other, dir) = (one_line(other), one_line(dir));
+            let other = one_line(other);
+            let dir = one_line(dir);
             obstacles.push(format!(
                 "Docker Compose has {dir} on node {node} as project {other}; if that is this one, take it over with \
                  `muster up -p {other}`, and otherwise run `muster up -p {name}`"
@@ -94,7 +97,10 @@ pub(super) fn check_data(
                 .push(one_line(node));
         }
     }
-    let mut obstacles = Vec::from_iter(silent.iter().map(|(why, nodes)| of_silence(*why, nodes)));
+    let mut obstacles: Vec<_> = silent
+        .iter()
+        .map(|(why, nodes)| of_silence(*why, nodes))
+        .collect();
     for (node, project) in cluster
         .found
         .nodes
@@ -171,9 +177,11 @@ fn unlocated_sources(
         let is_new = new_service(stack, cluster, &one.service).is_some();
         !project.containers.is_empty() && is_new && !one.read_only && !is_located(one)
     });
-    Vec::from_iter(BTreeSet::from_iter(
-        unlocated.map(|one| one_line(&one.source)),
-    ))
+    unlocated
+        .map(|one| one_line(&one.source))
+        .collect::<BTreeSet<_>>()
+        .into_iter()
+        .collect::<Vec<_>>()
 }
 
 fn new_service<'a>(stack: &'a Stack, cluster: &ClusterView, key: &str) -> Option<&'a ServiceSpec> {
@@ -211,11 +219,13 @@ fn unreachable_volumes(
         .services
         .values()
         .flat_map(|service| &service.spec.task.container.mounts);
-    let used = Vec::from_iter(mounts.filter(|mount| {
-        mount
-            .volume_options()
-            .is_some_and(|options| options.is_local())
-    }));
+    let used: Vec<_> = mounts
+        .filter(|mount| {
+            mount
+                .volume_options()
+                .is_some_and(|options| options.is_local())
+        })
+        .collect();
     let mut found = BTreeMap::new();
     for container in project
         .containers
@@ -378,7 +388,8 @@ fn unnamed_volumes(
                 }
                 _ => None,
             });
-    let (sources, names) = (unnamed_source(&spec.name, "/"), format!("{}.", spec.name));
+    let sources = unnamed_source(&spec.name, "/");
+    let names = format!("{}.", spec.name);
     let pinned = cluster
         .found
         .volumes

@@ -58,10 +58,11 @@ impl Checkout {
             .iter()
             .filter_map(|service| service.split_once(": "))
         {
-            let mounts = Vec::from_iter(mounts.split(' '));
+            let mounts: Vec<_> = mounts.split(' ').collect();
             writeln!(text, "  {key}: {{image: 'app:1', volumes: {mounts:?}}}").unwrap();
         }
-        let (file, mut findings) = (self.dir().join("compose.yml"), Findings::default());
+        let file = self.dir().join("compose.yml");
+        let mut findings = Findings::default();
         fs::create_dir_all(self.dir()).unwrap();
         fs::write(&file, text).unwrap();
         let flags = ProjectFlags {
@@ -79,7 +80,7 @@ impl Checkout {
             takeover::check_mounts(&stack, cluster, &mut findings);
         }
         let said = findings.list().into_iter().map(|finding| finding.text);
-        let mut lines = Vec::from_iter(obstacles.into_iter().chain(warnings).chain(said));
+        let mut lines: Vec<_> = obstacles.into_iter().chain(warnings).chain(said).collect();
         if !findings.has_errors() {
             lines.extend(describe(&stack).into_iter().chain(placed.notes));
             deploy(&stack, cluster);
@@ -101,10 +102,8 @@ fn describe(stack: &Stack) -> Vec<String> {
                 .volume_part()
                 .map(|part| format!(" {part:?}"))
                 .unwrap_or_default();
-            let (source, mode) = (
-                mount.data_source().unwrap_or_default(),
-                if mount.read_only { " ro" } else { "" },
-            );
+            let source = mount.data_source().unwrap_or_default();
+            let mode = if mount.read_only { " ro" } else { "" };
             format!("{key} {} <- {source}{part}{mode}", mount.target)
         }));
         lines.extend(
@@ -256,7 +255,8 @@ fn on_a_node_data_stays_in_place_also_after_down_and_from_a_laptop() {
 
 #[test]
 fn data_keeps_its_home_when_the_file_mounts_more_or_less_of_it() {
-    let (checkout, mut cluster) = (Checkout::with(""), ClusterView::default());
+    let checkout = Checkout::with("");
+    let mut cluster = ClusterView::default();
     let steps = ["db: ./a/b:/b", "db: ./a:/a", "db: ./a/b/c:/c ./a/d:/d:ro"];
     expect![[r#"
         db /b <- shop_project.a-b-906f2a18
@@ -281,7 +281,8 @@ fn data_keeps_its_home_when_the_file_mounts_more_or_less_of_it() {
 
 #[test]
 fn data_of_stack_deploy_and_restored_data_are_found_or_named() {
-    let (checkout, mut cluster) = (Checkout::with("+media/film conf/a"), ClusterView::default());
+    let checkout = Checkout::with("+media/film conf/a");
+    let mut cluster = ClusterView::default();
     checkout.up(
         &["db: /srv/releases/7/pg:/data /mnt/minio/other:/x"],
         &mut cluster,
@@ -326,10 +327,8 @@ fn data_of_stack_deploy_and_restored_data_are_found_or_named() {
 #[test]
 fn files_that_were_sent_never_give_way_to_an_older_or_an_empty_directory() {
     let mounts = [("/dist", Source::Path("/srv/shop/dist".to_owned()))];
-    let (services, mut cluster) = (
-        ["db: ./dist:/dist:ro"],
-        with_node(of_compose(State::Removed, &mounts)),
-    );
+    let services = ["db: ./dist:/dist:ro"];
+    let mut cluster = with_node(of_compose(State::Removed, &mounts));
     Checkout::with("dist/index.html").up(&services, &mut cluster);
     let first = cluster.services.clone();
     let said = ["", "+dist/film"].map(|names| Checkout::with(names).up(&services, &mut cluster));
@@ -346,10 +345,8 @@ fn files_that_were_sent_never_give_way_to_an_older_or_an_empty_directory() {
 #[test]
 fn a_takeover_does_not_start_on_other_data() {
     let mounts = [("/data", Source::Path("/mnt/pg".to_owned()))];
-    let (checkout, mut cluster) = (
-        Checkout::with(""),
-        with_node(of_compose(State::Removed, &mounts)),
-    );
+    let checkout = Checkout::with("");
+    let mut cluster = with_node(of_compose(State::Removed, &mounts));
     let elsewhere = checkout.up(&["db: ./pg:/data"], &mut cluster);
     assert!(
         elsewhere.contains("for /data in /mnt/pg, and the service would start on"),
@@ -375,7 +372,8 @@ fn a_takeover_does_not_start_on_other_data() {
 
 #[test]
 fn a_new_service_needs_the_report_of_every_node() {
-    let (checkout, mut cluster) = (Checkout::with(""), ClusterView::default());
+    let checkout = Checkout::with("");
+    let mut cluster = ClusterView::default();
     let silent = [
         ("empty", NodeSilence::Unreachable),
         ("host1", NodeSilence::Unreachable),
@@ -440,7 +438,8 @@ fn the_unnamed_volumes_of_several_containers_are_not_left_behind_unseen() {
 
 #[test]
 fn a_directory_that_other_projects_may_share_gets_one_warning() {
-    let (checkout, mut cluster) = (Checkout::with(""), ClusterView::default());
+    let checkout = Checkout::with("");
+    let mut cluster = ClusterView::default();
     for warnings in [1, 0] {
         let said = checkout.up(&["db: ../media:/media ./own:/own"], &mut cluster);
         assert_eq!(

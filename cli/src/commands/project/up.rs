@@ -90,7 +90,8 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
              choose services with --profile".to_owned(),
         ));
     }
-    let (mut findings, inputs) = (Findings::default(), ComposeEnvironment(context.environment));
+    let mut findings = Findings::default();
+    let inputs = ComposeEnvironment(context.environment);
     let project = args.project.load(context.environment, &mut findings)?;
     let mut stack = project.stack(&project.compose_name, &mut findings);
     deployed::read_files(&mut stack, &mut findings, context).await;
@@ -209,12 +210,11 @@ async fn survey(
         directory: identity(),
     };
     let found = daemon.stacks().find_project(request).await?.into_inner();
-    let mut services = Vec::from_iter(
-        objects::services(daemon)
-            .await?
-            .into_iter()
-            .map(|service| service.spec),
-    );
+    let mut services: Vec<_> = objects::services(daemon)
+        .await?
+        .into_iter()
+        .map(|service| service.spec)
+        .collect();
     services.retain(|spec| owner(&spec.labels) == Some(&stack.name));
     let mut ownerless = Vec::new();
     if services.is_empty()

@@ -49,7 +49,8 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     validate::credentials(&login).map_err(|invalid| Error::Usage(invalid.to_string()))?;
     let daemon = context.connect().await?;
     daemon.store_login(&login, context.out).await?;
-    let (registry, user) = (&login.registry, login.user());
+    let registry = &login.registry;
+    let user = login.user();
     context.out.line(format_args!(
         "the cluster is logged in to {registry} as {user}"
     ))

@@ -88,7 +88,8 @@ fn last_failures<'a>(shown: &[&'a Task]) -> Vec<&'a Task> {
 
 /// Returns `None` if the row shows everything.
 fn of_failed<'a>(task: &'a Task, layout: &TableOptions) -> Option<Note<'a>> {
-    let (error, evidence) = (task.failure(), task.status.evidence.as_deref());
+    let error = task.failure();
+    let evidence = task.status.evidence.as_deref();
     let left_something = evidence.is_some_and(|evidence| !evidence::left(evidence).is_empty());
     (left_something || layout.cut_error(task).is_some()).then(|| Note {
         name: task.name(),

@@ -30,7 +30,8 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     let daemon = context.connect().await?;
     let mut networks = Vec::new();
     let mut each = BatchOutcome::default();
-    let (mut objects, mut rendered) = (Vec::new(), Vec::new());
+    let mut objects = Vec::new();
+    let mut rendered = Vec::new();
     for service in &args.services {
         match daemon.service(service).await {
             Ok(service) => {

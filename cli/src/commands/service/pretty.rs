@@ -374,7 +374,8 @@ fn pairs(pairs: &BTreeMap<String, String>) -> impl Iterator<Item = String> {
 
 fn file(file: &FileMount) -> String {
     let revision = file.pin.map(|pin| format!(" (revision {})", pin.revision));
-    let (name, path) = (&file.name, file.path());
+    let name = &file.name;
+    let path = file.path();
     format!("{name} at {path}{}", revision.unwrap_or_default())
 }
 

@@ -46,7 +46,8 @@ pub async fn list(
     let daemon = context.connect().await?;
     let nodes = daemon.nodes().await?;
     let mut each = BatchOutcome::default();
-    let (mut services, mut tasks) = (Vec::new(), Vec::new());
+    let mut services = Vec::new();
+    let mut tasks = Vec::new();
     for service in &args.services {
         match daemon.service(service).await {
             Ok(service) => {

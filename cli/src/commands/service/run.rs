@@ -189,7 +189,8 @@ async fn keep(daemon: &Daemon, id: &str) -> Infallible {
 }
 
 async fn started(daemon: &Daemon, id: &str, context: &mut Context<'_>) -> Result<(), Error> {
-    let (began, mut progress) = (Instant::now(), Progress::default());
+    let began = Instant::now();
+    let mut progress = Progress::default();
     loop {
         let tasks = daemon
             .tasks(v1::ListTasksRequest {
@@ -198,13 +199,12 @@ async fn started(daemon: &Daemon, id: &str, context: &mut Context<'_>) -> Result
             })
             .await?;
         if let Some(task) = tasks.into_iter().max_by_key(|task| task.created_at) {
-            let (state, why) = (
-                task.status.state,
-                task.status
-                    .error
-                    .or(task.waiting)
-                    .unwrap_or(task.status.message),
-            );
+            let state = task.status.state;
+            let why = task
+                .status
+                .error
+                .or(task.waiting)
+                .unwrap_or(task.status.message);
             if state >= TaskState::Running
                 || task.node_id.is_none() && began.elapsed() > UNPLACED_MAX
             {

@@ -124,7 +124,8 @@ impl TableOptions {
     pub fn list(&self, tasks: &[Task], nodes: &[Node]) -> List {
         let hostnames = hostnames(nodes);
         let mut above: Option<(&str, Slot)> = None;
-        let (mut rows, mut table) = (Vec::new(), vec![in_table(COLUMNS, titles(COLUMNS))]);
+        let mut rows = Vec::new();
+        let mut table = vec![in_table(COLUMNS, titles(COLUMNS))];
         for task in self.select(tasks, nodes) {
             let place = (task.service_id.as_str(), task.slot);
             let is_apart = self.history == TaskHistory::Short && !is_present(task);

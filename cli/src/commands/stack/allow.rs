@@ -94,7 +94,8 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
             "--revoke needs the grants to take back; name them as in --port 8000".to_owned(),
         ));
     }
-    let (stack, revoke) = (args.stack.unwrap_or_default(), args.revoke);
+    let stack = args.stack.unwrap_or_default();
+    let revoke = args.revoke;
     if stack.is_empty() && !grants.is_empty() {
         return Err(Error::Usage(
             "the stack is missing; name it as in `muster stack allow shop --port 8000`".to_owned(),

@@ -91,15 +91,13 @@ pub(super) async fn build(
         .into_iter()
         .filter_map(|node| node.description)
         .filter(|node| !node.arch.is_empty());
-    let of_nodes = Vec::from_iter(
-        nodes
-            .map(|node| format!("{}/{}", node.os, go_architecture(&node.arch)))
-            .collect::<BTreeSet<_>>(),
-    );
-    let (own, mut images) = (
-        format!("linux/{}", go_architecture(std::env::consts::ARCH)),
-        BTreeMap::new(),
-    );
+    let of_nodes: Vec<_> = nodes
+        .map(|node| format!("{}/{}", node.os, go_architecture(&node.arch)))
+        .collect::<BTreeSet<_>>()
+        .into_iter()
+        .collect();
+    let own = format!("linux/{}", go_architecture(std::env::consts::ARCH));
+    let mut images = BTreeMap::new();
     let names = builds.iter().map(|(name, _)| name.clone()).collect();
     for ((name, known), (_, build)) in share::locate(daemon, names).await?.into_iter().zip(builds) {
         let mut image = LocalImage::default();
@@ -140,7 +138,8 @@ pub(super) async fn build(
             }
         }
         if image.variants.is_empty()
-            || BTreeSet::from_iter(image.configs()) == BTreeSet::from_iter(known.configs)
+            || image.configs().into_iter().collect::<BTreeSet<_>>()
+                == known.configs.into_iter().collect::<BTreeSet<_>>()
         {
             context.out.note(format_args!("image {name} is unchanged"));
             continue;
@@ -158,7 +157,8 @@ pub(super) async fn provide_others(
     daemon: &Daemon,
     context: &mut Context<'_>,
 ) -> Result<(), Error> {
-    let (mut named, mut required) = (Vec::new(), Vec::new());
+    let mut named = Vec::new();
+    let mut required = Vec::new();
     for service in stack.services.values() {
         let image = &service.spec.task.container.image;
         match &service.build {

@@ -46,10 +46,8 @@ pub fn run(args: &Args, context: &mut Context<'_>) -> Result<(), Error> {
         .builds(&stack, context.environment, &mut findings);
     for (key, service) in &stack.services {
         if let Some(build) = &service.build {
-            let (dir, path) = (
-                args.files.dir(context.environment),
-                format!("services.{key}.build"),
-            );
+            let dir = args.files.dir(context.environment);
+            let path = format!("services.{key}.build");
             build.advise(
                 &dir,
                 &path,

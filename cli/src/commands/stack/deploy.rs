@@ -150,7 +150,8 @@ impl StackDeployment {
         daemon: &Daemon,
         context: &mut Context<'_>,
     ) -> Result<(), Error> {
-        let (stack, builds) = (&self.stack, &self.builds);
+        let stack = &self.stack;
+        let builds = &self.builds;
         let specs = || stack.services.values().map(|service| &service.spec);
         let settings = specs().map(managers::level).max();
         managers::check_settings(daemon, settings.unwrap_or_default()).await?;
@@ -202,7 +203,7 @@ fn spec(
     let stack = &args.stack;
     let all = stack.services.values().flat_map(|one| &one.depends_on);
     let awaited = all.filter(|on| on.condition == DependencyCondition::Healthy);
-    let awaited = BTreeSet::from_iter(awaited.map(|on| &on.service));
+    let awaited: BTreeSet<_> = awaited.map(|on| &on.service).collect();
     let services = stack.services.iter().map(|(key, service)| {
         let dependencies = service.depends_on.iter();
         let dependencies = dependencies

@@ -252,7 +252,7 @@ impl Deployment {
             .iter()
             .map(|service| &service.spec)
             .filter(|spec| operations.contains_key(&*spec.name));
-        let specs = Vec::from_iter(specs);
+        let specs: Vec<_> = specs.into_iter().collect();
         tokio::select! {
             biased;
             _ = tokio::signal::ctrl_c() => Err(Error::Failed("interrupted; check `muster route ls`".to_owned())),

@@ -53,7 +53,8 @@ const ERROR_CHARS_MAX: usize = 60;
 
 pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     super::deploy::check_name(&args.stack)?;
-    let (name, daemon) = (&args.stack, context.connect().await?);
+    let name = &args.stack;
+    let daemon = context.connect().await?;
     let stack = objects::revisions(&daemon, name)
         .await?
         .pop()
@@ -133,12 +134,12 @@ fn row(
             .map(|(name, one)| digest(&short(name), short_digest(&one.digest), one.pushed_at));
         (
             listed(&names, CHANGED_MAX),
-            listed(&Vec::from_iter(new), DIGESTS_MAX),
+            listed(&new.into_iter().collect::<Vec<_>>(), DIGESTS_MAX),
             text::cut(&error, ERROR_CHARS_MAX),
         )
     } else {
         let all = digests.map(|(name, one)| digest(name, &one.digest, one.pushed_at));
-        let digests = Vec::from_iter(all).join(", ");
+        let digests = all.into_iter().collect::<Vec<_>>().join(", ");
         (revision.changed.join(", "), digests, error)
     };
     vec![

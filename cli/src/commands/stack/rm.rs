@@ -99,12 +99,14 @@ pub(in crate::commands) async fn describe(
         .await?
         .into_iter()
         .filter(|object| object.stack == stack);
-    let mut lines = Vec::from_iter(own.filter_map(|object| match object.kind {
-        ObjectKind::Service { .. } => Some(format!("service {}", object.name)),
-        ObjectKind::Network => Some(format!("network {}", object.name)),
-        ObjectKind::File(kind) => Some(format!("{kind} {}", object.name)),
-        ObjectKind::RotatedSecret => None,
-    }));
+    let mut lines: Vec<_> = own
+        .filter_map(|object| match object.kind {
+            ObjectKind::Service { .. } => Some(format!("service {}", object.name)),
+            ObjectKind::Network => Some(format!("network {}", object.name)),
+            ObjectKind::File(kind) => Some(format!("{kind} {}", object.name)),
+            ObjectKind::RotatedSecret => None,
+        })
+        .collect();
     let revisions = objects::revisions(daemon, "").await?;
     lines.extend(
         revisions

@@ -10,7 +10,8 @@ use tonic::Code;
 use crate::{connect::Daemon, error::Error};
 
 pub(super) async fn notes(stack: &Stack, daemon: &Daemon) -> Result<Vec<String>, Error> {
-    let (pinned, on_hosts) = (volumes::pinned(stack), volumes::on_hosts(stack));
+    let pinned = volumes::pinned(stack);
+    let on_hosts = volumes::on_hosts(stack);
     if pinned.is_empty() && on_hosts.is_empty() {
         return Ok(Vec::new());
     }

@@ -49,10 +49,8 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
         name: args.name,
         store: args.store.unwrap_or_default(),
     };
-    let (listed, now) = (
-        daemon.volumes().list_backups(request).await?.into_inner(),
-        context.environment.now(),
-    );
+    let listed = daemon.volumes().list_backups(request).await?.into_inner();
+    let now = context.environment.now();
     context.out.warn(&listed.warnings);
     let rows = listed.backups.iter().map(|backup| {
         let created_at = Timestamp::from_millis(backup.created_at);

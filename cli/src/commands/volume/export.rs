@@ -166,7 +166,8 @@ async fn of_former_data(
     if former::is_copy_of_node(&item) {
         request.name = item.volume;
     } else {
-        (request.former_of, request.former_id) = (item.volume, item.id);
+        request.former_of = item.volume;
+        request.former_id = item.id;
     }
     Ok((request, item.size_bytes))
 }
@@ -205,8 +206,9 @@ impl Export<'_> {
         out: &mut Out,
         mut write: impl FnMut(&[u8], &mut Out) -> Result<(), Error>,
     ) -> Result<(), Error> {
-        let (mut progress, mut progress_ticks, mut received) =
-            (Progress::default(), sending::progress_ticks(), 0);
+        let mut progress = Progress::default();
+        let mut progress_ticks = sending::progress_ticks();
+        let mut received = 0;
         let outcome = loop {
             tokio::select! {
                 chunk = self.chunks.message() => match chunk {

@@ -100,7 +100,8 @@ async fn upload(
         .upload(stream::iter([first]).chain(messages))
         .await?
         .into_inner();
-    let (mut progress, mut progress_ticks) = (Progress::default(), sending::progress_ticks());
+    let mut progress = Progress::default();
+    let mut progress_ticks = sending::progress_ticks();
     let outcome = loop {
         tokio::select! {
             Ok((error, _queue)) = &mut sending.failed,

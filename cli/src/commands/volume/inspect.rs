@@ -32,7 +32,9 @@ pub struct Args {
 
 pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     let daemon = context.connect().await?;
-    let (mut each, mut objects, mut rendered) = (BatchOutcome::default(), Vec::new(), Vec::new());
+    let mut each = BatchOutcome::default();
+    let mut objects = Vec::new();
+    let mut rendered = Vec::new();
     for name in &args.volumes {
         match daemon.volume(name).await {
             Ok(volume) => {

@@ -214,7 +214,8 @@ pub async fn restore(args: RestoreArgs, context: &mut Context<'_>) -> Result<(),
         is_alone: args.only,
         bytes_per_second: args.flags.limit_rate.unwrap_or_default(),
     };
-    let (mut restored, mut each) = (Vec::new(), BatchOutcome::default());
+    let mut restored = Vec::new();
+    let mut each = BatchOutcome::default();
     let is_single = args.names.len() == 1;
     let known = if is_single {
         Vec::new()
@@ -232,7 +233,8 @@ pub async fn restore(args: RestoreArgs, context: &mut Context<'_>) -> Result<(),
         .iter()
         .filter(|name| !is_single && !is_known(name))
     {
-        let (name, store) = (name.clone(), request.store.clone());
+        let name = name.clone();
+        let store = request.store.clone();
         daemon
             .volumes()
             .list_backups(v1::ListBackupsRequest { name, store })

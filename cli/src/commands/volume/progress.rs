@@ -123,7 +123,8 @@ pub fn describe(operation: &v1::VolumeOperation) -> String {
 }
 
 fn warnings(finished: &v1::VolumeOperation) -> Vec<String> {
-    let (store, node) = (&finished.store, &finished.node_name);
+    let store = &finished.store;
+    let node = &finished.node_name;
     let killed = finished.killed_tasks.iter().map(|task| {
         format!(
             "task {task} did not stop in time and was killed, so the data is as after a crash; \
@@ -221,7 +222,8 @@ async fn until_finished(
     is_quiet: bool,
     out: &mut Out,
 ) -> Result<v1::VolumeOperation, Error> {
-    let (mut printed, mut active_at) = (None::<(Step, Instant, String)>, Instant::now());
+    let mut printed = None::<(Step, Instant, String)>;
+    let mut active_at = Instant::now();
     while is_active(&operation)
         || operation.step() == Step::Done
             && !operation.starting_services.is_empty()
@@ -270,11 +272,9 @@ async fn until_finished(
 }
 
 fn result(operation: &v1::VolumeOperation, now: Timestamp) -> String {
-    let (subject, node, backup) = (
-        subject(operation),
-        &operation.node_name,
-        operation.backup.clone().unwrap_or_default(),
-    );
+    let subject = subject(operation);
+    let node = &operation.node_name;
+    let backup = operation.backup.clone().unwrap_or_default();
     match operation.kind() {
         Kind::Move | Kind::Unspecified => format!("{subject} moved to node {node}"),
         Kind::Verification => format!(
@@ -303,10 +303,8 @@ fn result(operation: &v1::VolumeOperation, now: Timestamp) -> String {
                     show::duration(Duration::from_millis(millis))
                 ),
             };
-            let (size, added) = (
-                show::bytes(backup.size_bytes),
-                show::bytes(backup.added_bytes),
-            );
+            let size = show::bytes(backup.size_bytes);
+            let added = show::bytes(backup.added_bytes);
             format!(
                 "backup {} of {subject} is in store {}: {size}, {added} added{frozen}",
                 backup.short_id(),

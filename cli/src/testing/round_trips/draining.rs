@@ -38,7 +38,8 @@ const TURN: &str = "other tasks of this service move first";
 
 #[test]
 fn a_drain_is_followed_until_no_task_is_left() {
-    let (underway, waiting) = (ProgressState::Underway, ProgressState::Waiting);
+    let underway = ProgressState::Underway;
+    let waiting = ProgressState::Waiting;
     let one = ("web.1", underway, "its replacement is preparing");
     let responses = vec![
         response(underway, &[one, ("web.2", waiting, TURN)]),

@@ -56,7 +56,8 @@ fn create_waits_until_the_job_is_complete() {
 fn the_progress_of_jobs_is_listed() {
     let mut job = job();
     if let Some(run) = job.run.as_mut() {
-        (run.completed, run.failed) = (1, 1);
+        run.completed = 1;
+        run.failed = 1;
     }
     let mut global = service("--name setup --mode global-job app:1.0");
     if let Some(run) = global.run.as_mut() {

@@ -20,7 +20,8 @@ use super::{
 fn two_nodes() -> DaemonState {
     let mut world = world();
     let mut worker = node("n2", "host2");
-    (worker.role, worker.leader) = (v1::Role::Worker.into(), false);
+    worker.role = v1::Role::Worker.into();
+    worker.leader = false;
     world.nodes.push(worker);
     world
 }

@@ -70,10 +70,8 @@ fn plan(moves: Vec<wire::Move>) -> v1::RebalanceResponse {
 #[test]
 fn a_dry_run_shows_the_plan_and_changes_nothing() {
     let web = service("--name web --replicas 2 myapp:1");
-    let (one, two) = (
-        task(&web, 1, "t1", TaskState::Running),
-        task(&web, 2, "t2", TaskState::Running),
-    );
+    let one = task(&web, 1, "t1", TaskState::Running);
+    let two = task(&web, 2, "t2", TaskState::Running);
     let moves = plan(vec![one_move(&web, &one), one_move(&web, &two)]);
     let ran = run(
         world(
@@ -123,11 +121,10 @@ fn a_dry_run_shows_the_plan_and_changes_nothing() {
 #[test]
 fn moves_are_followed_to_completion() {
     let web = service("--name web --replicas 2 myapp:1");
-    let (one, two) = (
-        task(&web, 1, "t1", TaskState::Running),
-        task(&web, 2, "t2", TaskState::Running),
-    );
-    let (underway, moved) = (ProgressState::Underway, ProgressState::Converged);
+    let one = task(&web, 1, "t1", TaskState::Running);
+    let two = task(&web, 2, "t2", TaskState::Running);
+    let underway = ProgressState::Underway;
+    let moved = ProgressState::Converged;
     let later = (
         ProgressState::Waiting,
         "other tasks of this service move first",

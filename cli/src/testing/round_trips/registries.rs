@@ -41,7 +41,8 @@ fn sent(ran: &CommandResult) -> Vec<String> {
             password,
             identity_token,
         } = secret;
-        let (registry, username) = (&login.registry, &login.username);
+        let registry = &login.registry;
+        let username = &login.username;
         format!("{registry} {username} {password} {identity_token}")
     });
     texts.collect()

@@ -10,7 +10,8 @@ fn shop() -> DaemonState {
             "--name shop_{name} -l com.docker.stack.namespace=shop app:1"
         ))
     };
-    let (db, web) = (of_shop("db"), of_shop("web"));
+    let db = of_shop("db");
+    let web = of_shop("web");
     let past = |name: &str, age: u64| {
         let mut task = failed(&db, 1, name, "exit code 3");
         task.created_at -= age;

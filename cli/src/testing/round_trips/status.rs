@@ -63,7 +63,8 @@ fn all_is_well() {
 
 #[test]
 fn each_problem_has_its_reason_and_next_step() {
-    let (revision, detail) = (7, || "shop_web failed".to_owned());
+    let revision = 7;
+    let detail = || "shop_web failed".to_owned();
     let stack = |cause| Problem::new(SubjectKind::Stack, "shop", cause);
     let port = ClosedPort {
         protocol: Protocol::Udp,
@@ -143,9 +144,11 @@ fn only_people_get_a_shortened_list() {
 
 #[test]
 fn the_local_daemon_reports_what_no_leader_can() {
-    let (mut leaderless, mut locked) = (world(), world());
+    let mut leaderless = world();
+    let mut locked = world();
     let member = leaderless.membership.as_mut().unwrap();
-    (member.leaderless, member.trouble) = (true, Some("the managers have no leader".to_owned()));
+    member.leaderless = true;
+    member.trouble = Some("the managers have no leader".to_owned());
     locked.membership.as_mut().unwrap().locked = true;
     expect![[r#"
         {"Kind":"no-leader","SubjectKind":"cluster","Subject":"","Stack":"","Since":"","Reason":"the managers have no leader","NextStep":"run `muster doctor` on each manager","Affected":"","ID":"no-leader/cluster/","CausedBy":"","Offline":""}
@@ -209,7 +212,8 @@ fn the_health_of_a_stack_is_unknown_without_a_leader() {
         let flags = "--name shop_web -l com.docker.stack.namespace=shop app:1";
         world.services.push(super::service(flags));
         let member = world.membership.as_mut().unwrap();
-        (member.leaderless, member.locked) = (leaderless, locked);
+        member.leaderless = leaderless;
+        member.locked = locked;
         assert_eq!(run(world, "stack ls --format {{.Health}}").stdout, health);
     }
 }
@@ -248,11 +252,9 @@ fn the_check_fails_for_a_stop_and_for_what_it_does_not_know() {
                 line,
             ))
         };
-        let (text, json, status) = (
-            said("cluster check"),
-            said("cluster check --format json"),
-            said("status"),
-        );
+        let text = said("cluster check");
+        let json = said("cluster check --format json");
+        let status = said("status");
         assert!(
             text.starts_with(&format!("without host1: {result}\n  a")) && !text.contains('\u{1b}'),
             "{text}"

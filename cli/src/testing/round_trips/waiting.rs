@@ -29,10 +29,8 @@ fn watch(snapshots: Vec<(v1::Service, Vec<v1::Task>)>) -> DaemonState {
 #[test]
 fn create_waits_until_all_tasks_run() {
     let web = service("--name web --replicas 2 --health-tcp 80 myapp:1");
-    let (one, two) = (
-        task(&web, 1, "t1", TaskState::Running),
-        task(&web, 2, "t2", TaskState::Running),
-    );
+    let one = task(&web, 1, "t1", TaskState::Running);
+    let two = task(&web, 2, "t2", TaskState::Running);
     let preparing = task(&web, 2, "t2", TaskState::Preparing);
     let world = watch(vec![
         (web.clone(), vec![]),
@@ -169,7 +167,8 @@ fn a_stream_that_breaks_is_opened_again() {
 #[test]
 fn a_scale_under_a_held_update_succeeds_and_says_that_it_is_held() {
     let mut web = service("--name web --replicas 2 --health-tcp 80 myapp:1");
-    (web.version, web.template_version) = (20, 15);
+    web.version = 20;
+    web.template_version = 15;
     web.rollout = Some(v1::Rollout {
         hold: Some("by-hand".to_owned()),
         ..rollout("paused", 15)
@@ -178,10 +177,8 @@ fn a_scale_under_a_held_update_succeeds_and_says_that_it_is_held() {
         template_version: 10,
         ..task(&web, slot, name, state)
     };
-    let (one, two) = (
-        old(1, "t1", TaskState::Running),
-        old(2, "t2", TaskState::Running),
-    );
+    let one = old(1, "t1", TaskState::Running);
+    let two = old(2, "t2", TaskState::Running);
     let starting = old(2, "t2", TaskState::Starting);
     let mut world = watch(vec![
         (web.clone(), vec![one.clone(), starting]),
@@ -285,8 +282,9 @@ fn an_update_that_is_paused_says_that_the_old_version_runs() {
         task(&web, 1, "t1", TaskState::Running),
         task(&web, 2, "t2", TaskState::Running),
     ];
-    (web.version, web.template_version, web.updated_at) =
-        (30, 20, crate::testing::NOW.millis() - 40_000);
+    web.version = 30;
+    web.template_version = 20;
+    web.updated_at = crate::testing::NOW.millis() - 40_000;
     web.rollout = Some(rollout("paused", 20));
     let tasks = [&old[..], &[failed(&web, 1, "t3", "exit code 4")]].concat();
     let ran = run(
@@ -307,7 +305,9 @@ fn an_update_that_is_paused_says_that_the_old_version_runs() {
 fn failures_before_the_change_are_not_reported_again() {
     let now = crate::testing::NOW.millis();
     let mut web = service("--name web --health-tcp 80 myapp:1");
-    (web.version, web.updated_at, web.rollout) = (30, now, Some(rollout("updating", 10)));
+    web.version = 30;
+    web.updated_at = now;
+    web.rollout = Some(rollout("updating", 10));
     let before = failed(&web, 1, "t1", "exit code 4");
     let mut next = task(&web, 1, "t2", TaskState::Starting);
     next.created_at = now + 1;
@@ -343,7 +343,8 @@ fn only_the_final_report_prints_a_long_error_in_full() {
         "pull access denied ".repeat(12)
     );
     let mut web = service("--name web --replicas 2 myapp:1");
-    (web.version, web.template_version) = (30, 20);
+    web.version = 30;
+    web.template_version = 20;
     let failures: Vec<v1::Task> = (1..=2)
         .map(|slot| failed(&web, slot, &format!("t{slot}"), &error))
         .collect();

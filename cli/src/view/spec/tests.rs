@@ -79,7 +79,8 @@ fn fill_container(container: &mut ContainerSpec) {
     container.user = Some("app".to_owned());
     container.hostname = Some("web".to_owned());
     container.mounts = mounts();
-    (container.read_only, container.init) = (true, true);
+    container.read_only = true;
+    container.init = true;
     container.cap_add = strings(&["CAP_NET_ADMIN"]);
     container.cap_drop = strings(&["ALL"]);
     container.ulimits = vec![Ulimit {
@@ -101,7 +102,8 @@ fn fill_container(container: &mut ContainerSpec) {
     });
     container.no_new_privileges = Some(false);
     let options = &mut container.options;
-    (options.tty, options.stdin_open) = (true, true);
+    options.tty = true;
+    options.stdin_open = true;
     options.sysctls.insert("net.a".to_owned(), "1".to_owned());
     options.log.name = "local".to_owned();
     options.groups = strings(&["video"]);

@@ -91,11 +91,12 @@ fn a_task_that_starts_again_waits_no_more() {
     let web = web("");
     let failed = failed(&web, 1, "t1", "exit code 3");
     let mut next = task(&web, 1, "t2", TaskState::Ready);
-    (next.desired, next.failures, next.start_after) =
-        (v1::DesiredState::Ready.into(), 1, Some(NOW.millis()));
+    next.desired = v1::DesiredState::Ready.into();
+    next.failures = 1;
+    next.start_after = Some(NOW.millis());
     let mut started = next.clone();
-    (started.desired, started.status.as_mut().unwrap().state) =
-        (v1::DesiredState::Running.into(), TaskState::Starting.into());
+    started.desired = v1::DesiredState::Running.into();
+    started.status.as_mut().unwrap().state = TaskState::Starting.into();
     WatchFixture::new()
         .at(&web, &[failed.clone(), next])
         .shows(expect![[r#"
@@ -172,7 +173,8 @@ fn an_update_says_what_runs_meanwhile() {
         task(&web, 1, "t1", TaskState::Running),
         task(&web, 2, "t2", TaskState::Running),
     ];
-    (web.template_version, web.rollout) = (20, Some(rollout("updating", 20)));
+    web.template_version = 20;
+    web.rollout = Some(rollout("updating", 20));
     let new = task(&web, 1, "t3", TaskState::Preparing);
     let both = [&old[..], std::slice::from_ref(&new)].concat();
     let mut watched = WatchFixture::new();
@@ -181,10 +183,8 @@ fn an_update_says_what_runs_meanwhile() {
            1 [===============>              ] preparing
            2 [                              ] waiting
     "#]]);
-    let (running, second) = (
-        task(&web, 1, "t3", TaskState::Running),
-        task(&web, 2, "t2", TaskState::Running),
-    );
+    let running = task(&web, 1, "t3", TaskState::Running);
+    let second = task(&web, 2, "t2", TaskState::Running);
     let second = v1::Task {
         template_version: 10,
         ..second

@@ -96,7 +96,7 @@ impl<'a> PolicyCheck<'a> {
                 task.holds_resources() && task.template_version != service.template_version
             });
             let specs = older.map(|task| (task.template_version, &task.template.spec));
-            let specs = BTreeMap::from_iter(specs).into_values();
+            let specs = specs.into_iter().collect::<BTreeMap<_, _>>().into_values();
             specs.map(move |task| (&service.spec, task))
         });
         let in_use: Vec<SpecInUse<'a>> = baselines
@@ -268,7 +268,9 @@ impl<'a> PolicyCheck<'a> {
             .in_use
             .iter()
             .filter(|(_, task)| task.container.options.network_of.as_ref() == Some(&service.name));
-        Vec::from_iter(sidecars.copied())
+        sidecars
+            .copied()
+            .collect::<Vec<_>>()
             .into_iter()
             .for_each(|sidecar| self.controlled(sidecar));
         for mount in task
@@ -483,7 +485,8 @@ impl<'a> PolicyCheck<'a> {
             is_shared |= !self.token.covers(owner(&spec.labels));
             self.present(spec);
         }
-        let (grant, stacks) = (Grant::new(GrantKind::Image, repository), &self.token.stacks);
+        let grant = Grant::new(GrantKind::Image, repository);
+        let stacks = &self.token.stacks;
         let is_below = |granted: &Grant| {
             let path = granted
                 .value

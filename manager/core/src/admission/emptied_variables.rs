@@ -19,7 +19,7 @@ pub fn losses(change: &Change, unset: &BTreeSet<String>) -> Vec<Loss> {
     if unset.is_empty() {
         return Vec::new();
     }
-    let unset_names = show::listed(&Vec::from_iter(unset.iter().cloned()), NAMES_MAX);
+    let unset_names = show::listed(&unset.iter().cloned().collect::<Vec<_>>(), NAMES_MAX);
     let mut losses = Vec::new();
     for (before, after) in change.services() {
         let next_values = variables(after);

@@ -15,7 +15,11 @@ pub struct ForbiddenPrivileges {
 impl fmt::Display for ForbiddenPrivileges {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         let joined = |kinds: &BTreeSet<Privilege>| {
-            Vec::from_iter(kinds.iter().map(ToString::to_string)).join(",")
+            kinds
+                .iter()
+                .map(ToString::to_string)
+                .collect::<Vec<_>>()
+                .join(",")
         };
         write!(
             out,
@@ -33,10 +37,8 @@ pub(super) fn forbidden(
     after: &ServiceSpec,
 ) -> Option<ForbiddenPrivileges> {
     let list = |spec: &ServiceSpec| spec.task.container.options.privileges.list();
-    let (allowed, held) = (
-        &state.access().settings.privileges,
-        before.map(list).unwrap_or_default(),
-    );
+    let allowed = &state.access().settings.privileges;
+    let held = before.map(list).unwrap_or_default();
     let kinds: BTreeSet<_> = list(after)
         .into_iter()
         .filter(|one| !allowed.contains(&one.0) && !held.contains(one))

@@ -88,7 +88,8 @@ pub(super) fn apply(
                 .get_mut(id)
                 .filter(|code| code.kind == TokenKind::LoginCode && !code.is_expired(stamp.at));
             let code = code.ok_or(AccessError::LinkUsed)?;
-            (code.kind, code.hash) = (TokenKind::Session, *hash);
+            code.kind = TokenKind::Session;
+            code.hash = *hash;
             let length = code
                 .session_length
                 .unwrap_or(SESSION_VALIDITY)
@@ -193,7 +194,8 @@ fn configure(
         });
     }
     if let Some(allowed) = allowed {
-        (settings.allowed, touched.ingress) = (allowed, true);
+        settings.allowed = allowed;
+        touched.ingress = true;
     }
     if let Some(max) = session_max {
         settings.session_max = session_max;
@@ -227,10 +229,8 @@ fn check_room(what: &str, count: usize, max: usize) -> Result<(), AccessError> {
 }
 
 fn check_settings(state: &State, port: Option<u16>, host: Option<&str>) -> Result<(), AccessError> {
-    let (host, of_routes) = (
-        host.filter(|host| !host.is_empty()),
-        state.routing().settings.proxy.ports(),
-    );
+    let host = host.filter(|host| !host.is_empty());
+    let of_routes = state.routing().settings.proxy.ports();
     if let Some(port) = port.filter(|port| of_routes.contains(port)) {
         return Err(AccessError::PortTaken(port));
     }

@@ -90,7 +90,8 @@ pub(super) fn apply(
                         .with("records", listed(&status.records)),
                 );
             }
-            (row.version, row.status) = (stamp.version(), *status.clone());
+            row.version = stamp.version();
+            row.status = *status.clone();
         }
         DnsCommand::PutChallenge(record, user) => {
             dns.zones
@@ -112,9 +113,13 @@ fn check_room<T>(known: &BTreeMap<String, T>, name: &str) -> Result<(), RoutingE
 }
 
 fn start_anew(row: &mut PublicAddress, stamp: EntryStamp) {
-    (row.version, row.spec_version) = (stamp.version(), stamp.version());
+    row.version = stamp.version();
+    row.spec_version = stamp.version();
     let status = &mut row.status;
-    (status.health, status.is_written, status.fault, status.stale) = (None, false, None, None);
+    status.health = None;
+    status.is_written = false;
+    status.fault = None;
+    status.stale = None;
 }
 
 fn put_zone(state: &mut State, stamp: EntryStamp, zone: &DnsZone) -> Result<(), RoutingError> {
@@ -139,7 +144,8 @@ fn put_zone(state: &mut State, stamp: EntryStamp, zone: &DnsZone) -> Result<(), 
         .filter(|row| row.backoff.is_some())
         .map(Arc::make_mut)
     {
-        (row.version, row.backoff) = (stamp.version(), None);
+        row.version = stamp.version();
+        row.backoff = None;
     }
     Ok(())
 }

@@ -337,10 +337,8 @@ fn bind_volumes(
     touched: &mut TouchedObjects,
 ) -> Result<(), Rejection> {
     let task = row(state, stamp, id, made_for)?;
-    let (service, node) = (
-        task.service_name.clone(),
-        task.node_id.ok_or(Rejection::NotForward)?,
-    );
+    let service = task.service_name.clone();
+    let node = task.node_id.ok_or(Rejection::NotForward)?;
     volume::check_bindings(state, node, volumes)?;
     volume::bind(state, stamp, &service, node, volumes, touched);
     Ok(())

@@ -149,7 +149,8 @@ pub(super) fn remove(
 }
 
 pub(super) fn check_unused(state: &State, file: &StoredFile) -> Result<(), Rejection> {
-    let (kind, name) = (file.spec.kind, file.spec.name.clone());
+    let kind = file.spec.kind;
+    let name = file.spec.name.clone();
     let mut stores = state.operations().stores.values();
     if let Some(store) =
         stores.find(|store| kind == FileKind::Secret && store.credentials.as_ref() == Some(&name))
@@ -247,14 +248,16 @@ pub(super) fn pinned<'a>(
         let has_placeholders = file.is_some_and(|file| file.spec.has_placeholders);
         if (mount.pin, mount.has_placeholders) != (pin, has_placeholders) {
             let mount = &mut pinned.to_mut().task.container.files[place];
-            (mount.pin, mount.has_placeholders) = (pin, has_placeholders);
+            mount.pin = pin;
+            mount.has_placeholders = has_placeholders;
         }
     }
     Ok(pinned)
 }
 
 fn pin(state: &State, mount: &FileMount) -> Result<FilePin, Rejection> {
-    let (kind, name) = (mount.kind, || mount.name.clone());
+    let kind = mount.kind;
+    let name = || mount.name.clone();
     let Some(pin) = mount.pin else {
         let file = state.file_named(kind, &mount.name);
         let file = file.ok_or_else(|| Rejection::NoFileNamed { kind, name: name() })?;

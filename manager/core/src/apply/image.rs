@@ -41,7 +41,8 @@ pub(super) fn apply(
             state.images = Arc::new(images::unused::pruned(state, *scope))
         }
         ImageCommand::Remove { names } => {
-            let (users, mut kept) = (images::users(state), state.images().to_vec());
+            let users = images::users(state);
+            let mut kept = state.images().to_vec();
             for name in names {
                 let tag = pin::full_tag(name);
                 let removed: Vec<_> = kept.extract_if(.., |image| image.name == tag).collect();
@@ -70,8 +71,10 @@ pub(super) fn apply(
 }
 
 fn after_push(state: &State, pushed: &ClusterImage) -> Result<Vec<ClusterImage>, ImageError> {
-    let (users, mut kept, mut newer, mut namesakes) =
-        (images::users(state), vec![pushed.clone()], 0, 0);
+    let users = images::users(state);
+    let mut kept = vec![pushed.clone()];
+    let mut newer = 0;
+    let mut namesakes = 0;
     let mut dropped = std::collections::BTreeSet::new();
     for image in state.images().iter().rev().filter(|image| {
         (&image.name, &image.digest, &image.copy_of)

@@ -44,7 +44,9 @@ pub(super) fn apply(
             if *version == rotation.version =>
         {
             check_original(state)?;
-            (*offered, rotation.version, touched.orders) = (Some(*key), stamp.version(), true);
+            *offered = Some(*key);
+            rotation.version = stamp.version();
+            touched.orders = true;
             holders.clear();
         }
         (
@@ -155,8 +157,10 @@ fn complete(
             keys.had_local_root |= routing.local_root.take().is_some();
             for (host, row) in &mut routing.managed {
                 let row = Arc::make_mut(row);
-                (row.version, row.renew_at, row.backoff, row.order) =
-                    (stamp.version(), Timestamp::EPOCH, None, None);
+                row.version = stamp.version();
+                row.renew_at = Timestamp::EPOCH;
+                row.backoff = None;
+                row.order = None;
                 let former = row.issued.clone().map(|issued| (host.clone(), issued));
                 keys.certificates
                     .extend(former.filter(|former| !keys.certificates.contains(former)));
@@ -241,12 +245,11 @@ pub(crate) fn note_departure(state: &mut State, node: &Node, version: Version, a
     if is_manager {
         // A session without a token is named USER@HOST. One whose host is in doubt ends, too.
         let suffix = |node: &Node| Some(format!("@{}", node.description.as_ref()?.hostname));
-        let others = Vec::from_iter(
-            state
-                .managers()
-                .filter_map(suffix)
-                .filter(|other| Some(other) != suffix(node).as_ref()),
-        );
+        let others: Vec<_> = state
+            .managers()
+            .filter_map(suffix)
+            .filter(|other| Some(other) != suffix(node).as_ref())
+            .collect();
         Arc::make_mut(&mut state.access).tokens.retain(|_, token| {
             token.kind == TokenKind::Token
                 || token.parent.is_some()

@@ -104,7 +104,8 @@ pub(super) fn take(
     grants: &[AddressGrant],
     touched: &mut TouchedObjects,
 ) -> Result<Vec<NetworkAddress>, Rejection> {
-    let (mut joined, mut vacated) = (Vec::new(), BTreeSet::new());
+    let mut joined = Vec::new();
+    let mut vacated = BTreeSet::new();
     for grant in grants {
         let network = state
             .network(grant.network_id)

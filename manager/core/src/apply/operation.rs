@@ -46,8 +46,9 @@ pub(super) fn apply(
             total_bytes,
         } => {
             let row = active_mut(state, *id)?;
-            (row.done_bytes, row.total_bytes, row.progress_at) =
-                (*done_bytes, *total_bytes, stamp.at);
+            row.done_bytes = *done_bytes;
+            row.total_bytes = *total_bytes;
+            row.progress_at = stamp.at;
         }
         OperationCommand::Fail { id, failure } => {
             let row = active_mut(state, *id)?.clone();
@@ -254,8 +255,11 @@ fn advance(
     if *next == OperationStep::Clean {
         drop(service::remove(state, stamp, row.run_id(), touched));
     }
-    (row.step, row.step_at, row.deadline) = (*next, stamp.at, stamp.at + next.timeout());
-    (row.done_bytes, row.total_bytes) = (0, 0);
+    row.step = *next;
+    row.step_at = stamp.at;
+    row.deadline = stamp.at + next.timeout();
+    row.done_bytes = 0;
+    row.total_bytes = 0;
     if *next == OperationStep::FinalCopy && row.output.is_direct {
         row.deadline = stamp.at + OperationStep::Upload.timeout();
     }
@@ -283,7 +287,8 @@ fn replace_volumes(
     row: &VolumeOperation,
     touched: &mut TouchedObjects,
 ) {
-    let (target, bits) = (row.spec.target(), row.spec.id.bits());
+    let target = row.spec.target();
+    let bits = row.spec.id.bits();
     if target.is_none() {
         return;
     }
@@ -390,13 +395,15 @@ fn finish(
     } else {
         (OperationStep::Done, Action::Complete)
     };
-    (row.failure, row.output.key) = (failure, None);
+    row.failure = failure;
+    row.output.key = None;
     row.output
         .others
         .iter_mut()
         .for_each(|other| other.key = None);
     stores::note_result(state, &row);
-    (row.step, row.step_at) = (step, at);
+    row.step = step;
+    row.step_at = at;
     events::of_operation(state, &row, action, &mut touched.events);
     let operations = state.operations_mut();
     operations.active.retain(|one| one.spec.id != row.spec.id);

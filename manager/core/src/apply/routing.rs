@@ -101,7 +101,9 @@ pub(super) fn apply(
         }
         RoutingCommand::Renew { host } => {
             let row = Arc::make_mut(routing.managed.entry(host.clone()).or_default());
-            (row.version, row.renew_at, row.backoff) = (stamp.version(), Timestamp::EPOCH, None);
+            row.version = stamp.version();
+            row.renew_at = Timestamp::EPOCH;
+            row.backoff = None;
         }
         RoutingCommand::AddOwn(certificate) => {
             let name = certificate.names.first().cloned().unwrap_or_default();
@@ -176,7 +178,9 @@ fn configure(
     // The change may be the fix for failed orders.
     if before.acme != settings.acme || before.proxy.ports() != settings.proxy.ports() {
         for row in routing.managed.values_mut().map(Arc::make_mut) {
-            (row.version, row.failures, row.backoff) = (stamp.version(), 0, None);
+            row.version = stamp.version();
+            row.failures = 0;
+            row.backoff = None;
             row.order.take_if(|_| is_other_account);
         }
     }
@@ -198,17 +202,20 @@ fn judge(
             rollout.hold.is_none() || matches!(verdict, AnalysisState::Failed(_))
         })
         .ok_or(RoutingError::Changed)?;
-    let (mut after, mut rollout) = (before.clone(), rollout.clone());
+    let mut after = before.clone();
+    let mut rollout = rollout.clone();
     if rollout.hold.is_some() {
         // The planner acts only on a running rollout.
         rollout = super::service::taken_up_again(&rollout, stamp.at);
     }
     if let AnalysisState::Passed(figures) = verdict {
-        (rollout.trust, rollout.progressed_at) = (RolloutConfidence::Promoted, stamp.at);
+        rollout.trust = RolloutConfidence::Promoted;
+        rollout.progressed_at = stamp.at;
         rollout.message = format!("promoted: {figures}");
     }
     rollout.analysis = Some(verdict.clone());
-    (after.version, after.rollout) = (stamp.version(), Some(Box::new(rollout)));
+    after.version = stamp.version();
+    after.rollout = Some(Box::new(rollout));
     touched.service(Some(before), Some(&after));
     state.put_service(after);
     Ok(())

@@ -59,13 +59,11 @@ pub(super) fn apply(
         version: stamp.version(),
         ..before.clone()
     };
-    let (hook_id, pending) = (
-        single::hook_id(&before),
-        after
-            .rollout
-            .as_deref_mut()
-            .filter(|rollout| rollout.hook == Some(HookState::Pending)),
-    );
+    let hook_id = single::hook_id(&before);
+    let pending = after
+        .rollout
+        .as_deref_mut()
+        .filter(|rollout| rollout.hook == Some(HookState::Pending));
     match command {
         RunCommand::StartHook => {
             let rollout = pending
@@ -86,8 +84,8 @@ pub(super) fn apply(
         RunCommand::FinishHook { run, error, task } => {
             retire_hook(state, stamp, id, *run, touched)?;
             if let Some(rollout) = pending.filter(|_| *run == hook_id) {
-                (rollout.hook, rollout.progressed_at) =
-                    (error.clone().map(HookState::Failed), stamp.at);
+                rollout.hook = error.clone().map(HookState::Failed);
+                rollout.progressed_at = stamp.at;
                 rollout.failures.extend(task.clone());
                 if rollout.state.is_moving() {
                     rollout.message = error.clone().unwrap_or_else(|| {
@@ -106,13 +104,15 @@ pub(super) fn apply(
             {
                 return Err(RunError::Stale.into());
             }
-            (schedule.cursor, schedule.moved_at) = (Some(cursor.clone()), *at);
+            schedule.cursor = Some(cursor.clone());
+            schedule.moved_at = *at;
         }
         RunCommand::SetPaused(is_paused) => {
             let schedule = schedule_of(&mut after)?;
             if schedule.is_paused != *is_paused {
-                (schedule.is_paused, schedule.cursor, schedule.moved_at) =
-                    (*is_paused, None, stamp.at);
+                schedule.is_paused = *is_paused;
+                schedule.cursor = None;
+                schedule.moved_at = stamp.at;
             }
         }
         RunCommand::Finish {
@@ -213,11 +213,10 @@ fn start(
         .runs
         .schedule()
         .map_or(OverlapPolicy::Skip, |settings| settings.overlap);
-    let (name, since) = (
-        service.spec.name.clone(),
-        TemplateVersion(stamp.position.index),
-    );
-    let (schedule, due) = (advance(service, due, at)?, due.map(|run| run.due));
+    let name = service.spec.name.clone();
+    let since = TemplateVersion(stamp.position.index);
+    let schedule = advance(service, due, at)?;
+    let due = due.map(|run| run.due);
     match overlap {
         _ if schedule.running().is_none() => {}
         OverlapPolicy::Replace => finish(
@@ -241,7 +240,8 @@ fn start(
     schedule.unfinished.clear();
     service.template_version = since;
     if let Some(run) = service.run.as_mut().map(Arc::make_mut) {
-        (run.since, run.started_at) = (since, stamp.at);
+        run.since = since;
+        run.started_at = stamp.at;
         run.completed.clear();
     }
     Ok(())
@@ -262,7 +262,9 @@ fn finish(schedule: &mut ScheduleState, result: RunResult, detail: &str, at: Tim
         .iter_mut()
         .filter(|run| run.result == RunResult::Running)
     {
-        (run.result, run.detail, run.finished_at) = (result, detail.to_owned(), Some(at));
+        run.result = result;
+        run.detail = detail.to_owned();
+        run.finished_at = Some(at);
     }
 }
 
@@ -273,10 +275,8 @@ fn record(
     at: Timestamp,
     started: Result<TemplateVersion, (RunResult, &str)>,
 ) {
-    let (records, (result, detail)) = (
-        &mut schedule.records,
-        started.err().unwrap_or((RunResult::Running, "")),
-    );
+    let records = &mut schedule.records;
+    let (result, detail) = started.err().unwrap_or((RunResult::Running, ""));
     let number = records.last().map_or(1, |last| last.number + 1);
     records.pop_if(|last| last.since.is_none() && started.is_err());
     records.push(RunRecord {

@@ -61,7 +61,8 @@ pub(super) fn apply(
                 .as_ref()
                 .filter(|_| !row.is_rolling_back())
                 .is_some_and(|schedule| {
-                    let (mut row, failure) = (row.clone(), failure.clone());
+                    let mut row = row.clone();
+                    let failure = failure.clone();
                     row.deployment.baseline = release::undoing(state, &row).map(Arc::new);
                     contents::update(state, &mut row, &[]);
                     set_status(&mut row, RevisionStatus::RollingBack, failure);
@@ -158,9 +159,11 @@ fn atomically<T>(
     touched: &mut TouchedObjects,
     change: impl FnOnce(&mut State, &mut TouchedObjects) -> Result<T, Rejection>,
 ) -> Result<T, Rejection> {
-    let (mut draft, mut marked) = (state.clone(), touched.clone());
+    let mut draft = state.clone();
+    let mut marked = touched.clone();
     let result = change(&mut draft, &mut marked)?;
-    (*state, *touched) = (draft, marked);
+    *state = draft;
+    *touched = marked;
     Ok(result)
 }
 

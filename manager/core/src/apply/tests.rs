@@ -325,7 +325,8 @@ fn a_rollback_of_the_planner_gives_the_failed_spec_up() {
         target: first,
         ..*log.web().rollout.clone().expect("a rollout")
     };
-    let (version, rollout) = (log.web().version, Box::new(record));
+    let version = log.web().version;
+    let rollout = Box::new(record);
     let action = Action::StartRollback {
         service_id: WEB,
         version,
@@ -411,7 +412,8 @@ fn a_stale_action_is_left_out_alone() {
             stale
         }
     );
-    let (version, changed) = (Version(log.index - 1), Some(Rejection::TaskChanged));
+    let version = Version(log.index - 1);
+    let changed = Some(Rejection::TaskChanged);
     assert_eq!(
         log.execute(Action::SetWaiting {
             id: TASK,

@@ -130,10 +130,8 @@ impl TouchedObjects {
         if !before.zip(after).is_some_and(is_same) {
             self.dirty.add_slot(service_id, slot);
         }
-        let (old_part, new_part) = (
-            before.and_then(assign::changeable_part),
-            after.and_then(assign::changeable_part),
-        );
+        let old_part = before.and_then(assign::changeable_part);
+        let new_part = after.and_then(assign::changeable_part);
         if old_part != new_part {
             self.nodes.extend(
                 [old_part, new_part]

@@ -28,8 +28,8 @@ pub(super) fn apply(
         }
         VolumeCommand::Begin | VolumeCommand::Confirm => {
             let volumes = state.volumes_mut();
-            (volumes.is_unconfirmed, volumes.confirmed) =
-                (*command == VolumeCommand::Begin, stamp.version());
+            volumes.is_unconfirmed = *command == VolumeCommand::Begin;
+            volumes.confirmed = stamp.version();
             touch_all(state, touched);
         }
         VolumeCommand::Accept { names } => {
@@ -505,7 +505,7 @@ fn note_written_copies(state: &mut State, task: &Task) {
                     && (task.fence.0 > volume.since.0 || task.holds_resources())
             })
     });
-    for name in Vec::from_iter(written.map(|one| one.name.into_owned())) {
+    for name in written.map(|one| one.name.into_owned()).collect::<Vec<_>>() {
         for copy in &mut state.operations_mut().left_behind {
             copy.is_written |= copy.name == name && Some(copy.node) == task.node_id;
         }

@@ -162,7 +162,11 @@ fn member_names(state: &State, service: ServiceId) -> Vec<String> {
         .tasks_of_service(service)
         .filter(|task| task.desired <= DesiredState::Running);
     let names = wanted.filter_map(|task| task_names(state, task).pop());
-    BTreeSet::from_iter(names).into_iter().collect()
+    names
+        .into_iter()
+        .collect::<BTreeSet<_>>()
+        .into_iter()
+        .collect()
 }
 
 /// Returns whether the task takes connections while no task of its service is ready.
@@ -353,7 +357,8 @@ type Stack<'s> = Option<&'s String>;
 pub(crate) fn service_network_part(
     service: &Service,
 ) -> Option<(&[NetworkAttachment], &[NetworkAddress], Stack<'_>)> {
-    let (networks, addresses) = (&service.spec.task.networks, &service.virtual_addresses);
+    let networks = &service.spec.task.networks;
+    let addresses = &service.virtual_addresses;
     let is_in_any = !networks.is_empty() || !addresses.is_empty();
     is_in_any.then(|| {
         (

@@ -15,7 +15,7 @@ impl Change {
             ObjectKind::Network => format!("network {}: {}", one.name, describe(one)),
             ObjectKind::File(kind) => format!("{kind} {}: {}", one.name, describe(one)),
         });
-        Vec::from_iter(parts).join("; ")
+        parts.into_iter().collect::<Vec<_>>().join("; ")
     }
 }
 
@@ -54,7 +54,8 @@ fn image(spec: &ServiceSpec) -> String {
 /// Returns the fields that differ, by their keys in a Compose file.
 fn fields(before: &ServiceSpec, after: &ServiceSpec) -> Vec<String> {
     let mut found = Vec::new();
-    let (old, new) = (image(before), image(after));
+    let old = image(before);
+    let new = image(after);
     if old != new {
         found.push(format!("image {old} -> {new}"));
     }

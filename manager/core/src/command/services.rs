@@ -42,7 +42,8 @@ fn has_networking(spec: &ServiceSpec) -> bool {
 /// Returns whether the previous release rejects this spec. If it got one through the log, it would
 /// pass the placeholders to the engine unexpanded.
 fn has_swarms_meanings(spec: &ServiceSpec) -> bool {
-    let (container, constraints) = (&spec.task.container, &spec.task.placement.constraints);
+    let container = &spec.task.container;
+    let constraints = &spec.task.placement.constraints;
     placeholder::are_in_names(container)
         || container.env.iter().any(|variable| !variable.contains('='))
         || constraints

@@ -183,7 +183,8 @@ pub(crate) fn of_network(
                 let containers = network.containers.iter();
                 containers.map(|other| other.container.id.clone()).collect()
             };
-            let (old, now) = (containers(old), containers(new));
+            let old = containers(old);
+            let now = containers(new);
             let joined = now.difference(&old).map(|id| (id, Action::Connect));
             let left = old.difference(&now).map(|id| (id, Action::Disconnect));
             let both = joined.chain(left);

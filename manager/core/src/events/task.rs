@@ -35,7 +35,8 @@ pub(crate) fn of_task(
         }
         Some(_) => {}
     }
-    let (waited, waits) = (before.and_then(blocked), blocked(task));
+    let waited = before.and_then(blocked);
+    let waits = blocked(task);
     if let Some(waiting) = waits
         && !waited.is_some_and(|waited| is_same_wait(waited, waiting))
     {

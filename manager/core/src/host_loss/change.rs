@@ -238,21 +238,23 @@ pub fn admit(
     let failing = gaps
         .iter()
         .filter(|(_, gap)| gap.outcome >= Outcome::Overloads);
-    let errors = Vec::from_iter(failing.filter_map(|(name, gap)| {
-        let (effect, next_step) = match changes.get(name.as_str()) {
-            Some(ChangeKind::Repair) => return None,
-            Some(ChangeKind::Reduction | ChangeKind::Other) => {
-                (gap.effect.describe(before.now).0, next_step(gap))
-            }
-            None if has_repair => return None,
-            // The cause could show the caller details of another stack.
-            None => (format!("no room is left for service {name}"), MAKE_ROOM),
-        };
-        Some(LossError {
-            reason: format!("without node {}, {effect}", gap.node),
-            next_step: next_step.to_owned(),
+    let errors: Vec<_> = failing
+        .filter_map(|(name, gap)| {
+            let (effect, next_step) = match changes.get(name.as_str()) {
+                Some(ChangeKind::Repair) => return None,
+                Some(ChangeKind::Reduction | ChangeKind::Other) => {
+                    (gap.effect.describe(before.now).0, next_step(gap))
+                }
+                None if has_repair => return None,
+                // The cause could show the caller details of another stack.
+                None => (format!("no room is left for service {name}"), MAKE_ROOM),
+            };
+            Some(LossError {
+                reason: format!("without node {}, {effect}", gap.node),
+                next_step: next_step.to_owned(),
+            })
         })
-    }));
+        .collect();
     if errors.is_empty() {
         Ok(sentences(&gaps))
     } else {
@@ -314,7 +316,7 @@ fn sentences(gaps: &BTreeMap<String, LossGap>) -> Vec<String> {
     ];
     let sentences = ways.into_iter().filter_map(|(outcome, verb)| {
         let worse = gaps.iter().filter(|(_, gap)| gap.outcome == outcome);
-        let names = Vec::from_iter(worse.map(|(name, _)| format!("service {name}")));
+        let names: Vec<_> = worse.map(|(name, _)| format!("service {name}")).collect();
         (!names.is_empty()).then(|| {
             let names = show::listed(&names, NAMES_MAX);
             format!(

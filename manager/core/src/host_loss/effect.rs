@@ -163,7 +163,7 @@ impl LossEffect {
             .into_iter()
             .chain(reason);
         (
-            Vec::from_iter(parts).join(": "),
+            parts.into_iter().collect::<Vec<_>>().join(": "),
             next.flatten().filter(|_| !self.may_stop),
         )
     }

@@ -69,11 +69,10 @@ pub(super) fn effects(
         .iter()
         .flat_map(|node| state.tasks_of_node(*node))
         .chain(waiting);
-    let hit = BTreeSet::from_iter(
-        tasks
-            .filter(|task| task.is_active())
-            .map(|task| task.service_id),
-    );
+    let hit: BTreeSet<_> = tasks
+        .filter(|task| task.is_active())
+        .map(|task| task.service_id)
+        .collect();
     let down: Down = before
         .liveness
         .all_down()
@@ -160,7 +159,7 @@ fn home(state: &State, task: &Task) -> Option<NodeId> {
 }
 
 fn slot_count<'t>(tasks: impl Iterator<Item = &'t Task>) -> u32 {
-    let slots = BTreeSet::from_iter(tasks.map(|task| task.slot));
+    let slots: BTreeSet<_> = tasks.map(|task| task.slot).collect();
     slots.len().try_into().unwrap_or(u32::MAX)
 }
 
@@ -196,7 +195,8 @@ impl<'a> LossComparison<'a> {
                 && has_started(task)
         };
         // Otherwise a node without the image may pull it, or its rejection may be the last attempt.
-        let (pin, restart) = (&service.spec.task.container.pin, &service.spec.task.restart);
+        let pin = &service.spec.task.container.pin;
+        let restart = &service.spec.task.restart;
         let is_skipped = matches!(pin, Some(ImagePin::LocalId(_) | ImagePin::Cluster(_)))
             && (restart.condition != RestartCondition::None || service.spec.task.is_lenient)
             && restart.max_attempts.is_none();
@@ -216,11 +216,13 @@ impl<'a> LossComparison<'a> {
         let lacking = queried.filter(|node| {
             !self.down.contains(node) && self.gets_image(service, *node) == Some(false)
         });
-        let constraints = Vec::from_iter(lacking.map(|node| Constraint {
-            field: NodeField::Id,
-            comparison: Comparison::NotEqual,
-            value: node.to_string(),
-        }));
+        let constraints: Vec<_> = lacking
+            .map(|node| Constraint {
+                field: NodeField::Id,
+                comparison: Comparison::NotEqual,
+                value: node.to_string(),
+            })
+            .collect();
         (!constraints.is_empty() && !service.spec.mode.is_global()).then(|| {
             let mut service = service.clone();
             Arc::make_mut(&mut service.template)
@@ -289,10 +291,8 @@ impl<'a> LossComparison<'a> {
             .filter(|task| is_serving(task, &self.down));
         let (kept, mut new): (Vec<_>, Vec<_>) = serving.partition(|task| is_kept(task));
         new.retain(|task| is_replaced(task));
-        let (before, after) = (
-            self.replicas(service),
-            slot_count(kept.iter().chain(&new).copied()),
-        );
+        let before = self.replicas(service);
+        let after = slot_count(kept.iter().chain(&new).copied());
         // A member that restarts without its files has no vote. Without a check, they are more likely a cache.
         let checks = &service.spec.task.container.checks;
         let has_check = checks.primary.is_some() || checks.ready.is_some();
@@ -322,7 +322,7 @@ impl<'a> LossComparison<'a> {
             };
             (outcome, local_data(later, &new).map(LossCause::OtherFiles))
         };
-        let targets = BTreeSet::from_iter(new.iter().filter_map(|task| task.node_id));
+        let targets: BTreeSet<_> = new.iter().filter_map(|task| task.node_id).collect();
         let lacks_room =
             matches!(&cause, Some(LossCause::Unplaced(waiting)) if lacks_resources(waiting));
         let doubts = targets.into_iter().flat_map(|node| {
@@ -400,7 +400,8 @@ impl<'a> LossComparison<'a> {
 
     /// Returns what the service needs on the node, and what nobody has seen there.
     fn unverified(&self, service: &Service, id: NodeId) -> Option<LossCause> {
-        let (state, container) = (self.before.state, &service.spec.task.container);
+        let state = self.before.state;
+        let container = &service.spec.task.container;
         let node = || volumes::node_name(state, id);
         if self.gets_image(service, id) != Some(true) {
             return Some(LossCause::ImageUnverified {
@@ -425,7 +426,8 @@ impl<'a> LossComparison<'a> {
     }
 
     fn memory_of(&self, later: &State, id: NodeId) -> Option<Doubt> {
-        let (mut needed, mut is_complete) = (0_u64, true);
+        let mut needed = 0_u64;
+        let mut is_complete = true;
         for task in later.tasks_of_node(id).filter(|task| task.is_active()) {
             let reserved = task.template.spec.resources.reservations.memory_bytes;
             let estimate = memory::estimate(later, self.before.liveness, task.service_id);
@@ -467,9 +469,12 @@ impl<'a> LossComparison<'a> {
 
     /// Returns whether it has added any, which may have dependents too.
     fn add_dependents(&self, effects: &mut BTreeMap<&'a str, LossEffect>) -> bool {
-        let (state, mut has_added) = (self.before.state, false);
+        let state = self.before.state;
+        let mut has_added = false;
         let releases = state.stacks().filter_map(|stack| stack.last_deployed());
-        let all = BTreeMap::from_iter(releases.flat_map(|revision| &revision.release.services));
+        let all: BTreeMap<_, _> = releases
+            .flat_map(|revision| &revision.release.services)
+            .collect();
         for (&name, released) in &all {
             // An API often names only its migration, which names the database.
             let direct = released.depends_on.iter();

@@ -90,9 +90,11 @@ pub fn policies(state: &State) -> Policies {
         ))
     });
     // No command about them could be proposed before.
-    policies.extend(Vec::from_iter(
-        verifications.filter(|_| state.log_format() >= PROVENANCE),
-    ));
+    policies.extend(
+        verifications
+            .filter(|_| state.log_format() >= PROVENANCE)
+            .collect::<Vec<_>>(),
+    );
     for store in state
         .operations()
         .stores
@@ -235,7 +237,8 @@ fn scheduled(
     id: OperationId,
     subject: &BackupSubject,
 ) -> Option<OperationSpec> {
-    let (state, (policy, _)) = (view.state, policies.get(subject)?);
+    let state = view.state;
+    let (policy, _) = policies.get(subject)?;
     let part_of = |subject: &BackupSubject| {
         let cursor = state
             .operations()
@@ -316,7 +319,8 @@ pub(super) fn lacks_state(state: &State, store: &str) -> bool {
 /// Returns whether a node that is down has missed a new generation, and the store's latest state has too. That
 /// state may not even list the node with the later data.
 fn lacks_supersession(view: ClusterView<'_>, store: &str) -> bool {
-    let (state, subject) = (view.state, BackupSubject::State(store.to_owned()));
+    let state = view.state;
+    let subject = BackupSubject::State(store.to_owned());
     let record = state.operations().record(&subject);
     // The record stays outdated during a deployment.
     record.is_some_and(|record| record.is_outdated)
@@ -387,11 +391,10 @@ pub fn due(view: ClusterView<'_>, ids: &mut dyn IdSource) -> Vec<OperationComman
         .active
         .iter()
         .filter(|row| crate::members::check_next_step(state, Some(view), row).is_ok());
-    let mut disturbed = BTreeSet::from_iter(
-        working
-            .clone()
-            .flat_map(|row| crate::members::with_volumes(state, row.reader(), &row.spec.volumes)),
-    );
+    let mut disturbed: BTreeSet<_> = working
+        .clone()
+        .flat_map(|row| crate::members::with_volumes(state, row.reader(), &row.spec.volumes))
+        .collect();
     let mut busy: BTreeSet<NodeId> = working.filter_map(node_of).collect();
     let all: BTreeSet<_> = operations
         .records()
@@ -399,14 +402,12 @@ pub fn due(view: ClusterView<'_>, ids: &mut dyn IdSource) -> Vec<OperationComman
         .chain(policies.keys().cloned())
         .collect();
     let cursor_of = |subject: &BackupSubject| operations.record(subject)?.cursor.as_ref();
-    let mut all = Vec::from_iter(all);
+    let mut all: Vec<_> = all.into_iter().collect();
     all.sort_by_key(|subject| cursor_of(subject).map(|cursor| cursor.next));
     let mut commands = backup_settings::changes(state);
     for subject in all {
-        let (policy, cursor) = (
-            policies.get(&subject).map(|(policy, _)| policy),
-            cursor_of(&subject),
-        );
+        let policy = policies.get(&subject).map(|(policy, _)| policy);
+        let cursor = cursor_of(&subject);
         let schedule = policy.and_then(|policy| policy.schedule.as_ref());
         let is_ahead = |cursor: &ScheduleCursor| {
             ScheduleCursor::new(&cursor.schedule, now + CLOCK_STEP_MAX).next < cursor.next

@@ -60,7 +60,8 @@ pub fn next(
     reader: &JobReport,
     writer: &JobReport,
 ) -> Option<OperationCommand> {
-    let (id, step) = (row.spec.id, row.step);
+    let id = row.spec.id;
+    let step = row.step;
     let fail = |failure| Some(OperationCommand::Fail { id, failure });
     if let Some(failure) = writer
         .failure

@@ -64,13 +64,11 @@ fn connected(state: &State, name: &str, accepts: impl Fn(&str) -> bool) -> Vec<S
             let mounted = volumes::of_slot(state, service, &service.template, slot);
             let written =
                 mounted.filter(|one| one.mount.is_exclusive() && one.pinning != Pinning::Never);
-            Vec::from_iter(written.map(|one| one.name.into_owned()))
+            written.map(|one| one.name.into_owned()).collect::<Vec<_>>()
         })
     });
-    let (mut slots, mut group) = (
-        Vec::from_iter(slots.filter(|names| names.len() > 1)),
-        vec![name.to_owned()],
-    );
+    let mut slots: Vec<_> = slots.filter(|names| names.len() > 1).collect();
+    let mut group = vec![name.to_owned()];
     while let Some(at) = slots
         .iter()
         .position(|names| names.iter().any(|one| group.contains(one)))

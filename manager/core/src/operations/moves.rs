@@ -171,9 +171,11 @@ impl<'a> VolumeGroup<'a> {
     /// one with few tasks of the same services, then one with few tasks.
     pub fn targets(&self, view: ClusterView<'_>) -> Result<Vec<NodeId>, OperationError> {
         self.check_not_held()?;
-        let (state, name) = (view.state, self.name());
+        let state = view.state;
+        let name = self.name();
         let own = state.volumes().get(&name).and_then(|volume| volume.node);
-        let (mut fitting, mut reasons) = (Vec::new(), Vec::new());
+        let mut fitting = Vec::new();
+        let mut reasons = Vec::new();
         for node in state
             .nodes()
             .map(|node| node.id)
@@ -322,7 +324,8 @@ pub fn check_storage(
 }
 
 fn check_source(state: &State, spec: &OperationSpec, name: &str) -> Result<(), OperationError> {
-    let (known, owned) = (state.volumes(), name.to_owned());
+    let known = state.volumes();
+    let owned = name.to_owned();
     let volume = known
         .get(name)
         .ok_or_else(|| OperationError::NotPinned(owned.clone()))?;
@@ -441,9 +444,8 @@ fn drain_move(
     node: NodeId,
     name: &str,
 ) -> Result<OperationSpec, (ProgressState, String)> {
-    let (state, stuck) = (view.state, |error: OperationError| {
-        (ProgressState::Stuck, error.to_string())
-    });
+    let state = view.state;
+    let stuck = |error: OperationError| (ProgressState::Stuck, error.to_string());
     if view.liveness.of(node) == NodeState::Down {
         let obstacle = VolumeObstacle::Node {
             node: node_name(state, node),
@@ -505,7 +507,7 @@ fn drain_move(
             return Err((ProgressState::Stuck, format!("its move failed: {failure}")));
         }
     }
-    let stopped = Vec::from_iter(tasks_with(state, node, &group.names));
+    let stopped: Vec<_> = tasks_with(state, node, &group.names).into_iter().collect();
     members::check_stop(state, Some(view), &stopped).map_err(|exceeded| {
         let down = view.liveness.all_down().map(|(node, _)| node).collect();
         progress::task::of_budget(state, &down, &exceeded)

@@ -97,7 +97,10 @@ pub fn latest(
     wants_files: bool,
 ) -> Result<usize, Doubt> {
     let last = backups.len().checked_sub(1).ok_or(Doubt::NoBackup)?;
-    let origins = Vec::from_iter(backups.iter().map(|backup| origin(state, name, backup)));
+    let origins: Vec<_> = backups
+        .iter()
+        .map(|backup| origin(state, name, backup))
+        .collect();
     let has_one_source = origins.iter().all(|origin| *origin == Origin::Unknown)
         && backups.iter().all(|one| one.owner == backups[last].owner);
     let wanted = [Origin::Own, Origin::EarlierVolume]

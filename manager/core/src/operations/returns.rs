@@ -44,7 +44,8 @@ pub(crate) fn failure(state: &State, row: &VolumeOperation) -> Option<OperationF
     else {
         return None;
     };
-    let (known, operations) = (state.volumes(), state.operations());
+    let known = state.volumes();
+    let operations = state.operations();
     let is_unchanged = |(name, marker): (&String, &Option<_>)| {
         let mut left = operations
             .left_behind

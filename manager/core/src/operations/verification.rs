@@ -135,7 +135,7 @@ fn service<'a>(
         mounted.peek()?;
         Some((service, mounted.any(|one| one.mount.is_exclusive())))
     });
-    let mut users = Vec::from_iter(mounts);
+    let mut users: Vec<_> = mounts.into_iter().collect();
     if let Some(named) = named {
         users.retain(|(service, _)| service.spec.name == named);
     } else if let Some(at) = users
@@ -146,7 +146,10 @@ fn service<'a>(
     } else if users.iter().any(|(_, writes)| *writes) {
         users.retain(|(_, writes)| *writes);
     }
-    let mut names = Vec::from_iter(users.iter().map(|(service, _)| service.spec.name.as_str()));
+    let mut names: Vec<_> = users
+        .iter()
+        .map(|(service, _)| service.spec.name.as_str())
+        .collect();
     names.sort_unstable();
     match (users.as_slice(), named) {
         ([(only, _)], _) => Ok(*only),
@@ -219,28 +222,35 @@ pub(crate) fn run_spec(state: &State, row: &VolumeOperation) -> Option<ServiceSp
     let OperationKind::Verification { node, service, .. } = row.spec.kind else {
         return None;
     };
-    let (of, first) = (state.service(service)?, row.spec.volumes.first()?);
-    let of_slot = |slot| Vec::from_iter(volumes::of_slot(state, of, &of.template, slot));
+    let of = state.service(service)?;
+    let first = row.spec.volumes.first()?;
+    let of_slot = |slot| {
+        volumes::of_slot(state, of, &of.template, slot)
+            .into_iter()
+            .collect::<Vec<_>>()
+    };
     let mounted = volumes::distinct_slots(of)
         .map(of_slot)
         .find(|all| all.iter().any(|one| one.name == *first))?;
     let mut spec = single::spec(state, of, row.run_id(), RunKind::Verification);
-    let (task, original) = (&mut spec.task, &of.spec.task.container);
+    let task = &mut spec.task;
+    let original = &of.spec.task.container;
     task.networks.clear();
-    task.placement.constraints = Vec::from_iter(parse::constraint(&format!("node.id=={node}")));
+    task.placement.constraints = parse::constraint(&format!("node.id=={node}"))
+        .into_iter()
+        .collect::<Vec<_>>();
     let container = &mut task.container;
     container
         .labels
         .insert(VERIFICATION_LABEL.to_owned(), row.spec.id.to_string());
-    (container.health, container.health_timing) = (original.health.clone(), original.health_timing);
-    (container.hostname, container.stop_signal) =
-        (original.hostname.clone(), Some("SIGKILL".to_owned()));
+    container.health = original.health.clone();
+    container.health_timing = original.health_timing;
+    container.hostname = original.hostname.clone();
+    container.stop_signal = Some("SIGKILL".to_owned());
     let options = &mut container.options;
-    (
-        options.host_network,
-        options.privileges.host_pid,
-        options.privileges.host_ipc,
-    ) = (false, false, false);
+    options.host_network = false;
+    options.privileges.host_pid = false;
+    options.privileges.host_ipc = false;
     options.privileges.is_privileged = false;
     options.network_of = None;
     options.privileges.resources.clear();
@@ -249,7 +259,8 @@ pub(crate) fn run_spec(state: &State, row: &VolumeOperation) -> Option<ServiceSp
     container
         .files
         .retain(|file| file.layout != FileLayout::Seed);
-    let (scratch, repositories) = (scratch_names(&row.spec), row.repositories());
+    let scratch = scratch_names(&row.spec);
+    let repositories = row.repositories();
     let mut scopes = Vec::new();
     for mount in std::mem::take(&mut container.mounts) {
         let name = mounted
@@ -445,7 +456,8 @@ mod tests {
     #[test]
     fn a_run_keeps_only_mounts_that_lead_to_no_other_task() {
         let bind = |text: &str| parse::mount(&format!("type=bind,source={text}")).expect("valid");
-        let (mut state, mut service) = (State::default(), fixture::service(1));
+        let mut state = State::default();
+        let mut service = fixture::service(1);
         service.spec.task.container.mounts = vec![bind("/srv/db,target=/data")];
         state.put_service(service);
         for (mount, expected) in [
@@ -485,12 +497,15 @@ mod tests {
             ("/srv/app:/opt/app /scratch:/opt", "/opt/app/data"),
             ("/srv/application:/app", ""),
         ] {
-            let mounts = Vec::from_iter(binds.split(' ').map(|bind| {
-                let text = format!("type=bind,source={},ro", bind.replace(':', ",target="));
-                parse::mount(&text).expect("valid")
-            }));
+            let mounts: Vec<_> = binds
+                .split(' ')
+                .map(|bind| {
+                    let text = format!("type=bind,source={},ro", bind.replace(':', ",target="));
+                    parse::mount(&text).expect("valid")
+                })
+                .collect();
             let found = covers(&mounts, &written.clone().into());
-            let targets = Vec::from_iter(found.iter().map(|one| one.target.as_str()));
+            let targets: Vec<_> = found.iter().map(|one| one.target.as_str()).collect();
             assert_eq!(targets.join(" "), expected, "{binds}");
         }
     }

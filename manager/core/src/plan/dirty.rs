@@ -204,7 +204,8 @@ mod tests {
 
     #[test]
     fn terminated_tasks_on_a_drained_node_do_not_join_the_slots() {
-        let (mut drained, other) = (fixture::node(1), fixture::node(2));
+        let mut drained = fixture::node(1);
+        let other = fixture::node(2);
         drained.spec.availability = Availability::Drain;
         let service = fixture::service(1);
         let mut terminated = fixture::task(1, &service, 1, &drained);

@@ -202,7 +202,9 @@ impl<'a> Draft<'a> {
     ) {
         if let Some(task) = self.row(id) {
             change(task);
-            let (service, slot, version) = (task.service_id, task.slot, task.version);
+            let service = task.service_id;
+            let slot = task.slot;
+            let version = task.version;
             self.act(service, Some(slot), action(version));
         }
     }
@@ -274,7 +276,8 @@ impl<'a> Draft<'a> {
             }
             (None, Err(waiting)) => return self.explain(id, Some(waiting.clone())),
             (None, Ok((node_id, grants))) => {
-                let (node_id, grants) = (*node_id, grants.clone());
+                let node_id = *node_id;
+                let grants = grants.clone();
                 let assign = |version| Action::AssignTask {
                     id,
                     version,
@@ -385,7 +388,8 @@ impl<'a> Draft<'a> {
     }
 
     pub(crate) fn orphan(&mut self, id: TaskId) {
-        let (now, action) = (self.now, |version| Action::OrphanTask { id, version });
+        let now = self.now;
+        let action = |version| Action::OrphanTask { id, version };
         self.edit(id, action, |task| effect::orphan(task, now));
     }
 

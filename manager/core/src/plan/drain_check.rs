@@ -62,7 +62,8 @@ pub fn unplaceable_tasks(
     if liveness.of(node) == NodeState::Down {
         return Vec::new();
     }
-    let (draft, mut placer) = (Draft::new(state, now), Placer::new(state, liveness, now));
+    let draft = Draft::new(state, now);
+    let mut placer = Placer::new(state, liveness, now);
     let mut unplaceable = Vec::new();
     // These tasks move with their volumes, or wait as requested.
     let follows_volume = |task: &Task| {
@@ -173,7 +174,8 @@ mod tests {
 
     #[test]
     fn a_starting_task_waits_whether_or_not_the_planner_has_stopped_it() {
-        let (from, web) = (drained(), reserving(GIB));
+        let from = drained();
+        let web = reserving(GIB);
         let mut starting = fixture::task(2, &web, 2, &from);
         starting.status = TaskStatus::new(TaskState::Starting, NOW, "starts");
         let tasks = vec![fixture::task(1, &web, 1, &from), starting.clone()];
@@ -204,7 +206,9 @@ mod tests {
 
     #[test]
     fn room_for_one_task_is_not_offered_to_the_next() {
-        let (from, to, web) = (drained(), fixture::node(2), reserving(3 * GIB));
+        let from = drained();
+        let to = fixture::node(2);
+        let web = reserving(3 * GIB);
         let tasks = vec![
             fixture::task(1, &web, 1, &from),
             fixture::task(2, &web, 2, &from),
@@ -228,7 +232,8 @@ mod tests {
 
     #[test]
     fn the_last_node_keeps_its_tasks_except_those_that_stop_anyway() {
-        let (from, web) = (drained(), reserving(GIB));
+        let from = drained();
+        let web = reserving(GIB);
         let mut stopping = fixture::task(2, &web, 2, &from);
         stopping.desired = DesiredState::Shutdown;
         let tasks = vec![fixture::task(1, &web, 1, &from), stopping];
@@ -250,7 +255,9 @@ mod tests {
 
     #[test]
     fn a_slot_that_has_its_next_task_elsewhere_is_moving() {
-        let (from, to, web) = (drained(), fixture::node(2), reserving(3 * GIB));
+        let from = drained();
+        let to = fixture::node(2);
+        let web = reserving(3 * GIB);
         let tasks = vec![
             fixture::task(1, &web, 1, &from),
             fixture::task(2, &web, 1, &to),

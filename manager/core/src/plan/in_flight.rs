@@ -61,7 +61,9 @@ impl TurnBudget {
         slots: &[ClassifiedSlot<'_, '_>],
         limit: usize,
     ) {
-        let (mut taken, mut without_node, mut under_way) = (0, Vec::new(), Vec::new());
+        let mut taken = 0;
+        let mut without_node = Vec::new();
+        let mut under_way = Vec::new();
         for slot in slots {
             let number = slot.view.slot;
             let is_migrating = slot.migration == Some(Migration::Started);

@@ -47,7 +47,8 @@ pub(super) fn keep_containers(pass: &mut PlanPass<'_, '_>, service: &Service) ->
             .as_deref()
             .is_some_and(|previous| previous.template_version == version)
     };
-    let (mut next, mut kept) = (record.clone(), false);
+    let mut next = record.clone();
+    let mut kept = false;
     for task in state.tasks_of_service(service.id) {
         if task.template_version == service.template_version
             || next.unfit.contains(&task.slot)
@@ -215,7 +216,8 @@ fn demands_beyond(cluster: &ClusterSpec, old: &Template, new: &Template) -> Opti
         spec: new.spec.clone(),
         host_ports: Vec::new(),
     };
-    let (before, placement) = (&old.spec.placement, &mut beyond.spec.placement);
+    let before = &old.spec.placement;
+    let placement = &mut beyond.spec.placement;
     placement
         .constraints
         .retain(|constraint| !before.constraints.contains(constraint));
@@ -224,10 +226,8 @@ fn demands_beyond(cluster: &ClusterSpec, old: &Template, new: &Template) -> Opti
             .max_replicas_per_node
             .is_none_or(|before| before > *max)
     });
-    let (before, after) = (
-        old.spec.resources.reservations,
-        new.spec.resources.reservations,
-    );
+    let before = old.spec.resources.reservations;
+    let after = new.spec.resources.reservations;
     let raised = |before: u64, after: u64| if after > before { after } else { 0 };
     beyond.spec.container.options.privileges.resources.clear();
     beyond.spec.resources.reservations = Resources {

@@ -74,7 +74,8 @@ impl Outage {
         let counted = state
             .nodes()
             .filter(|node| node.spec.availability != Availability::Drain);
-        let (mut up, mut down) = (0, Vec::new());
+        let mut up = 0;
+        let mut down = Vec::new();
         for node in counted {
             match liveness.lost(node.id) {
                 Some((since, loss)) => {
@@ -157,7 +158,9 @@ fn has_something_to_replace(state: &State, node: NodeId) -> bool {
 /// time. The latest of several equally large groups counts. A group needs at least one node with
 /// tasks.
 fn largest_within(down: &[LostNode]) -> &[LostNode] {
-    let (mut best, mut first, mut tasks) = (0..0, 0, 0);
+    let mut best = 0..0;
+    let mut first = 0;
+    let mut tasks = 0;
     for (last, lost) in down.iter().enumerate() {
         tasks += usize::from(lost.has_tasks);
         while lost.since.since(down[first].since) > TOGETHER {

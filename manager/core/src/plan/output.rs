@@ -50,7 +50,7 @@ impl Plan {
         let actions = self.steps.into_iter().zip(self.actions);
         if actions.len() <= ENTRY_ACTIONS_MAX {
             let all: Vec<_> = actions.collect();
-            return Vec::from_iter(Some(all).filter(|all| !all.is_empty()));
+            return Some(all).filter(|all| !all.is_empty()).collect::<Vec<_>>();
         }
         let mut places: BTreeMap<Step, usize> = BTreeMap::new();
         let mut steps: Vec<Vec<(Step, Action)>> = Vec::new();
@@ -83,7 +83,8 @@ mod tests {
     /// A plan that touches each slot once at its beginning and once at its end.
     fn plan(slots: u32) -> Plan {
         let service = ServiceId::from_bits(1);
-        let (version, mut plan) = (Version(1), Plan::default());
+        let version = Version(1);
+        let mut plan = Plan::default();
         for slot in (1..=slots).chain(1..=slots) {
             let id = TaskId::from_bits(slot.into());
             plan.actions.push(Action::ForgetTask { id, version });

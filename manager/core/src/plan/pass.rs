@@ -126,7 +126,8 @@ impl<'a, 'i> PlanPass<'a, 'i> {
         service: &Service,
         tasks: impl Iterator<Item = &'t Task>,
     ) -> Result<(), WaitingOn> {
-        let (draft, state) = (&self.draft, self.draft.state());
+        let draft = &self.draft;
+        let state = self.draft.state();
         let budget = self.budgets.entry(service.id).or_insert_with(|| {
             let rows = state
                 .tasks_of_service(service.id)

@@ -108,8 +108,8 @@ impl<'a> Pins<'a> {
                 None => found = Some((mounted.name, node)),
                 Some((_, same)) if *same == node => {}
                 Some((first, there)) => {
-                    let (node, other_node) =
-                        (node_name(self.state, *there), node_name(self.state, node));
+                    let other_node = node_name(self.state, node);
+                    let node = node_name(self.state, *there);
                     let other = mounted.name.into_owned();
                     return Err(waiting(
                         first,
@@ -178,7 +178,10 @@ impl<'a> Pins<'a> {
             .groups_to_bind(service, template, slot)
             .flat_map(|group| &group.constraints);
         let own = &template.spec.placement.constraints;
-        let added = Vec::from_iter(of_groups.filter(|one| !own.contains(one)).cloned());
+        let added: Vec<_> = of_groups
+            .filter(|one| !own.contains(one))
+            .cloned()
+            .collect();
         (!added.is_empty()).then(|| {
             let mut joint = template.clone();
             joint.spec.placement.constraints.extend(added);
@@ -198,7 +201,10 @@ impl<'a> Pins<'a> {
                 Ok(VolumeLocation::Unbound { .. })
             )
         });
-        Vec::from_iter(unbound.filter_map(|mounted| self.group(&mounted.name))).into_iter()
+        unbound
+            .filter_map(|mounted| self.group(&mounted.name))
+            .collect::<Vec<_>>()
+            .into_iter()
     }
 
     fn group(&self, name: &str) -> Option<&Group> {
@@ -418,7 +424,8 @@ impl<'a> Pins<'a> {
         slot: Slot,
         mounted: &MountedVolume<'_>,
     ) -> Result<VolumeLocation, VolumeObstacle> {
-        let (known, name) = (self.state.volumes(), &*mounted.name);
+        let known = self.state.volumes();
+        let name = &*mounted.name;
         let row = known.get(name);
         if known.is_unconfirmed() && (row.is_some() || mounted.pinning == Pinning::Always) {
             return Err(VolumeObstacle::Unconfirmed);
@@ -534,9 +541,9 @@ fn labels(service: &Service, mounted: &MountedVolume<'_>) -> BTreeMap<String, St
         MountSource::Volume { options, .. } => options.labels.clone(),
         MountSource::Bind { path, .. } => {
             let source = service.spec.labels.get(&project::source_label(path));
-            BTreeMap::from_iter(
-                source.map(|source| (project::SOURCE_LABEL.to_owned(), source.clone())),
-            )
+            source
+                .map(|source| (project::SOURCE_LABEL.to_owned(), source.clone()))
+                .collect::<BTreeMap<_, _>>()
         }
         MountSource::Tmpfs { .. } => BTreeMap::new(),
     };

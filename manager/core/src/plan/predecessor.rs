@@ -90,7 +90,8 @@ pub(super) fn in_the_way<'t>(
     home: Option<NodeId>,
     tasks: impl Iterator<Item = ClassifiedTask<'t>>,
 ) -> Option<WaitingOn> {
-    let (mut latest, mut reported_until) = (None, None);
+    let mut latest = None;
+    let mut reported_until = None;
     for task in tasks {
         if home.is_some() && task.node_id == home && task.holds_resources() {
             return Some(WaitingOn::Predecessor);

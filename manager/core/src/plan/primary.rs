@@ -28,10 +28,10 @@ pub(super) fn follow_claims(pass: &mut PlanPass<'_, '_>, service: &Service) -> b
         .and_then(|task| claim(task))
         .map(|at| at + Duration::from_millis(1))
         .max(Some(pass.now));
-    let changes = Vec::from_iter(
-        lost.map(|task| (task.id, None))
-            .chain(back.map(|task| (task.id, newest))),
-    );
+    let changes: Vec<_> = lost
+        .map(|task| (task.id, None))
+        .chain(back.map(|task| (task.id, newest)))
+        .collect();
     for &(task, since) in &changes {
         if !pass.draft.is_full() {
             pass.draft.set_claim(task, since);

@@ -46,7 +46,8 @@ pub(super) fn discard(pass: &mut PlanPass<'_, '_>, task: &Task) {
 /// none.
 pub(super) fn reap(pass: &mut PlanPass<'_, '_>, service: ServiceId, rows: &[&Task]) {
     let limit = history_limit(pass, service);
-    let (mut gone, mut past_limit): (Vec<TaskId>, Vec<TaskId>) = (Vec::new(), Vec::new());
+    let mut gone: Vec<TaskId> = Vec::new();
+    let mut past_limit: Vec<TaskId> = Vec::new();
     let mut isolated: Option<Timestamp> = None;
     for slot in rows.chunk_by(|one, other| one.slot == other.slot) {
         let mut history: Vec<(Timestamp, TaskId)> = Vec::new();
@@ -88,10 +89,8 @@ pub(super) fn reap(pass: &mut PlanPass<'_, '_>, service: ServiceId, rows: &[&Tas
         // While the successors fail, the last task that ran shows whether the slot is still between
         // two tasks. It is kept, however short the history is.
         let stays = left.filter(|_| filled == Some(false));
-        let (newest, first_failure) = (
-            history.iter().max().copied(),
-            first_failure.filter(|_| is_looping),
-        );
+        let newest = history.iter().max().copied();
+        let first_failure = first_failure.filter(|_| is_looping);
         history.sort_unstable_by_key(|row| {
             (
                 [stays, newest, first_failure].map(|kept| kept == Some(*row)),

@@ -192,7 +192,8 @@ pub fn rebalance(
 #[must_use]
 pub fn under_way(state: &State) -> Vec<Relocation> {
     let relocation = |task: &Task| {
-        let (to, from) = (task.moves_to.filter(|_| task.is_active())?, task.node_id?);
+        let to = task.moves_to.filter(|_| task.is_active())?;
+        let from = task.node_id?;
         Some(Relocation {
             service: task.service_id,
             slot: task.slot,

@@ -240,10 +240,8 @@ impl<'a> Placer<'a> {
         if let Err(WaitingOn::NoSuitableNode { rejections, .. }) = &placed
             && let Some((_, rejection)) = rejections.first()
         {
-            let (node, rejection) = (
-                crate::volumes::node_name(self.state, node),
-                rejection.clone(),
-            );
+            let node = crate::volumes::node_name(self.state, node);
+            let rejection = rejection.clone();
             return Err(pins::waiting(
                 &volume,
                 VolumeObstacle::Node { node, rejection },
@@ -460,7 +458,8 @@ impl<'a> Placer<'a> {
         only: Option<(NodeId, bool)>,
         start: StartCondition,
     ) -> Result<NodeId, WaitingOn> {
-        let (own, state) = (self.footprints_of(service.id, slot), self.state);
+        let own = self.footprints_of(service.id, slot);
+        let state = self.state;
         let (seats, focus, common) = self.focus_on(service.id);
         focus.in_use.set_aside(own, seats);
         match start {

@@ -108,7 +108,8 @@ fn advance_once(pass: &mut PlanPass<'_, '_>, service: Service, slots: &Slots<'_>
     {
         let name = &service.spec.name;
         record.message = format!("paused: {exceeded}; `muster service resume {name}` goes on");
-        (record.state, record.hold) = (rollout::paused(&record), Some(PauseReason::Failure));
+        record.state = rollout::paused(&record);
+        record.hold = Some(PauseReason::Failure);
         return AdvanceResult::Kept(store(pass, service, record));
     }
     if condition == RolloutCondition::DeadlineExceeded
@@ -207,10 +208,8 @@ fn complete(
     let unavailable = of(SlotState::Unavailable).count();
     let failed: Vec<Slot> = numbers(SlotState::Starting);
     let unplaceable: Vec<Slot> = numbers(SlotState::Unplaceable);
-    let (name, there) = (
-        &service.spec.name,
-        slots.len() - unavailable - failed.len() - unplaceable.len(),
-    );
+    let name = &service.spec.name;
+    let there = slots.len() - unavailable - failed.len() - unplaceable.len();
     let version = if record.state.is_rollback() {
         "previous"
     } else {

@@ -82,7 +82,8 @@ pub(super) fn names(service: &str, slots: &[Slot]) -> String {
 const NAMES_MAX: usize = 4;
 
 pub(super) fn shown(span: Duration) -> String {
-    let (seconds, millis) = (span.as_secs(), span.subsec_millis());
+    let seconds = span.as_secs();
+    let millis = span.subsec_millis();
     match (seconds, millis) {
         (0, millis) => format!("{millis} ms"),
         (seconds, 0) if seconds % 60 == 0 => format!("{} min", seconds / 60),

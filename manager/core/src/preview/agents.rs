@@ -84,8 +84,9 @@ pub(super) fn stop_sidecars(
     let stopped = reports
         .iter()
         .filter(|(_, report)| !sidecars.is_empty() && report.status.state.is_final());
-    let mut stopped =
-        Vec::from_iter(stopped.map(|(node, report)| (*node, report.task_id, report.status.at)));
+    let mut stopped: Vec<_> = stopped
+        .map(|(node, report)| (*node, report.task_id, report.status.at))
+        .collect();
     let mut reported = BTreeSet::new();
     while let Some((node, id, at)) = stopped.pop() {
         let owner = state

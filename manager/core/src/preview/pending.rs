@@ -71,7 +71,7 @@ pub(crate) fn completed(view: ClusterView<'_>, held: &BTreeSet<ServiceId>) -> Op
             let mut rollout = service.rollout.iter();
             rollout.any(|one| !one.state.is_over()) && !held.contains(&service.id)
         });
-        for (id, version) in Vec::from_iter(waiting.map(|one| (one.id, one.version))) {
+        for (id, version) in waiting.map(|one| (one.id, one.version)).collect::<Vec<_>>() {
             // A rollout that does not wait for this command rejects it.
             simulation.commit(Command::SteerRollout { id, version, steer });
         }

@@ -57,11 +57,10 @@ pub(super) fn relate(
     let root_of = |problem| {
         std::iter::successors(finder.cause_of(problem), |cause| finder.cause_of(cause)).last()
     };
-    let causes = Vec::from_iter(
-        problems
-            .iter()
-            .map(|problem| root_of(problem).map(Problem::id)),
-    );
+    let causes: Vec<_> = problems
+        .iter()
+        .map(|problem| root_of(problem).map(Problem::id))
+        .collect();
     for (problem, cause) in problems.iter_mut().zip(causes) {
         problem.caused_by = cause;
         let offline = offline(state, facts, down, problem);
@@ -177,12 +176,10 @@ impl<'a> CauseFinder<'a> {
     }
 
     fn of_release(&self, problem: &Problem) -> Option<&'a Problem> {
-        let (service, names) = (
-            self.state.service_named(&problem.subject.name)?,
-            problem.cause.affected(),
-        );
+        let service = self.state.service_named(&problem.subject.name)?;
+        let names = problem.cause.affected();
         // Tasks of the version before fail for a reason of their own.
-        let names = BTreeSet::from_iter(names);
+        let names: BTreeSet<_> = names.into_iter().collect();
         self.state.tasks_of_service(service.id).find(|task| {
             task.template_version == service.template_version
                 && (names.is_empty() || names.contains(&task.name()))
@@ -228,12 +225,15 @@ fn offline(
         .get(&service.id)
         .into_iter()
         .flat_map(|routed| &routed.rules);
-    let routes = BTreeSet::from_iter(rules.filter(|rule| rule.port != 0).map(|rule| rule.name()));
+    let routes: BTreeSet<_> = rules
+        .filter(|rule| rule.port != 0)
+        .map(|rule| rule.name())
+        .collect();
     is_offline.then(|| {
         if routes.is_empty() {
             vec![subject.name.clone()]
         } else {
-            Vec::from_iter(routes)
+            routes.into_iter().collect::<Vec<_>>()
         }
     })
 }

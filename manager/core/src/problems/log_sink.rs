@@ -15,11 +15,9 @@ pub(super) fn problems(state: &State, facts: &LeaderFacts<'_>) -> Vec<Problem> {
     let Some(setting) = &state.access().settings.log_sink else {
         return Vec::new();
     };
-    let (mut failures, mut losers, mut sum) = (
-        BTreeMap::<&str, Vec<String>>::new(),
-        Vec::new(),
-        LogLosses::default(),
-    );
+    let mut failures = BTreeMap::<&str, Vec<String>>::new();
+    let mut losers = Vec::new();
+    let mut sum = LogLosses::default();
     for node in state.nodes().filter(|node| is_up(facts.liveness, node.id)) {
         let report = facts
             .liveness
@@ -65,10 +63,10 @@ pub(super) fn problems(state: &State, facts: &LeaderFacts<'_>) -> Vec<Problem> {
         ),
     ];
     let parts = parts.iter().filter(|(count, ..)| *count > 0);
-    let detail = Vec::from_iter(
-        parts.map(|(count, noun, fate)| format!("{} {fate}", counted(*count, noun))),
-    )
-    .join(", ");
+    let detail = parts
+        .map(|(count, noun, fate)| format!("{} {fate}", counted(*count, noun)))
+        .collect::<Vec<_>>()
+        .join(", ");
     let dropped = (!losers.is_empty()).then_some(ProblemCause::LogsDropped {
         nodes: losers,
         detail,

@@ -69,7 +69,8 @@ fn quorum(facts: &LeaderFacts<'_>) -> Option<ProblemCause> {
         .voters
         .values()
         .filter(|health| **health == ManagerHealth::Working);
-    let (working, managers) = (count(working.count()), count(facts.voters.len()));
+    let working = count(working.count());
+    let managers = count(facts.voters.len());
     (working < managers && working == managers / 2 + 1)
         .then_some(ProblemCause::QuorumAtRisk { working, managers })
 }

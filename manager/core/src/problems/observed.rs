@@ -35,7 +35,9 @@ pub(super) fn problems(state: &State, facts: &LeaderFacts<'_>) -> Vec<Problem> {
     let liveness = facts.liveness;
     let is_up = |node: &&Node| is_up(liveness, node.id);
     let unknown = unprobed(state, liveness, facts.probers).into_iter();
-    let mut causes = Vec::from_iter(unknown.map(|node| (node, ProblemCause::NodeUnknown)));
+    let mut causes: Vec<_> = unknown
+        .map(|node| (node, ProblemCause::NodeUnknown))
+        .collect();
     let mut unreachable = BTreeMap::<(NodeId, TrafficPath), Vec<String>>::new();
     for node in state.nodes().filter(is_up) {
         let observed = liveness.observation(node.id);

@@ -19,7 +19,8 @@ use crate::{
 };
 
 pub(super) fn problems(state: &State, facts: &LeaderFacts<'_>) -> Vec<Problem> {
-    let (table, mut problems): (&RouteTable, _) = (facts.routes, Vec::new());
+    let table: &RouteTable = facts.routes;
+    let mut problems = Vec::new();
     for service in table.services.values() {
         problems.extend(service.rules.iter().filter_map(|rule| {
             problem_of(state, &service.name, rule)
@@ -33,13 +34,12 @@ pub(super) fn problems(state: &State, facts: &LeaderFacts<'_>) -> Vec<Problem> {
             .filter(|task| crate::rows::serving(task).is_some())?;
         Some(((task.service_id, port.port()), (task, port)))
     });
-    let dead = BTreeMap::from_iter(dead);
-    let by_task = BTreeSet::from_iter(
-        facts
-            .dead_ports
-            .iter()
-            .map(|(task, dead)| (*task, dead.port())),
-    );
+    let dead: BTreeMap<_, _> = dead.into_iter().collect();
+    let by_task: BTreeSet<_> = facts
+        .dead_ports
+        .iter()
+        .map(|(task, dead)| (*task, dead.port()))
+        .collect();
     let are_all_dead = |service, port_of: &dyn Fn(TaskId) -> RoutedPort| {
         let serving = state
             .tasks_of_service(service)

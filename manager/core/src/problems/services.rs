@@ -355,7 +355,7 @@ fn skipped_nodes(
     let too_old = state.nodes().filter(|node| {
         schedule::eligible(state, facts.liveness, service, node) == Err(FilterFailure::TooOld)
     });
-    let mut missing = BTreeSet::from_iter(too_old.map(|node| Slot::Node(node.id)));
+    let mut missing: BTreeSet<_> = too_old.map(|node| Slot::Node(node.id)).collect();
     for slot in slots {
         missing.remove(&slot.slot);
     }
@@ -433,7 +433,8 @@ fn closed_ports(service: &Service, index: &PortIndex<'_>) -> Vec<Finding> {
     {
         for (port, nodes) in index.get(&own.published).into_iter().flatten() {
             if port.protocol == own.protocol {
-                let (port, nodes) = ((*port).clone(), nodes.clone());
+                let port = (*port).clone();
+                let nodes = nodes.clone();
                 findings.push((ProblemCause::PortClosed { port, nodes }, None));
             }
         }

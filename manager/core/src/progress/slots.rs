@@ -213,10 +213,8 @@ fn slot_of<'a>(
     let is_over = |state: TaskState| state.is_failure() || state == TaskState::Complete;
     let first = |is: &dyn Fn(&Task) -> bool| tasks.iter().copied().find(|task| is(task));
     let last_failure = first(&|task| is_over(task.status.state));
-    let (serving, active) = (
-        first(&|task| is_serving(task, down)),
-        first(&Task::is_active),
-    );
+    let serving = first(&|task| is_serving(task, down));
+    let active = first(&Task::is_active);
     let underway = |task: &Task| {
         if waits_to_restart(task) {
             SlotPhase::Restarting

@@ -49,7 +49,8 @@ pub(crate) fn removed_secret<'a>(
 pub(crate) fn with_secrets(release: &Arc<Release>, kept: &[ReleaseFile]) -> Arc<Release> {
     let mut release = Arc::clone(release);
     for secret in kept {
-        let (release, id) = (Arc::make_mut(&mut release), secret.pin.file_id);
+        let release = Arc::make_mut(&mut release);
+        let id = secret.pin.file_id;
         let files = release.files.iter_mut();
         files
             .filter(|file| file.pin.file_id == id)

@@ -65,7 +65,8 @@ impl<'a> CertificateNeed<'a> {
 
     /// Returns the automatic certificate that outlasts the added one, and when it takes over.
     fn successor(&self) -> Option<(Timestamp, &'a StoredCertificate)> {
-        let (own, next) = (self.own?, self.automatic()?);
+        let own = self.own?;
+        let next = self.automatic()?;
         let lifetime = own.not_after.since(own.not_before);
         let lead = if next.issuer == CertificateIssuer::Local {
             Duration::ZERO
@@ -143,7 +144,10 @@ pub fn served<'a>(
     table: &'a RouteTable,
 ) -> BTreeMap<&'a str, CertificateSequence<'a>> {
     let own = own_by_name(routing);
-    let mut all = BTreeMap::from_iter(own.iter().map(|(name, own)| (*name, (*own, None))));
+    let mut all: BTreeMap<_, _> = own
+        .iter()
+        .map(|(name, own)| (*name, (*own, None)))
+        .collect();
     for (host, need) in needs(routing, table) {
         let has_wildcard =
             route::wildcard_of(host).is_some_and(|name| own.contains_key(name.as_str()));
@@ -277,7 +281,8 @@ pub fn due(
     table: &RouteTable,
     now: Timestamp,
 ) -> Vec<(CertificateWork, String, Arc<ManagedCertificate>)> {
-    let (needs, mut due) = (needs(routing, table), Vec::new());
+    let needs = needs(routing, table);
+    let mut due = Vec::new();
     for (host, need) in needs.iter().filter(|(_, need)| need.wants_automatic(now)) {
         let row = need.row.cloned().unwrap_or_default();
         if need.issuer != CertificateIssuer::Local
@@ -342,13 +347,11 @@ impl ManagedCertificate {
         self.renew_at = issued
             .last_third()
             .max(now + issued.not_after.since(now) / 2);
-        (
-            self.issued,
-            self.check_at,
-            self.order,
-            self.failures,
-            self.backoff,
-        ) = (Some(issued), now, None, 0, None);
+        self.issued = Some(issued);
+        self.check_at = now;
+        self.order = None;
+        self.failures = 0;
+        self.backoff = None;
     }
 
     pub fn fail(
@@ -429,10 +432,8 @@ pub fn statuses(state: &State, table: &RouteTable, now: Timestamp) -> Vec<Certif
                 }));
             }
         }
-        let (row, is_wanted) = (
-            need.row.cloned().unwrap_or_default(),
-            need.wants_automatic(now),
-        );
+        let row = need.row.cloned().unwrap_or_default();
+        let is_wanted = need.wants_automatic(now);
         let next = next_attempt(routing, host, &need, &row);
         let backoff = row
             .backoff
@@ -459,7 +460,10 @@ pub fn statuses(state: &State, table: &RouteTable, now: Timestamp) -> Vec<Certif
                     .ok()
                     .filter(|_| is_wanted)
                     .map(|at| now.max(*at)),
-                hosts: Vec::from_iter(is_used.then(|| host.to_owned())),
+                hosts: is_used
+                    .then(|| host.to_owned())
+                    .into_iter()
+                    .collect::<Vec<_>>(),
                 addresses: row.addresses.clone(),
                 problem: next.err().or(failure).map(problem),
                 is_optional: !is_wanted,

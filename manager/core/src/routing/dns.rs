@@ -32,7 +32,10 @@ const VALUES_SHOWN_MAX: usize = 8;
 
 pub fn listed<T: ToString>(values: impl IntoIterator<Item = T>) -> String {
     show::listed(
-        &Vec::from_iter(values.into_iter().map(|value| value.to_string())),
+        &values
+            .into_iter()
+            .map(|value| value.to_string())
+            .collect::<Vec<_>>(),
         VALUES_SHOWN_MAX,
     )
 }
@@ -228,13 +231,12 @@ impl PublicAddress {
                     .collect(),
             });
         }
-        let mut lingering = BTreeSet::from_iter(
-            before
-                .iter()
-                .chain(&status.stale)
-                .flat_map(|stale| &stale.lingering)
-                .copied(),
-        );
+        let mut lingering: BTreeSet<_> = before
+            .iter()
+            .chain(&status.stale)
+            .flat_map(|stale| &stale.lingering)
+            .copied()
+            .collect();
         lingering.retain(|ip| status.cached_until.contains_key(ip));
         self.cache(lingering, now);
         self.status.cached_until.retain(|_, until| now < *until);

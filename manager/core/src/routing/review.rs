@@ -43,11 +43,11 @@ struct RequestTarget {
 
 impl RuleSet {
     fn of(specs: &[&ServiceSpec], settings: &RoutingSettings) -> Self {
-        let names = BTreeSet::from_iter(specs.iter().map(|spec| spec.name.as_str()));
+        let names: BTreeSet<_> = specs.iter().map(|spec| spec.name.as_str()).collect();
         let middlewares =
             traefik::Middlewares::of(specs.iter().copied(), |name| names.contains(name));
         let services = specs.iter().map(|spec| {
-            let mut rules = Vec::from_iter(spec.endpoint.routes.iter().map(RouteRule::from));
+            let mut rules: Vec<_> = spec.endpoint.routes.iter().map(RouteRule::from).collect();
             if settings.traefik_labels && spec.enables_traefik() {
                 rules.extend(traefik::rules(&spec.labels, &middlewares, settings));
             }
@@ -60,12 +60,15 @@ impl RuleSet {
                 ..RoutedService::default()
             }
         });
-        let (mut services, mut set) = (
-            services.enumerate().collect(),
-            Self(
-                BTreeMap::new(),
-                Vec::from_iter(settings.proxy.ports().into_iter().chain([80, 443])),
-            ),
+        let mut services = services.enumerate().collect();
+        let mut set = Self(
+            BTreeMap::new(),
+            settings
+                .proxy
+                .ports()
+                .into_iter()
+                .chain([80, 443])
+                .collect::<Vec<_>>(),
         );
         traefik::close_shadowed(&mut services);
         for RoutedService { name, rules, .. } in services.into_values() {
@@ -116,7 +119,8 @@ impl RuleSet {
             ref host,
             ref path,
         } = request;
-        let (mut rest, scheme) = (path.clone(), if is_https { "https" } else { "http" });
+        let mut rest = path.clone();
+        let scheme = if is_https { "https" } else { "http" };
         let has_scheme = |rule: &&RouteRule| {
             rule.matching == PathMatch::Segments
                 || if is_https {
@@ -272,14 +276,12 @@ pub fn of_services(state: &State, changes: &BTreeMap<&str, Option<&ServiceSpec>>
             .map(|service| routing_part(&service.spec));
         spec.is_none_or(|spec| routing_part(spec) != before.unwrap_or_default())
     };
-    let relevant = Vec::from_iter(changes.iter().filter(is_relevant));
+    let relevant: Vec<_> = changes.iter().filter(is_relevant).collect();
     if relevant.is_empty() {
         return RouteReview::default();
     }
-    let (before, settings) = (
-        Vec::from_iter(state.services().map(|service| &service.spec)),
-        &state.routing().settings,
-    );
+    let before: Vec<_> = state.services().map(|service| &service.spec).collect();
+    let settings = &state.routing().settings;
     let kept = before
         .iter()
         .filter_map(|spec| changes.get(&*spec.name).copied().unwrap_or(Some(*spec)));
@@ -290,7 +292,7 @@ pub fn of_services(state: &State, changes: &BTreeMap<&str, Option<&ServiceSpec>>
         .filter(|spec| state.service_named(&spec.name).is_none());
     let mut review = compare(
         &RuleSet::of(&before, settings),
-        &RuleSet::of(&Vec::from_iter(kept.chain(new)), settings),
+        &RuleSet::of(&kept.chain(new).collect::<Vec<_>>(), settings),
     );
     if settings.traefik_labels {
         for (name, spec) in relevant {
@@ -308,7 +310,7 @@ pub fn of_services(state: &State, changes: &BTreeMap<&str, Option<&ServiceSpec>>
 
 #[must_use]
 pub fn of_settings(state: &State, next: &RoutingSettings) -> RouteReview {
-    let specs = Vec::from_iter(state.services().map(|service| &service.spec));
+    let specs: Vec<_> = state.services().map(|service| &service.spec).collect();
     let before = RuleSet::of(&specs, &state.routing().settings);
     let after = RuleSet::of(&specs, next);
     let mut review = compare(&before, &after);
@@ -365,7 +367,10 @@ fn lost_protections(name: &str, old: &RouteRule, next: &[&RouteRule]) -> Vec<Str
         return Vec::new();
     };
     let [had, has] = [old, next].map(|rule| {
-        BTreeSet::from_iter(rule.middlewares.iter().filter_map(Middleware::protection))
+        rule.middlewares
+            .iter()
+            .filter_map(Middleware::protection)
+            .collect::<BTreeSet<_>>()
     });
     let lost = had.difference(&has);
     lost.map(|option| {
@@ -381,7 +386,8 @@ fn compare(before: &RuleSet, after: &RuleSet) -> RouteReview {
         .without(after)
         .filter(|(_, rule)| rule.closed.is_none())
     {
-        let (name, next) = (rule.name(), after.serving(&rule.host, &rule.path));
+        let name = rule.name();
+        let next = after.serving(&rule.host, &rule.path);
         if rule.matching != PathMatch::Segments && has_lost(&name) {
             review.lost.insert(service.clone(), name.clone());
         }
@@ -401,7 +407,7 @@ fn compare(before: &RuleSet, after: &RuleSet) -> RouteReview {
         let subject = format!("the route {} of service {service}", lost.unwrap_or(&name));
         if !before.0.contains_key(&name) {
             for wider in before.serving(&rule.host, &rule.path) {
-                let next = Vec::from_iter(after.open(&name));
+                let next: Vec<_> = after.open(&name).into_iter().collect();
                 for description in lost_protections(&name, wider, &next) {
                     review.opened.insert((service.clone(), description));
                 }

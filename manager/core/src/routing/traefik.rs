@@ -56,10 +56,8 @@ fn ignored(option: &str) -> Result<LabelRemark, String> {
 
 /// Returns the objects below `traefik.http.KIND` by name.
 fn objects<'a>(labels: &'a Labels, kind: &str) -> BTreeMap<String, Options<'a>> {
-    let (prefix, mut objects) = (
-        format!("traefik.http.{kind}."),
-        BTreeMap::<String, Options<'a>>::new(),
-    );
+    let prefix = format!("traefik.http.{kind}.");
+    let mut objects = BTreeMap::<String, Options<'a>>::new();
     for (key, value) in labels {
         if let Some((name, option)) = key
             .to_ascii_lowercase()
@@ -148,11 +146,9 @@ pub(super) fn rules(
     middlewares: &Middlewares,
     settings: &RoutingSettings,
 ) -> Vec<RouteRule> {
-    let (routers, services, mut rules) = (
-        objects(labels, "routers"),
-        objects(labels, "services"),
-        Vec::new(),
-    );
+    let routers = objects(labels, "routers");
+    let services = objects(labels, "services");
+    let mut rules = Vec::new();
     let nowhere = |why: String| RouteRule {
         matching: PathMatch::Never,
         tls: TlsMode::Off,
@@ -211,7 +207,8 @@ pub(super) fn rules(
 /// Closes the rules whose requests another service gets: through a route of its spec, or through an
 /// equal, earlier rule.
 pub(super) fn close_shadowed<K>(services: &mut BTreeMap<K, RoutedService>) {
-    let (mut of_specs, mut of_labels) = (BTreeMap::new(), BTreeMap::new());
+    let mut of_specs = BTreeMap::new();
+    let mut of_labels = BTreeMap::new();
     for service in services.values() {
         let rules = service
             .rules
@@ -249,7 +246,8 @@ fn read_entry_points(
     settings: &RoutingSettings,
     rule: &mut RouteRule,
 ) -> Result<bool, String> {
-    let (mut ports, mut unknown) = (Vec::new(), None);
+    let mut ports = Vec::new();
+    let mut unknown = None;
     for name in list(router.get("entrypoints").unwrap_or(&"")) {
         let mapped = settings
             .entry_points
@@ -311,7 +309,9 @@ fn read_router(
     {
         rule.remarks.push(ignored(option)?);
     }
-    let mut pending = Vec::from_iter(list(router.get("middlewares").unwrap_or(&"")).rev());
+    let mut pending: Vec<_> = list(router.get("middlewares").unwrap_or(&""))
+        .rev()
+        .collect();
     for _ in 0..=MIDDLEWARES_MAX {
         let Some(name) = pending.pop() else {
             return Ok(());

@@ -58,7 +58,7 @@ pub(super) fn add_updating_authenticators(
         .values()
         .flat_map(RoutedService::authenticators)
         .filter_map(|(id, _)| state.service(id));
-    let asked = BTreeMap::from_iter(asked.map(|service| (service.id, service)));
+    let asked: BTreeMap<_, _> = asked.map(|service| (service.id, service)).collect();
     for (service, update) in asked
         .into_values()
         .filter_map(|service| Some((service, guarded_update(state, service)?)))

@@ -44,11 +44,9 @@ pub(crate) fn spec(state: &State, of: &Service, id: ServiceId, kind: RunKind) ->
         .iter_mut()
         .for_each(|network| network.aliases.clear());
     let container = &mut spec.task.container;
-    (
-        container.health,
-        container.health_timing,
-        container.hostname,
-    ) = (HealthPolicy::Disabled, Default::default(), None);
+    container.health = HealthPolicy::Disabled;
+    container.health_timing = Default::default();
+    container.hostname = None;
     let fill = |text: &mut String| {
         for (field, value) in [("Name", &of.spec.name), ("ID", &of.id.to_string())] {
             for space in ["", " "] {
@@ -114,11 +112,9 @@ fn requested(state: &State, of: &Service, id: ServiceId, kind: RunKind) -> Servi
 pub fn idle(state: &State, of: &Service, id: ServiceId) -> ServiceSpec {
     let mut spec = requested(state, of, id, RunKind::Attached);
     let container = &mut spec.task.container;
-    (container.entrypoint, container.args, container.stop_signal) = (
-        vec![IDLE_PATH.to_owned()],
-        vec!["idle".to_owned()],
-        Some("SIGKILL".to_owned()),
-    );
+    container.entrypoint = vec![IDLE_PATH.to_owned()];
+    container.args = vec!["idle".to_owned()];
+    container.stop_signal = Some("SIGKILL".to_owned());
     spec
 }
 

@@ -209,7 +209,8 @@ pub(super) fn of_request(state: &State, request: &DeployRequest) -> Vec<Conflict
     let mut conflicts = Vec::new();
     for (kind, name) in &request.external_files {
         if state.file_named(*kind, name).is_none() {
-            let (kind, name) = (*kind, name.clone());
+            let kind = *kind;
+            let name = name.clone();
             conflicts.push(Conflict::NoExternalFile { kind, name });
         }
     }
@@ -224,7 +225,8 @@ pub(super) fn of_release(state: &State, stack: &str, release: &Release) -> Vec<C
         let Some(found) = state.file_named(file.spec.kind, &file.spec.name) else {
             continue;
         };
-        let (kind, name) = (file.spec.kind, file.spec.name.clone());
+        let kind = file.spec.kind;
+        let name = file.spec.name.clone();
         let owner = owner(&found.spec.labels).map(str::to_owned);
         if owner.as_deref() != Some(stack) {
             conflicts.push(Conflict::FileOfOther { kind, name, owner });

@@ -133,7 +133,8 @@ impl DeploymentDriver {
         ids: &mut dyn IdSource,
         commands: &mut Vec<StackCommand>,
     ) {
-        let (deployment, steps) = (stack.deployment.id, &stack.deployment.steps);
+        let deployment = stack.deployment.id;
+        let steps = &stack.deployment.steps;
         let open = steps.iter().filter(|step| !step.state.is_finished());
         let stage = open.map(|step| step.action.stage()).min();
         let is_in_the_way = |position: u32, next: &DeploymentStep| {
@@ -223,7 +224,8 @@ fn finish(
     stack: &Stack,
     ids: &mut dyn IdSource,
 ) -> Option<StackCommand> {
-    let (failed, is_rollback) = (failed_step(stack), stack.is_rolling_back());
+    let failed = failed_step(stack);
+    let is_rollback = stack.is_rolling_back();
     let is_awaited = |step: &DeploymentStep| match failed {
         None => true,
         Some(failed) if is_rollback => {

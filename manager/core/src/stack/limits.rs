@@ -8,7 +8,8 @@ use super::PlanNote;
 use crate::{assign, change::PlannedChange, state::State};
 
 pub(super) fn notes(state: &State, changes: &[PlannedChange]) -> Vec<PlanNote> {
-    let (mut notes, mut unlimited) = (Vec::new(), BTreeMap::<u64, Vec<String>>::new());
+    let mut notes = Vec::new();
+    let mut unlimited = BTreeMap::<u64, Vec<String>>::new();
     let has_limit = |spec: &ServiceSpec| spec.task.resources.limits.memory_bytes > 0;
     let mut specs = changes.iter().filter_map(|change| change.after.as_deref());
     let is_project = specs.any(ServiceSpec::is_of_project);
@@ -37,7 +38,8 @@ fn ports(before: &ServiceSpec, after: &ServiceSpec) -> Vec<PlanNote> {
     let former = addresses(before);
     let is_wide = |addresses: &str| matches!(addresses, "" | "0.0.0.0");
     let note = |(port, now): (String, Vec<String>)| {
-        let (service, earlier) = (after.name.clone(), former.get(&port)?);
+        let service = after.name.clone();
+        let earlier = former.get(&port)?;
         match (earlier.join(" and "), now.join(" and ")) {
             (earlier, addresses) if is_wide(&earlier) && !is_wide(&addresses) => {
                 Some(PlanNote::PortCloses {

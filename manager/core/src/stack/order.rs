@@ -91,7 +91,8 @@ fn claims(state: &State, spec: &ServiceSpec, ports: &[PortConfig]) -> BTreeMap<C
     }
     for attachment in &spec.task.networks {
         for name in crate::state::addresses::reserved_names(spec, attachment, true) {
-            let (network, name) = (attachment.network.clone(), name.to_ascii_lowercase());
+            let network = attachment.network.clone();
+            let name = name.to_ascii_lowercase();
             claims.insert(Claim::Name { network, name }, Sharing::Exclusive);
         }
     }
@@ -229,7 +230,8 @@ fn handovers<'a>(
                         Sharing::Exclusive
                     }
                 };
-                let (claim, sharing) = (claim.clone(), together(*held_as));
+                let claim = claim.clone();
+                let sharing = together(*held_as);
                 if sharing == Sharing::AmongRoutes {
                     continue;
                 }
@@ -240,7 +242,8 @@ fn handovers<'a>(
                         other.spec.name == *to
                             && other.spec.mode != Mode::Replicated { replicas: 0 }
                     });
-                let (service, holder) = ((*to).to_owned(), from.to_owned());
+                let service = (*to).to_owned();
+                let holder = from.to_owned();
                 let kept = wanted.get(from).filter(|_| is_own);
                 let kept = kept.map(|claims| claims.get(&claim).copied());
                 match (kept, sharing) {

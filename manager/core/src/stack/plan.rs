@@ -65,7 +65,8 @@ pub fn plan_deploy(
     request: &DeployRequest,
     ids: &mut dyn IdSource,
 ) -> Result<StackPlan, Vec<Conflict>> {
-    let (state, stack) = (input.state, request.stack.as_str());
+    let state = input.state;
+    let stack = request.stack.as_str();
     let current = release::current(state, stack);
     let target = release::requested(state, request, &current);
     let named: BTreeSet<&str> = request
@@ -128,7 +129,8 @@ pub fn plan_rollback(
     request: &RollbackRequest,
     ids: &mut dyn IdSource,
 ) -> Result<StackPlan, Vec<Conflict>> {
-    let (state, stack) = (input.state, request.stack.as_str());
+    let state = input.state;
+    let stack = request.stack.as_str();
     let current = release::current(state, stack);
     let revision = chosen(state, request, &current).map_err(|conflict| vec![conflict])?;
     let (target, kept) = restored(state, request, revision);
@@ -197,7 +199,10 @@ fn chosen<'a>(
             services.all(|service| service.spec.role != ServiceRole::Held)
         };
         let newest_first = row.revisions.iter().rev();
-        let mut candidates = Vec::from_iter(newest_first.filter(is_deployed).filter(has_no_held));
+        let mut candidates: Vec<_> = newest_first
+            .filter(is_deployed)
+            .filter(has_no_held)
+            .collect();
         let working = candidates
             .iter()
             .find(|one| one.failure.is_none())
@@ -223,15 +228,14 @@ fn chosen<'a>(
         });
         // Only the user knows whether that route matters more than the changes since.
         let last = row.last_deployed().map(|one| one.number);
-        let failed = Vec::from_iter(
-            candidates
-                .iter()
-                .filter(|one| one.failure.is_some())
-                .map(|one| one.number)
-                .filter(|number| {
-                    Some(*number) != last && found.is_some_and(|found| found.number <= *number)
-                }),
-        );
+        let failed: Vec<_> = candidates
+            .iter()
+            .filter(|one| one.failure.is_some())
+            .map(|one| one.number)
+            .filter(|number| {
+                Some(*number) != last && found.is_some_and(|found| found.number <= *number)
+            })
+            .collect();
         if let Some((previous, working)) = failed
             .iter()
             .copied()
@@ -356,8 +360,13 @@ fn complete(
         .transpose()?;
     let result = simulation.as_ref().map(|one| Box::new(one.state().clone()));
     let tasks = simulation.map(Simulation::finish).unwrap_or_default();
-    let [before, after] = [current, comparison.target]
-        .map(|release| Vec::from_iter(release.services.values().map(|one| &one.spec)));
+    let [before, after] = [current, comparison.target].map(|release| {
+        release
+            .services
+            .values()
+            .map(|one| &one.spec)
+            .collect::<Vec<_>>()
+    });
     Ok(StackPlan {
         change: Change {
             stack: Some(stack.to_owned()),
@@ -380,7 +389,8 @@ fn simulate(input: ClusterView<'_>, begin: &BeginDeployment) -> Result<Simulatio
     let mut simulation = Simulation::new(input.state.clone(), input.liveness, input.now);
     let apply = |simulation: &mut Simulation, command| {
         simulation.apply(command).map_err(|rejection| {
-            let (name, rejection) = (format!("stack {stack}"), rejection.to_string());
+            let name = format!("stack {stack}");
+            let rejection = rejection.to_string();
             vec![Conflict::Rejected { name, rejection }]
         })
     };

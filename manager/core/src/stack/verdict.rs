@@ -265,7 +265,8 @@ impl StepMonitor {
             || is_rolling
             || service.run.is_some()
         {
-            (self.ready_max, self.progressed_at) = (ready.max(self.ready_max), elapsed);
+            self.ready_max = ready.max(self.ready_max);
+            self.progressed_at = elapsed;
         }
         let deadline = service.spec.update.progress_deadline;
         !deadline.is_zero() && self.age(elapsed) >= deadline
@@ -287,7 +288,8 @@ fn is_rolled_out_by(step: &DeploymentStep, service: &Service) -> bool {
 /// Returns the failed tasks of the service's present version. An exit with 0 before a chosen delay is a periodic run.
 fn failed_tasks<'a>(state: &'a State, service: &Service) -> impl Iterator<Item = &'a Task> {
     state.tasks_of_service(service.id).filter(|task| {
-        let (state, restart) = (task.status.state, &task.template.spec.restart);
+        let state = task.status.state;
+        let restart = &task.template.spec.restart;
         task.template_version == service.template_version
             && state.failed_by_itself(restart.condition)
             && (state != TaskState::Complete || restart.delay.is_none())

@@ -264,11 +264,11 @@ impl Operations {
     /// Returns the stores that have this one's backups from before its rotations, the latest first.
     #[must_use]
     pub fn predecessors(&self, store: &str) -> Vec<&BackupStore> {
-        let mut all = Vec::from_iter(
-            self.stores
-                .values()
-                .filter(|one| one.successor.as_deref() == Some(store)),
-        );
+        let mut all: Vec<_> = self
+            .stores
+            .values()
+            .filter(|one| one.successor.as_deref() == Some(store))
+            .collect();
         all.sort_by_key(|one| std::cmp::Reverse(one.key_generation()));
         all
     }
@@ -287,7 +287,7 @@ impl Operations {
     pub(crate) fn retire(&mut self, store: BackupStore) {
         /// Leaves room for the suffix.
         const NAME_CHARS: usize = 47;
-        let stem = String::from_iter(store.name.chars().take(NAME_CHARS));
+        let stem: String = store.name.chars().take(NAME_CHARS).collect();
         let name = (u64::from(store.key_generation())..)
             .map(|number| format!("{stem}-keys{number}"))
             .find(|name| !self.stores.contains_key(name))

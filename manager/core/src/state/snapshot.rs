@@ -496,7 +496,8 @@ mod tests {
     use crate::{formats::LAST_SEEN, plan::schedule::fixture};
 
     fn snapshot() -> Snapshot {
-        let (node, service) = (fixture::node(1), fixture::service(1));
+        let node = fixture::node(1);
+        let service = fixture::service(1);
         let tasks = [
             fixture::task(1, &service, 1, &node),
             fixture::task(2, &service, 2, &node),

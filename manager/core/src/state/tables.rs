@@ -81,7 +81,9 @@ impl State {
         let before = self.tasks.get(id)?.clone();
         let mut after = Task::clone(&before);
         edit(&mut after);
-        (after.id, after.service_id, after.slot) = (before.id, before.service_id, before.slot);
+        after.id = before.id;
+        after.service_id = before.service_id;
+        after.slot = before.slot;
         let after = Arc::new(after);
         if !has_same_place(&before, &after) {
             self.unindex(&before);

@@ -123,14 +123,17 @@ pub fn with_services(state: &State, services: &[&Service]) -> BTreeMap<String, B
     let labelled = services
         .iter()
         .flat_map(|service| in_labels(state, service));
-    let mut ranked = Vec::from_iter(labelled.filter_map(|one| {
-        let (volume, spec) = (state.volumes().get(&one.volume)?, &one.service.spec);
-        let is_foreign = owner(&volume.labels) != owner(&spec.labels);
-        Some((
-            (is_foreign, spec.mode.is_job(), !one.writes, &spec.name),
-            one,
-        ))
-    }));
+    let mut ranked: Vec<_> = labelled
+        .filter_map(|one| {
+            let volume = state.volumes().get(&one.volume)?;
+            let spec = &one.service.spec;
+            let is_foreign = owner(&volume.labels) != owner(&spec.labels);
+            Some((
+                (is_foreign, spec.mode.is_job(), !one.writes, &spec.name),
+                one,
+            ))
+        })
+        .collect();
     ranked.sort_by_key(|(rank, _)| *rank);
     let mut all = BTreeMap::new();
     for (_, one) in ranked {

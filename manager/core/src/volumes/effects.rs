@@ -166,7 +166,7 @@ fn on_backups<'a>(
     others: impl Iterator<Item = &'a Service>,
     is_concerned: impl Fn(&str) -> bool,
 ) -> Vec<DataEffect> {
-    let next = backup_settings::with_services(state, &Vec::from_iter(new.iter().chain(others)));
+    let next = backup_settings::with_services(state, &new.iter().chain(others).collect::<Vec<_>>());
     let present = backup_settings::all(state)
         .into_iter()
         .filter(|(name, _)| is_concerned(name) && has_data(state, name));
@@ -197,7 +197,10 @@ fn on_backups<'a>(
             one.policy.schedule.is_some() && state.operations().is_read_only(&one.policy.store)
         })
         .map(|one| (one.volume, one.policy.store));
-    let unwritten = BTreeMap::from_iter(unwritten).into_iter();
+    let unwritten = unwritten
+        .into_iter()
+        .collect::<BTreeMap<_, _>>()
+        .into_iter();
     changes
         .chain(unwritten.map(|(volume, store)| DataEffect::ReadOnlyStore { volume, store }))
         .collect()
@@ -298,7 +301,11 @@ fn narrowed(state: &State, service: &Service) -> Vec<DataEffect> {
         one.pinning == Pinning::Always
             && state.volumes().get(&one.name).is_none()
             && !is_remote(state, one)
-            && BTreeSet::from_iter(writers.filter_map(|task| task.node_id)).len() > 1
+            && writers
+                .filter_map(|task| task.node_id)
+                .collect::<BTreeSet<_>>()
+                .len()
+                > 1
     });
     // The check visits all tasks, and slots with volumes of their own have shared none.
     let is_single = super::distinct_slots(service).nth(1).is_none();
@@ -343,7 +350,9 @@ pub fn of_change(
         let mounting = specs
             .iter()
             .filter(|spec| !spec.task.container.mounts.is_empty());
-        Vec::from_iter(mounting.map(|spec| drafted(state, spec)))
+        mounting
+            .map(|spec| drafted(state, spec))
+            .collect::<Vec<_>>()
     });
     if old.is_empty() && new.is_empty() {
         return Vec::new();
@@ -354,7 +363,8 @@ pub fn of_change(
             .services()
             .filter(|service| !changed.contains(service.spec.name.as_str()))
     };
-    let (old_mounts, new_mounts) = (mounts(state, &old), mounts(state, &new));
+    let old_mounts = mounts(state, &old);
+    let new_mounts = mounts(state, &new);
     let mounted: BTreeSet<_> = others()
         .chain(&new)
         .flat_map(|service| of_service(state, service))
@@ -365,14 +375,16 @@ pub fn of_change(
             && !mounted.contains(name)
             && !new.iter().any(|service| is_of_a_slot(state, service, name))
     };
-    let mut left = Vec::from_iter(old_mounts.iter().filter(|(name, _)| is_unused(name)));
+    let mut left: Vec<_> = old_mounts
+        .iter()
+        .filter(|(name, _)| is_unused(name))
+        .collect();
     let stack = after.first().and_then(|spec| owner(&spec.labels));
 
-    let added = Vec::from_iter(
-        new_mounts
-            .iter()
-            .filter(|(name, _)| !old_mounts.contains_key(*name)),
-    );
+    let added: Vec<_> = new_mounts
+        .iter()
+        .filter(|(name, _)| !old_mounts.contains_key(*name))
+        .collect();
     let mut effects = without_backups(state, &new, &left, &added);
     for (name, target) in added.into_iter().filter(|(name, _)| !has_data(state, name)) {
         let renamed = left
@@ -424,7 +436,7 @@ pub fn of_change(
     let released = new.iter().flat_map(|service| of_service(state, service));
     let released =
         released.filter(|one| one.pinning == Pinning::Never && old_mounts.contains_key(&*one.name));
-    let names = BTreeSet::from_iter(released.map(|one| one.name.into_owned()));
+    let names: BTreeSet<_> = released.map(|one| one.name.into_owned()).collect();
     effects.extend(
         names
             .into_iter()

@@ -85,7 +85,10 @@ pub(super) fn name_for_task(state: &State, task: &Task, path: &str) -> String {
 pub fn all(state: &State) -> BTreeMap<String, HostStorage> {
     let known = state.volumes();
     let services = upcoming(state);
-    let mut all = BTreeMap::from_iter(services.iter().flat_map(|service| to_pin(state, service)));
+    let mut all: BTreeMap<_, _> = services
+        .iter()
+        .flat_map(|service| to_pin(state, service))
+        .collect();
     let rows = known.pinned();
     all.extend(rows.filter_map(|row| Some((row.name.clone(), row.storage.clone()?))));
     all

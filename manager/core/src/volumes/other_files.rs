@@ -38,7 +38,8 @@ pub fn of<'a>(state: &'a State, service: &'a Service) -> impl Iterator<Item = Ot
 }
 
 fn of_mount(state: &State, service: &Service, one: &MountedVolume<'_>) -> Option<OtherFiles> {
-    let (known, storage) = (state.volumes(), one.storage.as_ref()?);
+    let known = state.volumes();
+    let storage = one.storage.as_ref()?;
     if one.pinning == Pinning::Never || known.get(&one.name).is_some() || is_remote(state, one) {
         return None;
     }
@@ -60,7 +61,8 @@ fn of_mount(state: &State, service: &Service, one: &MountedVolume<'_>) -> Option
         if let Some((node, _)) =
             copies.find(|(node, copy)| matches!(copy, VolumeCopy::Superseded(_)) && suits(*node))
         {
-            let (node, volume) = (node_name(state, node), other.name.clone());
+            let node = node_name(state, node);
+            let volume = other.name.clone();
             return Some(OtherFiles::Superseded { path, node, volume });
         }
     }

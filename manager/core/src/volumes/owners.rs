@@ -63,7 +63,8 @@ pub(crate) fn follow_mounts(state: &mut State) {
         MountSource::Bind { .. } | MountSource::Tmpfs { .. } => None,
     };
     let volumes = state.volumes();
-    let (mut owners, mut mounted) = (volumes.owners.clone(), BTreeSet::new());
+    let mut owners = volumes.owners.clone();
+    let mut mounted = BTreeSet::new();
     for spec in state.services().map(|service| &service.spec) {
         let mounts = spec.task.container.mounts.iter();
         for name in mounts.filter_map(|mount| named(&mount.source)) {

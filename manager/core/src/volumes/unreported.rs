@@ -17,7 +17,7 @@ pub fn obstacle(state: &State, name: &str) -> Option<VolumeObstacle> {
     let known = state.volumes();
     known.lacks_reports(name).then(|| {
         let named = known.unreported().iter().take(NAMED_MAX);
-        let mut nodes = Vec::from_iter(named.map(|node| node_name(state, *node)));
+        let mut nodes: Vec<_> = named.map(|node| node_name(state, *node)).collect();
         nodes.sort();
         VolumeObstacle::Unreported { nodes }
     })

@@ -59,7 +59,11 @@ fn play(cluster: &str, service: &str, script: &str) -> World {
 #[track_caller]
 fn survivor(cluster: &str, service: &str, script: &str) -> u128 {
     let world = play(cluster, service, &format!("{script}; run 30s"));
-    let running = Vec::from_iter(world.agents.running().map(|(_, task, _)| task.bits()));
+    let running: Vec<_> = world
+        .agents
+        .running()
+        .map(|(_, task, _)| task.bits())
+        .collect();
     assert_eq!(running.len(), 1, "{script}: {running:?}");
     running[0]
 }
@@ -152,7 +156,7 @@ fn a_kept_task_gets_no_traffic_until_it_is_chosen() {
         ("node 1 up; node 2 down", false, 1),
     ] {
         let world = play("", "port=80", &format!("node 1 cut; run 4s; {then}"));
-        let down = BTreeSet::from_iter(world.liveness().all_down().map(|(node, _)| node));
+        let down: BTreeSet<_> = world.liveness().all_down().map(|(node, _)| node).collect();
         let original = world
             .state
             .task(TaskId::from_bits(ORIGINAL))
@@ -164,7 +168,7 @@ fn a_kept_task_gets_no_traffic_until_it_is_chosen() {
         );
         let backends = &assign::ingress(&world.state, &down)[0].backends;
         assert_eq!(
-            Vec::from_iter(backends.iter().map(|one| one.node_id)),
+            backends.iter().map(|one| one.node_id).collect::<Vec<_>>(),
             [node_id(node)],
             "{then}"
         );

@@ -203,7 +203,9 @@ impl Operator {
     }
 
     fn take(&mut self, step: Step) {
-        let (name, names, hosts) = (self.volume(), self.layout.names, self.site.hosts.clone());
+        let name = self.volume();
+        let names = self.layout.names;
+        let hosts = self.site.hosts.clone();
         let node_id = |host: u32| hosts[&host];
         match step {
             Step::Deploy => self.deploy(&name),
@@ -226,7 +228,8 @@ impl Operator {
             }
             Step::Drain(host) => self.drain(node_id(host)),
             Step::Move(host) => {
-                let (to, is_drain) = (node_id(host), false);
+                let to = node_id(host);
+                let is_drain = false;
                 let group = VolumeGroup::of(&self.site.state, &name).names;
                 self.begin(
                     group.into_iter().collect(),
@@ -273,7 +276,8 @@ impl Operator {
         };
         spec.task.force_update = service.spec.task.force_update + 1;
         self.check_warning(&service.spec, &spec, false);
-        let (id, version) = (service.id, service.version);
+        let id = service.id;
+        let version = service.version;
         self.site
             .commit(Command::UpdateService { id, version, spec });
     }
@@ -283,7 +287,8 @@ impl Operator {
             && let Some(previous) = &service.previous
         {
             self.check_warning(&service.spec, &previous.spec, true);
-            let (id, version) = (service.id, service.version);
+            let id = service.id;
+            let version = service.version;
             self.site.commit(Command::RollbackService { id, version });
         }
     }
@@ -317,7 +322,8 @@ impl Operator {
             },
             ..node.spec.clone()
         };
-        let (version, keeps_volumes) = (node.version, false);
+        let version = node.version;
+        let keeps_volumes = false;
         self.site.commit(OperationCommand::Drain {
             id,
             version,
@@ -358,7 +364,8 @@ impl Operator {
         if is_path(name) && node.is_none() {
             return;
         }
-        let (id, name) = (VolumeId::from_bits(self.id()), name.to_owned());
+        let id = VolumeId::from_bits(self.id());
+        let name = name.to_owned();
         self.site.owed.insert(name.clone(), writes);
         self.site.commit(Command::Volumes(VolumeCommand::Replace {
             id,
@@ -411,7 +418,8 @@ impl Operator {
     /// The command names each volume.
     fn remove_unused_volumes(&mut self) {
         for name in self.layout.names {
-            let (state, down) = (self.site.state.clone(), self.site.down());
+            let state = self.site.state.clone();
+            let down = self.site.down();
             let holders: Vec<NodeId> = state.volumes().copies(name).map(|(node, _)| node).collect();
             let users = volumes::users(&state).remove(name).unwrap_or_default();
             let names = state.nodes().map(|node| (node.id, String::new())).collect();
@@ -442,10 +450,8 @@ impl Operator {
             keep: Retention::parse("last=1").expect("valid"),
             ..BackupPolicy::default()
         };
-        let (subject, reason) = (
-            BackupSubject::Volume(name.to_owned()),
-            BackupReason::Demand(BackupDemand::default()),
-        );
+        let subject = BackupSubject::Volume(name.to_owned());
+        let reason = BackupReason::Demand(BackupDemand::default());
         let view = ClusterView {
             state,
             ..self.site.view()
@@ -493,14 +499,21 @@ impl Operator {
 
     /// It names the loss of the writes since the backup.
     fn restore(&mut self, name: &str, to: NodeId) {
-        let stored = Vec::from_iter(self.store.iter().filter(|backup| backup.volume == name));
-        let listed = Vec::from_iter(stored.iter().map(|backup| ListedBackup {
-            owner: &backup.owner,
-            cluster: &backup.cluster,
-            is_dump: false,
-            is_partial: false,
-            has_shrunk: false,
-        }));
+        let stored: Vec<_> = self
+            .store
+            .iter()
+            .filter(|backup| backup.volume == name)
+            .collect();
+        let listed: Vec<_> = stored
+            .iter()
+            .map(|backup| ListedBackup {
+                owner: &backup.owner,
+                cluster: &backup.cluster,
+                is_dump: false,
+                is_partial: false,
+                has_shrunk: false,
+            })
+            .collect();
         let chosen = if self.rules == Rules::LatestByName {
             listed.len().checked_sub(1)
         } else {

@@ -44,7 +44,10 @@ fn says(cluster: &mut TestCluster, query: &LossQuery, words: &str) {
     let effects = host_loss::check(view(world), query).remove(0).effects;
     let text = format!(
         "{:#?}",
-        Vec::from_iter(effects.iter().map(|one| one.describe(world.now)))
+        effects
+            .iter()
+            .map(|one| one.describe(world.now))
+            .collect::<Vec<_>>()
     );
     assert!(text.contains(words), "no {words:?} in {text}");
 }
@@ -135,10 +138,8 @@ fn each_kind_of_service_has_its_outcome_and_its_next_step() {
 
 #[test]
 fn images_and_memory_are_unknown_until_they_are_seen() {
-    let (mut cluster, mut query) = (
-        cluster("service create a local; run 2s; service create b replicas=2"),
-        managers(3),
-    );
+    let mut cluster = cluster("service create a local; run 2s; service create b replicas=2");
+    let mut query = managers(3);
     for node in 1..=3 {
         cluster
             .world()
@@ -286,7 +287,8 @@ fn a_change_is_warned_of_only_if_it_makes_a_loss_worse() {
 
 fn rejections(cluster: &mut TestCluster, change: &str) -> Vec<LossError> {
     let known = cluster.world().state.cluster().expect("a cluster");
-    let (version, mut spec) = (known.version, Box::new(known.spec.clone()));
+    let version = known.version;
+    let mut spec = Box::new(known.spec.clone());
     spec.must_survive_host_loss = true;
     cluster
         .world()
@@ -435,7 +437,9 @@ fn serving(world: &World, service: &str) -> u32 {
             && task.status.is_ready()
             && task.node_id.is_some_and(|node| !world.is_down(node))
     });
-    BTreeSet::from_iter(tasks.map(|task| task.slot))
+    tasks
+        .map(|task| task.slot)
+        .collect::<BTreeSet<_>>()
         .len()
         .try_into()
         .expect("few slots")
@@ -448,15 +452,23 @@ fn agrees(services: &[(u32, Vec<&str>)], lost: u32) {
             words.join(" ").replace('%', &number.to_string())
         )
     };
-    let mut cluster = cluster(&Vec::from_iter(services.iter().enumerate().map(create)).join(";"));
+    let mut cluster = cluster(
+        &services
+            .iter()
+            .enumerate()
+            .map(create)
+            .collect::<Vec<_>>()
+            .join(";"),
+    );
     let world = cluster.world();
     let HostLoss { effects, .. } =
         host_loss::check(view(world), &managers(3)).remove(lost as usize - 1);
     let names = (0..services.len()).map(|number| format!("s{number}"));
-    let before = Vec::from_iter(names.map(|name| (serving(world, &name), name)));
+    let before: Vec<_> = names.map(|name| (serving(world, &name), name)).collect();
     let world = cluster.play(&format!("node {lost} down; run 60s")).world();
     for (before, name) in before {
-        let (after, subject) = (serving(world, &name), LossSubject::Service(name));
+        let after = serving(world, &name);
+        let subject = LossSubject::Service(name);
         let effect = effects.iter().find(|effect| effect.subject == subject);
         assert_eq!(
             effect.map_or([before; 2], |one| one.replicas),

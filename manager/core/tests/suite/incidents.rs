@@ -32,7 +32,10 @@ fn problems_are_grouped_only_by_their_cause() {
             TestCluster::after("volume on data n2; service create db pinned=data; run 20s")
                 .play(script)
                 .problems();
-        let headlines = Vec::from_iter(Incident::group(&problems).iter().map(Incident::headline));
+        let headlines: Vec<_> = Incident::group(&problems)
+            .iter()
+            .map(Incident::headline)
+            .collect();
         assert_eq!(headlines, expected, "{script}: {problems:#?}");
         assert!(
             problems
@@ -51,7 +54,7 @@ fn a_crash_loop_keeps_its_first_task_and_its_last_ones() {
         .state
         .tasks()
         .filter(|task| task.desired == DesiredState::Shutdown);
-    let mut failures = Vec::from_iter(history.map(|task| task.restarts.failures));
+    let mut failures: Vec<_> = history.map(|task| task.restarts.failures).collect();
     failures.sort_unstable();
     let last = failures[failures.len() - 1];
     assert!(last > 5);

@@ -114,8 +114,9 @@ impl Members {
         for _ in 0..seconds * 4 {
             let view = view(&self.world);
             let active = view.state.operations().active.iter();
-            let mut commands =
-                Vec::from_iter(active.filter_map(|row| driver::next(view, row, &done, &done)));
+            let mut commands: Vec<_> = active
+                .filter_map(|row| driver::next(view, row, &done, &done))
+                .collect();
             commands
                 .extend(moves::next_of_drains(view, &mut self.ids).map(OperationCommand::Begin));
             commands
@@ -124,20 +125,17 @@ impl Members {
             self.world.run_until(self.world.now + TICK);
             let now = self.ready().map(|task| task.id).collect();
             let before = std::mem::replace(&mut self.last_ready, now);
-            let (spec, ready) = (
-                &self.service().spec,
-                BTreeSet::from_iter(self.ready().map(slot)),
-            );
+            let spec = &self.service().spec;
+            let ready: BTreeSet<_> = self.ready().map(slot).collect();
             let least =
                 spec.mode.replicas().unwrap_or(0) - spec.update.max_unavailable.unwrap_or(1);
             let stopped = before
                 .into_iter()
                 .filter_map(|id| self.world.state.task(id));
-            let stopped = Vec::from_iter(
-                stopped
-                    .filter(|task| !task.is_active() && self.is_up(task))
-                    .map(slot),
-            );
+            let stopped: Vec<_> = stopped
+                .filter(|task| !task.is_active() && self.is_up(task))
+                .map(slot)
+                .collect();
             let is_within =
                 ready.len() >= least as usize || stopped.iter().all(|slot| ready.contains(slot));
             assert!(is_within, "{stopped:?} stopped beside {ready:?}");
@@ -178,14 +176,12 @@ impl Members {
 
     fn set(&mut self, node: u32, availability: Availability, keeps_volumes: bool) {
         let node = self.world.state.node(node_id(node)).expect("a node");
-        let (id, version, spec) = (
-            node.id,
-            node.version,
-            NodeSpec {
-                availability,
-                ..node.spec.clone()
-            },
-        );
+        let id = node.id;
+        let version = node.version;
+        let spec = NodeSpec {
+            availability,
+            ..node.spec.clone()
+        };
         self.world.commit(
             OperationCommand::Drain {
                 id,
@@ -213,7 +209,8 @@ impl Members {
 
     /// Returns the slots that both the port and the name lead to.
     fn traffic(&self) -> Vec<u32> {
-        let (state, down) = (&self.world.state, self.down());
+        let state = &self.world.state;
+        let down = self.down();
         let at_port = assign::ingress(state, &down).remove(0);
         let network = state.network_named("net").expect("the network").id;
         let mut at_name = assign::networks::services(state, network, &down)

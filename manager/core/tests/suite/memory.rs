@@ -12,7 +12,9 @@ fn nodes_of(cluster: &mut TestCluster, service: &str) -> String {
     let tasks = state
         .tasks()
         .filter(|task| task.service_name == service && crate::properties::serves(world, task));
-    let mut names = Vec::from_iter(tasks.filter_map(|task| Some(node_name(state, task.node_id?))));
+    let mut names: Vec<_> = tasks
+        .filter_map(|task| Some(node_name(state, task.node_id?)))
+        .collect();
     names.sort();
     names.join(" ")
 }

@@ -152,7 +152,9 @@ fn service_spec() -> impl Strategy<Value = ServiceSpec> {
                         duration: span,
                         ..Default::default()
                     });
-            (config.delay, config.monitor, config.progress_deadline) = (span, span, span);
+            config.delay = span;
+            config.monitor = span;
+            config.progress_deadline = span;
         }
         made
     })
@@ -502,7 +504,8 @@ pub(crate) fn request() -> impl Strategy<Value = Option<RequestId>> {
 fn attachment() -> impl Strategy<Value = Command> {
     let ids = (id(), id(), id());
     (ids, 0..4_u8, any::<bool>()).prop_map(|((network, node, task), container, joins)| {
-        let (network, node) = (NetworkId::from_bits(network), NodeId::from_bits(node));
+        let network = NetworkId::from_bits(network);
+        let node = NodeId::from_bits(node);
         let id = format!("c{container}");
         if !joins {
             let container = id;

@@ -333,7 +333,8 @@ fn the_copy_at_the_source_outlasts_its_readers_and_keeps_what_was_written() {
                 .volumes()
                 .get("data")
                 .map(|volume| VolumeCopy::Marked(volume.marker()));
-            let (node, changes) = (node_id(node), vec![("data".to_owned(), copy)]);
+            let node = node_id(node);
+            let changes = vec![("data".to_owned(), copy)];
             world.commit(Command::Volumes(VolumeCommand::Report { node, changes }));
         };
         marked(&mut lab.world, 1);
@@ -354,7 +355,8 @@ fn the_copy_at_the_source_outlasts_its_readers_and_keeps_what_was_written() {
         };
         assert_eq!(is_removed(&world), [true; 2]);
 
-        let (id, mut spec) = (world.next_service_id(), Box::new(spec::base("other")));
+        let id = world.next_service_id();
+        let mut spec = Box::new(spec::base("other"));
         for word in ["volume=data", "avoid=n2", "avoid=n3"] {
             spec::set(&mut spec, word);
         }
@@ -467,7 +469,10 @@ fn a_failed_run_is_repeated_with_growing_delays_and_an_outage_only_within_its_ho
         let repaired = attempts(&mut lab, 150..300);
         assert_eq!(
             repaired,
-            Vec::from_iter((method == "snapshot").then_some(200))
+            (method == "snapshot")
+                .then_some(200)
+                .into_iter()
+                .collect::<Vec<_>>()
         );
         assert_eq!(record(&lab).failure.is_none(), method == "snapshot");
         lab.fails_at = Some(OperationStep::Prepare);

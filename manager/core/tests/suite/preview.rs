@@ -31,7 +31,9 @@ pub(crate) fn create(world: &mut World, name: &str, words: &str) -> Command {
 
 pub(crate) fn update(state: &State, name: &str, words: &str) -> Command {
     let service = state.service_named(name).expect("a service");
-    let (id, version, mut spec) = (service.id, service.version, Box::new(service.spec.clone()));
+    let id = service.id;
+    let version = service.version;
+    let mut spec = Box::new(service.spec.clone());
     let words = words.split_whitespace();
     words.for_each(|word| spec::set(&mut spec, word));
     Command::UpdateService { id, version, spec }
@@ -39,7 +41,9 @@ pub(crate) fn update(state: &State, name: &str, words: &str) -> Command {
 
 fn change_node(world: &World, number: u32, change: impl FnOnce(&mut NodeSpec)) -> Command {
     let node = world.state.node(node_id(number)).expect("a node");
-    let (id, version, mut spec) = (node.id, node.version, node.spec.clone());
+    let id = node.id;
+    let version = node.version;
+    let mut spec = node.spec.clone();
     change(&mut spec);
     Command::UpdateNode { id, version, spec }
 }
@@ -117,7 +121,8 @@ fn check(world: &mut World, command: Command) -> Vec<String> {
     let name = |task: Option<(TaskId, NodeId)>| task.map(|(_, node)| format!("n{}", node.bits()));
     for change in &preview.tasks {
         let key = (change.service.clone(), change.slot);
-        let (old, new) = (before.remove(&key), after.remove(&key));
+        let old = before.remove(&key);
+        let new = after.remove(&key);
         assert_eq!(change.from, name(old), "{change:?}");
         if let TaskEffect::Wait(on) = &change.effect {
             let service = world.state.service_named(&key.0).expect("a service");

@@ -49,7 +49,8 @@ impl TestCluster {
         // These clusters have no store.
         let world = cluster.world();
         let before = world.state.cluster().expect("a cluster").clone();
-        let (version, mut spec) = (before.version, Box::new(before.spec));
+        let version = before.version;
+        let mut spec = Box::new(before.spec);
         spec.are_backups_optional = true;
         world.commit(Command::UpdateCluster { version, spec });
         cluster.play(script);
@@ -335,7 +336,8 @@ fn tasks_without_a_node_share_the_planners_reason() {
     spec::set(&mut spec, "constraint=zone:a");
     spec.labels
         .insert(STACK_LABEL.to_owned(), "shop".to_owned());
-    let (id, spec) = (cluster.world().next_service_id(), Box::new(spec));
+    let id = cluster.world().next_service_id();
+    let spec = Box::new(spec);
     cluster.world().commit(Command::CreateService { id, spec });
     cluster
         .keeps(&[], 9)

@@ -301,7 +301,8 @@ impl Promises {
             let Some(at) = tasks.iter().rposition(is_wanted) else {
                 continue;
             };
-            let (newest, older) = (tasks[at], &tasks[..at]);
+            let newest = tasks[at];
+            let older = &tasks[..at];
             let is_job = |id| world.state.service(id).is_some_and(|one| one.run.is_some());
             let is_exclusive =
                 tasks.iter().any(|task| is_exclusive(task)) || is_job(newest.service_id);

@@ -474,10 +474,8 @@ fn perform(world: &mut World, op: &Op) {
         Op::Step(millis) => world.step_clock(Duration::from_millis(*millis)),
         Op::LeaseTiming(heartbeat, lease) => {
             let cluster = world.state.cluster().expect("a cluster").clone();
-            let (heartbeat, lease) = (
-                Duration::from_millis(*heartbeat),
-                Duration::from_millis(*lease),
-            );
+            let heartbeat = Duration::from_millis(*heartbeat);
+            let lease = Duration::from_millis(*lease);
             let spec = Box::new(ClusterSpec {
                 heartbeat,
                 lease,

@@ -25,7 +25,7 @@ const MOMENT: Duration = Duration::from_secs(10);
 pub(crate) fn finish_hooks(world: &mut World) {
     let services = world.state.services();
     let due = services.filter(|service| service.hook() == Some(&HookState::Pending));
-    for id in Vec::from_iter(due.map(|service| service.id)) {
+    for id in due.map(|service| service.id).collect::<Vec<_>>() {
         world.commit(RunCommand::StartHook.of(id));
         world.run_until(world.now + MOMENT);
         let is_own = |role| matches!(role, ServiceRole::Run { of, .. } if of == id);
@@ -35,7 +35,8 @@ pub(crate) fn finish_hooks(world: &mut World) {
             .map(|job| job.id)
             .last();
         if let Some(run) = started {
-            let (error, task) = (None, None);
+            let error = None;
+            let task = None;
             world.commit(RunCommand::FinishHook { run, error, task }.of(id));
         }
     }
@@ -56,7 +57,8 @@ fn a_drain_waits_an_hour_for_a_run() {
     for mode in ["job=1", "global-job"] {
         let words = format!("{mode} schedule=@yearly constraint=zone:a");
         let mut world = cluster(&[("report", &words)]);
-        let (id, at) = (id_of(&world, "report"), world.now);
+        let id = id_of(&world, "report");
+        let at = world.now;
         run(
             &mut world,
             RunCommand::Start { due: None, at }.of(id),
@@ -67,7 +69,8 @@ fn a_drain_waits_an_hour_for_a_run() {
         let command = drain(&world, 3);
         run(&mut world, command, Duration::from_mins(59));
         assert_eq!(running(&world, id), tasks, "{mode}");
-        let (state, node) = (&world.state, node_id(3));
+        let state = &world.state;
+        let node = node_id(3);
         let movable = drain_check::movable(state, node);
         let warned =
             drain_check::unplaceable_tasks(state, world.liveness(), world.now, node, &movable);
@@ -94,7 +97,9 @@ fn the_last_three_migrations_keep_their_tasks_until_the_service_is_removed() {
         run(&mut world, command, MOMENT * 3);
     }
     let kept = runs::hooks(&world.state, id).flat_map(|job| world.state.tasks_of_service(job));
-    let images = Vec::from_iter(kept.map(|task| task.template.spec.container.image.as_str()));
+    let images: Vec<_> = kept
+        .map(|task| task.template.spec.container.image.as_str())
+        .collect();
     assert_eq!(images, ["v3", "v4", "v5"]);
     assert_eq!(world.state.services().count(), 1);
     let others = world.state.tasks().filter(|task| task.service_id != id);
@@ -128,7 +133,8 @@ fn a_run_that_loses_a_task_has_failed_although_the_others_succeed() {
             .entry("slow".to_owned())
             .or_default()
             .exit = Some((MOMENT * 6, 0));
-        let (id, at) = (id_of(&world, "backup"), world.now);
+        let id = id_of(&world, "backup");
+        let at = world.now;
         run(
             &mut world,
             RunCommand::Start { due: None, at }.of(id),

@@ -185,7 +185,10 @@ fn world_says(world: &mut World, act: impl FnOnce(&mut World) -> Option<String>)
 }
 
 fn cluster(words: &[&str]) -> World {
-    let (mut nodes, mut history, mut auto_rebalance, mut log_format) = (3, 5, false, LOG_FORMAT);
+    let mut nodes = 3;
+    let mut history = 5;
+    let mut auto_rebalance = false;
+    let mut log_format = LOG_FORMAT;
     let mut keep_for = ClusterSpec::KEEP_FOR;
     for word in words {
         match word.split_once('=') {
@@ -464,7 +467,8 @@ pub(crate) fn update_node(
     change: impl FnOnce(&mut NodeSpec),
 ) -> Option<String> {
     let node = world.state.node(id)?;
-    let (version, mut spec) = (node.version, node.spec.clone());
+    let version = node.version;
+    let mut spec = node.spec.clone();
     change(&mut spec);
     rejection(world.commit(Command::UpdateNode { id, version, spec }))
 }

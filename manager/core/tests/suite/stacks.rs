@@ -554,9 +554,9 @@ proptest! {
             let plan = if is_rollback { world.plan_return(None, false) } else { world.plan(&file) };
             let Some(plan) = plan.ok().filter(|plan| plan.begin.is_some()) else { continue };
             let active = world.world.state.tasks().filter(|task| task.is_active());
-            let mut stopped = Vec::from_iter(active.map(|task| (task.name(), task.id)));
+            let mut stopped: Vec<_> = active.map(|task| (task.name(), task.id)).collect();
             let stopping = plan.tasks.tasks.iter().filter(|task| task.effect != TaskEffect::Start);
-            let stopping = Vec::from_iter(stopping.map(|task| task.name.clone()));
+            let stopping: Vec<_> = stopping.map(|task| task.name.clone()).collect();
             let before = world.running();
             let starting = plan.tasks.tasks.iter().filter(|task| task.effect != TaskEffect::Stop);
             let planned: Vec<String> = starting.map(|task| task.name.clone()).collect();
@@ -569,7 +569,7 @@ proptest! {
                     prop_assert_eq!(started, planned);
                     stopped.retain(|(_, id)| world.world.state.task(*id).is_none_or(|task| !task.is_active()));
                     stopped.sort();
-                    prop_assert_eq!(Vec::from_iter(stopped.into_iter().map(|(name, _)| name)), stopping);
+                    prop_assert_eq!(stopped.into_iter().map(|(name, _)| name).collect::<Vec<_>>(), stopping);
                     prop_assert!(is_rollback || world.plan(&file).expect("a plan").begin.is_none());
                 }
                 status => {

@@ -33,10 +33,8 @@ fn world(images: &[&str]) -> World {
 }
 
 fn run(world: &mut World, digest: &str) -> ServiceId {
-    let (id, mut spec) = (
-        world.next_service_id(),
-        Box::new(ServiceSpec::new(digest, "app:1")),
-    );
+    let id = world.next_service_id();
+    let mut spec = Box::new(ServiceSpec::new(digest, "app:1"));
     spec.task.container.pin = Some(ImagePin::Cluster(digest.to_owned()));
     world.commit(Command::CreateService { id, spec });
     id
@@ -45,7 +43,10 @@ fn run(world: &mut World, digest: &str) -> ServiceId {
 fn prune(world: &mut World, scope: PruneScope) -> String {
     world.commit(ImageCommand::Prune(scope).into());
     let images = world.state.images().iter();
-    Vec::from_iter(images.map(|image| image.digest.as_str())).join(" ")
+    images
+        .map(|image| image.digest.as_str())
+        .collect::<Vec<_>>()
+        .join(" ")
 }
 
 #[test]
@@ -60,7 +61,8 @@ fn prune_keeps_what_services_need_and_the_names_that_they_have() {
 fn an_image_expires_after_its_last_use() {
     let mut world = world(&["web=web", "nightly=nightly", "preview=old", "preview=new"]);
     let at = |time: Duration| PruneScope::Expired(Timestamp::EPOCH + time);
-    let (day, earlier) = (Duration::from_hours(24), run(&mut world, "old"));
+    let day = Duration::from_hours(24);
+    let earlier = run(&mut world, "old");
     run(&mut world, "web");
     assert_eq!(prune(&mut world, at(day)), "web nightly old new");
     let id = run(&mut world, "nightly");

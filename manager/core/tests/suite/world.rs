@@ -148,7 +148,8 @@ impl World {
 
     pub(crate) fn join(&mut self, number: u32) {
         let address = format!("10.0.0.{number}:7377");
-        let (id, spec) = (node_id(number), NodeSpec::default());
+        let id = node_id(number);
+        let spec = NodeSpec::default();
         self.commit(muster_fixtures::admission(&self.state, id, spec, &address));
     }
 
@@ -401,7 +402,8 @@ impl World {
             let versions = |state: &State| -> BTreeMap<_, _> {
                 state.nodes().map(|node| (node.id, node.version)).collect()
             };
-            let (before, after) = (versions(&before), versions(&self.state));
+            let before = versions(&before);
+            let after = versions(&self.state);
             let changed = before
                 .keys()
                 .chain(after.keys())
@@ -441,7 +443,8 @@ impl World {
     /// Plans until there is nothing left to do. That must be the case after one plan, unless the
     /// plan requests another one.
     pub(crate) fn settle(&mut self) {
-        let (mut may_follow, mut again) = (true, BTreeSet::new());
+        let mut may_follow = true;
+        let mut again = BTreeSet::new();
         for _ in 0..PLANS_TO_REST_MAX {
             let touched = std::mem::take(&mut self.touched);
             let mut dirty = self.dirty(&touched);
@@ -564,7 +567,8 @@ impl World {
     /// is nothing.
     fn collect_reports(&mut self) -> bool {
         let nodes: Vec<NodeId> = self.state.nodes().map(|node| node.id).collect();
-        let (mut reports, now) = (Vec::new(), self.now);
+        let mut reports = Vec::new();
+        let now = self.now;
         for node in nodes.into_iter().filter(|node| !self.silent.contains(node)) {
             reports.extend(
                 self.agents

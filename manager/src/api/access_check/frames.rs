@@ -60,7 +60,8 @@ pub(super) fn prepend(message: &[u8], BodyRest(buffered, body): BodyRest) -> Bod
 
 /// Returns the successful response of a call with one message.
 pub(super) fn response(message: &[u8]) -> http::Response<Body> {
-    let (mut data, mut trailers) = (BytesMut::new(), http::HeaderMap::new());
+    let mut data = BytesMut::new();
+    let mut trailers = http::HeaderMap::new();
     put(&mut data, message);
     trailers.insert(Status::GRPC_STATUS, http::HeaderValue::from_static("0"));
     let frames = [Frame::data(data.freeze()), Frame::trailers(trailers)];

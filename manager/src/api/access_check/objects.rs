@@ -121,12 +121,17 @@ impl<'a> RequestCheck<'a> {
     }
 
     pub(super) fn owned(&mut self, name: &str, stack: Option<&str>) -> Verdict {
-        (self.call.object, self.call.stack) =
-            (name.to_owned(), stack.unwrap_or_default().to_owned());
+        self.call.object = name.to_owned();
+        self.call.stack = stack.unwrap_or_default().to_owned();
         match self.token.filter(|token| !token.covers(stack)) {
             Some(token) => self.deny(format!(
                 "applies only to the stack {}; name something of that stack, or use another token",
-                Vec::from_iter(token.stacks.iter().cloned()).join(" or ")
+                token
+                    .stacks
+                    .iter()
+                    .cloned()
+                    .collect::<Vec<_>>()
+                    .join(" or ")
             )),
             None => Ok(()),
         }
@@ -214,7 +219,8 @@ impl<'a> RequestCheck<'a> {
         {
             return Ok(());
         }
-        let (name, stack) = (name.to_owned(), stack.to_owned());
+        let name = name.to_owned();
+        let stack = stack.to_owned();
         self.deny(MissingRight::OtherName { name, stack })
     }
 
@@ -257,7 +263,8 @@ impl<'a> RequestCheck<'a> {
             return Ok(());
         };
         // A scale or restart sends the spec as the token has read it, without the values that it may not see.
-        let (sent, mut scaled) = (read_spec(spec)?, present.clone());
+        let sent = read_spec(spec)?;
+        let mut scaled = present.clone();
         scaled.task.force_update = sent.task.force_update;
         if matches!(
             (present.mode, sent.mode),
@@ -317,9 +324,8 @@ impl<'a> RequestCheck<'a> {
                 "nothing was changed: the stack has too many objects; split it",
             ));
         }
-        let (state, is_own) = (self.state, |labels: Option<&Labels>| {
-            labels.and_then(owner) == Some(stack)
-        });
+        let state = self.state;
+        let is_own = |labels: Option<&Labels>| labels.and_then(owner) == Some(stack);
         for spec in services
             .iter_mut()
             .filter_map(|service| service.spec.as_mut())

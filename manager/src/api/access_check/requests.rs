@@ -267,7 +267,7 @@ fn dispatch(check: &mut RequestCheck<'_>, message: &mut Bytes) -> Verdict {
                 it.log_sink.as_ref().map(|_| "log-sink".to_owned()),
                 it.cluster_name.as_ref().map(|_| "name".to_owned()),
             ];
-            check.call.detail = Vec::from_iter(changed.into_iter().flatten()).join(", ");
+            check.call.detail = changed.into_iter().flatten().collect::<Vec<_>>().join(", ");
             check.name("access")
         }),
         Rpc::CreateToken => with!(|it: CreateTokenRequest| {
@@ -282,13 +282,13 @@ fn dispatch(check: &mut RequestCheck<'_>, message: &mut Bytes) -> Verdict {
                 .iter()
                 .filter_map(|grant| Grant::try_from(grant.clone()).ok())
                 .map(|grant| grant.to_string());
-            check.call.detail = Vec::from_iter(
-                it.revoke
-                    .then(|| "--revoke".to_owned())
-                    .into_iter()
-                    .chain(grants),
-            )
-            .join(" ");
+            check.call.detail = it
+                .revoke
+                .then(|| "--revoke".to_owned())
+                .into_iter()
+                .chain(grants)
+                .collect::<Vec<_>>()
+                .join(" ");
             check.stack(&it.stack)
         }),
         Rpc::AddWebhook => with!(|it: Webhook| check.name(&it.name)),
@@ -340,7 +340,8 @@ fn command(check: &mut RequestCheck<'_>, input: &v1::ExecInput) -> Verdict {
     let Some(v1::exec_input::Message::Begin(begin)) = &input.message else {
         return Err(unknown());
     };
-    let (state, id) = (check.state, begin.task_id.parse().map_err(|_| unknown())?);
+    let state = check.state;
+    let id = begin.task_id.parse().map_err(|_| unknown())?;
     exec::describe(check.call, state, id, &exec::program(begin));
     let task = state.task(id).ok_or_else(unknown)?;
     let service = &state.service(task.service_id).ok_or_else(unknown)?.spec;

@@ -181,12 +181,11 @@ pub(super) fn redact(spec: &mut v1::ServiceSpec, token: &AccessToken) {
 
 /// Hides the values of `after`, but shows which variables differ from `before`, because a plan has to name them.
 fn redact_change(before: &[String], after: &mut v1::ServiceSpec, token: &AccessToken) {
-    let before = std::collections::BTreeSet::from_iter(before);
-    let changed = Vec::from_iter(
-        variables(after)
-            .iter()
-            .map(|one| one.contains('=') && !before.contains(one)),
-    );
+    let before: std::collections::BTreeSet<_> = before.into_iter().collect();
+    let changed: Vec<_> = variables(after)
+        .iter()
+        .map(|one| one.contains('=') && !before.contains(one))
+        .collect();
     redact(after, token);
     for (variable, is_changed) in variables(after).iter_mut().zip(changed) {
         variable
@@ -451,7 +450,7 @@ impl TokenView<'_> {
         let visible = problems
             .iter()
             .filter_map(|problem| Some(Problem::try_from(problem.clone()).ok()?.id()));
-        let visible = std::collections::BTreeSet::from_iter(visible);
+        let visible: std::collections::BTreeSet<_> = visible.into_iter().collect();
         for problem in problems {
             problem.users.clear();
             problem.caused_by.take_if(|id| !visible.contains(id));

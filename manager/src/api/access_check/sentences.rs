@@ -34,8 +34,10 @@ impl<'a> Mention<'a> {
 /// Text in double quotes stays, because it is the caller's input, which would otherwise probe for names.
 pub(super) fn without_foreign(text: &str, is_foreign: impl Fn(Mention<'_>) -> bool) -> String {
     let is_of_name = |letter: char| letter.is_ascii_alphanumeric() || "_-.".contains(letter);
-    let (mut result, mut hidden) = (String::with_capacity(text.len()), BTreeSet::new());
-    let (mut is_quoted, mut is_command) = (false, false);
+    let mut result = String::with_capacity(text.len());
+    let mut hidden = BTreeSet::new();
+    let mut is_quoted = false;
+    let mut is_command = false;
     for piece in text.split_inclusive(|letter| !is_of_name(letter)) {
         let word = piece.trim_end_matches(|letter| letter == '.' || !is_of_name(letter));
         let rest = &piece[word.len()..];
@@ -49,7 +51,8 @@ pub(super) fn without_foreign(text: &str, is_foreign: impl Fn(Mention<'_>) -> bo
         is_quoted ^= rest.ends_with('"') && !(piece == "\"" && result.ends_with('\\'));
         is_command ^= rest.ends_with('`') && !is_quoted;
         if rest.ends_with('\n') {
-            (is_quoted, is_command) = (false, false);
+            is_quoted = false;
+            is_command = false;
         }
         if hides {
             hidden.insert(word);
@@ -81,7 +84,8 @@ mod tests {
 
     #[test]
     fn no_conflict_names_a_foreign_holder() {
-        let (by, own) = (|| "pay_db".to_owned(), || "shop_db".to_owned());
+        let by = || "pay_db".to_owned();
+        let own = || "shop_db".to_owned();
         let route = "example.com".to_owned();
         let volume = "/srv/db@pay_db".to_owned();
         let conflicts = [

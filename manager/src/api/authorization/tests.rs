@@ -386,10 +386,8 @@ fn a_role_has_to_hold_in_the_certificate_and_in_the_state() {
             expires_at: at(1_000),
         })
     };
-    let (worker, manager) = (
-        NodeMembership::Member(Role::Worker),
-        NodeMembership::Member(Role::Manager),
-    );
+    let worker = NodeMembership::Member(Role::Worker);
+    let manager = NodeMembership::Member(Role::Manager);
     let caller = |role, membership| Caller::of(shows(role), at(500), &StubMemberList(membership));
     assert_eq!(caller(Role::Manager, manager), Caller::Manager(NODE));
     assert_eq!(caller(Role::Manager, worker), Caller::Demoted(NODE));

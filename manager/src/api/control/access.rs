@@ -154,12 +154,11 @@ impl Control {
         ttl: Option<Duration>,
     ) -> Result<Box<AccessToken>, Status> {
         self.up_to_date().await?;
-        let (root, now) = (
-            self.handle
-                .replica
-                .read(|state| Some(state.authority()?.root.digest)),
-            self.handle.platform.clock.now(),
-        );
+        let root = self
+            .handle
+            .replica
+            .read(|state| Some(state.authority()?.root.digest));
+        let now = self.handle.platform.clock.now();
         Ok(Box::new(AccessToken {
             id: context.token(),
             kind: TokenKind::Token,
@@ -220,11 +219,10 @@ impl Access for Control {
         request: Request<v1::CreateTokenRequest>,
     ) -> RpcResult<v1::CreateTokenResponse> {
         let (creator, ..) = caller(&request);
-        let (context, request) = (self.context(&request)?, request.into_inner());
-        let (role, ttl) = (
-            request.role().try_into().map_err(invalid)?,
-            request.ttl_ms.map(Duration::from_millis),
-        );
+        let context = self.context(&request)?;
+        let request = request.into_inner();
+        let role = request.role().try_into().map_err(invalid)?;
+        let ttl = request.ttl_ms.map(Duration::from_millis);
         request
             .stacks
             .iter()
@@ -285,10 +283,8 @@ impl Access for Control {
         _: Request<v1::ListTokensRequest>,
     ) -> RpcResult<v1::ListTokensResponse> {
         self.read(|state| {
-            let (used_at, now) = (
-                self.handle.access.used_at.locked(),
-                self.handle.platform.clock.now(),
-            );
+            let used_at = self.handle.access.used_at.locked();
+            let now = self.handle.platform.clock.now();
             let listed = state
                 .access()
                 .tokens
@@ -361,13 +357,11 @@ impl Access for Control {
                 muster_types::show::duration(max)
             )));
         }
-        (token.kind, token.parent) = (
-            TokenKind::LoginCode,
-            request
-                .extensions()
-                .get::<AccessToken>()
-                .map(|parent| parent.id),
-        );
+        token.kind = TokenKind::LoginCode;
+        token.parent = request
+            .extensions()
+            .get::<AccessToken>()
+            .map(|parent| parent.id);
         self.change_access(
             context,
             AccessCommand::CreateToken {
@@ -390,10 +384,8 @@ impl Access for Control {
     }
 
     async fn open_session(&self, request: Request<v1::SecretHash>) -> RpcResult<v1::AccessChanged> {
-        let (id, hash) = (
-            calling(&request, TokenKind::LoginCode)?.id,
-            request.get_ref().hash.parse().map_err(invalid)?,
-        );
+        let id = calling(&request, TokenKind::LoginCode)?.id;
+        let hash = request.get_ref().hash.parse().map_err(invalid)?;
         self.change_access(
             self.context(&request)?,
             AccessCommand::OpenSession { id, hash },
@@ -445,14 +437,12 @@ impl Access for Control {
         &self,
         request: Request<v1::UpdateGrantsRequest>,
     ) -> RpcResult<v1::AccessChanged> {
-        let (
-            context,
-            v1::UpdateGrantsRequest {
-                stack,
-                grants,
-                revoke,
-            },
-        ) = (self.context(&request)?, request.into_inner());
+        let context = self.context(&request)?;
+        let v1::UpdateGrantsRequest {
+            stack,
+            grants,
+            revoke,
+        } = request.into_inner();
         if stack != EVERY_STACK {
             check_stack(&stack)?;
         }
@@ -511,7 +501,8 @@ impl Access for Control {
         &self,
         request: Request<v1::AccessObjectName>,
     ) -> RpcResult<v1::AccessChanged> {
-        let (context, name) = (self.context(&request)?, request.into_inner().name);
+        let context = self.context(&request)?;
+        let name = request.into_inner().name;
         self.change_access(context, self.post_test(name).await?)
             .await
     }

@@ -18,10 +18,8 @@ impl Control {
         self.up_to_date().await?;
         let place = self.handle.streams.admit()?;
         let (out, pieces) = mpsc::channel(PIECES_WAITING_MAX);
-        let (state, key) = (
-            self.handle.replica.read(State::clone),
-            self.handle.config.cluster_key.clone(),
-        );
+        let state = self.handle.replica.read(State::clone);
+        let key = self.handle.config.cluster_key.clone();
         let now = self.handle.platform.clock.now();
         // The task exits when the stream closes, because sending then fails.
         tokio::task::spawn_blocking(move || {

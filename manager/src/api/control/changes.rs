@@ -72,7 +72,7 @@ pub(super) fn admit(
     reject(errors.collect(), &refused)?;
     current_call::describe(change.summary());
 
-    let mut warnings = Vec::from_iter(routes.warnings);
+    let mut warnings: Vec<_> = routes.warnings.into_iter().collect();
     let of_effects: BTreeSet<String> = effects.iter().map(ToString::to_string).collect();
     let descriptions = accepted.into_iter().map(|loss| loss.description);
     warnings.extend(descriptions.filter(|description| !of_effects.contains(description)));
@@ -84,8 +84,11 @@ pub(super) fn admit(
 pub(super) fn reviewed(review: RouteReview) -> Result<Vec<String>, Status> {
     let opened = review.opened.into_iter();
     let losses = opened.map(|(_, description)| Loss::new(LossKind::OpenRoute, description));
-    let mut warnings = Vec::from_iter(review.warnings);
-    warnings.extend(settle(Vec::from_iter(review.errors), losses)?);
+    let mut warnings: Vec<_> = review.warnings.into_iter().collect();
+    warnings.extend(settle(
+        review.errors.into_iter().collect::<Vec<_>>(),
+        losses,
+    )?);
     Ok(warnings)
 }
 
@@ -165,7 +168,7 @@ pub(super) fn denied(is_stack: bool, denials: &[Denial]) -> Status {
     if is_stack && code != Code::PermissionDenied {
         return Status::new(code, nothing_changed(denials));
     }
-    let lines = Vec::from_iter(denials.iter().map(ToString::to_string));
+    let lines: Vec<_> = denials.iter().map(ToString::to_string).collect();
     Status::new(code, lines.join("\n"))
 }
 
@@ -175,7 +178,7 @@ pub(super) fn unsurvivable(errors: &[LossError]) -> Status {
 
 pub(super) fn nothing_changed(reasons: &[impl ToString]) -> String {
     let shown = reasons.iter().take(REASONS_SHOWN_MAX);
-    let mut lines = Vec::from_iter(shown.map(ToString::to_string));
+    let mut lines: Vec<_> = shown.map(ToString::to_string).collect();
     if reasons.len() > lines.len() {
         lines.push(format!("and {} more", reasons.len() - lines.len()));
     }

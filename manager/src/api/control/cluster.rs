@@ -105,5 +105,5 @@ fn changed_settings(before: &ClusterSpec, after: &ClusterSpec) -> String {
         are_backups_optional,
         no_new_privileges
     );
-    Vec::from_iter(names.into_iter().flatten()).join(", ")
+    names.into_iter().flatten().collect::<Vec<_>>().join(", ")
 }

@@ -23,7 +23,8 @@ pub(super) fn warning(
             .service(task.service)
             .map(|service| service.spec.name.as_str())
             .unwrap_or_default();
-        let (why, name) = (task.why.to_string(), format!("{service}.{}", task.slot));
+        let why = task.why.to_string();
+        let name = format!("{service}.{}", task.slot);
         match by_reason.iter_mut().find(|(known, _)| *known == why) {
             Some((_, names)) => names.push(name),
             None => by_reason.push((why, vec![name])),

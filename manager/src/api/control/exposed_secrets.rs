@@ -44,7 +44,8 @@ impl Control {
         state: &'a State,
         is_wanted: fn(ExposedKind) -> bool,
     ) -> impl Iterator<Item = UserCredential> {
-        let (key, routing) = (&self.handle.config.cluster_key, state.routing());
+        let key = &self.handle.config.cluster_key;
+        let routing = state.routing();
         let files = move |of, kind| {
             state
                 .files_of(of)

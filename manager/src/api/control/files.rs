@@ -94,7 +94,8 @@ impl Control {
     ) -> RpcResult<v1::UpdateFileResponse> {
         let context = self.context(&request)?;
         let request = request.into_inner();
-        let (kind, wanted) = (kind(request.kind)?, request.file.clone());
+        let kind = kind(request.kind)?;
+        let wanted = request.file.clone();
         self.up_to_date().await?;
         let inspect = |state: &State| lookup::file(state, kind, &wanted).cloned();
         let mut warnings = Vec::new();

@@ -79,7 +79,8 @@ impl Control {
             images: BTreeMap::new(),
         };
         let losses = self.check_with_images(&state, query).await?;
-        let (names, now) = (NodeNames::new(&state), self.handle.platform.clock.now());
+        let names = NodeNames::new(&state);
+        let now = self.handle.platform.clock.now();
         let losses = losses.into_iter().map(|loss| v1::HostLoss {
             name: loss.name,
             nodes: loss
@@ -188,11 +189,9 @@ impl Control {
         state: &Arc<State>,
         query: LossQuery,
     ) -> Result<Vec<HostLoss>, Status> {
-        let (state, liveness, now) = (
-            Arc::clone(state),
-            self.handle.leases.liveness(),
-            self.handle.platform.clock.now(),
-        );
+        let state = Arc::clone(state);
+        let liveness = self.handle.leases.liveness();
+        let now = self.handle.platform.clock.now();
         let check = move || {
             host_loss::check(
                 ClusterView {
@@ -241,9 +240,12 @@ impl Control {
                     let response =
                         timeout(IMAGE_QUERY_TIMEOUT, self.query_node(node.id, &request)).await;
                     let has_it = response.ok()?.ok()?.image.is_some();
-                    Some(Vec::from_iter(
-                        services.iter().map(|service| ((*service, node.id), has_it)),
-                    ))
+                    Some(
+                        services
+                            .iter()
+                            .map(|service| ((*service, node.id), has_it))
+                            .collect::<Vec<_>>(),
+                    )
                 });
             }
         }

@@ -76,10 +76,8 @@ impl ImageService {
 
     /// Returns the image without holders.
     async fn admit(&self, request: &v1::PushRequest) -> Result<(Arc<State>, ClusterImage), Status> {
-        let (handle, variants) = (
-            &self.control.handle,
-            request.variants.iter().cloned().map(ImageVariant::from),
-        );
+        let handle = &self.control.handle;
+        let variants = request.variants.iter().cloned().map(ImageVariant::from);
         let mut variants: Vec<_> = variants.collect();
         variants.sort_by(|one, other| one.platform.cmp(&other.platform));
         let image = ClusterImage {
@@ -92,10 +90,8 @@ impl ImageService {
             copy_of: None,
             unused_since: None,
         };
-        let (state, reference) = (
-            handle.state().await?,
-            parse::image(&request.name).map_err(|error| status::malformed(&error))?,
-        );
+        let state = handle.state().await?;
+        let reference = parse::image(&request.name).map_err(|error| status::malformed(&error))?;
         if reference.digest.is_some()
             || !image.is_valid()
             || images::is_contradicted(&state, &image)
@@ -146,10 +142,8 @@ impl ClusterImages for ImageService {
     }
 
     async fn finish_push(&self, request: Request<v1::PushRequest>) -> RpcResult<v1::ClusterImage> {
-        let (context, (state, mut image)) = (
-            self.control.context(&request)?,
-            self.admit(request.get_ref()).await?,
-        );
+        let context = self.control.context(&request)?;
+        let (state, mut image) = self.admit(request.get_ref()).await?;
         image.holders.insert(
             request
                 .get_ref()
@@ -169,11 +163,10 @@ impl ClusterImages for ImageService {
                 "too few nodes have stored the image: {why}"
             )));
         }
-        (image.holders, image.size_bytes) = (copies.holders, copies.size_bytes);
-        let (shown, command) = (
-            show(&state, &image),
-            Command::from(ImageCommand::Push(image)),
-        );
+        image.holders = copies.holders;
+        image.size_bytes = copies.size_bytes;
+        let shown = show(&state, &image);
+        let command = Command::from(ImageCommand::Push(image));
         self.control.prepare_format(&command).await?;
         self.control.propose(context.first(), command).await?;
         self.pushes.lock().await.finish(&shown.digest);
@@ -214,11 +207,9 @@ impl ClusterImages for ImageService {
         &self,
         request: Request<v1::ImageNames>,
     ) -> RpcResult<v1::LocateImagesResponse> {
-        let (request, state, down) = (
-            request.into_inner(),
-            self.control.handle.state().await?,
-            self.control.handle.leases.down_now(),
-        );
+        let request = request.into_inner();
+        let state = self.control.handle.state().await?;
+        let down = self.control.handle.leases.down_now();
         if state.log_format() < muster_core::formats::RUNS {
             return Err(Status::unimplemented(
                 "a manager keeps no images; upgrade all managers",
@@ -280,11 +271,10 @@ impl ImageData for ImageService {
         &self,
         request: Request<Streaming<v1::BlobChunk>>,
     ) -> RpcResult<Self::PutBlobStream> {
-        let (handle, mut chunks) = (&self.control.handle, request.into_inner());
-        let (place, first) = (
-            handle.streams.admit()?,
-            chunks.message().await?.unwrap_or_default(),
-        );
+        let handle = &self.control.handle;
+        let mut chunks = request.into_inner();
+        let place = handle.streams.admit()?;
+        let first = chunks.message().await?.unwrap_or_default();
         let node = first
             .node_id
             .parse()
@@ -294,7 +284,8 @@ impl ImageData for ImageService {
             .read(|state| (self.client(state, node), node_name(state, node)));
         // A broken connection truncates the blob, and the node discards it.
         let rest = chunks.scan((), |(), chunk| ready(chunk.ok()));
-        let (mut client, chunks) = (client?, stream::iter([first]).chain(rest));
+        let mut client = client?;
+        let chunks = stream::iter([first]).chain(rest);
         let stored = async move {
             let _place = place;
             client

@@ -41,7 +41,8 @@ impl Handle {
 }
 
 fn show(state: &State, service: &Service, with_tasks: bool) -> Option<v1::ScheduledJob> {
-    let (progress, settings) = (service.schedule()?, service.spec.runs.schedule()?);
+    let progress = service.schedule()?;
+    let settings = service.spec.runs.schedule()?;
     let mut tasks: Vec<_> = state.tasks_of_service(service.id).collect();
     tasks.sort_by_key(|task| task.created_at);
     let runs = progress.records.iter().rev().map(|run| {
@@ -172,7 +173,8 @@ impl Jobs for Control {
     }
 
     async fn stop_job(&self, request: Request<v1::JobRequest>) -> RpcResult<v1::JobChanged> {
-        let (at, context) = (self.handle.platform.clock.now(), self.context(&request)?);
+        let at = self.handle.platform.clock.now();
+        let context = self.context(&request)?;
         self.up_to_date().await?;
         let stop = self.inspect(context.first(), |state| {
             let job = lookup::service(state, &request.get_ref().service)?;

@@ -263,11 +263,9 @@ mod tests {
     fn two_running() -> State {
         let node = NodeId::from_bits;
         let address = |number| format!("10.0.0.{number}:7377");
-        let (cluster, spec, service) = (
-            ClusterId::from_bits(1),
-            NodeSpec::default(),
-            ServiceId::from_bits(1),
-        );
+        let cluster = ClusterId::from_bits(1);
+        let spec = NodeSpec::default();
+        let service = ServiceId::from_bits(1);
         let mode = Mode::Replicated { replicas: 2 };
         let web = ServiceSpec {
             mode,

@@ -22,7 +22,8 @@ impl Control {
         &self,
         request: Request<v1::GetUnlockKeyRequest>,
     ) -> RpcResult<v1::GetUnlockKeyResponse> {
-        let (context, change) = (self.context(&request)?, request.get_ref().change());
+        let context = self.context(&request)?;
+        let change = request.get_ref().change();
         // Two users who lock the managers at the same time get the same key.
         let _permit = match change {
             LockChange::Unspecified => None,

@@ -21,17 +21,16 @@ impl Control {
     /// Returns each node's name and response.
     pub(super) async fn query_nodes(&self, request: &Request) -> Vec<(String, NodeResponse)> {
         let nodes = self.handle.replica.read(|state| {
-            Vec::from_iter(
-                state
-                    .nodes()
-                    .map(|node| (node.id, node_name(state, node.id))),
-            )
+            state
+                .nodes()
+                .map(|node| (node.id, node_name(state, node.id)))
+                .collect::<Vec<_>>()
         });
         let queries = nodes.into_iter().map(async |(id, name)| {
             let response = timeout(RESPONSE_MAX, self.query_node(id, request)).await;
             (name, response.unwrap_or(Err(NodeSilence::Unreachable)))
         });
-        join_all(Vec::from_iter(queries)).await
+        join_all(queries.into_iter().collect::<Vec<_>>()).await
     }
 
     /// Waits for a node that is not down. It has no session just after a restart or a change of leader.

@@ -98,8 +98,8 @@ impl Control {
     ) -> Result<v1::UpdateNodeResponse, Status> {
         let keeps_volumes = request.keeps_volumes;
         let (id, read, change) = self.read_node_change(request).await?;
-        let (mut warnings, mut begins_drain) =
-            (Vec::new(), change.availability == Availability::Drain);
+        let mut warnings = Vec::new();
+        let mut begins_drain = change.availability == Availability::Drain;
         let role = match change.role {
             Some(role) => self.role_due(context, id, role, &mut warnings).await?,
             None => RoleDue::Same,
@@ -130,10 +130,8 @@ impl Control {
             warnings.extend(self.unplaceable(id, &movable));
         }
         if begins_drain || keeps_volumes.is_some() {
-            let (liveness, now) = (
-                self.handle.leases.liveness(),
-                self.handle.platform.clock.now(),
-            );
+            let liveness = self.handle.leases.liveness();
+            let now = self.handle.platform.clock.now();
             warnings.extend(self.handle.replica.read(|state| {
                 moves::stuck(
                     ClusterView {
@@ -170,7 +168,8 @@ impl Control {
         &self,
         request: v1::UpdateNodeRequest,
     ) -> Result<(NodeId, Version, NodeChange), Status> {
-        let (wanted, read) = (request.node.clone(), Version(request.version));
+        let wanted = request.node.clone();
+        let read = Version(request.version);
         let change = NodeChange::try_from(request).map_err(|error| status::malformed(&error))?;
         validate::node_change(&change).map_err(|error| status::malformed(&error))?;
         self.up_to_date().await?;
@@ -238,10 +237,8 @@ impl Control {
     /// Warns of tasks that the drain cannot move. The drain is under way, and reports such tasks
     /// itself only to clients that wait for it.
     fn unplaceable(&self, id: NodeId, movable: &[Task]) -> Option<String> {
-        let (liveness, now) = (
-            self.handle.leases.liveness(),
-            self.handle.platform.clock.now(),
-        );
+        let liveness = self.handle.leases.liveness();
+        let now = self.handle.platform.clock.now();
         self.handle.replica.read(|state| {
             let name = lookup::name(state, state.node(id)?);
             draining::warning(
@@ -267,7 +264,8 @@ impl Control {
                 Repetition::Done(_) => return Ok(v1::RemoveNodeResponse::default()),
                 Repetition::New(leaver) => leaver,
             };
-        let (id, mut turn) = (node.id, None);
+        let id = node.id;
+        let mut turn = None;
         if !request.force {
             self.handle
                 .replica
@@ -307,7 +305,8 @@ impl Control {
 
 fn check_system_memory(state: &State, id: NodeId, bytes: u64) -> Result<(), Status> {
     let node = lookup::member(state, id)?;
-    let (name, reserved) = (lookup::name(state, node), state.reserved_memory(id));
+    let name = lookup::name(state, node);
+    let reserved = state.reserved_memory(id);
     let total = node
         .description
         .as_ref()

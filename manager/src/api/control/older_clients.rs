@@ -114,13 +114,12 @@ pub(super) fn complete(
     spec.task.keep_restrictions(&current.task);
     spec.update.max_unavailable = current.update.max_unavailable;
     let forwarding = |route: &Route| (route.name(), route.port == 0);
-    let known = BTreeMap::from_iter(
-        current
-            .endpoint
-            .routes
-            .iter()
-            .map(|route| (forwarding(route), &route.options)),
-    );
+    let known: BTreeMap<_, _> = current
+        .endpoint
+        .routes
+        .iter()
+        .map(|route| (forwarding(route), &route.options))
+        .collect();
     for route in spec
         .endpoint
         .routes
@@ -329,8 +328,10 @@ mod tests {
             max_concurrent: Some(2),
         };
         let mode = |sent, before, knows| {
-            let (mut spec, mut current) = (current(), current());
-            (spec.mode, current.mode) = (sent, before);
+            let mut spec = current();
+            let mut current = current();
+            spec.mode = sent;
+            current.mode = before;
             complete(spec, &current, knows).expect("a spec").mode
         };
         let five = Mode::Replicated { replicas: 5 };

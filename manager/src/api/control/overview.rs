@@ -85,7 +85,8 @@ impl Handle {
             Some((at, overview)) => sleep_until(*at + interval_after(overview)).await,
             None => {}
         }
-        let (at, state) = (Instant::now(), self.state().await?);
+        let at = Instant::now();
+        let state = self.state().await?;
         let problems = self.problems(&state).await?;
         Ok(Arc::clone(
             &latest
@@ -106,11 +107,9 @@ fn interval_after(overview: &v1::ClusterOverview) -> Duration {
 }
 
 fn overview(handle: &Handle, state: &State, problems: &[Problem]) -> v1::ClusterOverview {
-    let (names, managers, down) = (
-        NodeNames::new(state),
-        handle.managers(),
-        handle.leases.down_now(),
-    );
+    let names = NodeNames::new(state);
+    let managers = handle.managers();
+    let down = handle.leases.down_now();
     let mut nodes: Vec<_> = state.nodes().map(|node| (names.of(node), node)).collect();
     nodes.sort_by(|one, other| one.0.cmp(&other.0));
     let positions = nodes.iter().map(|(_, node)| node.id).zip(0..).collect();
@@ -186,10 +185,8 @@ fn of_service(
     let is_without_node = |task: &Task| {
         service.spec.mode == Mode::Global && task.is_active() && listing::is_lost(task, down)
     };
-    let (waiting, unwanted) = (
-        count(&waits),
-        count(&|task| waits(task) || is_without_node(task)),
-    );
+    let waiting = count(&waits);
+    let unwanted = count(&|task| waits(task) || is_without_node(task));
     let limits = &service.template.spec.resources.limits;
     let phase = |task: &Task| match (task.is_active(), task.status.is_ready()) {
         _ if listing::is_lost(task, down) => Phase::Lost,
@@ -274,7 +271,8 @@ fn changes(before: &Release, after: &Release) -> Vec<v1::StackChange> {
             ..v1::StackChange::default()
         })
     }
-    let (both, mut changes) = ([before, after], Vec::new());
+    let both = [before, after];
+    let mut changes = Vec::new();
     for name in both
         .iter()
         .flat_map(|release| release.services.keys())
@@ -331,11 +329,9 @@ impl Overview for OverviewService {
         _: Request<v1::WatchOverviewRequest>,
     ) -> RpcResult<Self::WatchOverviewStream> {
         let handle = self.handle.clone();
-        let (place, mut changes, down) = (
-            handle.streams.admit()?,
-            handle.replica.changes(),
-            handle.leases.down(),
-        );
+        let place = handle.streams.admit()?;
+        let mut changes = handle.replica.changes();
+        let down = handle.leases.down();
         // A recent overview comes at once, and the present one follows it.
         changes.mark_changed();
         let first = handle
@@ -370,8 +366,8 @@ impl Overview for OverviewService {
         &self,
         request: Request<v1::CompareRevisionRequest>,
     ) -> RpcResult<v1::CompareRevisionResponse> {
-        let (v1::CompareRevisionRequest { stack, revision }, state) =
-            (request.into_inner(), self.handle.state().await?);
+        let v1::CompareRevisionRequest { stack, revision } = request.into_inner();
+        let state = self.handle.state().await?;
         let found = state
             .stack(&stack)
             .and_then(|row| Some((row, row.revision(revision)?)));
@@ -394,7 +390,8 @@ impl Overview for OverviewService {
     }
 
     async fn get_usage(&self, request: Request<v1::UsageRequest>) -> RpcResult<v1::UsageHistory> {
-        let (request, down) = (request.into_inner(), self.handle.leases.down_now());
+        let request = request.into_inner();
+        let down = self.handle.leases.down_now();
         let queries: Vec<_> = self.handle.replica.read(|state| {
             let names = NodeNames::new(state);
             let nodes = state.nodes().filter(|node| {
@@ -406,8 +403,9 @@ impl Overview for OverviewService {
                         node_id: node.id,
                         address: node.address.clone(),
                     };
-                    let (name, is_up, request) =
-                        (names.of(node), !down.contains(&node.id), request.clone());
+                    let name = names.of(node);
+                    let is_up = !down.contains(&node.id);
+                    let request = request.clone();
                     let mut client = NodeUsageClient::new(connect::channel(
                         &self.connect,
                         &peer,
@@ -427,14 +425,10 @@ impl Overview for OverviewService {
                 })
                 .collect()
         });
-        let (mut responses, mut sum) = (
-            stream::iter(queries).buffered(QUERIES_MAX),
-            v1::UsageHistory::default(),
-        );
-        let (now, span) = (
-            self.handle.platform.clock.now(),
-            usage::step_and_span(request.is_day).1,
-        );
+        let mut responses = stream::iter(queries).buffered(QUERIES_MAX);
+        let mut sum = v1::UsageHistory::default();
+        let now = self.handle.platform.clock.now();
+        let span = usage::step_and_span(request.is_day).1;
         while let Some((node, response)) = responses.next().await {
             // A node that has restarted lacks the time before.
             let first = response

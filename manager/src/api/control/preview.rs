@@ -42,7 +42,9 @@ impl Control {
             )));
         }
         self.up_to_date().await?;
-        let (mut services, mut commands, mut warnings) = (Vec::new(), Vec::new(), Vec::new());
+        let mut services = Vec::new();
+        let mut commands = Vec::new();
+        let mut warnings = Vec::new();
         for request in requests {
             let mut change = self.admit_dry_run(request).await?;
             let replica = &self.handle.replica;
@@ -96,7 +98,8 @@ impl Control {
             return Ok(None);
         }
         let admission = self.await_loss_check().await?;
-        let (commands, voters) = (commands.to_vec(), self.voters());
+        let commands = commands.to_vec();
+        let voters = self.voters();
         let judged = self.simulate(move |mut simulation| {
             // The log rejects such a command too, unless it is the repetition of a request that was just applied.
             if commands
@@ -117,7 +120,8 @@ impl Control {
     ) -> RpcResult<v1::PreviewResponse> {
         let keeps_volumes = request.keeps_volumes;
         let (id, read, change) = self.read_node_change(request).await?;
-        let (context, mut warnings) = (self.new_context()?, Vec::new());
+        let context = self.new_context()?;
+        let mut warnings = Vec::new();
         let role = match change.role {
             Some(role) => match self.role_due(context, id, role, &mut warnings).await? {
                 RoleDue::Other { role, .. } => Some(role),
@@ -267,7 +271,8 @@ fn prerequisites(state: &State, command: &Command) -> Vec<Command> {
 
 /// Explains why the simulated rollout has not reached all tasks.
 fn rollout_warning(service: &Service) -> Option<String> {
-    let (name, rollout) = (&service.spec.name, service.rollout.as_deref()?);
+    let name = &service.spec.name;
+    let rollout = service.rollout.as_deref()?;
     if let Some(AnalysisState::Running { .. }) = rollout.analysis {
         Some(format!(
             "the update of {name} would continue after its canaries only if their requests succeed"

@@ -67,7 +67,7 @@ impl Control {
             .nodes()
             .map(|node| node.id)
             .filter(|id| self.handle.leases.state(*id) == NodeState::Unknown);
-        let waits = Vec::from_iter(unknown.map(|id| self.known_state(id)));
+        let waits: Vec<_> = unknown.map(|id| self.known_state(id)).collect();
         if join_all(waits).await.is_empty() {
             Ok(state)
         } else {

@@ -25,10 +25,8 @@ impl Control {
             )));
         }
         self.up_to_date().await?;
-        let (liveness, now) = (
-            self.handle.leases.liveness(),
-            self.handle.platform.clock.now(),
-        );
+        let liveness = self.handle.leases.liveness();
+        let now = self.handle.platform.clock.now();
         let inspect = |state: &State| Ok(rebalance::rebalance(state, &liveness, now, moves_max));
         let mut plan = match self.inspect(context.first(), inspect)? {
             Repetition::Done(_) => return Ok(self.handle.replica.read(begun)),

@@ -136,7 +136,8 @@ mod tests {
     #[test]
     fn a_request_id_always_derives_the_same_distinct_ids() {
         let id = "0000000000000000000000abc";
-        let (context, again) = (of(Some(id)).unwrap(), of(Some(id)).unwrap());
+        let context = of(Some(id)).unwrap();
+        let again = of(Some(id)).unwrap();
         assert_eq!(context, again);
         assert_eq!(context.first().to_string(), id);
         let all = [

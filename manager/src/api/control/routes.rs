@@ -47,7 +47,7 @@ impl Control {
         spec: &ServiceSpec,
         is_uploaded: impl Fn((FileKind, &str)) -> bool,
     ) -> Result<(), Status> {
-        let files = BTreeSet::from_iter(spec.endpoint.routes.iter().flat_map(Route::files));
+        let files: BTreeSet<_> = spec.endpoint.routes.iter().flat_map(Route::files).collect();
         files
             .into_iter()
             .filter(|file| !is_uploaded(*file))
@@ -69,10 +69,8 @@ impl Control {
         current: Option<&Service>,
         host: &dyn Preflight,
     ) -> Result<Option<String>, Status> {
-        let (routes, before) = (
-            &spec.endpoint.routes,
-            current.map_or(&[][..], |service| &service.spec.endpoint.routes),
-        );
+        let routes = &spec.endpoint.routes;
+        let before = current.map_or(&[][..], |service| &service.spec.endpoint.routes);
         if routes.is_empty() || routes == before {
             return Ok(None);
         }
@@ -157,8 +155,10 @@ impl Control {
         name: &str,
         added: Option<&StoredCertificate>,
     ) -> Result<(Option<String>, Option<replacement::ChainFlaw>), Status> {
-        let (state, now) = (self.handle.state().await?, self.handle.platform.clock.now());
-        let (mut after, roots) = (state.routing().clone(), muster_dial::tls::host_roots());
+        let state = self.handle.state().await?;
+        let now = self.handle.platform.clock.now();
+        let mut after = state.routing().clone();
+        let roots = muster_dial::tls::host_roots();
         after.own.remove(name);
         after
             .own
@@ -239,20 +239,16 @@ impl routes_server::Routes for Control {
         request: Request<v1::ListRoutesRequest>,
     ) -> RpcResult<v1::ListRoutesResponse> {
         let state = self.handle.state().await?;
-        let (statuses, reports) = (
-            self.certificates(&state),
-            self.handle.sessions.route_reports(),
-        );
+        let statuses = self.certificates(&state);
+        let reports = self.handle.sessions.route_reports();
         let by_host: BTreeMap<_, _> = statuses
             .iter()
             .flat_map(|status| status.hosts.iter().map(move |host| (host, status)))
             .collect();
-        let (mut services, mut routes) =
-            (self.handle.route_table(&state).services.clone(), Vec::new());
-        let (with_traefik_labels, settings) = (
-            request.get_ref().with_traefik_labels,
-            &state.routing().settings,
-        );
+        let mut services = self.handle.route_table(&state).services.clone();
+        let mut routes = Vec::new();
+        let with_traefik_labels = request.get_ref().with_traefik_labels;
+        let settings = &state.routing().settings;
         if with_traefik_labels && !settings.traefik_labels {
             let assumed = routing::services_with(&state, &settings.clone().with_labels());
             services.extend(
@@ -308,7 +304,8 @@ impl routes_server::Routes for Control {
         &self,
         request: Request<v1::MoveRouteRequest>,
     ) -> RpcResult<v1::RoutingChanged> {
-        let (context, state) = (self.context(&request)?, self.handle.state().await?);
+        let context = self.context(&request)?;
+        let state = self.handle.state().await?;
         match moves::admit(&state, request.get_ref())? {
             Some((command, warnings)) => self.change_routing(context, command, warnings).await,
             None => Ok(Response::new(v1::RoutingChanged {
@@ -332,8 +329,10 @@ impl routes_server::Routes for Control {
         &self,
         request: Request<v1::RoutingSettings>,
     ) -> RpcResult<v1::RoutingChanged> {
-        let (context, state) = (self.context(&request)?, self.handle.state().await?);
-        let (before, version) = (&state.routing().settings, state.routing().settings_version);
+        let context = self.context(&request)?;
+        let state = self.handle.state().await?;
+        let before = &state.routing().settings;
+        let version = state.routing().settings_version;
         let mut settings = settings::changed(
             before.clone(),
             request.into_inner(),
@@ -371,7 +370,8 @@ impl routes_server::Routes for Control {
         &self,
         _: Request<v1::ListCertificatesRequest>,
     ) -> RpcResult<v1::ListCertificatesResponse> {
-        let (state, now) = (self.handle.state().await?, self.handle.platform.clock.now());
+        let state = self.handle.state().await?;
+        let now = self.handle.platform.clock.now();
         let table = self.handle.route_table(&state);
         let mut needs = certificates::needs(state.routing(), &table);
         needs.retain(|_, need| {
@@ -395,7 +395,8 @@ impl routes_server::Routes for Control {
         &self,
         request: Request<v1::AddCertificateRequest>,
     ) -> RpcResult<v1::CertificateInfo> {
-        let (context, now) = (self.context(&request)?, self.handle.platform.clock.now());
+        let context = self.context(&request)?;
+        let now = self.handle.platform.clock.now();
         let is_forced = request.get_ref().force;
         let bundle = request.into_inner().bundle.unwrap_or_default().bytes;
         let certificate = ca::routes::read(
@@ -441,7 +442,8 @@ impl routes_server::Routes for Control {
         &self,
         request: Request<v1::CertificateRequest>,
     ) -> RpcResult<v1::RoutingChanged> {
-        let (context, name) = (self.context(&request)?, name_in(&request)?);
+        let context = self.context(&request)?;
+        let name = name_in(&request)?;
         let (harmed, _) = self.judge_replacement(&name, None).await?;
         let loss = harmed.map(|hosts| {
             let description = format!(
@@ -459,7 +461,8 @@ impl routes_server::Routes for Control {
         &self,
         request: Request<v1::CertificateRequest>,
     ) -> RpcResult<v1::RoutingChanged> {
-        let (context, host) = (self.context(&request)?, name_in(&request)?);
+        let context = self.context(&request)?;
+        let host = name_in(&request)?;
         let state = self.handle.state().await?;
         let table = self.handle.route_table(&state);
         let need = certificates::needs(state.routing(), &table)
@@ -513,7 +516,8 @@ impl routes_server::Routes for Control {
         &self,
         _: Request<v1::ListAddressesRequest>,
     ) -> RpcResult<v1::ListAddressesResponse> {
-        let (state, now) = (self.handle.state().await?, self.handle.platform.clock.now());
+        let state = self.handle.state().await?;
+        let now = self.handle.platform.clock.now();
         Ok(Response::new(dns::addresses(&state, now)))
     }
 
@@ -538,7 +542,8 @@ impl routes_server::Routes for Control {
                 if !request.get_ref().is_constrained {
                     return Ok((root.chain.clone(), Vec::new()));
                 }
-                let (config, table) = (&self.handle.config, self.handle.route_table(state));
+                let config = &self.handle.config;
+                let table = self.handle.route_table(state);
                 let mut local = certificates::needs(state.routing(), &table);
                 local.retain(|_, need| need.issuer == CertificateIssuer::Local);
                 crate::ca::routes::constrain_root(

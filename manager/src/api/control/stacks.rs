@@ -77,10 +77,8 @@ impl Stacks for Control {
     ) -> RpcResult<v1::DeployStackResponse> {
         let context = self.context(&request)?;
         let request = request.into_inner();
-        let (stack, is_rollback) = (
-            request.stack.clone(),
-            matches!(request.target, Some(Target::RollbackTo(_))),
-        );
+        let stack = request.stack.clone();
+        let is_rollback = matches!(request.target, Some(Target::RollbackTo(_)));
         self.up_to_date().await?;
         let deployment = |state: &State| state.stack(&stack).map(|row| row.deployment.id);
         let check = |state: &State| match state.stack(&stack) {
@@ -137,11 +135,10 @@ impl Stacks for Control {
                     .map(|stack| show::stack(state, stack, 1))
                     .collect()
             } else {
-                Vec::from_iter(
-                    state
-                        .stack(&name)
-                        .map(|stack| show::stack(state, stack, usize::MAX)),
-                )
+                state
+                    .stack(&name)
+                    .map(|stack| show::stack(state, stack, usize::MAX))
+                    .collect::<Vec<_>>()
             }
         });
         Ok(Response::new(v1::ListStacksResponse { stacks }))
@@ -261,10 +258,8 @@ impl Control {
         {
             return Err(status::rejected(&Rejection::StackChanged(stack)));
         }
-        let (liveness, now) = (
-            self.handle.leases.liveness(),
-            self.handle.platform.clock.now(),
-        );
+        let liveness = self.handle.leases.liveness();
+        let now = self.handle.platform.clock.now();
         let mut ids = RandomIds(Arc::clone(&self.handle.platform.random));
         let voters = self.voters();
         let planning = tokio::task::spawn_blocking(move || {
@@ -382,7 +377,7 @@ fn rejected(state: &State, stack: &str, goal: &DeployTarget, conflicts: &[Confli
     if let Err(denials) = check_stack(state, stack) {
         return changes::denied(true, &denials);
     }
-    let mut reasons = Vec::from_iter(conflicts.iter().map(ToString::to_string));
+    let mut reasons: Vec<_> = conflicts.iter().map(ToString::to_string).collect();
     if let DeployTarget::Spec(request) = goal {
         for spec in request.services.iter().map(|service| &service.spec) {
             let before = state.service_named(&spec.name).map(|service| &service.spec);

@@ -75,10 +75,8 @@ impl Control {
     }
 
     fn make(&self, context: RequestContext, role: Role, kind: TokenKind) -> Token {
-        let (key, now) = (
-            &self.handle.config.cluster_key,
-            self.handle.platform.clock.now(),
-        );
+        let key = &self.handle.config.cluster_key;
+        let now = self.handle.platform.clock.now();
         let standing = bootstrap::standing_token(key, context.token(), role, now);
         match kind {
             TokenKind::Standing | TokenKind::Rotated => standing,
@@ -178,7 +176,8 @@ fn progress(state: &State) -> Result<v1::RotateCaResponse, Status> {
     let behind = state
         .nodes()
         .filter(|node| !node.has_shown(authority.root.digest));
-    let (rotating, names) = (authority.previous.is_some(), NodeNames::new(state));
+    let rotating = authority.previous.is_some();
+    let names = NodeNames::new(state);
     Ok(v1::RotateCaResponse {
         rotating,
         root_digest: authority.root.digest.to_string(),

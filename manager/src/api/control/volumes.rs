@@ -89,10 +89,8 @@ impl Volumes for Control {
             },
         )
         .await;
-        let (sessions, down) = (
-            self.handle.sessions.volumes(),
-            self.handle.leases.down_now(),
-        );
+        let sessions = self.handle.sessions.volumes();
+        let down = self.handle.leases.down_now();
         let mut volumes = self
             .handle
             .replica
@@ -306,14 +304,15 @@ impl Control {
     /// have been exported. The announcement of default backups has the sizes.
     pub(super) async fn refresh_volume_problems(&self) {
         let by_node = self.handle.sessions.foreign_writers().into_values();
-        let mut names = BTreeSet::from_iter(by_node.flat_map(BTreeMap::into_keys));
+        let mut names: BTreeSet<_> = by_node.flat_map(BTreeMap::into_keys).collect();
         let missed = self.handle.sessions.missed_writes().into_iter();
         names.extend(missed.map(|(_, name)| name));
         self.handle
             .replica
             .read(|state| names.retain(|name| state.volumes().get(name).is_some()));
         if !names.is_empty() {
-            self.survey(&Vec::from_iter(names), false, LIST_WAIT).await;
+            self.survey(&names.into_iter().collect::<Vec<_>>(), false, LIST_WAIT)
+                .await;
         }
         let now = self.handle.platform.clock.now();
         let mut defaults = self
@@ -344,7 +343,8 @@ impl Control {
             .flatten()
             .filter(|volumes| !down.contains(&volumes.node));
         let surveys = reachable.map(|volumes| {
-            let (replica, names) = (self.handle.replica.clone(), valid.clone());
+            let replica = self.handle.replica.clone();
+            let names = valid.clone();
             tokio::spawn(platform::inherit(async move {
                 volumes.survey(&replica, names, with_sizes).await
             }))
@@ -435,7 +435,11 @@ pub(crate) fn check_departure(state: &State, node: NodeId) -> Result<(), Status>
         status
     };
     if state.volumes().unreported().contains(&node)
-        && let Some(volumes) = listed(&Vec::from_iter(volumes::unreported::waiting(state)))
+        && let Some(volumes) = listed(
+            &volumes::unreported::waiting(state)
+                .into_iter()
+                .collect::<Vec<_>>(),
+        )
     {
         return Err(at_risk(format!(
             "node {} has not reported since the cluster's recovery, and may have newer data of \

@@ -305,7 +305,8 @@ fn node(
     goal: NodeGoal,
     place: OwnedSemaphorePermit,
 ) -> Streamed<v1::WatchNodeResponse> {
-    let (own, began) = (handle.clone(), Instant::now());
+    let own = handle.clone();
+    let began = Instant::now();
     let mut drain = DrainJudge::new(id);
     Watch::stream(
         handle,

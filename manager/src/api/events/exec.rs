@@ -74,7 +74,8 @@ pub(crate) fn note(handle: &Handle, connect: &Arc<dyn Connect>, task: TaskId, mu
         from,
         audit_id,
     };
-    let (noting, connect) = (handle.clone(), Arc::clone(connect));
+    let noting = handle.clone();
+    let connect = Arc::clone(connect);
     handle.streams.spawn(async move {
         let noted = timeout(NOTED_MAX, async {
             while let Err(why) = attempt(&noting, &connect, request.clone()).await {
@@ -139,7 +140,8 @@ pub(super) async fn propose(handle: &Handle, request: v1::NoteExecRequest) -> Re
     };
     let mut call = handle.new_call(&by, "exec");
     if let Ok(id) = audit_id.parse() {
-        (call.id, call.from) = (id, from);
+        call.id = id;
+        call.from = from;
     }
     handle
         .replica

@@ -42,7 +42,9 @@ impl LogScope {
 
     pub(super) fn tasks<'a>(&self, state: &'a State) -> Vec<&'a Task> {
         let ids = self.service_ids(state).into_iter();
-        let ids = BTreeSet::from_iter(ids.flat_map(|id| runs::hooks(state, id).chain([id])));
+        let ids: BTreeSet<_> = ids
+            .flat_map(|id| runs::hooks(state, id).chain([id]))
+            .collect();
         let ids = ids.into_iter();
         ids.flat_map(|id| state.tasks_of_service(id))
             .filter(|task| self.only_task().is_none_or(|id| id == task.id))

@@ -135,14 +135,12 @@ impl LogSource {
 
     /// Returns the last lines of a node that cannot be reached.
     fn read_copy(&mut self) -> Batch {
-        let (
-            is_down,
-            Options {
-                follow,
-                tail,
-                since,
-            },
-        ) = (self.is_node_down(), self.options);
+        let is_down = self.is_node_down();
+        let Options {
+            follow,
+            tail,
+            since,
+        } = self.options;
         let mut lines = self.copies.lines(self.subject.node, self.subject.task);
         // After an election, a followed log waits for all lines.
         let wanted = if follow && !is_down {
@@ -179,11 +177,13 @@ impl LogSource {
     fn interrupt(&mut self, cause: &str, mut next: &'static str) -> Batch {
         self.state = State::Done;
         if self.options.follow {
-            (self.state, next) = (State::Waiting, "the log continues when the node is back");
+            self.state = State::Waiting;
+            next = "the log continues when the node is back";
             let only_new = (self.options.tail == Some(0)).then_some(self.opened_at);
             let since = self.cursor.resume().map(|last| last.millis()).or(only_new);
             if since.is_some() || self.is_caught_up {
-                (self.options.since, self.options.tail) = (since.max(self.options.since), None);
+                self.options.since = since.max(self.options.since);
+                self.options.tail = None;
             }
         }
         Batch {

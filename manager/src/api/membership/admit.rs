@@ -38,7 +38,8 @@ impl Membership {
             return Err(status::rejected(&Rejection::TokenUnknown));
         };
         let Platform { clock, network, .. } = &self.handle.platform;
-        let (key, now) = (ca::digest_of(&validated.public_key), clock.now());
+        let key = ca::digest_of(&validated.public_key);
+        let now = clock.now();
         self.handle
             .replica
             .read(|state| check(state, &validated, key, &token, now))?;

@@ -102,12 +102,10 @@ impl Handle {
     /// then accept this manager. The state does not record the certificate, so renew it as soon as
     /// the others accept it.
     pub fn certify_self(&self, public_key_der: &[u8]) -> Result<v1::Grant, Status> {
-        let (membership, own) = (
-            Membership {
-                handle: self.clone(),
-            },
-            self.config.node_id,
-        );
+        let membership = Membership {
+            handle: self.clone(),
+        };
+        let own = self.config.node_id;
         let prepared = membership.prepare(Role::Manager, public_key_der.to_vec())?;
         membership.grant(own, &prepared)
     }

@@ -80,7 +80,9 @@ impl Session {
             return;
         }
         self.described = Some(description.clone());
-        let (replica, id, address) = (self.replica.clone(), self.node, self.address.clone());
+        let replica = self.replica.clone();
+        let id = self.node;
+        let address = self.address.clone();
         self.unsettled.push_back(
             async move {
                 let command = Command::DescribeNode {

@@ -83,20 +83,21 @@ impl<'a> Listing<'a> {
         state: &State,
         is_in_place: bool,
     ) -> Result<(&'a v1::StoredBackup, Vec<String>), Status> {
-        let (volume, found) = (&self.volumes[0], self.found);
+        let volume = &self.volumes[0];
+        let found = self.found;
         // A dump cannot take the place of the files. Beside regular dumps, a backup of files is probably outdated.
         let policy = backups::policies(state).remove(&BackupSubject::Volume(volume.clone()));
         let has_regular_dumps =
             policy.is_some_and(|(policy, _)| matches!(policy.method, BackupMethod::Command(_)));
-        let all = Vec::from_iter(
-            found
-                .backups
-                .iter()
-                .map(|one| listed(one, self.lacking(one).is_some())),
-        );
+        let all: Vec<_> = found
+            .backups
+            .iter()
+            .map(|one| listed(one, self.lacking(one).is_some()))
+            .collect();
         let at = origins::latest(state, volume, &all, is_in_place && !has_regular_dumps)
             .map_err(|doubt| self.rejection(doubt))?;
-        let (backup, mut warnings) = (&found.backups[at], Vec::new());
+        let backup = &found.backups[at];
+        let mut warnings = Vec::new();
         let has_shrunk = |(name, _, own): (_, _, Option<&v1::StoredBackup>)| {
             own?.shrunk_from_bytes.map(|_| name)
         };
@@ -160,7 +161,8 @@ impl<'a> Listing<'a> {
 
     /// Like [`Self::latest`], for a volume that has its data.
     fn latest_to_verify(&self, state: &State) -> Result<&'a v1::StoredBackup, Status> {
-        let (store, volume) = (self.store, &self.volumes[0]);
+        let store = self.store;
+        let volume = &self.volumes[0];
         if self.found.backups.is_empty() && self.found.error.is_empty() {
             return Err(Status::not_found(format!(
                 "store {store} has no backup of volume {volume}, which the service needs; make \
@@ -182,7 +184,9 @@ impl<'a> Listing<'a> {
     }
 
     fn rejection(&self, doubt: Doubt) -> Status {
-        let (store, volume, found) = (self.store, &self.volumes[0], self.found);
+        let store = self.store;
+        let volume = &self.volumes[0];
+        let found = self.found;
         Status::failed_precondition(match doubt {
             Doubt::NoBackup if found.error.is_empty() => {
                 return Status::not_found(format!(
@@ -296,8 +300,10 @@ pub(super) fn for_verification(
             |own| Ok(own.clone()),
         )
     });
-    let (first, others) = (first.clone(), others.collect::<Result<Vec<_>, Status>>()?);
-    (found.backups, found.error) = (vec![first], String::new());
+    let first = first.clone();
+    let others = others.collect::<Result<Vec<_>, Status>>()?;
+    found.backups = vec![first];
+    found.error = String::new();
     for (part, backup) in found.parts.iter_mut().zip(others) {
         part.backups = vec![backup];
     }

@@ -47,7 +47,8 @@ struct SourceNode {
 impl EngineImageCopier<'_> {
     /// Returns what to say about the first image of a service that the backup will lack.
     pub(super) async fn copy_all(&self) -> Option<String> {
-        let (deadline, mut failure) = (Instant::now() + COPIES_MAX, None);
+        let deadline = Instant::now() + COPIES_MAX;
+        let mut failure = None;
         let mut images = self.replica.read(images::in_engines);
         images.sort_by_key(|image| !image.is_required);
         for image in images {
@@ -123,7 +124,7 @@ impl EngineImageCopier<'_> {
         source: &SourceNode,
         copy: v1::EngineImageCopy,
     ) -> Result<(), String> {
-        let mut variants = Vec::from_iter(copy.variants.into_iter().map(ImageVariant::from));
+        let mut variants: Vec<_> = copy.variants.into_iter().map(ImageVariant::from).collect();
         variants.sort_by(|one, other| one.platform.cmp(&other.platform));
         let copy = ClusterImage {
             name: image.name_of_copy(),

@@ -19,36 +19,37 @@ pub(super) fn read(
     row: &VolumeOperation,
     host: Arc<dyn Preflight>,
 ) -> impl Future<Output = Vec<u64>> + use<> {
-    let (operations, parts) = (
-        state.operations(),
-        row.spec
-            .volumes
-            .iter()
-            .zip(&row.markers)
-            .zip(row.spec.backup_parts()),
-    );
-    let queries = Vec::from_iter(parts.map(|((name, marker), part)| {
-        let (_, last) = operations
-            .record(&BackupSubject::Volume(name.clone()))?
-            .success
-            .as_ref()?;
-        let former = operations
-            .stores
-            .get(last)
-            .filter(|store| store.successor.as_ref() == Some(&part.policy.store))?;
-        let job = v1::VolumeJob {
-            action: Action::List.into(),
-            repository: Some(
-                backup_stores::repository(state, cluster_key, former, Some(name), None).ok()?,
-            ),
-            ..v1::VolumeJob::default()
-        };
-        Some((
-            job,
-            marker.as_ref()?.id.to_string(),
-            matches!(part.policy.method, BackupMethod::Command(_)),
-        ))
-    }));
+    let operations = state.operations();
+    let parts = row
+        .spec
+        .volumes
+        .iter()
+        .zip(&row.markers)
+        .zip(row.spec.backup_parts());
+    let queries: Vec<_> = parts
+        .map(|((name, marker), part)| {
+            let (_, last) = operations
+                .record(&BackupSubject::Volume(name.clone()))?
+                .success
+                .as_ref()?;
+            let former = operations
+                .stores
+                .get(last)
+                .filter(|store| store.successor.as_ref() == Some(&part.policy.store))?;
+            let job = v1::VolumeJob {
+                action: Action::List.into(),
+                repository: Some(
+                    backup_stores::repository(state, cluster_key, former, Some(name), None).ok()?,
+                ),
+                ..v1::VolumeJob::default()
+            };
+            Some((
+                job,
+                marker.as_ref()?.id.to_string(),
+                matches!(part.policy.method, BackupMethod::Command(_)),
+            ))
+        })
+        .collect();
     async move {
         let mut sizes = Vec::new();
         for (at, query) in queries.into_iter().enumerate() {

@@ -89,10 +89,8 @@ pub(super) fn of(
     row: &VolumeOperation,
     host: JobHost,
 ) -> Result<Option<v1::VolumeJob>, String> {
-    let (mut job, name) = (
-        bare(state, row),
-        row.spec.volumes.first().map(String::as_str),
-    );
+    let mut job = bare(state, row);
+    let name = row.spec.volumes.first().map(String::as_str);
     // Only the target of a move has a part in the first step.
     if row.step == OperationStep::Prepare && host.is_some() && host != row.spec.target() {
         return Ok(None);
@@ -119,7 +117,8 @@ pub(super) fn of(
             };
             job.set_action(action);
             if let Some(peer) = peer.and_then(|peer| state.node(peer)) {
-                (job.peer_id, job.peer_address) = (peer.id.to_string(), peer.address.clone());
+                job.peer_id = peer.id.to_string();
+                job.peer_address = peer.address.clone();
             }
             if let (OperationStep::Prepare, Some(cluster), Some(name)) =
                 (row.step, state.cluster(), name)
@@ -177,7 +176,8 @@ fn add_parts(
         .cluster()
         .map(|cluster| cluster.id.to_string())
         .unwrap_or_default();
-    let (repositories, backup_parts) = (row.repositories(), row.spec.backup_parts());
+    let repositories = row.repositories();
+    let backup_parts = row.spec.backup_parts();
     let mut parts = vec![v1::VolumeJob::default(); row.spec.volumes.len().saturating_sub(1)];
     for (at, part) in [&mut *job].into_iter().chain(&mut parts).enumerate() {
         let name = match &row.spec.kind {
@@ -249,7 +249,8 @@ fn add_parts(
         part.verified_backup_id
             .extend(record.and_then(|record| Some(record.verified.get(&store.name)?.id.as_str())));
     }
-    (job.parts, job.cluster) = (parts, cluster);
+    job.parts = parts;
+    job.cluster = cluster;
     Ok(())
 }
 
@@ -271,7 +272,8 @@ fn add_policy(
     let tasks = state
         .tasks_of_node(node)
         .filter(|task| task.holds_resources() && mounts(task, false));
-    let (mut tasks, writes) = (Vec::from_iter(tasks), |task: &Task| mounts(task, true));
+    let mut tasks: Vec<_> = tasks.into_iter().collect();
+    let writes = |task: &Task| mounts(task, true);
     let action = match &policy.method {
         _ if row.step == OperationStep::Prepare => Action::Prepare,
         BackupMethod::Stop => Action::BackUpStopped,

@@ -136,10 +136,8 @@ impl<'a> AuthorityAccess<'a> {
     pub(super) async fn account(&self) -> Result<Account> {
         let _turn = self.keeper.account_turn.lock().await;
         let builder = self.builder()?;
-        let (email, contact) = (
-            self.settings.email.clone(),
-            format!("mailto:{}", self.settings.email),
-        );
+        let email = self.settings.email.clone();
+        let contact = format!("mailto:{}", self.settings.email);
         if let Some((stored, credentials)) = self.stored()? {
             let account = builder.from_credentials(credentials).await?;
             if stored.email != email {
@@ -264,7 +262,8 @@ impl<'a> AuthorityAccess<'a> {
                 next
             }
         };
-        let (client, new) = (self.client()?, self.open(&next)?);
+        let client = self.client()?;
+        let new = self.open(&next)?;
         let Err(error) =
             key_change::send(&client, &self.settings.directory, &credentials, &new).await
         else {

@@ -62,23 +62,20 @@ impl RouteKeeper {
     async fn keep_addresses(self: &Arc<Self>, term: Term) {
         let mut jobs = BTreeMap::<String, AddressJob>::new();
         while self.term_with_zones() == Some(term) {
-            let (pause, probes) = (sleep(INTERVAL), self.probe_all().await);
-            let (liveness, blocked, now) = (
-                &self.leases.liveness(),
-                self.blocked_nodes(),
-                self.platform.clock.now(),
-            );
+            let pause = sleep(INTERVAL);
+            let probes = self.probe_all().await;
+            let liveness = &self.leases.liveness();
+            let blocked = self.blocked_nodes();
+            let now = self.platform.clock.now();
             self.replica.read(|state| {
                 jobs.retain(|name, _| state.routing().dns.addresses.contains_key(name));
                 for (name, row) in dns::active(state) {
-                    let (job, view) = (
-                        jobs.entry(name.clone()).or_default(),
-                        ClusterView {
-                            state,
-                            liveness,
-                            now,
-                        },
-                    );
+                    let job = jobs.entry(name.clone()).or_default();
+                    let view = ClusterView {
+                        state,
+                        liveness,
+                        now,
+                    };
                     let zone = state.routing().dns.zone_of(name);
                     let secret =
                         zone.and_then(|zone| state.file_named(FileKind::Secret, &zone.credentials));
@@ -130,7 +127,7 @@ impl RouteKeeper {
                 .map(|(ip, _)| ip);
             Some((
                 self.tables.of(state).ports().next()?,
-                BTreeSet::from_iter(ips),
+                ips.into_iter().collect::<BTreeSet<_>>(),
             ))
         })?;
         let probes = ips.into_iter().map(|ip| async move {

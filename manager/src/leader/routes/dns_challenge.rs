@@ -67,7 +67,8 @@ impl RouteKeeper {
         user: ChallengeUse,
     ) -> Result<(), CertificateError> {
         let client = open_zone_of(&self.replica, &self.tables, name).await?;
-        let (servers, zone) = (ZoneServers::find(&client.zone).await?, &client.zone.name);
+        let servers = ZoneServers::find(&client.zone).await?;
+        let zone = &client.zone.name;
         let record = ChallengeRecord {
             zone: zone.clone(),
             name: name.to_owned(),
@@ -104,7 +105,7 @@ impl RouteKeeper {
             let mut delay = POLL_INTERVAL;
             for record in self
                 .replica
-                .read(|state| Vec::from_iter(dns::obsolete_challenges(state).cloned()))
+                .read(|state| dns::obsolete_challenges(state).cloned().collect::<Vec<_>>())
             {
                 if let Err(error) = self.remove_challenge(&record).await {
                     tracing::warn!(name = record.name, %error, "a challenge's record was not removed; trying again");

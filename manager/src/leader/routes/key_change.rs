@@ -43,7 +43,8 @@ pub(super) async fn send(
         return Err(Error::Str("the authority changes no keys"));
     };
     let account = account_url(old)?;
-    let (old, new) = (key_of(old)?, key_of(new)?);
+    let old = key_of(old)?;
+    let new = key_of(new)?;
     let inner = signed(
         &new,
         &json!({"alg": "ES256", "jwk": jwk(&new), "url": url}),
@@ -97,7 +98,8 @@ fn jwk(key: &EcdsaKeyPair) -> Value {
 }
 
 fn signed(key: &EcdsaKeyPair, header: &Value, payload: &Value) -> Result<Value, Error> {
-    let (protected, payload) = (encode(header.to_string()), encode(payload.to_string()));
+    let protected = encode(header.to_string());
+    let payload = encode(payload.to_string());
     let signature = key
         .sign(
             &SystemRandom::new(),

@@ -41,11 +41,9 @@ pub(super) struct RouteCheck {
 
 impl RouteListeners {
     pub(crate) fn of(leases: &Leases, sessions: &Sessions, state: &State) -> Self {
-        let (down, reports, levels) = (
-            leases.down_now(),
-            sessions.route_reports(),
-            sessions.settings(),
-        );
+        let down = leases.down_now();
+        let reports = sessions.route_reports();
+        let levels = sessions.settings();
         let report_of = |node| {
             state
                 .node(node)?

@@ -56,13 +56,12 @@ pub(super) struct AcmeJob<'a> {
 /// The authority may see other addresses, so an order does not depend on them.
 pub(super) async fn addresses_of(host: &str) -> Vec<String> {
     let found = timeout(LOOKUP_TIMEOUT, tokio::net::lookup_host((host, 0))).await;
-    let sorted = BTreeSet::from_iter(
-        found
-            .into_iter()
-            .flatten()
-            .flatten()
-            .map(|address| address.ip()),
-    );
+    let sorted: BTreeSet<_> = found
+        .into_iter()
+        .flatten()
+        .flatten()
+        .map(|address| address.ip())
+        .collect();
     sorted
         .iter()
         .take(ADDRESSES_MAX)
@@ -111,7 +110,8 @@ impl<'a> AcmeJob<'a> {
             Ok(Err(error)) => error,
             Err(_elapsed) => "the authority has not finished the order in time".into(),
         };
-        let (is_validation, mut message) = (error.is::<ValidationFailure>(), error.to_string());
+        let is_validation = error.is::<ValidationFailure>();
+        let mut message = error.to_string();
         match error.downcast_ref() {
             Some(Error::Api(problem)) => {
                 message = describe(problem);
@@ -142,7 +142,8 @@ impl<'a> AcmeJob<'a> {
                  ports 80 and 443 of a node"
             );
         }
-        let (retry_after, now) = (self.authority.retry_after.locked().attempt, self.now());
+        let retry_after = self.authority.retry_after.locked().attempt;
+        let now = self.now();
         self.row.fail(message, is_validation, retry_after, now);
     }
 

@@ -83,7 +83,8 @@ impl RouteKeeper {
             }
             let wait = if is_saved && error.is_none() && row.status.stale.is_none() {
                 delay = delay.max(DELAY_SETTLED);
-                let (expiries, now) = (row.status.cached_until.values(), self.platform.clock.now());
+                let expiries = row.status.cached_until.values();
+                let now = self.platform.clock.now();
                 expiries
                     .map(|until| until.since(now))
                     .fold(delay, Duration::min)
@@ -138,7 +139,8 @@ impl RouteKeeper {
         input: &watch::Receiver<RecordsInput>,
     ) -> Result<(), CertificateError> {
         let client = open_zone_of(&self.replica, &self.tables, name).await?;
-        let (owner_name, own) = (dns::owner_name(name), self.replica.read(dns::owner_value));
+        let owner_name = dns::owner_name(name);
+        let own = self.replica.read(dns::owner_value);
         let (mut owners, ips) = tokio::try_join!(
             client.texts(&owner_name, dns::OWNER_PREFIX),
             client.ips(name)
@@ -148,8 +150,8 @@ impl RouteKeeper {
             !dns::succeeds(&own, owner) && !row.status.former_owners.contains(*owner)
         };
         if let Some(owner) = owners.iter().find(is_foreign) {
-            (row.status.fault, row.status.stale) =
-                (Some(AddressFault::OtherOwner(owner.clone())), None);
+            row.status.fault = Some(AddressFault::OtherOwner(owner.clone()));
+            row.status.stale = None;
             row.status.cached_until.clear();
             return Ok(());
         }

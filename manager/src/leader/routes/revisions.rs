@@ -12,22 +12,19 @@ impl RouteKeeper {
         if state.log_format() < PROVENANCE {
             return Vec::new();
         }
-        let (table, has_dead_ports) = (
-            self.tables.of(state),
-            !self.sessions.dead_ports().is_empty(),
-        );
+        let table = self.tables.of(state);
+        let has_dead_ports = !self.sessions.dead_ports().is_empty();
         let listeners = LazyCell::new(|| RouteListeners::of(&self.leases, &self.sessions, state));
         let checks_of = |name: &str| {
             let routed = state
                 .service_named(name)
                 .and_then(|service| table.services.get_key_value(&service.id));
             let checks = routed.map(|(id, routed)| {
-                Vec::from_iter(
-                    routed
-                        .rules
-                        .iter()
-                        .map(|rule| (rule, listeners.check(*id, rule))),
-                )
+                routed
+                    .rules
+                    .iter()
+                    .map(|rule| (rule, listeners.check(*id, rule)))
+                    .collect::<Vec<_>>()
             });
             checks.unwrap_or_default()
         };

@@ -87,7 +87,8 @@ async fn sent() -> SentSnapshot {
         .unwrap()
         .unwrap();
     let newest = manager.handle().inbox().snapshots.newest().unwrap();
-    let (bytes, state) = (fs::read(&newest.path).unwrap(), replica.read(Clone::clone));
+    let bytes = fs::read(&newest.path).unwrap();
+    let state = replica.read(Clone::clone);
     let vote = metrics.borrow().vote;
     manager.close().await;
     SentSnapshot {
@@ -113,7 +114,8 @@ fn copy(from: &Path, to: &Path) {
 
 /// Returns false if the installation has no such step.
 async fn survives_a_break_at(step: u64, sent: &SentSnapshot) -> bool {
-    let (dir, crashed) = (TempDir::new().unwrap(), TempDir::new().unwrap());
+    let dir = TempDir::new().unwrap();
+    let crashed = TempDir::new().unwrap();
     let config = Config {
         raft_id: 2,
         node_id: NodeId::from_bits(3),

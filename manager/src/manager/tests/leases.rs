@@ -27,7 +27,8 @@ const WORKER: NodeId = NodeId::from_bits(7);
 
 /// A cluster of this manager and a worker.
 async fn begin(config: &Config) -> Manager {
-    let (key, now) = (NodeKey::generate().unwrap().public_der(), WallClock.now());
+    let key = NodeKey::generate().unwrap().public_der();
+    let now = WallClock.now();
     let begun = bootstrap::begin(
         config.cluster_id,
         config.node_id,

@@ -85,7 +85,8 @@ pub async fn managers(
             from,
             node.raft_id.map_or(NOBODY, |raft_id| raft_id.0),
         );
-        let (connect, network) = (connect.clone(), network.clone());
+        let connect = connect.clone();
+        let network = network.clone();
         async move {
             let sight = match question {
                 Ok(question) => probe(&peer, &question, &*connect, &*network).await,

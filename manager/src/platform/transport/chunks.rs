@@ -41,7 +41,9 @@ impl Chunks {
     /// Returns the next chunk, or None after the last one. If a call is dropped, the data that it
     /// has read is lost, and the transfer must begin again.
     pub async fn next(&mut self) -> io::Result<Option<Vec<u8>>> {
-        let (files, path, file) = (self.disk.files(), self.path.clone(), self.file.take());
+        let files = self.disk.files();
+        let path = self.path.clone();
+        let file = self.file.take();
         let read = move || {
             let mut file = match file {
                 Some(file) => file,

@@ -42,7 +42,8 @@ struct StubConnection {
 
 impl StubConnection {
     fn new(mute: Duration, loads: impl IntoIterator<Item = Option<Duration>>) -> Arc<Self> {
-        let (loads, sent) = (Mutex::new(loads.into_iter().collect()), Mutex::default());
+        let loads = Mutex::new(loads.into_iter().collect());
+        let sent = Mutex::default();
         Arc::new(Self {
             began: Instant::now(),
             mute,
@@ -110,11 +111,9 @@ impl Transport for StubConnection {
 /// `TempDir`.
 fn network(transport: Arc<dyn Transport>) -> (Network, tempfile::TempDir) {
     let dir = tempfile::tempdir().unwrap();
-    let (state, applied, changes) = (
-        RwLock::new(State::default()),
-        watch::Sender::new(0),
-        Publisher::default(),
-    );
+    let state = RwLock::new(State::default());
+    let applied = watch::Sender::new(0);
+    let changes = Publisher::default();
     let network = Network {
         peers: PeerAuthorization::new(
             ClusterId::from_bits(1),

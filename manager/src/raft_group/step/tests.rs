@@ -24,8 +24,8 @@ fn wanted(ids: impl IntoIterator<Item = u64>) -> BTreeMap<u64, Peer> {
 
 /// All members are reachable and up to date.
 fn group(voters: impl IntoIterator<Item = u64>, learners: impl IntoIterator<Item = u64>) -> Group {
-    let (voters, learners): (BTreeSet<u64>, BTreeSet<u64>) =
-        (voters.into_iter().collect(), learners.into_iter().collect());
+    let voters: BTreeSet<u64> = voters.into_iter().collect();
+    let learners: BTreeSet<u64> = learners.into_iter().collect();
     let all = voters.union(&learners).copied().collect::<Vec<_>>();
     Group {
         peers: wanted(all.iter().copied()),
@@ -67,14 +67,16 @@ fn a_new_manager_learns_first_and_votes_once_it_has_caught_up() {
 #[test]
 fn no_change_begins_before_the_last_one_is_complete() {
     let mut changing = group([1], []);
-    (changing.changing, changing.uncommitted) = (true, true);
+    changing.changing = true;
+    changing.uncommitted = true;
     assert_eq!(next_step(&changing, &wanted([1, 2]), ME), None);
 }
 
 #[test]
 fn a_change_that_was_left_half_way_is_completed() {
     let mut joint = group([1, 2, 3], []);
-    (joint.changing, joint.joint) = (true, Some(BTreeSet::from([1, 2])));
+    joint.changing = true;
+    joint.joint = Some(BTreeSet::from([1, 2]));
     assert_eq!(next_step(&joint, &wanted([1, 2]), ME), voters([1, 2]));
     joint.uncommitted = true;
     assert_eq!(next_step(&joint, &wanted([1, 2]), ME), None);

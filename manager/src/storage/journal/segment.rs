@@ -173,7 +173,8 @@ impl Segment {
 }
 
 fn reserve_after(file: &File, offset: u64) -> io::Result<()> {
-    let (from, bytes) = (offset.cast_signed(), RESERVE_BYTES.cast_signed());
+    let from = offset.cast_signed();
+    let bytes = RESERVE_BYTES.cast_signed();
     match fallocate(file, FallocateFlags::FALLOC_FL_KEEP_SIZE, from, bytes) {
         // Not every file system supports this.
         Ok(()) | Err(nix::errno::Errno::EOPNOTSUPP) => Ok(()),
@@ -265,7 +266,8 @@ pub(super) fn read(log: &Path, first: u64) -> io::Result<(Segment, Vec<Batch>)> 
         .write(true)
         .open(path(log, first))?;
     let written = fs::read(path(log, first))?;
-    let (mut batches, mut bytes) = (Vec::new(), HEADER_BYTES);
+    let mut batches = Vec::new();
+    let mut bytes = HEADER_BYTES;
     while let Some(batch) = batch_at(&written, bytes, first + batches.len() as u64) {
         bytes = batch.1;
         batches.push(batch.0);
@@ -295,10 +297,12 @@ fn batch_at(written: &[u8], start: usize, number: u64) -> Option<(Batch, usize)>
     {
         return None;
     }
-    let (mut batch, mut at) = (Vec::new(), 0);
+    let mut batch = Vec::new();
+    let mut at = 0;
     while at < writes.len() {
         let header = writes.get(at..at + WRITE_HEADER_BYTES)?;
-        let (key_bytes, value_bytes) = (number_of(&header[1..5])?, number_of(&header[5..])?);
+        let key_bytes = number_of(&header[1..5])?;
+        let value_bytes = number_of(&header[5..])?;
         at += WRITE_HEADER_BYTES;
         let key = writes.get(at..at + key_bytes as usize)?.to_vec();
         at += key_bytes as usize;

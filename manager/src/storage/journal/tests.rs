@@ -247,7 +247,8 @@ fn reads_and_writes_do_not_wait_for_a_sync() {
     let dir = made();
     let journal = Arc::new(short(&dir));
     let syncs = Arc::new(AtomicUsize::new(0));
-    let (watched, counted) = (journal.clone(), syncs.clone());
+    let watched = journal.clone();
+    let counted = syncs.clone();
     watch(move |_| {
         counted.fetch_add(1, Ordering::Relaxed);
         assert!(watched.contents.try_lock().is_ok());

@@ -120,7 +120,8 @@ pub(super) fn write(
     // Snapshots, backups and digests share one encoder.
     rmp_serde::encode::write_named(&mut out as &mut dyn Write, &Snapshot::of(state))
         .map_err(io::Error::other)?;
-    let (body_bytes, checksum) = (out.bytes - u64::from(meta_bytes), out.hasher.finalize());
+    let body_bytes = out.bytes - u64::from(meta_bytes);
+    let checksum = out.hasher.finalize();
     let mut file = out
         .inner
         .into_inner()

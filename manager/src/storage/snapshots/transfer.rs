@@ -37,7 +37,9 @@ impl IncomingSnapshot {
     }
 
     pub(crate) async fn write(&mut self, chunk: Vec<u8>) -> io::Result<()> {
-        let (files, path, file) = (self.disk.files(), self.path.clone(), self.file.take());
+        let files = self.disk.files();
+        let path = self.path.clone();
+        let file = self.file.take();
         let write = move || {
             let mut file = match file {
                 Some(file) => file,

@@ -103,11 +103,10 @@ impl Workload {
         let dir = TestDir::new();
         let platter = SyncTracker::of(&dir);
         let (log, snapshots, store, waiting) = open_short(&dir).unwrap();
-        let (steps, watermarks) = (
-            vec![ExpectedLog::default()],
-            vec![watermark_of(&dir.contents())],
-        );
-        let (random, bytes) = (StdRng::seed_from_u64(seed), BTreeMap::new());
+        let steps = vec![ExpectedLog::default()];
+        let watermarks = vec![watermark_of(&dir.contents())];
+        let random = StdRng::seed_from_u64(seed);
+        let bytes = BTreeMap::new();
         Self {
             dir,
             random,
@@ -410,7 +409,8 @@ fn watermark_of(files: &Files) -> Vec<u8> {
 
 #[muster_lab::test(gate)]
 async fn acknowledged_writes_survive_power_loss() {
-    let (mut begun, mut restarts) = (0, 0);
+    let mut begun = 0;
+    let mut restarts = 0;
     for seed in 0..SEEDS {
         let mut load = Workload::new(seed);
         for _ in 0..SYNCS {

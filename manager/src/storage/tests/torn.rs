@@ -34,8 +34,10 @@ async fn a_torn_tail_is_cut_and_what_was_acknowledged_stays() {
         .blocking_append((0..10).map(|index| blank_ent::<TypeConfig>(1, 1, index)))
         .await
         .unwrap();
-    let (db, watermark) = (dir.path().join(SEGMENT), dir.path().join("watermark"));
-    let (acknowledged, reached) = (written_bytes(&db) + 1, fs::read(&watermark).unwrap());
+    let db = dir.path().join(SEGMENT);
+    let watermark = dir.path().join("watermark");
+    let acknowledged = written_bytes(&db) + 1;
+    let reached = fs::read(&watermark).unwrap();
     opened
         .log
         .blocking_append((10..30).map(|index| blank_ent::<TypeConfig>(1, 1, index)))

@@ -63,10 +63,8 @@ fn a_copy_goes_where_cp_puts_it() {
 #[test]
 fn a_cut_archive_fails_and_leaves_the_former_file() {
     let dir = files();
-    let (archive, old) = (
-        packed(&dir.path().join("site/link")),
-        dir.path().join("old"),
-    );
+    let archive = packed(&dir.path().join("site/link"));
+    let old = dir.path().join("old");
     for length in [0, 100, 512, 513] {
         let copied = target(&old, "run").unwrap().unpack(&archive[..length]);
         assert_eq!(
@@ -99,7 +97,8 @@ fn no_entry_reaches_outside_of_the_destination() {
         (EntryType::Link, "second", "up/old"),
         (EntryType::Directory, "up", ""),
     ] {
-        let (dir, mut builder) = (files(), Builder::new(Vec::new()));
+        let dir = files();
+        let mut builder = Builder::new(Vec::new());
         entry(&mut builder, EntryType::Symlink, "up", "..");
         entry(&mut builder, EntryType::Symlink, "file", "../old");
         entry(&mut builder, kind, name, link);

@@ -71,7 +71,9 @@ impl Records {
 
 /// Reads the number of parts and then their numbers, one on each line, in whole blocks.
 fn read_map(content: &mut impl Read) -> io::Result<Vec<u64>> {
-    let (mut count, mut numbers, mut line) = (None, Vec::new(), Vec::new());
+    let mut count = None;
+    let mut numbers = Vec::new();
+    let mut line = Vec::new();
     loop {
         let mut block = [0; BLOCK as usize];
         content.read_exact(&mut block)?;
@@ -100,12 +102,14 @@ impl SparseMap {
             extents: Vec::new(),
         };
         sparse.extend(&header.sparse)?;
-        let (mut is_extended, mut bytes) = (header.is_extended(), 0);
+        let mut is_extended = header.is_extended();
+        let mut bytes = 0;
         while is_extended {
             let mut block = GnuExtSparseHeader::new();
             input.read_exact(block.as_mut_bytes())?;
             sparse.extend(block.sparse())?;
-            (is_extended, bytes) = (block.is_extended(), bytes + BLOCK);
+            is_extended = block.is_extended();
+            bytes = bytes + BLOCK;
         }
         Ok((sparse, bytes))
     }

@@ -39,7 +39,8 @@ pub fn ordered(
         let Some(build) = &service.build else {
             continue;
         };
-        let (path, name) = (format!("services.{key}.build"), image(service));
+        let path = format!("services.{key}.build");
+        let name = image(service);
         let command = build.command(stack, dir, &path, findings);
         match unbuilt.insert(full_tag(name), command.clone()) {
             Some(other) if other != command => {

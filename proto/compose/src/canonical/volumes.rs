@@ -132,7 +132,8 @@ fn short(text: &str) -> Result<ShortMount<'_>, &'static str> {
             })
         };
     };
-    let (source, rest) = (&text[..end], &text[end + 1..]);
+    let source = &text[..end];
+    let rest = &text[end + 1..];
     let (target, options) = match colon(rest) {
         Some(end) => (&rest[..end], &rest[end + 1..]),
         None => (rest, ""),

@@ -36,7 +36,11 @@ impl<'a> ProjectLoader<'a> {
         if let Some(name) = &request.name {
             variables.add(NAME_VARIABLE, name);
         }
-        let env_files = Vec::from_iter(request.env_files.iter().map(|path| here.join(path)));
+        let env_files: Vec<_> = request
+            .env_files
+            .iter()
+            .map(|path| here.join(path))
+            .collect();
         variables.add_files(
             env_files.iter().map(PathBuf::as_path),
             COMMAND_LINE,

@@ -72,7 +72,8 @@ impl<'a> ProjectLoader<'a> {
         files: &mut BTreeMap<PathBuf, Node>,
         scope: &ProjectScope<'a>,
     ) {
-        let (mut chain, mut seen) = (vec![name.to_owned()], BTreeSet::from([name.to_owned()]));
+        let mut chain = vec![name.to_owned()];
+        let mut seen = BTreeSet::from([name.to_owned()]);
         let mut below = loop {
             let last = chain.last().expect("it begins with a name").clone();
             let Some(base) = services.get(&last).and_then(|service| base(&last, service)) else {

@@ -31,7 +31,8 @@ pub(super) fn read(
     volume: &str,
     findings: &mut Findings,
 ) -> Option<VolumeBackup> {
-    let (at, path) = (own.get("backup")?.key, own.path("backup"));
+    let at = own.get("backup")?.key;
+    let path = own.path("backup");
     if own.get("backup")?.as_text() == Some(backup::NO_SCHEDULE) {
         let schedule = backup::label(volume, "schedule");
         return Some(VolumeBackup {

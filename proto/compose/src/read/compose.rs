@@ -24,12 +24,14 @@ impl Project {
             .services
             .iter()
             .filter(|(_, one)| one.build.as_ref().is_some_and(|build| build.is_required));
-        let built = Vec::from_iter(built.map(|(key, one)| {
-            (
-                full_tag(&format!("{}-{key}", stack.name)),
-                one.spec.task.container.image.clone(),
-            )
-        }));
+        let built: Vec<_> = built
+            .map(|(key, one)| {
+                (
+                    full_tag(&format!("{}-{key}", stack.name)),
+                    one.spec.task.container.image.clone(),
+                )
+            })
+            .collect();
         let has_only_jobs = stack
             .services
             .values()
@@ -106,7 +108,8 @@ impl Project {
             .into_iter()
             .flatten();
         let mount = |node: &Node| {
-            let (path, dir) = (Path::new(node.text_of("source")?), &self.origin.dir);
+            let path = Path::new(node.text_of("source")?);
+            let dir = &self.origin.dir;
             let source = match (SourceForm::of(node)?, &self.origin.home) {
                 _ if node.text_of("type") != Some("bind") => return None,
                 _ if path.extension().is_some_and(|ending| ending == "sock") => return None,
@@ -145,7 +148,7 @@ fn relative(start: &str, dir: &Path, path: &Path) -> String {
         .take_while(|(one, other)| one == other)
         .count();
     let up = dir.components().skip(common).map(|_| Component::ParentDir);
-    let below = PathBuf::from_iter(up.chain(path.components().skip(common)));
+    let below: PathBuf = up.chain(path.components().skip(common)).collect();
     match below.components().next() {
         None => start.to_owned(),
         Some(Component::ParentDir) => below.display().to_string(),
@@ -160,7 +163,8 @@ fn keep_data(spec: &mut ServiceSpec, of_project: &[ProjectMount]) {
         let is_shared = spec
             .pinning(&mount)
             .is_some_and(|pinning| pinning != Pinning::Never);
-        let (has_data, read_only) = (mount.is_exclusive(), mount.read_only);
+        let has_data = mount.is_exclusive();
+        let read_only = mount.read_only;
         match &mut mount.source {
             _ if of_project.iter().any(|one| one.target == mount.target) => {}
             MountSource::Volume { name, options }

@@ -99,7 +99,8 @@ pub(super) fn become_job(spec: &mut ServiceSpec) {
     if spec.task.restart.condition == RestartCondition::Any {
         spec.task.restart.condition = RestartCondition::OnFailure;
     }
-    (spec.update, spec.rollback) = (UpdateConfig::default(), UpdateConfig::default());
+    spec.update = UpdateConfig::default();
+    spec.rollback = UpdateConfig::default();
 }
 
 /// Returns the value of a key in `deploy`, or of the older key of the service. Two values that
@@ -140,7 +141,8 @@ fn resources(
             parse::whole(text, 0..=PIDS_MAX)
         }
     };
-    let (limits, reserved) = (limits.as_ref(), reserved.as_ref());
+    let limits = limits.as_ref();
+    let reserved = reserved.as_ref();
     let mut all = ResourceRequirements::default();
     let cpus = limits.and_then(|limits| limits.parse("cpus", parse::cpus, findings));
     all.limits.nano_cpus = either(service, "cpus", cpus, parse::cpus, findings).unwrap_or_default();

@@ -277,7 +277,9 @@ fn in_memory(mount: &FieldReader<'_>, findings: &mut Findings) -> MountSource {
 /// Reads `PATH[:OPTION,…]`.
 fn tmpfs(text: &str, at: Location, path: &str, findings: &mut Findings) -> Mount {
     let (target, options) = text.split_once(':').unwrap_or((text, ""));
-    let (mut size_bytes, mut mode, mut read_only) = (0, None, false);
+    let mut size_bytes = 0;
+    let mut mode = None;
+    let mut read_only = false;
     let mut others = Vec::new();
     for option in options.split(',').filter(|option| !option.is_empty()) {
         match option.split_once('=') {

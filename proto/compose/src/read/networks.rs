@@ -218,7 +218,8 @@ pub(super) fn join(
     let mut networks = attachments(service, key, known, findings);
     let is_in = |name: &str| networks.iter().any(|joined| joined.network == name);
     let options = &mut spec.task.container.options;
-    (options.host_network, options.no_network) = (is_in(HOST), is_in(NONE));
+    options.host_network = is_in(HOST);
+    options.no_network = is_in(NONE);
     let instead = match (options.host_network, options.no_network) {
         (true, _) => {
             Some("is in the network of its node, where its process opens the ports itself")

@@ -13,12 +13,17 @@ use crate::{canonical, finding::Findings, stack::Stack, yaml::Node};
 pub(super) fn all(service: &FieldReader<'_>, findings: &mut Findings) -> Vec<PortConfig> {
     let path = service.path("ports");
     let nodes = service.list("ports", findings);
-    let mut ports = Vec::from_iter(nodes.iter().filter_map(|node| one(node, &path, findings)));
+    let mut ports: Vec<_> = nodes
+        .iter()
+        .filter_map(|node| one(node, &path, findings))
+        .collect();
     // `[::]` includes the same port at `0.0.0.0`.
     let key = |port: &PortConfig| (port.protocol, port.published, port.target);
-    let everywhere = std::collections::BTreeSet::from_iter(
-        ports.iter().filter(|port| port.host_ip.is_none()).map(key),
-    );
+    let everywhere: std::collections::BTreeSet<_> = ports
+        .iter()
+        .filter(|port| port.host_ip.is_none())
+        .map(key)
+        .collect();
     ports.retain(|port| {
         !port.host_ip.is_some_and(|ip| ip.is_unspecified()) || !everywhere.contains(&key(port))
     });

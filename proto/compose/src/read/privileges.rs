@@ -45,12 +45,11 @@ pub(super) fn read(fields: &FieldReader<'_>, findings: &mut Findings) -> Privile
     };
     for node in devices {
         let long = || {
-            Vec::from_iter(
-                ["source", "target", "permissions"]
-                    .iter()
-                    .filter_map(|key| node.text_of(key)),
-            )
-            .join(":")
+            ["source", "target", "permissions"]
+                .iter()
+                .filter_map(|key| node.text_of(key))
+                .collect::<Vec<_>>()
+                .join(":")
         };
         check(
             "devices",

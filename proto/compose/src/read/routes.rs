@@ -85,10 +85,8 @@ pub(super) fn read(
 
 /// Returns a mapping in the form of the flag.
 fn long_form(node: &Node, path: &str, findings: &mut Findings) -> Option<String> {
-    let (fields, mut parts) = (
-        FieldReader::open(node, path.to_owned(), keys::ROUTE, findings)?,
-        Vec::new(),
-    );
+    let fields = FieldReader::open(node, path.to_owned(), keys::ROUTE, findings)?;
+    let mut parts = Vec::new();
     for (key, _) in keys::ROUTE {
         let mut values = match *key {
             "allow" | "auth_headers" if node.text_of(key).is_none() => fields.words(key, findings),
@@ -97,10 +95,14 @@ fn long_form(node: &Node, path: &str, findings: &mut Findings) -> Option<String>
                 .iter()
                 .map(|(name, value)| format!("{name}={value}"))
                 .collect(),
-            "strip_path" | "sticky" | "compress" | "hsts" => {
-                Vec::from_iter(fields.truth(key, findings).map(|is_on| is_on.to_string()))
-            }
-            _ => Vec::from_iter(fields.text(key, findings).map(str::to_owned)),
+            "strip_path" | "sticky" | "compress" | "hsts" => fields
+                .truth(key, findings)
+                .map(|is_on| is_on.to_string())
+                .collect::<Vec<_>>(),
+            _ => fields
+                .text(key, findings)
+                .map(str::to_owned)
+                .collect::<Vec<_>>(),
         };
         // The parser rejects an empty value, which must not open the route to everybody.
         if values.is_empty()
@@ -124,12 +126,11 @@ fn long_form(node: &Node, path: &str, findings: &mut Findings) -> Option<String>
 
 /// Replaces the keys in `forward_auth` by the names of their services. Any other value is a name in the cluster.
 pub(super) fn name_authenticators(stack: &mut Stack) {
-    let names = BTreeMap::from_iter(
-        stack
-            .services
-            .iter()
-            .map(|(key, service)| (key.clone(), service.spec.name.clone())),
-    );
+    let names: BTreeMap<_, _> = stack
+        .services
+        .iter()
+        .map(|(key, service)| (key.clone(), service.spec.name.clone()))
+        .collect();
     let routes = stack
         .services
         .values_mut()

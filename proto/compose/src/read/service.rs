@@ -53,12 +53,10 @@ pub(super) fn read(
         }
         return None;
     };
-    let (named, built) = (
-        fields
-            .text("image", findings)
-            .filter(|image| !image.is_empty()),
-        service_name(&known.stack, key).to_ascii_lowercase(),
-    );
+    let named = fields
+        .text("image", findings)
+        .filter(|image| !image.is_empty());
+    let built = service_name(&known.stack, key).to_ascii_lowercase();
     let build = fields.get("build").map(|node| crate::build::Build {
         node: node.clone(),
         is_required: named.is_none(),
@@ -245,7 +243,8 @@ fn command(fields: &FieldReader<'_>, findings: &mut Findings) -> Vec<String> {
 }
 
 fn no_new_privileges(fields: &FieldReader<'_>, findings: &mut Findings) -> Option<bool> {
-    let (path, mut choice) = (fields.path("security_opt"), None);
+    let path = fields.path("security_opt");
+    let mut choice = None;
     for (text, at) in fields.strings("security_opt", findings) {
         match parse::no_new_privileges(text) {
             Ok(value) => choice = value,

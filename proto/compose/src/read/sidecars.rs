@@ -21,7 +21,13 @@ pub(super) fn owner<'a>(service: &FieldReader<'a>, known: &'a DeclaredObjects) -
 /// Makes each owner fit its sidecars.
 pub(super) fn attach(stack: &mut Stack) {
     // The sidecar of a sidecar comes first, and passes its constraints on.
-    let keys = Vec::from_iter(stack.waves().into_iter().flatten().rev().map(str::to_owned));
+    let keys: Vec<_> = stack
+        .waves()
+        .into_iter()
+        .flatten()
+        .rev()
+        .map(str::to_owned)
+        .collect();
     for key in keys {
         let task = &stack.services[&key].spec.task;
         let Some(name) = task.container.options.network_of.clone() else {
@@ -36,9 +42,12 @@ pub(super) fn attach(stack: &mut Stack) {
             continue;
         };
         let own = &mut owner.spec.task.placement.constraints;
-        own.extend(Vec::from_iter(
-            constraints.into_iter().filter(|new| !own.contains(new)),
-        ));
+        own.extend(
+            constraints
+                .into_iter()
+                .filter(|new| !own.contains(new))
+                .collect::<Vec<_>>(),
+        );
         // A sidecar has one network at a time, and the owner may need it to become ready.
         if std::mem::take(&mut owner.unset.order) {
             owner.spec.update.order = UpdateOrder::StopFirst;

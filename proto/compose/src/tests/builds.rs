@@ -29,7 +29,7 @@ fn a_base_is_built_first() {
     ] {
         let text = format!("services: {{api: {{{api}}}, zoo: {{image: 'base:1', build: .}}}}");
         let (builds, said) = builds(&FakeInputs::of(&text).file("api/Dockerfile", dockerfile));
-        let names = Vec::from_iter(builds.iter().map(|(name, _)| name.as_str()));
+        let names: Vec<_> = builds.iter().map(|(name, _)| name.as_str()).collect();
         assert_eq!(
             (names, said.as_str()),
             (vec!["base:1", "shop_api"], ""),
@@ -58,7 +58,11 @@ secrets:
     let inputs = FakeInputs::of(text).file("key", "k");
     let (stack, findings) = inputs.stack();
     assert_eq!(super::shown(&findings), "");
-    let sent = Vec::from_iter(stack.files.iter().map(|file| file.spec.name.as_str()));
+    let sent: Vec<_> = stack
+        .files
+        .iter()
+        .map(|file| file.spec.name.as_str())
+        .collect();
     assert_eq!(sent, ["shop_both"]);
     assert!(builds(&inputs).1.contains("or set its variable"));
 

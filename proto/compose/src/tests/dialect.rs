@@ -131,7 +131,7 @@ volumes: {data: }
             .values()
             .all(|service| service.has_replicas && service.spec.task.is_lenient)
     );
-    assert_eq!(Vec::from_iter(&stack.always_pulled), ["db"]);
+    assert_eq!(stack.always_pulled.iter().collect::<Vec<_>>(), ["db"]);
     let mounts = task("db").container.mounts.iter();
     let mounts = mounts.map(|mount| {
         format!(
@@ -194,7 +194,7 @@ services:
         .iter()
         .filter_map(|mount| mount.needed_path());
     expect!["/home/me/shop /home/me/media /home/me/shop/app.sock /home/me/shop/nfs"]
-        .assert_eq(&Vec::from_iter(needed).join(" "));
+        .assert_eq(&needed.into_iter().collect::<Vec<_>>().join(" "));
     assert_eq!(
         FakeInputs::of("services: {web: {image: 'web:1', volumes: ['./a:/a']}}")
             .stack()
@@ -212,7 +212,8 @@ services:
   app: {image: "app:1", network_mode: "service:vpn", deploy: {placement: {constraints: [node.role==worker]}}}
 "#;
     for stack in [up(text), FakeInputs::of(text).stack().0] {
-        let (app, vpn) = (&stack.services["app"], &stack.services["vpn"].spec);
+        let app = &stack.services["app"];
+        let vpn = &stack.services["vpn"].spec;
         assert_eq!(
             app.spec.task.container.options.network_of.as_deref(),
             Some("shop_vpn")

@@ -346,7 +346,8 @@ services:
         .stack_of(&["compose.yml", "b.yml"]);
     assert_eq!(shown(&findings), "");
     let task = &stack.services["web"].spec.task;
-    let (container, placement) = (&task.container, &task.placement);
+    let container = &task.container;
+    let placement = &task.placement;
     let run = MountSource::Tmpfs {
         size_bytes: 2 << 20,
         mode: None,

@@ -63,7 +63,7 @@ fn a_later_file_replaces_the_route_with_the_same_host_and_path() {
     let (stack, _) = inputs.stack_of(&["compose.yml", "prod.yml"]);
     let routes = stack.services["web"].spec.endpoint.routes.iter();
     assert_eq!(
-        Vec::from_iter(routes.map(ToString::to_string)),
+        routes.map(ToString::to_string).collect::<Vec<_>>(),
         ["a.test:80", "a.test/api:81"]
     );
 }

@@ -7,7 +7,10 @@ use crate::{advice, finding};
 
 #[test]
 fn each_kind_has_one_line_and_the_dangerous_ones_come_first() {
-    let unset = Vec::from_iter((0..600).map(|number| format!("V{number:03}"))).join(", ");
+    let unset = (0..600)
+        .map(|number| format!("V{number:03}"))
+        .collect::<Vec<_>>()
+        .join(", ");
     let text = format!(
         "services:
   a: {{image: 'app:1', domainname: $A, environment: [{unset}], mac_address: x}}
@@ -17,7 +20,7 @@ fn each_kind_has_one_line_and_the_dangerous_ones_come_first() {
     let (stack, mut findings) = FakeInputs::of(&text).stack();
     advice::add(&stack, &mut findings);
     let lines = finding::summarized(findings.list());
-    let lines = Vec::from_iter(lines.iter().map(ToString::to_string));
+    let lines: Vec<_> = lines.iter().map(ToString::to_string).collect();
     expect![[r#"
         compose.yml:4:29: error: services.c.cpuset: muster cannot enforce this: containers use all cores, up to the limit in cpus; remove it if the service may run without it
         compose.yml:4:3: warning: services.c.volumes: the data in /data is lost with each task, because its volume has no name; name one if the data matters

@@ -110,16 +110,17 @@ fn a_volume_has_one_setting_and_its_group_the_same() {
                  {keys}}}}}}}"
             )
         });
-        let mounts = Vec::from_iter(mounts).join(", ");
+        let mounts = mounts.into_iter().collect::<Vec<_>>().join(", ");
         let file = format!("services: {{db: {{image: a, volumes: [{mounts}]}}}}");
         let (stack, mut findings) = FakeInputs::of(&file).stack();
         volumes::warn(&stack, &mut findings);
         shown(&findings)
     };
-    let (all, last) = ("method: stop", "method: stop, keep: {last: 1}");
+    let all = "method: stop";
+    let last = "method: stop, keep: {last: 1}";
     assert_eq!(findings(&[("a", all), ("a", all), ("b", all)]), "");
-    let names = Vec::from_iter((0..17).map(|at| format!("v{at}")));
-    let many = Vec::from_iter(names.iter().map(|name| (name.as_str(), all)));
+    let names: Vec<_> = (0..17).map(|at| format!("v{at}")).collect();
+    let many: Vec<_> = names.iter().map(|name| (name.as_str(), all)).collect();
     for (mounts, expected) in [
         (
             &[("a", all), ("a", last)][..],

@@ -288,7 +288,8 @@ impl TreeBuilder<'_> {
             self.put(Node::new(at, Value::Null));
             return Some(());
         };
-        let (nodes, bytes) = (*nodes, *bytes);
+        let nodes = *nodes;
+        let bytes = *bytes;
         if !self.budget.take(nodes, bytes) {
             return self.take(usize::MAX, 0, at);
         }

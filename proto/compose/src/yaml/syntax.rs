@@ -6,7 +6,8 @@ const NO_BREAK_SPACE: char = '\u{a0}';
 
 /// Returns the line, the column, and a message with the cause and the next step.
 pub(super) fn explain(text: &str, error: &ScanError) -> (u32, u32, String) {
-    let (line, column) = (error.marker().line().max(1), error.marker().col() + 1);
+    let line = error.marker().line().max(1);
+    let column = error.marker().col() + 1;
     let lines = || text.split('\n').map(|line| line.trim_end_matches('\r'));
     let here = lines().nth(line - 1).unwrap_or_default();
     // The parser notices some mistakes only in the next line.

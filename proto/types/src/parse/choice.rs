@@ -134,7 +134,7 @@ pub fn practices(text: &str) -> Result<BTreeSet<Requirement>, ParseError> {
         .into_iter()
         .map(Requirement::Practice)
         .chain([Requirement::SurvivesHostLoss]);
-    let words = Vec::from_iter(all.map(|one| (one.name(), one)));
+    let words: Vec<_> = all.map(|one| (one.name(), one)).collect();
     text.split(',')
         .map(|word| choose("practice", word.trim(), &words))
         .collect()

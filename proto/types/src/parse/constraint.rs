@@ -52,7 +52,8 @@ fn read_constraint(
     let reject = |wrong: String| ParseError::new(WHAT, text, wrong, ACCEPTED);
     let (at, comparison) =
         first_sign(text).ok_or_else(|| reject("it has neither == nor !=".to_owned()))?;
-    let (field, value) = (text[..at].trim(), text[at + 2..].trim());
+    let field = text[..at].trim();
+    let value = text[at + 2..].trim();
     let field = read_field(field).map_err(reject)?;
     if value.is_empty() {
         let wrong = "it has no value to compare with";

@@ -81,7 +81,8 @@ pub fn host_entry(text: &str) -> Result<String, ParseError> {
     let at = text
         .find([':', '='])
         .ok_or_else(|| reject("it has no address"))?;
-    let (name, address) = (&text[..at], &text[at + 1..]);
+    let name = &text[..at];
+    let address = &text[at + 1..];
     if !is_dns_name(name) {
         return Err(reject("the part before the address is not a host name"));
     }

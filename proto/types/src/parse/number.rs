@@ -22,7 +22,8 @@ fn bounded<N>(what: &'static str, text: &str, bounds: RangeInclusive<N>) -> Resu
 where
     N: Copy + Display + PartialOrd + TryFrom<u64>,
 {
-    let (least, most) = (*bounds.start(), *bounds.end());
+    let least = *bounds.start();
+    let most = *bounds.end();
     let reject = |wrong| {
         ParseError::new(
             what,

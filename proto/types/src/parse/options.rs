@@ -128,7 +128,8 @@ impl<'a> LongFormFields<'a> {
 /// Splits the input at commas. A quoted part can begin only at the start of a field or of its value.
 /// Two quotes inside it stand for one. Returns `None` if a quoted part is not closed.
 fn split(text: &str) -> Option<Vec<String>> {
-    let (mut fields, mut field) = (Vec::new(), String::new());
+    let mut fields = Vec::new();
+    let mut field = String::new();
     let mut is_quoted = false;
     let mut rest = text.chars().peekable();
     while let Some(c) = rest.next() {

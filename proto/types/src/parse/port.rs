@@ -88,7 +88,8 @@ fn range(text: &str, part: &str) -> Result<RangeInclusive<u16>, ParseError> {
         None => (part, part),
         Some(ends) => ends,
     };
-    let (first, last) = (number(text, first)?, number(text, last)?);
+    let first = number(text, first)?;
+    let last = number(text, last)?;
     if first > last {
         return Err(reject(text, "a range ends before it starts"));
     }

@@ -29,7 +29,8 @@ pub fn signal(text: &str) -> Result<String, ParseError> {
 /// Returns the number of a signal that [`signal`] accepts.
 #[must_use]
 pub fn signal_number(text: &str) -> Option<i32> {
-    let (name, from) = (signal(text).ok()?, |number: u8| Some(i32::from(number)));
+    let name = signal(text).ok()?;
+    let from = |number: u8| Some(i32::from(number));
     let name = name.strip_prefix("SIG")?;
     if let Some(at) = NAMES.iter().position(|known| *known == name) {
         return i32::try_from(at + 1).ok();

@@ -11,7 +11,8 @@ pub(super) struct Literal<'a> {
 /// Splits `text` after the literal at its start. Returns `None` if there is none.
 pub(super) fn split(text: &str) -> Option<(Literal<'_>, &str)> {
     let quote = text.chars().next().filter(|c| matches!(c, '"' | '`'))?;
-    let (text, has_escapes) = (&text[1..], quote == '"');
+    let text = &text[1..];
+    let has_escapes = quote == '"';
     let mut is_escaped = false;
     let end = text.find(|c: char| {
         let is_end = c == quote && !is_escaped;
@@ -31,7 +32,8 @@ impl Literal<'_> {
         if !self.has_escapes {
             return Some(self.inside.to_owned());
         }
-        let (mut bytes, mut rest) = (Vec::new(), self.inside);
+        let mut bytes = Vec::new();
+        let mut rest = self.inside;
         while let Some((before, after)) = rest.split_once('\\') {
             bytes.extend(before.bytes());
             let length = escape(after, &mut bytes)?;

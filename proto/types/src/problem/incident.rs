@@ -25,14 +25,13 @@ impl<'a> Incident<'a> {
             root,
             effects: Vec::new(),
         };
-        let places = BTreeMap::from_iter(
-            roots
-                .iter()
-                .enumerate()
-                .rev()
-                .map(|(at, root)| (root.id(), at)),
-        );
-        let mut incidents = Vec::from_iter(roots.into_iter().map(alone));
+        let places: BTreeMap<_, _> = roots
+            .iter()
+            .enumerate()
+            .rev()
+            .map(|(at, root)| (root.id(), at))
+            .collect();
+        let mut incidents: Vec<_> = roots.into_iter().map(alone).collect();
         for effect in effects {
             match effect.caused_by.as_ref().and_then(|id| places.get(id)) {
                 Some(at) => incidents[*at].effects.push(effect),
@@ -61,15 +60,14 @@ impl<'a> Incident<'a> {
                 .iter()
                 .map(move |name| (!one.closes_routes(), name))
         });
-        let offline = Vec::from_iter(
-            BTreeSet::from_iter(offline)
-                .into_iter()
-                .map(|(_, name)| name.clone()),
-        );
-        let (names, cause) = (
-            show::listed(&offline, OFFLINE_SHOWN_MAX),
-            self.root.clause(),
-        );
+        let offline: Vec<_> = offline
+            .into_iter()
+            .collect::<BTreeSet<_>>()
+            .into_iter()
+            .map(|(_, name)| name.clone())
+            .collect();
+        let names = show::listed(&offline, OFFLINE_SHOWN_MAX);
+        let cause = self.root.clause();
         match offline.as_slice() {
             [] => cause,
             [_] if !self.needs_headline() => cause,
@@ -157,7 +155,8 @@ impl Problem {
     }
 
     fn clause(&self) -> String {
-        let (subject, name) = (&self.subject, &self.subject.name);
+        let subject = &self.subject;
+        let name = &self.subject.name;
         match &self.cause {
             Cause::NodeDown => format!("{name} is down"),
             Cause::EngineUnavailable { .. } => format!("the engine of {name} is unavailable"),

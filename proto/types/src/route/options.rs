@@ -118,12 +118,11 @@ impl fmt::Display for RouteOptions {
             (compress, "compress"),
             (hsts, "hsts"),
         ];
-        let mut fields = Vec::from_iter(
-            flags
-                .iter()
-                .filter(|(is_set, _)| **is_set)
-                .map(|(_, flag)| (*flag).to_owned()),
-        );
+        let mut fields: Vec<_> = flags
+            .iter()
+            .filter(|(is_set, _)| **is_set)
+            .map(|(_, flag)| (*flag).to_owned())
+            .collect();
         for (key, pairs) in [
             ("request-header", request_headers),
             ("response-header", response_headers),

@@ -247,7 +247,8 @@ impl RouteTable {
             certificates,
             challenges,
         } = delta.changed;
-        (self.settings, self.challenges) = (settings, challenges);
+        self.settings = settings;
+        self.challenges = challenges;
         self.services.extend(services);
         self.certificates.extend(certificates);
         for id in delta.services_gone {

@@ -175,7 +175,8 @@ fn main_value<'a>(
     let mut main = None;
     for key in labels.keys().filter_map(|key| key.strip_prefix(prefix)) {
         if !keys.contains(&key) {
-            let (key, known) = (key.escape_debug(), keys.join(", "));
+            let key = key.escape_debug();
+            let known = keys.join(", ");
             return Err(format!("{prefix}{key} is unknown; write one of {known}"));
         }
         main = labels.get(&format!("{prefix}{}", keys[0]));
@@ -254,7 +255,7 @@ mod tests {
             ("team", "a"),
         ]);
         let read = written.clone().read_labels();
-        assert_eq!(Vec::from_iter(read.labels.keys()), ["team"]);
+        assert_eq!(read.labels.keys().collect::<Vec<_>>(), ["team"]);
         let timeout = read.runs.schedule().and_then(|schedule| schedule.timeout);
         assert_eq!(timeout, Some(Duration::from_secs(90)));
         assert_eq!(read.runs.before_update().unwrap().command, ["true"]);

@@ -241,10 +241,8 @@ mod tests {
         ];
         for (image, env, keeps_digest, is_kept) in rows {
             for is_complete in [false, true] {
-                let (mut file, present) = (
-                    spec(image, env, &["b", "a"], "swarm"),
-                    imported(is_complete),
-                );
+                let mut file = spec(image, env, &["b", "a"], "swarm");
+                let present = imported(is_complete);
                 let runs_again = file.follow_import(&present, keeps_digest);
                 assert_eq!(file == present, is_kept, "{image} {env:?}");
                 assert_eq!(runs_again, is_complete && !is_kept, "{image} {env:?}");

@@ -10,7 +10,7 @@ const RANGES: [(u8, u8); 5] = [(0, 59), (0, 23), (1, 31), (1, 12), (0, 6)];
 const DAY_FIELDS: [usize; 2] = [2, 4];
 
 pub(super) fn schedule(written: &str) -> Result<Schedule, ParseError> {
-    let mut fields = Vec::from_iter(written.split_whitespace());
+    let mut fields: Vec<_> = written.split_whitespace().collect();
     let zone = fields
         .first()
         .and_then(|first| first.trim_start_matches("CRON_").strip_prefix("TZ="));
@@ -28,7 +28,8 @@ pub(super) fn schedule(written: &str) -> Result<Schedule, ParseError> {
 /// The interval counts from midnight, not from the start of the scheduler.
 fn every(interval: &str) -> Result<String, ParseError> {
     let seconds = parse::duration(interval)?.as_secs();
-    let (minutes, hours) = (seconds / 60, seconds / 3_600);
+    let minutes = seconds / 60;
+    let hours = seconds / 3_600;
     match seconds {
         86_400 => Ok("0 0 * * *".to_owned()),
         3_600.. if seconds % 3_600 == 0 && 24 % hours == 0 => Ok(format!("0 */{hours} * * *")),
@@ -62,9 +63,9 @@ fn with_ranges(fields: &[&str]) -> String {
                 }
                 Some(_) | None => part.to_owned(),
             });
-            Vec::from_iter(parts).join(",")
+            parts.into_iter().collect::<Vec<_>>().join(",")
         });
-    Vec::from_iter(translated).join(" ")
+    translated.into_iter().collect::<Vec<_>>().join(" ")
 }
 
 #[cfg(test)]

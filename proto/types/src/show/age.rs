@@ -7,7 +7,8 @@ use std::time::Duration;
 #[must_use]
 pub fn age(since: Duration) -> String {
     let seconds = since.as_secs();
-    let (minutes, hours) = (seconds / 60, seconds.saturating_add(1_800) / 3_600);
+    let minutes = seconds / 60;
+    let hours = seconds.saturating_add(1_800) / 3_600;
     match (seconds, minutes, hours) {
         (0, ..) => "Less than a second".to_owned(),
         (1, ..) => "1 second".to_owned(),

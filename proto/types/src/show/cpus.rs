@@ -5,7 +5,8 @@ use crate::resources::NANO_CPUS_PER_CORE;
 /// Formats `0.5`: cores, with as many decimals as necessary.
 #[must_use]
 pub fn cpus(nano: u64) -> String {
-    let (whole, fraction) = (nano / NANO_CPUS_PER_CORE, nano % NANO_CPUS_PER_CORE);
+    let whole = nano / NANO_CPUS_PER_CORE;
+    let fraction = nano % NANO_CPUS_PER_CORE;
     if fraction == 0 {
         return whole.to_string();
     }

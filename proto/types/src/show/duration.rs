@@ -6,7 +6,8 @@ use std::{fmt::Write, time::Duration};
 /// millisecond.
 #[must_use]
 pub fn duration(duration: Duration) -> String {
-    let (seconds, millis) = (duration.as_secs(), duration.subsec_millis());
+    let seconds = duration.as_secs();
+    let millis = duration.subsec_millis();
     if seconds == 0 {
         return if millis == 0 {
             "0s".to_owned()

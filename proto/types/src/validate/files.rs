@@ -95,7 +95,9 @@ pub(super) fn check_mounts(container: &ContainerSpec) -> Result {
         .map(|mount| plain_path(&mount.target))
         .collect();
     for (place, file) in files.iter().enumerate() {
-        let (kind, name, path) = (file.kind, &file.name, file.path());
+        let kind = file.kind;
+        let name = &file.name;
+        let path = file.path();
         if name.is_empty() {
             return Err(ValidationError::new(
                 FIELD,

@@ -12,7 +12,8 @@ pub(super) fn check(spec: &ServiceSpec) -> Result {
     let container = &spec.task.container;
     let has_address = !container.options.no_network && container.options.network_of.is_none();
     for (kind, check) in container.checks.iter() {
-        let (path, noun) = (format!("{}_check", kind.key()), kind.noun());
+        let path = format!("{}_check", kind.key());
+        let noun = kind.noun();
         health::own(&path, noun, &format!("--no-{}-check", kind.key()), check)?;
         let (happened, to_do) = if spec.mode.is_job() {
             (

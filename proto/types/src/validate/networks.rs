@@ -156,7 +156,8 @@ pub(super) fn check_host(spec: &ServiceSpec) -> Result {
 
 /// Checks a service without any network.
 pub(super) fn check_none(spec: &ServiceSpec) -> Result {
-    let (container, endpoint) = (&spec.task.container, &spec.endpoint);
+    let container = &spec.task.container;
+    let endpoint = &spec.endpoint;
     let (field, what) = match &container.health {
         _ if !container.options.no_network => return Ok(()),
         _ if container.options.host_network || !spec.task.networks.is_empty() => {
@@ -179,7 +180,8 @@ pub(super) fn check_none(spec: &ServiceSpec) -> Result {
 
 /// Checks a service that shares the network of another one.
 pub(super) fn check_sidecar(spec: &ServiceSpec) -> Result {
-    let (container, endpoint) = (&spec.task.container, &spec.endpoint);
+    let container = &spec.task.container;
+    let endpoint = &spec.endpoint;
     let options = &container.options;
     let Some(owner) = &options.network_of else {
         return Ok(());
@@ -373,7 +375,8 @@ mod tests {
             network: network.to_owned(),
             aliases: vec![alias.to_owned()],
         };
-        let (app, other) = (attachment("app", "db_1.x"), attachment("other", "db"));
+        let app = attachment("app", "db_1.x");
+        let other = attachment("other", "db");
         assert_eq!(check_attachments(&[app.clone(), other]), Ok(()));
         for wrong in [
             vec![app.clone(), app],

@@ -13,7 +13,8 @@ const MEMORY_LIMIT_BYTES_MIN: u64 = 6 << 20;
 const LIMIT_NANO_CPUS_MIN: u64 = 10_000_000;
 
 pub(super) fn check(resources: &ResourceRequirements) -> Result {
-    let (limits, reservations) = (&resources.limits, &resources.reservations);
+    let limits = &resources.limits;
+    let reservations = &resources.reservations;
     let at_most = |field: &str, what: &str, value: u64, max: u64| {
         if value <= max {
             Ok(())
@@ -77,10 +78,8 @@ pub(super) fn check(resources: &ResourceRequirements) -> Result {
     }
     let to_do = "raise the limit or lower the reservation";
     if limits.nano_cpus != 0 && limits.nano_cpus < reservations.nano_cpus {
-        let (limit, reserved) = (
-            show::cpus(limits.nano_cpus),
-            show::cpus(reservations.nano_cpus),
-        );
+        let limit = show::cpus(limits.nano_cpus);
+        let reserved = show::cpus(reservations.nano_cpus);
         let happened = format!("the cpu limit of {limit} is below the {reserved} reserved");
         return Err(ValidationError::new(
             "task.limits.nano_cpus",
@@ -89,10 +88,8 @@ pub(super) fn check(resources: &ResourceRequirements) -> Result {
         ));
     }
     if limits.memory_bytes != 0 && limits.memory_bytes < reservations.memory_bytes {
-        let (limit, reserved) = (
-            show::bytes(limits.memory_bytes),
-            show::bytes(reservations.memory_bytes),
-        );
+        let limit = show::bytes(limits.memory_bytes);
+        let reserved = show::bytes(reservations.memory_bytes);
         let happened = format!("the memory limit of {limit} is below the {reserved} reserved");
         return Err(ValidationError::new(
             "task.limits.memory_bytes",

@@ -6,7 +6,8 @@ use super::{LIST_MAX, Result, SERVICE_WAIT_MAX, ValidationError, at_most, count}
 use crate::{canary::Percent, service::ServiceSpec};
 
 pub(super) fn check(spec: &ServiceSpec) -> Result {
-    let (routes, mut names) = (&spec.endpoint.routes, BTreeSet::new());
+    let routes = &spec.endpoint.routes;
+    let mut names = BTreeSet::new();
     count("routing.routes", "routes", routes.len(), LIST_MAX)?;
     if let Some(route) = routes.iter().find(|route| !names.insert(route.name())) {
         return Err(ValidationError::new(

@@ -84,7 +84,8 @@ fn processes(namespace: &str) -> BTreeSet<i32> {
     let mut dirs = vec![PathBuf::from("/sys/fs/cgroup")];
     while let Some(dir) = dirs.pop() {
         for entry in fs::read_dir(&dir).into_iter().flatten().flatten() {
-            let (path, within) = (entry.path(), dir.to_string_lossy().contains(namespace));
+            let path = entry.path();
+            let within = dir.to_string_lossy().contains(namespace);
             if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
                 dirs.push(path);
             } else if within && entry.file_name() == "cgroup.procs" {

@@ -79,7 +79,8 @@ fn record_failure(logs: &Path, message: &dyn Display) {
 
 fn copy_logs(from: &Path, to: &Path, depth: usize) {
     for entry in fs::read_dir(from).into_iter().flatten().flatten() {
-        let (path, copy) = (entry.path(), to.join(entry.file_name()));
+        let path = entry.path();
+        let copy = to.join(entry.file_name());
         let is_log = ["log", "jsonl", "html"]
             .iter()
             .any(|kind| path.extension() == Some(kind.as_ref()));

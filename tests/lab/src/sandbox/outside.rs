@@ -98,7 +98,8 @@ fn supervise(test: &TestSpec, logs: &Path) -> io::Result<ExitStatus> {
         .stdout(output.try_clone()?)
         .stderr(output)
         .spawn()?;
-    let (input, limit) = (supervisor.stdin.take(), test.timeout() + GRACE);
+    let input = supervisor.stdin.take();
+    let limit = test.timeout() + GRACE;
     let (_running, finished) = mpsc::channel::<()>();
     thread::spawn(move || {
         let _ = finished.recv_timeout(limit);

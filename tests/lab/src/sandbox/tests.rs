@@ -74,7 +74,8 @@ impl SubjectRun {
     }
 
     fn wait_removed(&self) {
-        let (sandbox, lock) = (self.sandbox(), File::open(self.evidence.path()).unwrap());
+        let sandbox = self.sandbox();
+        let lock = File::open(self.evidence.path()).unwrap();
         wait::until("the test's child to exit", || lock.try_lock());
         wait::until("the sandbox to be removed", || {
             fs::metadata(&sandbox).err().ok_or("it exists")

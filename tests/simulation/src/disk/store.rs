@@ -87,7 +87,8 @@ fn tear(journal: &mut [u8], chance: &SeededRng) {
 
 /// Returns the number of batches before the first one that is incomplete or has a wrong checksum.
 fn whole(journal: &[u8]) -> usize {
-    let (mut rest, mut batches) = (journal, 0);
+    let mut rest = journal;
+    let mut batches = 0;
     while let Some((length, after)) = rest.split_first_chunk::<8>()
         && let Some((sum, after)) = after.split_first_chunk::<8>()
         && let Some(body) =

@@ -33,7 +33,8 @@ pub(super) enum StagedCopy {
 }
 
 pub(super) fn request(state: &State, name: &str, chance: &SeededRng) -> Option<OperationCommand> {
-    let (to, secret) = (*chance.pick(&WORKERS)?, SealedContent::new(Vec::new()));
+    let to = *chance.pick(&WORKERS)?;
+    let secret = SealedContent::new(Vec::new());
     let kind = if chance.permille(600) {
         OperationKind::Move {
             to,
@@ -136,7 +137,8 @@ impl Volumes {
     }
 
     fn copy(&self, state: &State, row: &VolumeOperation) -> Option<()> {
-        let (mut inner, upload) = (self.inner(), UploadId::from_bits(row.spec.id.bits()));
+        let mut inner = self.inner();
+        let upload = UploadId::from_bits(row.spec.id.bits());
         let step = if self.bug == Some(PlantedBug::SkipsFinalCopy) {
             OperationStep::Copy
         } else {

@@ -108,7 +108,8 @@ impl Nodes {
     }
 
     fn wait_quiet(&mut self) -> anyhow::Result<()> {
-        let (began, mut since) = (Instant::now(), Instant::now());
+        let began = Instant::now();
+        let mut since = Instant::now();
         while since.elapsed() < QUIET {
             if self.changes() > 0 {
                 since = Instant::now();

@@ -13,9 +13,12 @@ const UPDATE: [&str; 4] = ["--update-parallelism", "5", "--update-monitor", "100
 
 pub(crate) fn run(binary: &str, rounds: usize) {
     let images = Images::make(&["1.0.0", "2.0.0"]);
-    let (old, new) = (images.name("1.0.0"), images.name("2.0.0"));
+    let old = images.name("1.0.0");
+    let new = images.name("2.0.0");
     let daemon = Daemon::cluster(binary, Engine::Docker);
-    let (mut one, mut many, mut update) = (Vec::new(), Vec::new(), Vec::new());
+    let mut one = Vec::new();
+    let mut many = Vec::new();
+    let mut update = Vec::new();
     for _ in 0..rounds {
         one.push(service::create(&daemon, &old, 1));
         service::remove(&daemon);

@@ -28,7 +28,9 @@ const PIDS: i64 = 4096;
 pub(crate) fn run(binary: &str, replicas: usize, rounds: usize) -> anyhow::Result<()> {
     let images = Images::make(&["1.0.0"]);
     let daemon = Daemon::cluster(binary, Engine::Docker);
-    let (mut alone, mut service, mut ratios) = (Vec::new(), Vec::new(), Vec::new());
+    let mut alone = Vec::new();
+    let mut service = Vec::new();
+    let mut ratios = Vec::new();
     for round in 1..=rounds {
         let engine = engine_alone(&images.name("1.0.0"), replicas)?;
         let muster = service::create(&daemon, &images.name("1.0.0"), replicas);

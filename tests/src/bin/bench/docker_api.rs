@@ -157,7 +157,8 @@ fn share_of_core(
     daemon: &Daemon,
     mut step: impl FnMut() -> anyhow::Result<()>,
 ) -> anyhow::Result<f64> {
-    let (before, began) = (jiffies(daemon)?, Instant::now());
+    let before = jiffies(daemon)?;
+    let began = Instant::now();
     while began.elapsed() < WINDOW {
         step()?;
         thread::sleep(CLIENT_POLL_INTERVAL);
@@ -183,7 +184,8 @@ impl Api {
     /// Gives a service another label.
     fn change(&self, service: &str) -> anyhow::Result<()> {
         let mut read: Value = serde_json::from_slice(&self.get(&format!("/services/{service}"))?)?;
-        let (version, spec) = (read["Version"]["Index"].take(), &mut read["Spec"]);
+        let version = read["Version"]["Index"].take();
+        let spec = &mut read["Spec"];
         spec["Labels"]["version"] = version.to_string().into();
         let path = format!("/services/{service}/update?version={version}");
         self.send("POST", &path, &spec.to_string()).map(drop)

@@ -77,7 +77,8 @@ impl Etcd {
     }
 
     fn member(&self, number: usize) -> anyhow::Result<Child> {
-        let (client, peer) = (self.url(number, 2379), self.url(number, 2380));
+        let client = self.url(number, 2379);
+        let peer = self.url(number, 2380);
         let cluster: Vec<String> = (0..MEMBERS)
             .map(|n| format!("m{n}={}", self.url(n, 2380)))
             .collect();

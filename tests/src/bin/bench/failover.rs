@@ -99,7 +99,8 @@ fn hand_over(runtime: &Runtime, cluster: &mut Cluster, leader: usize) -> anyhow:
     let mut register = runtime.block_on(open(&cluster[through], through))?;
     let (stop, stopped) = watch::channel(false);
     let writing = runtime.spawn(async move {
-        let (mut last, mut longest) = (Instant::now(), Duration::ZERO);
+        let mut last = Instant::now();
+        let mut longest = Duration::ZERO;
         while !*stopped.borrow() {
             register.write("on and on").await?;
             longest = longest.max(last.elapsed());

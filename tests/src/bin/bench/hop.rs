@@ -86,7 +86,8 @@ pub(crate) fn run(binary: &str, size: HopOptions) -> anyhow::Result<()> {
         size.clients, size.rounds, size.seconds
     );
     for (kind, words) in KINDS {
-        let (mut local, mut hop) = (PathResults::default(), PathResults::default());
+        let mut local = PathResults::default();
+        let mut hop = PathResults::default();
         for _ in 0..size.rounds {
             turn(&runtime, here, kind, size, &mut local)?;
             turn(&runtime, there, kind, size, &mut hop)?;
@@ -122,7 +123,8 @@ pub(crate) fn turn(
         let mut clients = JoinSet::new();
         for _ in 0..size.clients {
             clients.spawn(async move {
-                let (mut client, mut milliseconds) = (Client::new(target, kind), Vec::new());
+                let mut client = Client::new(target, kind);
+                let mut milliseconds = Vec::new();
                 while Instant::now() < deadline {
                     let sent = Instant::now();
                     client.get().await?;

@@ -38,7 +38,8 @@ pub(crate) fn run(binary: &str, windows: u32) -> anyhow::Result<()> {
 
 fn measure(daemon: &Daemon, windows: u32) -> anyhow::Result<()> {
     thread::sleep(SETTLE);
-    let (mut cpu, mut memory) = (Vec::new(), Vec::new());
+    let mut cpu = Vec::new();
+    let mut memory = Vec::new();
     for _ in 0..windows {
         let before = jiffies(daemon)?;
         thread::sleep(WINDOW);

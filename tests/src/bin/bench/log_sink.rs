@@ -34,10 +34,8 @@ pub(crate) fn run(binary: &str) {
     let laptop = Laptop::with_nodes(binary, &Engine::Embedded, 1, 1);
     laptop.load_busybox(&["bench:1"]);
     laptop.write("server.py", SERVER);
-    let (server, sink) = (
-        laptop.spawn(1, &format!("{PYTHON} server.py 2>/dev/null")),
-        laptop.hosts.address(1),
-    );
+    let server = laptop.spawn(1, &format!("{PYTHON} server.py 2>/dev/null"));
+    let sink = laptop.hosts.address(1);
     laptop.ok("admin service create -q --name web --log-driver local --log-opt max-size=1g bench:1 sleep 9999");
     let write = |last: &str| {
         laptop.ok(&format!(

@@ -159,7 +159,8 @@ fn size(number: u64) -> usize {
 }
 
 fn main() -> anyhow::Result<()> {
-    let (args, binary) = (Args::parse(), muster_tests::binary());
+    let args = Args::parse();
+    let binary = muster_tests::binary();
     anyhow::ensure!(
         Path::new(binary).is_absolute() && Path::new(binary).is_file(),
         "cannot find {binary}; set MUSTER_TEST_BINARY to the absolute path of the binary to measure"

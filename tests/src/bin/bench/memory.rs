@@ -110,7 +110,8 @@ fn make_history(
     services: usize,
     tasks: usize,
 ) -> anyhow::Result<()> {
-    let (leader, replicas) = (cluster.leader(), tasks.to_string());
+    let leader = cluster.leader();
+    let replicas = tasks.to_string();
     let mut create = vec![
         "service",
         "create",

@@ -113,7 +113,8 @@ impl NetworkTestbed {
 
     /// Creates both networks, and a service on each host that is in both.
     fn fill(&self) {
-        let (manager, image) = (&self.cluster[0], self.images.name("1.0.0"));
+        let manager = &self.cluster[0];
+        let image = self.images.name("1.0.0");
         manager.ok(&["network", "create", "--opt", "encrypted=false", PLAIN]);
         manager.ok(&["network", "create", ENCRYPTED]);
         let publish = format!("{PUBLISHED}:{}", traffic::PORT);
@@ -143,7 +144,8 @@ pub(crate) fn run(binary: &str, size: NetworksOptions) -> anyhow::Result<()> {
         images,
     } = &testbed;
     let container = |host: usize| only_container(&engines[host]);
-    let (client, server) = (container(0)?, container(1)?);
+    let client = container(0)?;
+    let server = container(1)?;
     let [client_host, server_host] =
         [0, 1].map(|host| NetworkNamespace::named(hosts.namespace(host)));
     let _servers = [traffic::serve(&server)?, traffic::serve(&server_host)?];

@@ -136,7 +136,8 @@ impl NodeTestbed {
 
     /// Creates a service and waits until all its replicas run.
     fn create(&self, name: &str, flags: &[&str]) {
-        let (count, image) = (self.replicas.to_string(), self.images.name("1.0.0"));
+        let count = self.replicas.to_string();
+        let image = self.images.name("1.0.0");
         let create = [
             "service",
             "create",
@@ -308,7 +309,8 @@ impl NodeTestbed {
     /// Returns the seconds until all replicas run on the other hosts. Afterwards the host is up
     /// again.
     fn power_off(&mut self, host: usize) -> anyhow::Result<f64> {
-        let (node, via) = (self.cluster[host].node_id(), (host + 1) % MANAGERS);
+        let node = self.cluster[host].node_id();
+        let via = (host + 1) % MANAGERS;
         self.check_runs_something(host, via)?;
         let began = Instant::now();
         self.hosts.power_off(host);

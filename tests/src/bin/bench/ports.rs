@@ -66,7 +66,8 @@ impl NodePair {
     }
 
     fn publish(&self) -> anyhow::Result<()> {
-        let (manager, archive) = (&self.cluster[0], self.hosts.dir().join("image.tar"));
+        let manager = &self.cluster[0];
+        let archive = self.hosts.dir().join("image.tar");
         fs::write(&archive, Image::new(IMAGE)?.archive(IMAGE)?)?;
         manager.ok(&["image", "load", &archive.to_string_lossy()]);
         let line = format!(
@@ -164,5 +165,8 @@ pub(crate) fn run(program: &str, of: &PortsOptions) -> anyhow::Result<()> {
 /// A ratio compares turns of the same round, because the speed of a machine changes.
 fn ratios(rates: &[f64], others: &[f64]) -> String {
     let pairs = rates.iter().zip(others);
-    spread(&Vec::from_iter(pairs.map(|(rate, other)| rate / other)), "")
+    spread(
+        &pairs.map(|(rate, other)| rate / other).collect::<Vec<_>>(),
+        "",
+    )
 }

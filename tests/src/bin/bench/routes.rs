@@ -304,7 +304,8 @@ impl Bench<'_> {
     }
 
     fn measure(&self, workload: Workload, proxy: Proxy) -> anyhow::Result<Measurement> {
-        let (client, url) = (workload.client(self.options.seconds), workload.url(proxy));
+        let client = workload.client(self.options.seconds);
+        let url = workload.url(proxy);
         let said = output(&mut self.shell(0, &format!("{client} {url}")));
         ensure!(
             !said.contains("Non-2xx") && (!said.contains("failed") || said.contains(" 0 failed")),
@@ -329,7 +330,8 @@ impl Bench<'_> {
         let mut times = Vec::new();
         for _ in 0..5 {
             thread::sleep(Duration::from_millis(500));
-            let (host, began) = (format!("n{}.test", rand::random::<u32>()), Instant::now());
+            let host = format!("n{}.test", rand::random::<u32>());
+            let began = Instant::now();
             self.muster(&format!(
                 "service update -d --route-add {host}:9000,tls=off web"
             ));
@@ -355,7 +357,8 @@ impl Bench<'_> {
         getrlimit(RLIMIT_NOFILE).and_then(|(_, hard)| setrlimit(RLIMIT_NOFILE, hard, hard))?;
         let config = trusting(&fs::read_to_string(certificate)?);
         let resident = || mebibytes(self.cluster[0].processes("ingress-process")[0], "VmRSS:");
-        let (before, mut sockets) = (resident(), Vec::new());
+        let before = resident();
+        let mut sockets = Vec::new();
         for _ in 0..IDLE_CONNECTIONS {
             let mut stream = connect(&config, "localhost", (self.hosts.address(0), 8440))?;
             ensure!(responds(&mut stream, "localhost").with_context(|| format!(

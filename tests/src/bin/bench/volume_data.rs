@@ -72,7 +72,8 @@ fn seconds<T>(work: impl FnOnce() -> T) -> f64 {
 
 /// Returns the time of `work`, and the time until its writes are on the disk.
 fn seconds_and_synced<T>(work: impl FnOnce() -> T) -> (f64, f64) {
-    let (unsynced, finished_at) = (seconds(work), Instant::now());
+    let unsynced = seconds(work);
+    let finished_at = Instant::now();
     rustix::fs::sync();
     (unsynced, unsynced + finished_at.elapsed().as_secs_f64())
 }
@@ -118,7 +119,8 @@ pub(crate) fn run(binary: &str, size: &VolumeDataOptions) -> anyhow::Result<()> 
             .count()
     };
     let elections = events("lead");
-    let (mut rows, mut away) = (ROWS.map(|_| Vec::<(f64, f64)>::new()), Vec::new());
+    let mut rows = ROWS.map(|_| Vec::<(f64, f64)>::new());
+    let mut away = Vec::new();
     for round in 0..size.rounds {
         let name = format!("v{round}");
         bench.create(&name, size.megabytes, size.files)?;
@@ -203,7 +205,8 @@ impl Bench {
         let copy = self.hosts.dir().join("copy");
         let line = format!("restore latest --target {}", copy.display());
         let (theirs, synced) = seconds_and_synced(|| restic(&line));
-        let (restored, node) = (format!("{name}-restored"), self.cluster[0].node_id());
+        let restored = format!("{name}-restored");
+        let node = self.cluster[0].node_id();
         let line = format!("volume restore {name} --as {restored} --node {node}");
         let own = seconds(|| self.muster(&line));
         for result in [
@@ -271,10 +274,8 @@ impl Bench {
             "-c",
             TASK,
         ]);
-        let (data, mut content) = (
-            data_of(&self.cluster[0], name),
-            vec![0; megabytes * 1_000_000 / files],
-        );
+        let data = data_of(&self.cluster[0], name);
+        let mut content = vec![0; megabytes * 1_000_000 / files];
         for number in 0..files {
             let directory = data.join((number / 200).to_string());
             fs::create_dir_all(&directory)?;
@@ -285,14 +286,14 @@ impl Bench {
     }
 
     fn memory(&self, megabytes: usize, files: usize) -> anyhow::Result<()> {
-        let (name, daemon, is_done) = (
-            format!("m{files}"),
-            &self.cluster[0],
-            AtomicBool::new(false),
-        );
+        let name = format!("m{files}");
+        let daemon = &self.cluster[0];
+        let is_done = AtomicBool::new(false);
         self.create(&name, megabytes, files)?;
         let resident = || mebibytes(daemon.pid().unwrap_or_default(), "VmRSS:");
-        let (before, mut peak, mut of_daemon) = (resident(), 0, 0);
+        let before = resident();
+        let mut peak = 0;
+        let mut of_daemon = 0;
         let backup = thread::scope(|scope| {
             scope.spawn(|| {
                 while !is_done.load(Ordering::Relaxed) {

@@ -48,7 +48,8 @@ fn large(binary: &str, size: &VolumesOptions) -> anyhow::Result<()> {
     };
     let alone: Vec<f64> = (0..5).map(|_| update()).collect();
     lab.muster("volume ls");
-    let (began, mut beside) = (Instant::now(), Vec::new());
+    let began = Instant::now();
+    let mut beside = Vec::new();
     // The first size is that of the empty volume.
     while beside.is_empty()
         || lab.muster("volume inspect --format {{.Size}} large").trim() != size.files.to_string()

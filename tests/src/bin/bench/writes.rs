@@ -209,7 +209,8 @@ async fn ours(
 }
 
 async fn theirs(etcd: &Etcd, targets: Targets, count: usize) -> anyhow::Result<Vec<Client>> {
-    let (leader, mut clients) = (etcd.leader().await?, Vec::new());
+    let leader = etcd.leader().await?;
+    let mut clients = Vec::new();
     for client in 0..count {
         let channel = etcd
             .connect(target(targets, leader, client, etcd::MEMBERS))
@@ -225,12 +226,14 @@ async fn theirs(etcd: &Etcd, targets: Targets, count: usize) -> anyhow::Result<V
 /// Lets all clients write at once until the time is over. Each sends its next value after the
 /// previous one is acknowledged.
 async fn measure(clients: Vec<Client>, options: &WritesOptions) -> anyhow::Result<WriteResults> {
-    let (began, lasts) = (Instant::now(), Duration::from_secs(options.seconds));
+    let began = Instant::now();
+    let lasts = Duration::from_secs(options.seconds);
     let width = size(options.value_bytes);
     let mut writing = JoinSet::new();
     for mut client in clients {
         writing.spawn(async move {
-            let (mut took_ms, mut number) = (Vec::new(), 0_u64);
+            let mut took_ms = Vec::new();
+            let mut number = 0_u64;
             while began.elapsed() < lasts {
                 // Every value is new and has the same length.
                 number += 1;

@@ -162,7 +162,8 @@ fn wait_rejected_as_worker(node: &Daemon, home: &TempDir) {
 
 fn rotate_worker_token(node: &Daemon, home: &TempDir) {
     let token = |role| docker(node, home, &["swarm", "join-token", "--quiet", role]);
-    let (worker, manager) = (token("worker"), token("manager"));
+    let worker = token("worker");
+    let manager = token("manager");
     docker(node, home, &["swarm", "join-token", "--rotate", "worker"]);
     assert!(token("worker") != worker && token("manager") == manager);
 }

@@ -277,10 +277,8 @@ fn a_certificate_with_a_weak_signature_replaces_none() {
 fn a_change_says_beforehand_what_it_closes_and_opens() {
     require!(busybox::present());
     let laptop = start(binary());
-    let (update, label) = (
-        "admin service update -d web",
-        "admin service update -d web --label-add traefik.http.",
-    );
+    let label = "admin service update -d web --label-add traefik.http.";
+    let update = "admin service update -d web";
     laptop.ok(&format!(
         "{CREATE} --name web --route p.test:80 --route p.test/a:80,allow=10.0.0.1 -l traefik.enable=true \
          -l 'traefik.http.routers.r.rule=Host(`a.test`)' -l traefik.http.routers.r.entrypoints=vpn \

@@ -212,7 +212,9 @@ async fn http2_keeps_trailers_and_joins_cookies() {
             .await
             .unwrap()
     };
-    let trailers = HeaderMap::from_iter([("grpc-status".parse().unwrap(), 13.into())]);
+    let trailers: HeaderMap = [("grpc-status".parse().unwrap(), 13.into())]
+        .into_iter()
+        .collect();
     for _ in 0..2 {
         let echo = send(
             "http://grpc.test/echo",

@@ -35,7 +35,9 @@ impl Chain<'_> {
 
 /// Reads the output of `nft list chains` or `nft list table`.
 pub(super) fn filtering(listing: &str) -> Vec<Chain<'_>> {
-    let (mut family, mut table, mut name) = ("", "", "");
+    let mut family = "";
+    let mut table = "";
+    let mut name = "";
     let mut found = Vec::new();
     for line in listing.lines() {
         let words: Vec<&str> = line.split_whitespace().collect();

@@ -149,7 +149,8 @@ impl<'a> Table<'a> {
 
     /// Reads the output of `nft list table`.
     pub(super) fn of_nft(listing: &'a str, packet: &Packet<'_>) -> Self {
-        let (mut table, mut current) = (Self::default(), None);
+        let mut table = Self::default();
+        let mut current = None;
         for line in listing.lines() {
             match (&words(line)[..], current) {
                 (["chain", name, "{"], _) => current = Some(*name),
@@ -203,7 +204,8 @@ impl<'a> Table<'a> {
 
 /// Splits a line at spaces, except inside quotes and sets.
 fn words(line: &str) -> Vec<&str> {
-    let (mut is_quoted, mut depth) = (false, 0_u32);
+    let mut is_quoted = false;
+    let mut depth = 0_u32;
     let is_gap = |letter: char| {
         match letter {
             '"' => is_quoted = !is_quoted,

@@ -64,7 +64,8 @@ pub(super) fn task(node: usize, d: u8) -> std::net::Ipv4Addr {
 #[muster_lab::test(gate)]
 fn a_service_spreads_connections_over_tasks_on_both_hosts() {
     require!(present());
-    let (one, other) = (task(0, 2), task(1, 2));
+    let one = task(0, 2);
+    let other = task(1, 2);
     let mut service = None;
     let two = TwoHosts::new(|cluster| {
         cluster.network();
@@ -112,7 +113,8 @@ fn a_host_uses_the_address_that_its_peers_know() {
         cluster.network();
         cluster.service(0, &[(1, task(1, 2))]);
     });
-    let (client, server) = (two.task(0, CLIENT), two.task(1, 2));
+    let client = two.task(0, CLIENT);
+    let server = two.task(1, 2);
     let response = client.request(server.address).expect("it responds");
     assert_eq!(response.client, client.address);
 }
@@ -152,14 +154,16 @@ fn a_service_without_ready_tasks_refuses_connections_at_once() {
 #[muster_lab::test(gate)]
 fn a_connection_without_a_response_moves_to_another_task() {
     require!(present());
-    let (dead, alive) = (task(1, 3), task(1, 2));
+    let dead = task(1, 3);
+    let alive = task(1, 2);
     let mut service = None;
     let mut two = TwoHosts::new(|cluster| {
         cluster.network();
         service = Some(cluster.service(0, &[(1, dead)]));
     });
     let service = service.expect("a service");
-    let (client, server) = (two.task(0, CLIENT), two.task(1, 2));
+    let client = two.task(0, CLIENT);
+    let server = two.task(1, 2);
     std::thread::scope(|scope| {
         let pending = scope.spawn(|| client.request(service));
         while two.nodes[0].forget_unreplied(dead) == 0 {
@@ -185,9 +189,11 @@ fn a_task_that_is_not_ready_gets_time_to_accept_connections() {
         cluster.network();
         cluster.service(0, &[(1, silent)]);
     });
-    let (client, before) = (two.task(0, CLIENT), two.cluster.view(0));
+    let client = two.task(0, CLIENT);
+    let before = two.cluster.view(0);
     two.cluster.services[0].tasks[0].is_ready = false;
-    let (node, views) = (&two.nodes[0], vec![before, two.cluster.view(0)]);
+    let node = &two.nodes[0];
+    let views = vec![before, two.cluster.view(0)];
 
     assert!(client.is_dropped(virtual_address(0, 1)));
     node.follow_flows(views.clone());
@@ -202,7 +208,8 @@ fn a_task_that_is_not_ready_gets_time_to_accept_connections() {
 #[muster_lab::test(gate)]
 fn datagrams_from_one_port_leave_a_task_that_is_not_ready() {
     require!(present());
-    let (first, second) = (task(1, 2), task(0, 2));
+    let first = task(1, 2);
+    let second = task(0, 2);
     let mut two = TwoHosts::new(|cluster| {
         cluster.network();
         cluster.service(0, &[(1, first), (0, second)]);
@@ -230,7 +237,8 @@ fn datagrams_from_one_port_leave_a_task_that_is_not_ready() {
 #[muster_lab::test(gate)]
 fn a_leaving_task_keeps_its_connections_and_gets_no_new_ones() {
     require!(present());
-    let (stays, leaves) = (task(0, 2), task(1, 2));
+    let stays = task(0, 2);
+    let leaves = task(1, 2);
     let mut service = None;
     let mut two = TwoHosts::new(|cluster| {
         cluster.network();
@@ -276,7 +284,8 @@ fn a_leaving_task_keeps_its_connections_and_gets_no_new_ones() {
 #[muster_lab::test(gate)]
 fn a_connection_that_the_host_has_forgotten_stays_with_its_leaving_task() {
     require!(present());
-    let (stays, leaves) = (task(0, 2), task(1, 2));
+    let stays = task(0, 2);
+    let leaves = task(1, 2);
     let mut two = TwoHosts::new(|cluster| {
         cluster.network();
         cluster.service(0, &[(0, stays), (1, leaves)]);

@@ -13,7 +13,8 @@ use super::{
 #[muster_lab::test(gate)]
 fn late_connections_hold_up_a_leaving_task() {
     require!(present());
-    let (stays, leaves) = (task(0, 2), task(1, 2));
+    let stays = task(0, 2);
+    let leaves = task(1, 2);
     let mut two = TwoHosts::new(|cluster| {
         cluster.network();
         cluster.service(0, &[(0, stays), (1, leaves)]);
@@ -42,12 +43,14 @@ fn late_connections_hold_up_a_leaving_task() {
 #[muster_lab::test(gate)]
 fn only_closed_connections_through_a_virtual_address_are_forgotten_before_a_stop() {
     require!(present());
-    let (server, service) = (task(0, 2), virtual_address(0, 1));
+    let server = task(0, 2);
+    let service = virtual_address(0, 1);
     let two = TwoHosts::new(|cluster| {
         cluster.network();
         cluster.service(0, &[(0, server)]);
     });
-    let (client, _server) = (two.task(0, CLIENT), two.task(0, 2));
+    let client = two.task(0, CLIENT);
+    let _server = two.task(0, 2);
     let mut open = client.connect(service).expect("it responds");
     for to in [service, server] {
         let closed = client.connect(to).and_then(|mut connection| {
@@ -72,7 +75,8 @@ fn a_drain_leaves_no_closed_connection_to_the_engine() {
         cluster.network();
         cluster.service(0, &[(0, server)]);
     });
-    let (client, _server) = (two.task(0, CLIENT), two.task(0, 2));
+    let client = two.task(0, CLIENT);
+    let _server = two.task(0, 2);
     let mut connection = client.connect(virtual_address(0, 1)).expect("it responds");
     connection.request().expect("it responds");
     connection.abort().expect("it is open");

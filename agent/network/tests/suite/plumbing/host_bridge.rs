@@ -35,7 +35,8 @@ impl Lab {
     }
 
     pub(crate) fn publish(&self, ports: &[PublishedPort]) -> Result<(), String> {
-        let (node, bridge) = (node_id(self.node), self.bridge.clone());
+        let node = node_id(self.node);
+        let bridge = self.bridge.clone();
         let ports = ports.iter().copied().collect();
         block_inside(&self.host, move || async move {
             publish(node, &bridge, &ports).await

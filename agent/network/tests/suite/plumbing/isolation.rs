@@ -87,7 +87,8 @@ fn networks_are_isolated_and_internal_ones_have_no_way_out() {
 fn other_containers_and_hosts_do_not_reach_tasks() {
     require!(present());
     let hosts = Hosts::make(2);
-    let (host, address) = (hosts.namespace(0), at(0, 0, 2));
+    let host = hosts.namespace(0);
+    let address = at(0, 0, 2);
     let mut cluster = Cluster::new([hosts.address(0).to_string()]);
     cluster.network();
     cluster.service(0, &[(0, address)]);
@@ -105,7 +106,8 @@ fn other_containers_and_hosts_do_not_reach_tasks() {
         mtu: 1500,
     };
     let other = Container::attach(host, "other", port);
-    let (neighbour, via) = (Container::host(&hosts, 1), hosts.address(0));
+    let neighbour = Container::host(&hosts, 1);
+    let via = hosts.address(0);
     let namespace = &neighbour.namespace;
     run(&format!("-n {namespace} route add {address} via {via}"));
     serve(namespace, neighbour.address);

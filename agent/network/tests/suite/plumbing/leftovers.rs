@@ -39,7 +39,10 @@ fn cluster(hosts: &Hosts) -> Cluster {
 fn only_a_bridge_without_a_node_and_a_container_is_a_leftover() {
     require!(present());
     let hosts = Hosts::make(2);
-    let (with_node, with_container, leftover, missing) = (0, 1, 2, 3);
+    let with_node = 0;
+    let with_container = 1;
+    let leftover = 2;
+    let missing = 3;
     Node::start(&hosts, 0, 0).follow(cluster(&hosts).view(0));
     for network in [with_container, leftover] {
         add_bridge(&hosts, &bridge_of(network), gateway(network, 0));

@@ -49,7 +49,8 @@ fn damage_is_repaired_and_reported() {
     require!(present());
     let hosts = Hosts::make(1 + 1);
     let view = cluster(&hosts).view(0);
-    let (bridge, device) = (bridge_of(0), vxlan(network_id(0)));
+    let bridge = bridge_of(0);
+    let device = vxlan(network_id(0));
     let node = Node::start(&hosts, 0, 0);
     node.follow(view.clone());
     let good = state(&hosts);
@@ -99,7 +100,8 @@ fn damage_is_repaired_and_reported() {
 fn rules_that_were_flushed_right_after_a_change_are_restored() {
     require!(present());
     let hosts = Hosts::make(2);
-    let (mut cluster, node) = (cluster(&hosts), Node::start(&hosts, 0, 0));
+    let mut cluster = cluster(&hosts);
+    let node = Node::start(&hosts, 0, 0);
     node.follow(cluster.view(0));
     cluster.services[0].tasks[1].is_ready = false;
     node.follow(cluster.view(0));
@@ -134,7 +136,8 @@ fn rules_that_the_previous_process_wrote_during_a_takeover_are_replaced() {
 fn own_changes_of_the_rules_are_no_damage() {
     require!(present());
     let hosts = Hosts::make(2);
-    let (mut cluster, node) = (cluster(&hosts), Node::start(&hosts, 0, 0));
+    let mut cluster = cluster(&hosts);
+    let node = Node::start(&hosts, 0, 0);
     let changes: [fn(&mut Cluster); 4] = [
         |cluster| cluster.services[0].tasks[1].is_ready = false,
         |cluster| _ = cluster.service(0, &[(1, at(0, 1, 3))]),
@@ -175,7 +178,8 @@ fn one_broken_network_does_not_stop_the_others() {
     let mut view = cluster.view(0);
     view.networks[0].gateway = at(5, 0, 1);
     // An interface of somebody else has the name of the bridge.
-    let (host, taken) = (hosts.namespace(0), bridge_of(1));
+    let host = hosts.namespace(0);
+    let taken = bridge_of(1);
     run(&format!(
         "-n {host} link add {taken} type veth peer name other"
     ));
@@ -313,7 +317,8 @@ fn nothing_is_left_of_a_network_whose_bridge_was_removed() {
 fn an_interface_that_is_too_small_for_the_packets_is_reported() {
     require!(present());
     let hosts = Hosts::make(2);
-    let (node, view) = (Node::start(&hosts, 0, 0), cluster(&hosts).view(0));
+    let node = Node::start(&hosts, 0, 0);
+    let view = cluster(&hosts).view(0);
     on(&hosts, "ip", &format!("link set eth0 mtu {}", MTU + 50));
     node.follow(view.clone());
     on(&hosts, "ip", &format!("link set eth0 mtu {}", MTU + 10));
@@ -348,7 +353,8 @@ fn a_network_whose_subnet_the_host_uses_is_rejected() {
 fn a_bridge_of_the_engine_is_adopted() {
     require!(present());
     let hosts = Hosts::make(2);
-    let (host, bridge) = (hosts.namespace(0), bridge_of(0));
+    let host = hosts.namespace(0);
+    let bridge = bridge_of(0);
     run(&format!("-n {host} link add {bridge} type bridge"));
     run(&format!(
         "-n {host} addr add {}/16 dev {bridge}",
@@ -394,10 +400,8 @@ fn the_host_is_examined() {
 fn the_bypass_of_an_earlier_version_is_removed_and_its_settings_are_restored() {
     require!(present());
     let hosts = Hosts::make(2);
-    let (view, setting) = (
-        cluster(&hosts).view(0),
-        "net.netfilter.nf_conntrack_tcp_be_liberal",
-    );
+    let view = cluster(&hosts).view(0);
+    let setting = "net.netfilter.nf_conntrack_tcp_be_liberal";
     Node::start(&hosts, 0, 0).follow(view.clone());
     let tables = on(&hosts, "nft", "list tables");
     let own = tables

@@ -113,7 +113,8 @@ mod tests {
 
     /// Returns the stream and the content of each line. The stream is true for stderr.
     fn lines(outputs: &[LogOutput]) -> Vec<(bool, String)> {
-        let (mut lines, mut whole) = (LineAssembler::default(), Vec::new());
+        let mut lines = LineAssembler::default();
+        let mut whole = Vec::new();
         for output in outputs {
             let LogPiece::Written { line, is_last } = piece(output) else {
                 panic!("{output:?}")
@@ -166,7 +167,8 @@ mod tests {
 
     #[test]
     fn a_long_line_is_one_line_whatever_comes_between_its_pieces() {
-        let (full, rest) = ("x".repeat(PIECE_BYTES), "x".repeat(3_616));
+        let full = "x".repeat(PIECE_BYTES);
+        let rest = "x".repeat(3_616);
         let outputs = [
             out(&full),
             err("oops\n"),

@@ -53,7 +53,10 @@ async fn a_copy_of_a_container_is_no_task_and_a_renamed_one_stays_one() {
 
     let listed = async || {
         let found = bench.docker.list().await.unwrap();
-        Vec::from_iter(found.into_iter().map(|found| found.container))
+        found
+            .into_iter()
+            .map(|found| found.container)
+            .collect::<Vec<_>>()
     };
     assert_eq!(listed().await, std::slice::from_ref(&own));
     assert_eq!(bench.docker.foreign(&copy).await.unwrap().rejection, None);

@@ -46,7 +46,8 @@ fn password() -> RegistryCredentials {
 fn private_task() -> Assignment {
     let mut task = (*fixture::assignment(1)).clone();
     let container = &mut Arc::make_mut(&mut task.template).spec.container;
-    (container.image, container.pin) = ("127.0.0.1:1/app:1".to_owned(), None);
+    container.image = "127.0.0.1:1/app:1".to_owned();
+    container.pin = None;
     task
 }
 

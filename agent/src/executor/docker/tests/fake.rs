@@ -35,10 +35,8 @@ impl FakeEngine {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let socket = dir.path().join("docker.sock");
         let listener = UnixListener::bind(&socket).expect("a socket");
-        let (requests, responder) = (
-            Arc::new(Mutex::new(Vec::new())),
-            Arc::<Responder>::from(Box::new(responder) as Box<Responder>),
-        );
+        let requests = Arc::new(Mutex::new(Vec::new()));
+        let responder = Arc::<Responder>::from(Box::new(responder) as Box<Responder>);
         let notes = requests.clone();
         let serving = tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
@@ -94,7 +92,9 @@ async fn serve_request(
     requests: Arc<Mutex<Vec<RecordedRequest>>>,
 ) {
     let mut stream = BufReader::new(stream);
-    let (mut head, mut length, mut login) = (Vec::new(), 0, Value::Null);
+    let mut head = Vec::new();
+    let mut length = 0;
+    let mut login = Value::Null;
     loop {
         let mut line = String::new();
         stream
@@ -122,10 +122,8 @@ async fn serve_request(
         .first()
         .expect("a request has a first line")
         .split([' ', '?']);
-    let (method, path) = (
-        words.next().unwrap_or_default(),
-        words.next().unwrap_or_default(),
-    );
+    let method = words.next().unwrap_or_default();
+    let path = words.next().unwrap_or_default();
     let plain = path
         .strip_prefix("/v1.")
         .and_then(|rest| rest.split_once('/'))

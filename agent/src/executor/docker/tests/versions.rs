@@ -207,13 +207,11 @@ fn exited(networks_now: &'static str) -> FakeEngine {
 async fn container_of_an_earlier_engine_run_was_stopped_by_it() {
     let container = ContainerId("c1".to_owned());
     for (now, by_engine) in [("first", false), ("second", true)] {
-        let (fake, exit) = (
-            exited(now),
-            Exit {
-                by_engine,
-                ..Exit::new(0)
-            },
-        );
+        let fake = exited(now);
+        let exit = Exit {
+            by_engine,
+            ..Exit::new(0)
+        };
         assert_eq!(fake.docker.wait(&container).await.expect("exited"), exit);
         assert_eq!(
             fake.docker.inspect(&container).await.expect("there"),

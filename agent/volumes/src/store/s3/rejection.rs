@@ -23,11 +23,11 @@ fn element(document: &str, name: &str) -> String {
         .take_while(|c| *c != '<')
         .take(MESSAGE_CHARS_MAX)
         .collect();
-    let mut text = Vec::from_iter(
-        text.split(|c: char| c.is_whitespace() || c.is_control())
-            .filter(|word| !word.is_empty()),
-    )
-    .join(" ");
+    let mut text = text
+        .split(|c: char| c.is_whitespace() || c.is_control())
+        .filter(|word| !word.is_empty())
+        .collect::<Vec<_>>()
+        .join(" ");
     for (entity, character) in [
         ("&apos;", "'"),
         ("&#39;", "'"),

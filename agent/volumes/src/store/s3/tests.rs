@@ -11,11 +11,12 @@ use super::*;
 /// Serves one request for each response. Returns the heads of the requests, in lower case.
 fn server(responses: Vec<(&'static str, &'static str)>) -> (SocketAddr, mpsc::Receiver<String>) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let (address, (heads, received)) = (listener.local_addr().unwrap(), mpsc::channel());
+    let address = listener.local_addr().unwrap();
+    let (heads, received) = mpsc::channel();
     thread::spawn(move || {
         for (status, body) in responses {
-            let (mut stream, mut head) =
-                (BufReader::new(listener.accept().unwrap().0), String::new());
+            let mut stream = BufReader::new(listener.accept().unwrap().0);
+            let mut head = String::new();
             while stream.read_line(&mut head).unwrap() > "\r\n".len() {}
             let head = head.to_lowercase();
             let length = head

@@ -86,13 +86,15 @@ pub(crate) fn of_task(state: &State, network: NetworkId) -> Value {
     as_written::apply(&found.spec.as_written, &mut settings);
     let driver = json!({"Name": DRIVER, "Options": settings["Options"].take()});
     let ipam = json!({"Driver": {"Name": "default"}, "Configs": [ipam(found, "Range")]});
-    let mut spec = Map::from_iter([
+    let mut spec: Map<_, _> = [
         ("Name".to_owned(), settings["Name"].take()),
         ("Labels".to_owned(), settings["Labels"].take()),
         ("DriverConfiguration".to_owned(), driver.clone()),
         ("IPAMOptions".to_owned(), ipam.clone()),
         ("Scope".to_owned(), SCOPE.into()),
-    ]);
+    ]
+    .into_iter()
+    .collect();
     let flags = [
         ("EnableIPv6", "IPv6Enabled"),
         ("Internal", "Internal"),

@@ -139,7 +139,7 @@ fn with_own_settings() -> ServiceSpec {
 fn a_client_that_cannot_see_the_addresses_of_ports_changes_none() {
     let ports = |all: &str| -> Vec<PortConfig> {
         let each = all.split(' ').map(muster_types::parse::port);
-        let mut ports = Vec::from_iter(each.flat_map(|one| one.expect("a port")));
+        let mut ports: Vec<_> = each.flat_map(|one| one.expect("a port")).collect();
         ports.sort();
         ports
     };

@@ -38,7 +38,9 @@ pub(super) async fn receive(
 ) -> Result<File, Status> {
     let file = tempfile::tempfile_in(dir).map_err(|error| unwritable(dir, &error))?;
     let mut file = File::from_std(file);
-    let (mut head, mut length, mut checked) = (Vec::new(), 0, 0);
+    let mut head = Vec::new();
+    let mut length = 0;
+    let mut checked = 0;
     let mut is_known = false;
     while let Some(message) = messages.message().await? {
         if !is_known {

@@ -101,7 +101,8 @@ mod tests {
             tally: Tally::default(),
         };
         let listener = listen(([127, 0, 0, 1], 0).into()).unwrap();
-        let (address, shutdown) = (listener.local_addr().unwrap(), CancellationToken::new());
+        let address = listener.local_addr().unwrap();
+        let shutdown = CancellationToken::new();
         let serving = tokio::spawn(serve(listener, exporter, shutdown.clone()));
         for (request, status) in [
             ("GET /metrics", "200 OK"),

@@ -37,7 +37,8 @@ pub(super) fn read(manager: &Handle) -> RaftMetrics {
         Leadership::Me { term } | Leadership::Other { term, .. } => *term,
         Leadership::Nobody => replica.read(|state| state.applied().term),
     };
-    let (group, own) = (manager.members().now(), manager.raft_id().0);
+    let group = manager.members().now();
+    let own = manager.raft_id().0;
     let follower = |(id, matched): (&u64, &u64)| {
         let node_id = group.peers.get(id)?.node_id;
         let hostname =

@@ -83,7 +83,8 @@ impl Tally {
 
     /// Counts all events from now on. Never returns.
     async fn count(&self, replica: &Replica) {
-        let (changes, mut seen) = (replica.watch(), CountedEvents::default());
+        let changes = replica.watch();
+        let mut seen = CountedEvents::default();
         let mut is_first = true;
         loop {
             let changed = changes.changed().await;
@@ -195,7 +196,8 @@ impl SeenService {
             let Some(task) = newest.filter(|task| task.restarts.attempts > 0) else {
                 continue;
             };
-            let (version, attempts) = (task.template_version, task.restarts.attempts);
+            let version = task.template_version;
+            let attempts = task.restarts.attempts;
             let known = self.restarts.get(&task.slot);
             // The number begins again with each template.
             let before = known.filter(|(of, before)| *of == version && *before <= attempts);
@@ -256,15 +258,18 @@ mod tests {
             grants: Vec::new(),
             volumes: Vec::new(),
         };
-        let (term, actions) = (Term(1), vec![next]);
+        let term = Term(1);
+        let actions = vec![next];
         run(state, Command::Execute { term, actions });
     }
 
     #[test]
     fn each_failure_and_each_restart_counts_once() {
-        let (mut state, mut seen) = (cluster_of(2), CountedEvents::default());
+        let mut state = cluster_of(2);
+        let mut seen = CountedEvents::default();
         let mut observe = |state: &State| seen.observe(state, &ChangeScope::Everything);
-        let (service, others) = (ServiceId::from_bits(1), 1_000_u128);
+        let service = ServiceId::from_bits(1);
+        let others = 1_000_u128;
         let first = state.tasks_of_service(service).next().expect("a task").id;
         assert_eq!(observe(&state), []);
         let counts = |failures, restarts| {
@@ -274,7 +279,8 @@ mod tests {
         fail(&mut state, first);
         assert_eq!(observe(&state), counts(1, 0));
         assert_eq!(observe(&state), []);
-        let (second, third) = (TaskId::from_bits(others), TaskId::from_bits(others + 1));
+        let second = TaskId::from_bits(others);
+        let third = TaskId::from_bits(others + 1);
         restart(&mut state, service, second, 1);
         assert_eq!(observe(&state), counts(0, 1));
         // Two more attempts between two passes, of which only the last one is left.
@@ -286,7 +292,8 @@ mod tests {
 
     #[test]
     fn the_numbers_of_a_removed_service_are_kept() {
-        let (mut state, mut totals) = (cluster_of(1), Totals::default());
+        let mut state = cluster_of(1);
+        let mut totals = Totals::default();
         let id = ServiceId::from_bits(1);
         let new = Counts {
             failures: 2,

@@ -58,7 +58,8 @@ fn id(number: usize) -> u128 {
 /// Returns a cluster with the nodes 1 and 2 and this many services with two replicas each. The first task of
 /// each service runs on node 1, and the second one starts on node 2.
 pub(super) fn cluster_of(services: usize) -> State {
-    let (mut state, spec) = (State::default(), NodeSpec::default());
+    let mut state = State::default();
+    let spec = NodeSpec::default();
     run(
         &mut state,
         Command::CreateCluster {
@@ -195,7 +196,8 @@ fn everything() -> String {
         free_bytes: 3 << 30,
         total_bytes: 8 << 30,
     };
-    let (mut out, mut state) = (Exposition::default(), cluster_of(2));
+    let mut out = Exposition::default();
+    let mut state = cluster_of(2);
     update(&mut state, ServiceId::from_bits(2));
     node::write_host(&mut out, "1.2.3", Some(disk));
     node::write(&mut out, &metrics);

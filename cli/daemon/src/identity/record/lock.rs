@@ -111,7 +111,8 @@ mod tests {
     #[test]
     fn the_disk_has_no_key_of_a_locked_manager() {
         let dir = tempfile::tempdir().unwrap();
-        let (mut record, key) = (joining(), unlock::generate().unwrap());
+        let mut record = joining();
+        let key = unlock::generate().unwrap();
         record.identity.cluster_key = Some("c1a5".repeat(16));
         record.identity.lock = Lock::With(key.clone());
         record.write(dir.path()).unwrap();

@@ -43,19 +43,19 @@ impl NodeImageStore {
             .as_ref()
             .map(|repository| repository.url.clone())
             .unwrap_or_default();
-        let (known, mut failure) = (
-            self.backed_up.locked().remove(&url).unwrap_or_default(),
-            None,
-        );
+        let known = self.backed_up.locked().remove(&url).unwrap_or_default();
+        let mut failure = None;
         for image in &job.images {
-            let (mut holders, mut is_lacking) = (image.holders.clone(), false);
+            let mut holders = image.holders.clone();
+            let mut is_lacking = false;
             for digest in blobs(image).filter(|digest| !known.contains(*digest)) {
                 // A damaged copy would stay in all later backups.
                 let own = digest.clone();
                 drop(self.on_disk(move |blobs| blobs.verify(&own)).await);
                 // The store may have the blob already. Otherwise the job names the image.
                 if !is_lacking && let Err(error) = self.fetch(digest, &mut holders).await {
-                    (failure, is_lacking) = (Some(error), true);
+                    failure = Some(error);
+                    is_lacking = true;
                 }
             }
         }
@@ -88,7 +88,9 @@ impl NodeImageStore {
         self.on_disk(move |directory| {
             let digests = job.images.iter().flat_map(blobs);
             // One damaged blob does not keep the other images away.
-            let results = Vec::from_iter(digests.map(|digest| take(&directory, &staging, digest)));
+            let results: Vec<_> = digests
+                .map(|digest| take(&directory, &staging, digest))
+                .collect();
             fs::remove_dir_all(staging)?;
             results.into_iter().collect::<io::Result<()>>()
         })

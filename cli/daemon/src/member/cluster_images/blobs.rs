@@ -71,10 +71,8 @@ impl BlobDirectory {
         chunks: impl Iterator<Item = Vec<u8>>,
     ) -> io::Result<()> {
         self.check_room(1)?;
-        let (path, mut file) = (
-            self.path(digest)?,
-            tempfile::NamedTempFile::new_in(&self.0)?,
-        );
+        let path = self.path(digest)?;
+        let mut file = tempfile::NamedTempFile::new_in(&self.0)?;
         for chunk in chunks {
             self.check_room(chunk.len() as u64)?;
             file.write_all(&chunk)?;
@@ -130,10 +128,8 @@ pub(super) fn chunks(mut input: impl Read) -> impl Iterator<Item = Vec<u8>> {
 
 /// Bytes after the first gzip member would reach the engines unverified.
 fn check(file: File, digest: &str) -> io::Result<()> {
-    let (mut compressed, mut digester) = (
-        BufReader::with_capacity(CHUNK_BYTES, file),
-        ContentDigester::default(),
-    );
+    let mut compressed = BufReader::with_capacity(CHUNK_BYTES, file);
+    let mut digester = ContentDigester::default();
     let mut plain = BufReader::with_capacity(
         CHUNK_BYTES,
         GzDecoder::new(&mut compressed).take(CONTENT_BYTES_MAX),

@@ -29,7 +29,8 @@ impl NodeImageStore {
         node: &v1::ImageHolder,
         image: v1::EngineImage,
     ) -> Result<v1::EngineImageCopy, String> {
-        let (name, is_local_id) = (&node.name, image.is_local_id);
+        let name = &node.name;
+        let is_local_id = image.is_local_id;
         let mut client = self.client(node).map_err(|error| error.to_string())?;
         match client.copy_engine_image(image).await {
             Ok(copy) => Ok(copy.into_inner()),

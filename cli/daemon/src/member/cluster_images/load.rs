@@ -119,7 +119,8 @@ impl ClusterImageLoader for NodeImageStore {
                     .map_err(|error| failed(&error))?;
             }
             progress(format!("loading {}", spec.image));
-            let (variant, tag) = (variant.clone(), engine_tag(digest));
+            let variant = variant.clone();
+            let tag = engine_tag(digest);
             result = match self
                 .on_disk(move |blobs| archive(&blobs, &variant, &tag, skipped))
                 .await
@@ -151,14 +152,13 @@ fn remember(file: &std::path::Path, layers: &[String]) -> usize {
         .count();
     drop(fs::write(
         file,
-        Vec::from_iter(
-            chains[known..]
-                .iter()
-                .map(String::as_str)
-                .chain(noted.lines())
-                .take(CHAINS_MAX),
-        )
-        .join("\n"),
+        chains[known..]
+            .iter()
+            .map(String::as_str)
+            .chain(noted.lines())
+            .take(CHAINS_MAX)
+            .collect::<Vec<_>>()
+            .join("\n"),
     ));
     known
 }

@@ -35,7 +35,8 @@ impl ResolvesServerCert for AccessGateway {
 impl AccessGateway {
     /// Dropping the future closes the port and all connections.
     pub(crate) async fn run(self: Arc<Self>) -> Infallible {
-        let (_stop, mut connections) = (self.stopped.clone().drop_guard(), JoinSet::new());
+        let _stop = self.stopped.clone().drop_guard();
+        let mut connections = JoinSet::new();
         let mut changes = self.manager.replica().changes();
         let wanted = || {
             self.manager
@@ -81,11 +82,9 @@ impl AccessGateway {
             .with_no_client_auth()
             .with_cert_resolver(Arc::clone(self) as _);
         config.alpn_protocols = vec![b"h2".to_vec()];
-        let (tls, strangers, closed) = (
-            TlsAcceptor::from(Arc::new(config)),
-            UnauthenticatedConnections::default(),
-            CancellationToken::new(),
-        );
+        let tls = TlsAcceptor::from(Arc::new(config));
+        let strangers = UnauthenticatedConnections::default();
+        let closed = CancellationToken::new();
         let _close = closed.clone().drop_guard();
         loop {
             let accepted = listener.accept().await;

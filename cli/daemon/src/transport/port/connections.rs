@@ -112,7 +112,8 @@ impl Connections {
         }
         table.numbers_given += 1;
         table.count += 1;
-        let (number, cut) = (table.numbers_given, CancellationToken::new());
+        let number = table.numbers_given;
+        let cut = CancellationToken::new();
         let was_manager = roll.membership(node) == NodeMembership::Member(Role::Manager);
         let entries = table.by_node.entry(node).or_default();
         let newest = entries
@@ -240,10 +241,8 @@ mod tests {
                 .unwrap()
         };
         let review = |membership| connections.review(&FixedRoll(membership));
-        let (seat, other) = (
-            enter(NODE, NodeMembership::Unlisted),
-            enter(OTHER, NodeMembership::Unlisted),
-        );
+        let seat = enter(NODE, NodeMembership::Unlisted);
+        let other = enter(OTHER, NodeMembership::Unlisted);
         for membership in [
             NodeMembership::Unlisted,
             NodeMembership::Member(Role::Worker),

@@ -31,7 +31,8 @@ mod tests {
     #[tokio::test]
     async fn every_caller_gets_the_word_even_after_a_broken_connection() {
         let listener = TcpListener::bind(("127.0.0.1", 0)).await.unwrap();
-        let (address, word) = (listener.local_addr().unwrap(), "a word".to_owned());
+        let address = listener.local_addr().unwrap();
+        let word = "a word".to_owned();
         let client = async {
             drop(TcpStream::connect(address).await.unwrap());
             for _ in 0..2 {

@@ -32,7 +32,8 @@ mod tests {
 
     #[test]
     fn rejections_are_logged_once_a_minute() {
-        let (mut rejections, begun) = (RejectionLog::default(), Instant::now());
+        let mut rejections = RejectionLog::default();
+        let begun = Instant::now();
         assert_eq!(rejections.count(begun), Some(1));
         for second in 1..60 {
             assert_eq!(rejections.count(begun + Duration::from_secs(second)), None);

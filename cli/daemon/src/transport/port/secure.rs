@@ -79,7 +79,8 @@ pub(super) async fn serve(
     let alpn = Alpn::of(session.alpn_protocol()).ok_or(AcceptError::Protocol)?;
     let now = WallClock.now();
     let keeper = &shared.options.keeper;
-    let (roots, certificates) = (keeper.roots(), owned(session.peer_certificates()));
+    let roots = keeper.roots();
+    let certificates = owned(session.peer_certificates());
     let presented = keeper.presented(Some(&certificates), now);
     // Take the seat first and read the roll afterwards. A later change of the roll then finds this
     // connection.

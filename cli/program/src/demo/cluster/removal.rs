@@ -83,7 +83,8 @@ impl Cluster {
 
     /// The network process of a killed daemon may still write a file there. It exits once its directory is gone.
     async fn remove_directory(self) -> anyhow::Result<()> {
-        let (dir, began) = (self.dir.keep(), Instant::now());
+        let dir = self.dir.keep();
+        let began = Instant::now();
         loop {
             match std::fs::remove_dir_all(&dir) {
                 Err(error)
@@ -186,7 +187,7 @@ impl Cluster {
             if began.elapsed() > SWEEP_MAX {
                 bail!(
                     "the engine still has containers of the demo: {}",
-                    Vec::from_iter(left).join(" ")
+                    left.into_iter().collect::<Vec<_>>().join(" ")
                 );
             }
             was_empty = left.is_empty();

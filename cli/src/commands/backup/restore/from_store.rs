@@ -38,7 +38,8 @@ pub(super) async fn restore(
     daemon: &Daemon,
     context: &mut Context<'_>,
 ) -> Result<v1::RestoreResponse, Error> {
-    let (environment, url) = (context.environment, flags.store.clone().unwrap_or_default());
+    let environment = context.environment;
+    let url = flags.store.clone().unwrap_or_default();
     let variable = |name: &str| Some(format!("{name}={}\n", environment.variable(name)?));
     let credentials = match &flags.credentials_file {
         Some(path) => read_small_file(path, environment)?,

@@ -30,7 +30,8 @@ pub(super) fn consequences(status: &v1::RotateKeysResponse) -> String {
 
 /// Returns one line for each kind, and one for each failure.
 pub(super) fn pending(all: &[v1::PendingKey]) -> Vec<String> {
-    let (mut lines, mut waiting) = (Vec::new(), BTreeMap::<_, Vec<&str>>::new());
+    let mut lines = Vec::new();
+    let mut waiting = BTreeMap::<_, Vec<&str>>::new();
     for one @ v1::PendingKey {
         name,
         error,

@@ -80,10 +80,8 @@ async fn prune_pushed(
         let older = "pushed images are kept, because the leader runs an older muster; upgrade it";
         context.out.warn(&[older.to_owned()]);
     } else if !removed.names.is_empty() {
-        let (count, freed) = (
-            counted(removed.names.len(), "pushed image"),
-            rm::freed(&removed),
-        );
+        let count = counted(removed.names.len(), "pushed image");
+        let freed = rm::freed(&removed);
         context.out.note(format_args!("{count} removed, {freed}"));
     }
     Ok(())

@@ -50,7 +50,7 @@ pub(super) fn ties<'a>(
 
 fn host_names<'a>(survey: &'a SwarmSurvey, nodes: impl Iterator<Item = &'a String>) -> String {
     let names: BTreeSet<&str> = nodes.map(|node| survey.hostname(node)).collect();
-    Vec::from_iter(names).join(", ")
+    names.into_iter().collect::<Vec<_>>().join(", ")
 }
 
 impl ImportedService {

@@ -463,7 +463,10 @@ pub(in crate::commands::import) fn unsettled<'a>(
     service: &str,
     now: Duration,
 ) -> Vec<&'a str> {
-    let own = Vec::from_iter(tasks.iter().filter(|task| task.service_id == service));
+    let own: Vec<_> = tasks
+        .iter()
+        .filter(|task| task.service_id == service)
+        .collect();
     let mut ids = Vec::new();
     for tasks in by_slot(&own).values() {
         let open = tasks
@@ -476,7 +479,8 @@ pub(in crate::commands::import) fn unsettled<'a>(
 
 /// `tasks` are in order of age, with those that may run at the end.
 fn observe(tasks: &[&SwarmTask], mode: Mode, now: Duration) -> SwarmActivity {
-    let (mut activity, mut beyond) = (SwarmActivity::default(), Vec::new());
+    let mut activity = SwarmActivity::default();
+    let mut beyond = Vec::new();
     let replicas = match mode {
         Mode::Replicated { replicas }
         | Mode::ReplicatedJob {

@@ -167,7 +167,8 @@ impl<'a> SwitchGroup<'a> {
                 .map(|one| (one.spec.name.clone(), one.spec.clone()))
                 .collect()
         };
-        let (now, before) = (specs(self), specs(earlier));
+        let now = specs(self);
+        let before = specs(earlier);
         let mut names = now.keys().chain(before.keys());
         names
             .find(|name| now.get(*name) != before.get(*name))
@@ -184,7 +185,8 @@ impl<'a> SwitchGroup<'a> {
         }
         for service in &self.services {
             if let Some(obstacle) = service.obstacles.first() {
-                let (name, stack) = (&service.spec.name, service.saved.spec.stack());
+                let name = &service.spec.name;
+                let stack = service.saved.spec.stack();
                 return Err(format!("service {name} of {stack}: {obstacle}"));
             }
             if service.fate == SwarmFate::Remove || self.journal.is_none() {
@@ -272,7 +274,8 @@ impl<'a> SwitchGroup<'a> {
     }
 
     fn check_imported(&self, service: &ImportedService) -> Result<(), String> {
-        let (survey, name) = (self.survey, &service.spec.name);
+        let survey = self.survey;
+        let name = &service.spec.name;
         let mut networks = service.spec.task.networks.iter();
         if survey.own_services.contains_key(name)
             && networks.all(|one| survey.own_networks.contains_key(&one.network))
@@ -368,7 +371,8 @@ impl<'a> SwitchGroup<'a> {
             &nodes.map(|own| own.id.as_str()).collect(),
             self.survey.own_nodes.iter().map(|own| own.id.as_str()),
         );
-        (spec.task.resources, spec.task.placement) = (of.task.resources, of.task.placement);
+        spec.task.resources = of.task.resources;
+        spec.task.placement = of.task.placement;
         spec.task.placement.constraints.extend(ties);
         let container = &mut spec.task.container;
         container.entrypoint = vec![IDLE_PATH.to_owned()];

@@ -119,9 +119,11 @@ fn swarm(mut spec: Value, tasks: &[TaskRow]) -> SwarmSurvey {
     let network = json!({"Id": "net1", "Name": "back", "Driver": "overlay", "Labels": null});
     survey.networks.insert("net1".to_owned(), read(network));
     for number in [1, 2, 3] {
-        let (id, hostname) = (format!("n{number}"), format!("host{number}"));
+        let id = format!("n{number}");
+        let hostname = format!("host{number}");
         let description = json!({"Hostname": hostname});
-        let (spec, status) = (json!({"Availability": "active"}), json!({"State": "ready"}));
+        let spec = json!({"Availability": "active"});
+        let status = json!({"State": "ready"});
         let node = json!({"ID": id, "Spec": spec, "Description": description, "Status": status});
         survey
             .nodes
@@ -417,7 +419,8 @@ fn only_a_switch_that_has_not_finished_is_resumed() {
         let spec = survey.own_services["db"].spec.clone();
         add_own(survey, edit(spec));
     }
-    let (untouched, removed): (Edit, Edit) = (|_| {}, |survey| survey.own_services.clear());
+    let untouched: Edit = |_| {};
+    let removed: Edit = |survey| survey.own_services.clear();
     let held: Edit = |survey| edit_spec(survey, ServiceSpec::held);
     let scaled: Edit = |survey| {
         edit_spec(survey, |spec| ServiceSpec {
@@ -515,8 +518,12 @@ fn a_failed_switch_returns_to_swarms_hosts_and_a_repeated_undo_to_the_same() {
     ));
     add_task(&mut survey, 1, 3);
     add_task(&mut survey, 2, 3);
-    let hosts =
-        |survey: &SwarmSurvey| Vec::from_iter(undo(survey).expect("a plan").hosts["db"].clone());
+    let hosts = |survey: &SwarmSurvey| {
+        undo(survey).expect("a plan").hosts["db"]
+            .clone()
+            .into_iter()
+            .collect::<Vec<_>>()
+    };
     assert_eq!(hosts(&survey), ["n2"]);
     survey.journals[0].is_finished = Some(true);
     assert_eq!(hosts(&survey), ["n3"]);
@@ -605,7 +612,8 @@ fn the_undo_stops_nothing_unless_swarm_can_use_the_host_with_the_data() {
     for (state, availability) in [("down", "active"), ("ready", "drain"), ("ready", "pause")] {
         let mut survey = switched(swarm(replicated(2, volume()), &[(1, 2, "running")]));
         let (node, _) = survey.nodes.get_mut("n2").expect("a node");
-        (node.status.state, node.spec.availability) = (state.to_owned(), availability.to_owned());
+        node.status.state = state.to_owned();
+        node.spec.availability = availability.to_owned();
         assert!(undo(&survey).expect("a failed switch").hosts["db"].contains("n2"));
         survey.journals[0].is_finished = Some(true);
         assert!(

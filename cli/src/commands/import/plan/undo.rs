@@ -55,7 +55,8 @@ impl UndoPlan {
         let services: Vec<_> = journal.services.iter().map(convert).collect();
         let has_finished = has_finished(survey, journal);
         for service in &services {
-            let (saved, name) = (&service.saved, service.saved.spec.name());
+            let saved = &service.saved;
+            let name = service.saved.spec.name();
             let mut lines = Vec::new();
             if let Some(own) = survey.active(name) {
                 plan.holds.push(own.id.clone());
@@ -158,7 +159,7 @@ fn data_hosts<'a>(
             && !(has_served && last.contains_key(&Slot::Number(**slot)))
     });
     let mut hosts: BTreeSet<_> = before.map(|(_, host)| host.as_str()).collect();
-    for own in BTreeSet::from_iter(last.values()) {
+    for own in last.values().collect::<BTreeSet<_>>() {
         match survey.node_of(own) {
             Some(host) if has_served || hosts.contains(host) => _ = hosts.insert(host),
             Some(_) | None => lines.push(format!(
@@ -242,7 +243,8 @@ fn volume_nodes<'a>(
 ) -> Result<BTreeMap<&'a str, &'a str>, String> {
     let mut nodes = BTreeMap::new();
     for volume in &survey.own_volumes {
-        let (name, users) = (&volume.name, &volume.services);
+        let name = &volume.name;
+        let users = &volume.services;
         if !users.iter().any(|user| journal.has(user)) {
             continue;
         }
@@ -292,7 +294,8 @@ fn comparable(spec: &ServiceSpec) -> ServiceSpec {
     spec.task.force_update = 0;
     spec.task.container.pin = None;
     for file in &mut spec.task.container.files {
-        (file.pin, file.has_placeholders) = (None, false);
+        file.pin = None;
+        file.has_placeholders = false;
     }
     spec
 }
@@ -300,7 +303,8 @@ fn comparable(spec: &ServiceSpec) -> ServiceSpec {
 /// Compares Muster's service with the one that the switch has started.
 fn changes(survey: &SwarmSurvey, switched: &ImportedService, own: &Service) -> Vec<String> {
     let mut lines = difference::services(&comparable(&switched.spec), &comparable(&own.spec));
-    let (saved, now) = (&switched.saved, &own.spec.task.container);
+    let saved = &switched.saved;
+    let now = &own.spec.task.container;
     let previous = own.previous.as_ref().map(|spec| &spec.task.container);
     let before = saved
         .digest

@@ -37,7 +37,8 @@ impl<'a> HookOutput<'a> {
             {
                 continue;
             }
-            let (mut control, name) = (self.daemon.control(), step.name.clone());
+            let mut control = self.daemon.control();
+            let name = step.name.clone();
             let request = v1::ServiceLogsRequest {
                 service_id: name.clone(),
                 before_update_id: step.before_update_id.clone(),

@@ -24,16 +24,17 @@ pub fn lines(
     plan: &v1::StackPlan,
     notes: &[String],
 ) -> Result<Vec<String>, Error> {
-    let (stack, archives) = (&request.stack, archives(request));
+    let stack = &request.stack;
+    let archives = archives(request);
     let preview = plan.tasks.clone().unwrap_or_default();
     let mut tasks: BTreeMap<&str, Vec<&v1::TaskChange>> = BTreeMap::new();
     for task in &preview.tasks {
         tasks.entry(&task.service).or_default().push(task);
     }
-    let mut lines = Vec::from_iter(
-        plan.returns_to
-            .map(|number| format!("return stack {stack} to revision {number}")),
-    );
+    let mut lines: Vec<_> = plan
+        .returns_to
+        .map(|number| format!("return stack {stack} to revision {number}"))
+        .collect();
     for change in &plan.changes {
         // A rollback, or a machine without the source, has only the name of the archive.
         let is_archive = change.name.starts_with(&format!("{stack}_files."));
@@ -55,7 +56,8 @@ pub fn lines(
         let of_service =
             (change.kind() == Kind::Service).then(|| tasks.remove(change.name.as_str()));
         let of_service = of_service.flatten().unwrap_or_default();
-        let (before, after) = (spec(change.before.as_ref())?, spec(change.after.as_ref())?);
+        let before = spec(change.before.as_ref())?;
+        let after = spec(change.after.as_ref())?;
         lines.push(headline(
             change,
             after.as_ref(),

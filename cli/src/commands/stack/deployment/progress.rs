@@ -127,7 +127,8 @@ fn counts(step: &v1::StackStep, reason: Option<String>) -> String {
 }
 
 fn line(step: &v1::StackStep) -> Option<String> {
-    let (name, noun) = (&step.name, plan::noun(step.kind()));
+    let name = &step.name;
+    let noun = plan::noun(step.kind());
     let [ready, complete] =
         [step.ready, step.complete].map(|count| usize::try_from(count).unwrap_or(usize::MAX));
     Some(match (step.state(), step.action()) {
@@ -206,7 +207,7 @@ pub(super) fn outcome(stack: &str, last: &v1::WatchStackResponse) -> Result<bool
         ));
     };
     let number = revision.number;
-    let mut lines = Vec::from_iter(revision.failure.as_ref().map(failure));
+    let mut lines: Vec<_> = revision.failure.as_ref().map(failure).collect();
     let next = revision.failure.as_ref().map(next_step).unwrap_or_default();
     match revision.status() {
         Status::Deployed => return Ok(true),

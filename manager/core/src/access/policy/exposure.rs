@@ -45,7 +45,8 @@ impl PolicyCheck<'_> {
             rollback: _,
             credentials: _,
         } = spec;
-        let (stack, known) = (stack_of(spec), before.map(|before| &before.endpoint));
+        let stack = stack_of(spec);
+        let known = before.map(|before| &before.endpoint);
         for port in ports {
             let count = |of: &EndpointSpec| of.ports.iter().filter(|one| *one == port).count();
             if known.is_none_or(|known| count(known) < count(&spec.endpoint)) {
@@ -140,7 +141,10 @@ impl PolicyCheck<'_> {
         self.need_if(is_foreign, stack, GuardedSetting::ForwardAuth);
         // A wildcard does not grant the hosts of other stacks, because a longer path would take their requests.
         let shared = self.foreign.hosts_shared_with(host).into_iter();
-        for grant in Vec::from_iter(shared.map(|host| Grant::new(GrantKind::Route, host))) {
+        for grant in shared
+            .map(|host| Grant::new(GrantKind::Route, host))
+            .collect::<Vec<_>>()
+        {
             let mut granted = self.state.access().grants_of(stack);
             if !granted.any(|granted| *granted == grant) {
                 self.lack(stack, grant);

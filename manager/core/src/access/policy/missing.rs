@@ -33,10 +33,8 @@ impl fmt::Display for MissingGrants {
         }
         out.write_str("may not reach the host or another stack without a grant")?;
         for (place, (service, keys)) in keys.into_iter().enumerate() {
-            let (lead, keys) = (
-                if place == 0 { ":" } else { "," },
-                Vec::from_iter(keys).join(" and "),
-            );
+            let lead = if place == 0 { ":" } else { "," };
+            let keys = keys.into_iter().collect::<Vec<_>>().join(" and ");
             write!(out, "{lead} service {} for {keys}", service.escape_debug())?;
         }
         if self.are_given_up {
@@ -49,7 +47,10 @@ impl fmt::Display for MissingGrants {
             out,
             "; an admin can run `muster stack allow {} {}`",
             shell_word(&self.stack),
-            Vec::from_iter(shown().map(|(grant, _)| grant.to_string())).join(" ")
+            shown()
+                .map(|(grant, _)| grant.to_string())
+                .collect::<Vec<_>>()
+                .join(" ")
         )
     }
 }

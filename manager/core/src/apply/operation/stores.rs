@@ -28,7 +28,8 @@ pub(super) fn put(
     store: &BackupStore,
     is_update: bool,
 ) -> Result<(), OperationError> {
-    let (operations, name) = (state.operations_mut(), store.name.clone());
+    let operations = state.operations_mut();
+    let name = store.name.clone();
     let replaces_original = operations.is_inherited(&name) && !store.is_inherited;
     match (operations.stores.get(&name), is_update) {
         (Some(_), false) => return Err(OperationError::StoreExists(name)),
@@ -69,7 +70,8 @@ pub(super) fn put(
         if store.key_directory.is_empty() {
             former.successor = None;
         } else {
-            (former.url, former.credentials) = (store.url.clone(), store.credentials.clone());
+            former.url = store.url.clone();
+            former.credentials = store.credentials.clone();
         }
     }
     operations.stores.insert(name, store.clone());
@@ -181,7 +183,9 @@ pub(super) fn begin_default_backups(state: &mut State, at: Timestamp) {
 pub(in crate::apply) fn outdate_stored_states(state: &mut State) {
     let operations = state.operations();
     let subjects = operations.stores.keys().cloned().map(BackupSubject::State);
-    let stored = Vec::from_iter(subjects.filter(|one| operations.record(one).is_some()));
+    let stored: Vec<_> = subjects
+        .filter(|one| operations.record(one).is_some())
+        .collect();
     for subject in stored {
         state.operations_mut().record_mut(&subject).is_outdated = true;
     }
@@ -212,7 +216,9 @@ pub(super) fn set_cursor(
     let record = state.operations_mut().record_mut(subject);
     record.cursor = after.cloned();
     if after.is_none() {
-        (record.unmet, record.is_overdue, record.failure) = (None, false, None);
+        record.unmet = None;
+        record.is_overdue = false;
+        record.failure = None;
     }
     Ok(())
 }
@@ -396,7 +402,8 @@ fn note_outcome(
                 .retention_error
                 .clone()
                 .map(OperationFailure::Job);
-            (record.unmet, record.is_overdue) = (None, false);
+            record.unmet = None;
+            record.is_overdue = false;
             record.is_damaged &= *maintenance != Maintenance::All;
             if record.maintained_at.is_none()
                 || *maintenance != Maintenance::None && record.failure.is_none()

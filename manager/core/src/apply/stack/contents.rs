@@ -123,7 +123,9 @@ pub(super) fn put_file(
     after.next = after.next.max(Revision(last.0.saturating_add(1)));
     after.restored =
         Some(pin.revision).filter(|revision| revision.0.saturating_add(1) != after.next.0);
-    (after.spec, after.version, after.updated_at) = (spec.clone(), stamp.version(), stamp.at);
+    after.spec = spec.clone();
+    after.version = stamp.version();
+    after.updated_at = stamp.at;
     events::of_file(before.as_ref(), Some(&after), &mut touched.events);
     state.files.put(after);
     Ok(())

@@ -104,7 +104,8 @@ impl StepRun<'_> {
         state: &mut State,
         touched: &mut TouchedObjects,
     ) -> Result<StepState, Rejection> {
-        let (name, action) = (&self.step.name, self.step.action);
+        let name = &self.step.name;
+        let action = self.step.action;
         let existing = state.service_named(name).cloned();
         if let Some(other) = existing.as_ref().filter(|service| {
             action.changes_own_service() && owner(&service.spec.labels) != Some(self.stack)

@@ -26,10 +26,8 @@ fn stored(state: &State) -> Vec<(&str, &str)> {
 #[test]
 fn credentials_replace_the_earlier_ones_for_their_registry() {
     let mut log = Log::new();
-    let (hub, other) = (
-        Registry::docker_hub(),
-        Registry::of_image("ghcr.io/team/app"),
-    );
+    let hub = Registry::docker_hub();
+    let other = Registry::of_image("ghcr.io/team/app");
     assert_eq!(store_credentials(&hub, "anna").format(), JOBS);
     for (registry, username) in [(&other, "anna"), (&hub, "anna"), (&hub, "bert")] {
         log.done(store_credentials(registry, username));

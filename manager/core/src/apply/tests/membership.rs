@@ -625,7 +625,8 @@ fn a_repeated_request_gets_the_first_outcome_and_is_not_applied_again() {
         taken,
         "also what was rejected and would be accepted by now"
     );
-    (log.state.applied, log.state.stamped) = (before.applied, before.stamped);
+    log.state.applied = before.applied;
+    log.state.stamped = before.stamped;
     assert!(log.state == before);
     assert!(matches!(
         log.request(3, create(1)),

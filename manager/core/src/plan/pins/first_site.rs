@@ -69,7 +69,7 @@ impl Pins<'_> {
 
     pub(super) fn choice_between(&self, nodes: &[NodeId]) -> VolumeObstacle {
         let named = nodes.iter().take(NAMED_MAX);
-        let mut nodes = Vec::from_iter(named.map(|node| node_name(self.state, *node)));
+        let mut nodes: Vec<_> = named.map(|node| node_name(self.state, *node)).collect();
         nodes.sort();
         VolumeObstacle::Copies { nodes }
     }
@@ -100,7 +100,8 @@ impl Pins<'_> {
     }
 
     pub(super) fn may_be_elsewhere(&self, mounted: &MountedVolume<'_>, node: NodeId) -> bool {
-        let (state, name) = (self.state, &*mounted.name);
+        let state = self.state;
+        let name = &*mounted.name;
         match mounted.storage {
             None => {
                 state.volumes().copies(name).any(|(other, _)| other != node)

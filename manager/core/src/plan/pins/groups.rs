@@ -23,7 +23,8 @@ pub(super) struct Groups {
 
 impl Groups {
     pub(super) fn of(state: &State) -> Self {
-        let (services, known) = (volumes::upcoming(state), state.volumes());
+        let services = volumes::upcoming(state);
+        let known = state.volumes();
         let mounted = services
             .iter()
             .flat_map(|service| volumes::of_service(state, service));
@@ -40,7 +41,7 @@ impl Groups {
             for slot in volumes::distinct_slots(service) {
                 let mounted = volumes::of_slot(state, service, &service.template, slot)
                     .filter(|one| one.pinning != Pinning::Never && pinned.contains_key(&one.name));
-                let names = Vec::from_iter(mounted.map(|one| one.name));
+                let names: Vec<_> = mounted.map(|one| one.name).collect();
                 if slot == Slot::Number(1) {
                     let owner = volumes::sidecars::owner_name(&service.spec);
                     by_network.entry(owner).or_default().extend(names.clone());
@@ -73,7 +74,7 @@ impl Groups {
     }
 
     fn join<'a>(&mut self, names: impl Iterator<Item = Cow<'a, str>>, constraints: &[Constraint]) {
-        let positions = Vec::from_iter(names.map(|name| self.position(&name)));
+        let positions: Vec<_> = names.map(|name| self.position(&name)).collect();
         let Some(&largest) = positions
             .iter()
             .max_by_key(|at| self.groups[**at].names.len())

@@ -60,7 +60,7 @@ impl Pins<'_> {
                 Ok(at(None))
             }
             several => {
-                Err(self.choice_between(&Vec::from_iter(several.iter().map(|(node, _)| *node))))
+                Err(self.choice_between(&several.iter().map(|(node, _)| *node).collect::<Vec<_>>()))
             }
         }
     }
@@ -79,12 +79,13 @@ impl Pins<'_> {
         found: Option<VolumeCopy>,
     ) -> Option<UnsearchedNodes> {
         mounted.storage.as_ref()?;
-        let (known, name) = (self.state.volumes(), &*mounted.name);
+        let known = self.state.volumes();
+        let name = &*mounted.name;
         let is_reset = known
             .get(name)
             .is_some_and(|volume| volume.content == ExpectedContent::Reset);
         let absent = self.down.iter().chain(&known.earlier_agents).copied();
-        let nodes = BTreeSet::from_iter(absent.filter(|node| self.suits(service, *node)));
+        let nodes: BTreeSet<_> = absent.filter(|node| self.suits(service, *node)).collect();
         let digest = if let Some(VolumeCopy::Found(digest)) = found {
             digest
         } else {
@@ -124,7 +125,9 @@ impl Pins<'_> {
             | VolumeCopy::Empty => None,
         };
         let copies = self.state.volumes().copies(name);
-        let mut holders = Vec::from_iter(copies.filter(|(node, _)| self.suits(service, *node)));
+        let mut holders: Vec<_> = copies
+            .filter(|(node, _)| self.suits(service, *node))
+            .collect();
         let best = holders.iter().filter_map(|(_, copy)| rank(*copy)).max();
         holders.retain(|(_, copy)| best.is_some() && rank(*copy) == best);
         holders

@@ -178,7 +178,8 @@ pub(crate) fn cluster(
     nodes: impl IntoIterator<Item = Node>,
     tasks: impl IntoIterator<Item = Task>,
 ) -> (State, Liveness) {
-    let (mut state, mut liveness) = (State::default(), Liveness::default());
+    let mut state = State::default();
+    let mut liveness = Liveness::default();
     for node in nodes {
         liveness.ready(node.id, NOW);
         state.nodes.insert(node.id, node);

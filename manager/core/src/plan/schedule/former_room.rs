@@ -23,7 +23,7 @@ pub(super) fn place<'t>(
     slot: impl Iterator<Item = &'t Task>,
     only: Option<(NodeId, bool)>,
 ) -> Option<Result<NodeId, WaitingOn>> {
-    let placed = Vec::from_iter(slot.filter(|task| task.node_id.is_some()));
+    let placed: Vec<_> = slot.filter(|task| task.node_id.is_some()).collect();
     let last = placed
         .iter()
         .max_by_key(|task| (task.created_at, task.id))?;

@@ -84,7 +84,8 @@ impl Ranking {
                 ranking.branches[*branch] += of_service;
             }
             nodes[place.leaf].extend(score);
-            (place.of_service, place.score) = (of_service, score);
+            place.of_service = of_service;
+            place.score = score;
         }
         for (leaf, nodes) in ranking.leaves.iter_mut().zip(nodes) {
             leaf.nodes = nodes.into_iter().collect();
@@ -242,7 +243,8 @@ impl Ranking {
             leaf.nodes.remove(&old);
         }
         leaf.nodes.extend(score);
-        (place.of_service, place.score) = (of_service, score);
+        place.of_service = of_service;
+        place.score = score;
     }
 
     /// Returns the number of the service's tasks on the node, and the node's score if it passes the

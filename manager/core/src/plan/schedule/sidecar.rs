@@ -30,9 +30,14 @@ pub(super) fn node(
                 .nodes()
                 .map(|node| node.id)
                 .filter(|node| required.is_none_or(|own| own == *node));
-            Vec::from_iter(slots.flat_map(|node| state.tasks_of_slot(owner.id, Slot::Node(node))))
+            slots
+                .flat_map(|node| state.tasks_of_slot(owner.id, Slot::Node(node)))
+                .collect::<Vec<_>>()
         } else {
-            Vec::from_iter(state.tasks_of_slot(owner.id, Slot::Number(1)))
+            state
+                .tasks_of_slot(owner.id, Slot::Number(1))
+                .into_iter()
+                .collect::<Vec<_>>()
         };
         let placed = draft.tasks_of_slot(&stored).filter(|task| {
             task.is_active()

@@ -299,7 +299,8 @@ fn tasks_that_the_draft_placed_count_at_once() {
     let mut placer = Placer::new(&state, &liveness, fixture::NOW);
     let mut placed = Vec::new();
     for number in 1..=3u32 {
-        let (id, slot) = (TaskId::from_bits(number.into()), Slot::Number(number));
+        let id = TaskId::from_bits(number.into());
+        let slot = Slot::Number(number);
         draft.create(&NewTask {
             id,
             service_id: web.id,
@@ -330,7 +331,8 @@ fn tasks_that_the_draft_placed_count_at_once() {
 #[test]
 fn a_global_slot_has_one_node_only() {
     let web = service(|template| template.host_ports.push(fixture::host_port(80)));
-    let (one, two) = (fixture::node(1), fixture::node(2));
+    let one = fixture::node(1);
+    let two = fixture::node(2);
     let (state, liveness) = fixture::cluster(
         [one.clone(), two.clone()],
         [fixture::task(1, &web, 1, &one)],
@@ -375,7 +377,8 @@ fn a_host_port_of_the_slots_own_task_is_free_for_its_successor() {
 #[test]
 fn a_node_without_room_is_eligible_and_one_that_fails_a_constraint_is_not() {
     let mut greedy = service(|template| template.spec.resources.reservations.nano_cpus = u64::MAX);
-    let (mut node, mut liveness) = (fixture::node(1), Liveness::default());
+    let mut node = fixture::node(1);
+    let mut liveness = Liveness::default();
     assert_eq!(
         eligible(&State::default(), &liveness, &greedy, &node),
         Err(FilterFailure::NodeUnknown)

@@ -43,10 +43,8 @@ impl Placer<'_> {
                 Err(WaitingOn::NoSuitableNode { rejections, .. })
                     if matches!(rejections.first(), Some((_, FilterFailure::NodeUnknown))) =>
                 {
-                    let (node, rejection) = (
-                        crate::volumes::node_name(self.state, node),
-                        FilterFailure::NodeUnknown,
-                    );
+                    let node = crate::volumes::node_name(self.state, node);
+                    let rejection = FilterFailure::NodeUnknown;
                     return Err(pins::waiting(
                         volume,
                         VolumeObstacle::Node { node, rejection },

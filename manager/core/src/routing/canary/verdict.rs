@@ -59,7 +59,8 @@ fn slower_than(class: usize, counts: &VersionCounts) -> Sample {
 }
 
 fn shown(counts: &VersionCounts) -> String {
-    let (errors, requests) = (counts.finished.errors, requests(counts));
+    let errors = counts.finished.errors;
+    let requests = requests(counts);
     format!(
         "{errors} of {requests} requests ({:.1}%) at a mean latency of {:.1} ms",
         Sample::new(errors, requests).rate() * 100.0,
@@ -81,7 +82,8 @@ pub(super) fn judge(
             shown(stable)
         )
     };
-    let (limit, is_alone) = (share(analysis.max_errors), requests(stable) == 0);
+    let limit = share(analysis.max_errors);
+    let is_alone = requests(stable) == 0;
     let mut doubts = Vec::new();
     for (position, (name, measure)) in SIGNS.into_iter().enumerate() {
         let [old, new] =

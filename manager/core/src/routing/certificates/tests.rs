@@ -85,7 +85,8 @@ fn a_local_certificate_stands_in_and_only_a_failed_validation_watches_the_name()
 
 #[test]
 fn attempts_with_two_failed_validations_stay_within_the_authoritys_limit() {
-    let (mut row, mut now) = (ManagedCertificate::default(), Timestamp::EPOCH);
+    let mut row = ManagedCertificate::default();
+    let mut now = Timestamp::EPOCH;
     for attempts in 1..20 {
         assert!(2 * attempts <= 5 + now.millis() / 60_000 / 12);
         row.fail(String::new(), true, Duration::ZERO, now);

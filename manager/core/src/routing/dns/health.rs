@@ -126,7 +126,7 @@ impl HealthTracker {
         self.0.retain(|ip, _| health.contains_key(ip));
         // A node that has just returned is better than none.
         let serving = health.iter().filter(|(_, one)| **one == IpHealth::Serving);
-        let served_families = BTreeSet::from_iter(serving.map(|(ip, _)| ip.is_ipv4()));
+        let served_families: BTreeSet<_> = serving.map(|(ip, _)| ip.is_ipv4()).collect();
         for (ip, one) in &mut health {
             if *one == IpHealth::Returning && !served_families.contains(&ip.is_ipv4()) {
                 *one = IpHealth::Serving;

@@ -52,7 +52,9 @@ pub fn is_pending(status: &AddressStatus, now: Timestamp) -> bool {
 
 #[must_use]
 pub fn problems_of(name: &str, row: &PublicAddress, now: Timestamp) -> Vec<Problem> {
-    let (status, route, mut causes) = (&row.status, || name.to_owned(), Vec::new());
+    let status = &row.status;
+    let route = || name.to_owned();
+    let mut causes = Vec::new();
     let foreign = &status.records - &status.own();
     causes.extend(match status.fault.clone() {
         Some(AddressFault::Provider(detail)) => Some(ProblemCause::AddressNotUpdated {
@@ -74,7 +76,9 @@ pub fn problems_of(name: &str, row: &PublicAddress, now: Timestamp) -> Vec<Probl
             IpHealth::Unconfirmed | IpHealth::Unreachable | IpHealth::Unhealthy
         )
     });
-    let failing = Vec::from_iter(failing.map(|(ip, health)| format!("{ip} is {health}")));
+    let failing: Vec<_> = failing
+        .map(|(ip, health)| format!("{ip} is {health}"))
+        .collect();
     if !failing.is_empty() {
         causes.push(ProblemCause::AddressUnreachable {
             route: route(),

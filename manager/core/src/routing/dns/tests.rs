@@ -24,11 +24,14 @@ fn ip(number: u8) -> IpAddr {
 ///
 /// `+` serves, `x` is dead, `a` lacks its daemon, `s` is silent, `5` responds with 503, `?` is unknown, `d` is drained.
 fn play(phases: &str) -> String {
-    let (mut row, mut tracker) = (PublicAddress::default(), HealthTracker::default());
-    let (mut now, mut trace) = (NOW, Vec::new());
+    let mut row = PublicAddress::default();
+    let mut tracker = HealthTracker::default();
+    let mut now = NOW;
+    let mut trace = Vec::new();
     for (seconds, letters) in phases.split(' ').filter_map(|phase| phase.split_once(':')) {
-        let (mut nodes, mut liveness, mut probes) =
-            (Vec::new(), Liveness::default(), BTreeMap::new());
+        let mut nodes = Vec::new();
+        let mut liveness = Liveness::default();
+        let mut probes = BTreeMap::new();
         for (number, letter) in (1..).zip(letters.chars()) {
             let mut node = fixture::node(u128::from(number));
             node.spec.public_ips = [ip(number)].into();
@@ -67,8 +70,10 @@ fn play(phases: &str) -> String {
                 .wanted()
                 .filter(|wanted| *wanted != row.status.records)
             {
-                let numbers =
-                    String::from_iter(wanted.iter().map(|ip| ip.to_string().replace("0.", "")));
+                let numbers: String = wanted
+                    .iter()
+                    .map(|ip| ip.to_string().replace("0.", ""))
+                    .collect();
                 trace.push(format!("{}:{numbers}", now.since(NOW).as_secs()));
                 row.note_records(wanted, now);
             }
@@ -130,7 +135,8 @@ fn records_follow_the_nodes() {
 
 #[test]
 fn a_removed_value_counts_as_cached_for_the_served_ttl_after_the_last_server() {
-    let (mut row, hour) = (PublicAddress::default(), Duration::from_hours(1));
+    let mut row = PublicAddress::default();
+    let hour = Duration::from_hours(1);
     let served = |numbers: &[u8]| {
         [(
             "ns".to_owned(),

@@ -115,12 +115,14 @@ impl<'a> RuleParser<'a> {
         if self.take("(").is_some() {
             return self.any(depth + 1).filter(|_| self.take(")").is_some());
         }
-        let (name, mut matchers) = (self.until("(")?.trim(), Vec::new());
+        let name = self.until("(")?.trim();
+        let mut matchers = Vec::new();
         while matchers.is_empty() || self.take(",").is_some() {
             let quote = ["`", "\""]
                 .into_iter()
                 .find(|quote| self.take(quote).is_some())?;
-            let (value, mut matcher) = (self.until(quote)?, RequestMatcher::default());
+            let value = self.until(quote)?;
+            let mut matcher = RequestMatcher::default();
             let is_plain = |byte: u8| byte.is_ascii_graphic() && !b"{%;\\".contains(&byte);
             match (name.to_ascii_lowercase().as_str(), parse::route_host(value)) {
                 ("host", Ok(host)) => matcher.host = host,
@@ -129,7 +131,8 @@ impl<'a> RuleParser<'a> {
                         && value.len() <= PATH_BYTES_MAX
                         && value.bytes().all(is_plain) =>
                 {
-                    (matcher.path, matcher.is_exact) = (value.to_owned(), kind == "path");
+                    matcher.path = value.to_owned();
+                    matcher.is_exact = kind == "path";
                 }
                 ("host" | "path" | "pathprefix", _) => self.unknown = Some(value),
                 (_, _) => self.unknown = Some(name),

@@ -227,10 +227,8 @@ impl Site {
                 continue;
             }
             self.nodes_made += 1;
-            let (id, address) = (
-                node_id(self.nodes_made),
-                format!("10.0.0.{}:7377", self.nodes_made),
-            );
+            let id = node_id(self.nodes_made);
+            let address = format!("10.0.0.{}:7377", self.nodes_made);
             let description = self.state.nodes().find_map(|node| node.description.clone());
             assert!(self.commit(muster_fixtures::admission(
                 &self.state,
@@ -318,10 +316,9 @@ impl Site {
     pub(super) fn survey(&mut self, node: NodeId) {
         self.unheard.remove(&node);
         let here = self.containers.iter().filter(|(_, own)| **own == node);
-        let names = Vec::from_iter(unreported::in_use(
-            &self.state,
-            here.map(|((task, _), _)| *task),
-        ));
+        let names: Vec<_> = unreported::in_use(&self.state, here.map(|((task, _), _)| *task))
+            .into_iter()
+            .collect();
         if !names.is_empty() {
             self.commit(Command::Volumes(VolumeCommand::Accept { names }));
         }
@@ -341,11 +338,10 @@ impl Site {
             let copy = self.disks.get(&(node, name.to_owned())).map(Disk::copy);
             (name.to_owned(), copy)
         });
-        let changes = Vec::from_iter(
-            found
-                .into_iter()
-                .filter(|(name, copy)| known.copy(name, node) != *copy),
-        );
+        let changes: Vec<_> = found
+            .into_iter()
+            .filter(|(name, copy)| known.copy(name, node) != *copy)
+            .collect();
         if !changes.is_empty() || !known.is_surveyed(node) {
             self.commit(Command::Volumes(VolumeCommand::Report { node, changes }));
         }

@@ -17,7 +17,8 @@ use crate::{
 
 impl Members {
     fn roll_back(&mut self) {
-        let (id, version) = (self.service().id, self.service().version);
+        let id = self.service().id;
+        let version = self.service().version;
         self.world.commit(Command::RollbackService { id, version });
     }
 }
@@ -71,11 +72,9 @@ fn a_rollback_brings_no_override_back() {
 fn scheduled_snapshots_of_members_take_turns() {
     let mut db = Members::new(KINDS[0]);
     add_store(&mut db.world);
-    let (id, version, mut spec) = (
-        db.service().id,
-        db.service().version,
-        Box::new(db.service().spec.clone()),
-    );
+    let id = db.service().id;
+    let version = db.service().version;
+    let mut spec = Box::new(db.service().spec.clone());
     for (key, value) in [("store", "nas"), ("schedule", "* * * * *")] {
         spec.labels
             .insert(backup::label("data-{{.Task.Slot}}", key), value.to_owned());
@@ -88,7 +87,7 @@ fn scheduled_snapshots_of_members_take_turns() {
             db.world.commit(command.into());
         }
         let active = db.world.state.operations().active.iter();
-        let volumes = Vec::from_iter(active.flat_map(|row| row.spec.volumes.clone()));
+        let volumes: Vec<_> = active.flat_map(|row| row.spec.volumes.clone()).collect();
         assert!(volumes.len() <= 1, "{volumes:?}");
         begun.extend(volumes);
         db.run(1);

@@ -21,11 +21,9 @@ pub(super) fn command() -> impl Strategy<Value = AccessCommand> {
     ]);
     (0..13, "[ab]?", 0..3_u128, kinds, option::of(0..3_u16)).prop_map(
         |(choice, name, id, kind, number)| {
-            let (id, hash, grants) = (
-                TokenId::from_bits(id),
-                Digest([0; 32]),
-                [Grant::new(GrantKind::Port, &id.to_string())].into(),
-            );
+            let hash = Digest([0; 32]);
+            let grants = [Grant::new(GrantKind::Port, &id.to_string())].into();
+            let id = TokenId::from_bits(id);
             match choice {
                 0 => AccessCommand::Configure(AccessChange {
                     port: number,

@@ -35,7 +35,8 @@ pub(super) fn command() -> impl Strategy<Value = RoutingCommand> {
         prop::collection::vec(update, 0..3),
     )
         .prop_map(|(kind, host, number, id, port, updates)| {
-            let (version, at) = (Version(number), Timestamp::from_millis(number));
+            let version = Version(number);
+            let at = Timestamp::from_millis(number);
             let certificate = StoredCertificate {
                 issuer: CertificateIssuer::Own,
                 names: host.split_terminator(',').map(str::to_owned).collect(),

@@ -6,7 +6,8 @@ use muster_types::{
 };
 
 pub(super) fn command((id, choice, at): (ServiceId, u8, Timestamp)) -> Command {
-    let (name, digest) = ("docker.io/a:1".to_owned(), id.to_string());
+    let name = "docker.io/a:1".to_owned();
+    let digest = id.to_string();
     match choice {
         0 => ImageCommand::Push(ClusterImage {
             copy_of: None,

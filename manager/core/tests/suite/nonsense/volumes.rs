@@ -34,10 +34,8 @@ pub(super) fn bindings() -> impl Strategy<Value = Vec<VolumeBinding>> {
 }
 
 pub(super) fn command() -> impl Strategy<Value = VolumeCommand> {
-    let (volume, node) = (
-        || id().prop_map(VolumeId::from_bits),
-        || id().prop_map(NodeId::from_bits),
-    );
+    let volume = || id().prop_map(VolumeId::from_bits);
+    let node = || id().prop_map(NodeId::from_bits);
     let copy = prop_oneof![
         prop::sample::select(vec![
             VolumeCopy::Unmarked,
@@ -92,7 +90,8 @@ fn operation() -> impl Strategy<Value = OperationCommand> {
     let steps = prop::sample::select(vec![Prepare, Copy, Stop, FinalCopy, Done]);
     (0..6u8, id(), prop::collection::vec(name(), 0..3), steps).prop_map(
         |(kind, node, volumes, step)| {
-            let (id, to) = (OperationId::from_bits(1), NodeId::from_bits(node));
+            let id = OperationId::from_bits(1);
+            let to = NodeId::from_bits(node);
             match kind {
                 0 => OperationCommand::Begin(OperationSpec {
                     id,

@@ -76,7 +76,8 @@ fn deployment(world: &mut StackWorld, file: &StackFile) -> Verdict {
 
 fn service_rollback(world: &StackWorld, name: &str) -> Command {
     let service = world.service(name);
-    let (id, version) = (service.id, service.version);
+    let id = service.id;
+    let version = service.version;
     Command::RollbackService { id, version }
 }
 
@@ -135,7 +136,7 @@ proptest! {
         let mut world = deployed(&[file.clone(), present]);
         let stack = "shop".to_owned();
         world.world.commit(AccessCommand::Grant { stack, grants }.into());
-        let privileges = Some(BTreeSet::from_iter(allows_pid.then_some(Privilege::HostPid)));
+        let privileges = Some(allows_pid.then_some(Privilege::HostPid).into_iter().collect::<BTreeSet<_>>());
         let change = muster_core::command::AccessChange { privileges, ..Default::default() };
         world.world.commit(AccessCommand::Configure(change).into());
 
@@ -230,10 +231,8 @@ fn only_the_undo_of_an_import_holds_a_service() {
 
 #[test]
 fn only_the_import_creates_a_job_that_is_complete() {
-    let (world, plain) = (
-        deployed(&[StackFile::new(&["shop_web"])]),
-        service("shop_seed job=1").spec,
-    );
+    let world = deployed(&[StackFile::new(&["shop_web"])]);
+    let plain = service("shop_seed job=1").spec;
     let mut spec = plain.clone();
     spec.edit_labels(|all| {
         all.insert(
@@ -332,10 +331,8 @@ fn a_single_run_of_a_job_gets_the_newest_secret_and_no_reservations() {
     let mut world = deployed(&[StackFile::new(&[job]).secret("shop_pw", "leaked")]);
     let update = secret_update(&world, "shop_pw", "new");
     world.world.commit(update);
-    let (id, mut of) = (
-        world.world.next_service_id(),
-        world.service("shop_report").clone(),
-    );
+    let id = world.world.next_service_id();
+    let mut of = world.service("shop_report").clone();
     of.spec.task.resources.reservations.memory_bytes = 1 << 50;
     let spec = Box::new(muster_core::runs::single::detached(
         &world.world.state,
@@ -350,7 +347,8 @@ fn a_single_run_of_a_job_gets_the_newest_secret_and_no_reservations() {
 
 #[test]
 fn only_what_a_deployment_changes_needs_grants() {
-    let (agent, web) = ("shop_agent cap=NET_ADMIN", "shop_web port=8000 reads=/srv");
+    let agent = "shop_agent cap=NET_ADMIN";
+    let web = "shop_web port=8000 reads=/srv";
     let mut world = deployed(&[StackFile::new(&[agent, web])]);
     for (services, verdict) in [
         (&[agent, web, "shop_api"][..], "ok"),
@@ -381,7 +379,8 @@ fn a_service_stays_closed_while_a_failure_would_bring_its_mount_back() {
         "{denial}"
     );
     let web = world.service("shop_web");
-    let (id, version) = (web.id, web.version);
+    let id = web.id;
+    let version = web.version;
     let spec = Box::new(service("shop_web image=v2").spec);
     let update = Command::UpdateService { id, version, spec };
     assert_eq!(of_command(&world, &update, AccessRole::Deployer), Ok(()));
@@ -397,15 +396,14 @@ fn a_schedule_stays_closed_while_its_run_has_the_mount() {
     let mut world = world();
     let job = "shop_cron job=1 schedule=@yearly";
     world.create_by_hand(&format!("{job} reads=/srv volume=shop_spool"), true);
-    let (id, at) = (world.service("shop_cron").id, world.world.now);
+    let id = world.service("shop_cron").id;
+    let at = world.world.now;
     world
         .world
         .commit(RunCommand::Start { due: None, at }.of(id));
     world.run_for(Duration::from_secs(10));
-    let (version, spec) = (
-        world.service("shop_cron").version,
-        Box::new(service(job).spec),
-    );
+    let version = world.service("shop_cron").version;
+    let spec = Box::new(service(job).spec);
     world
         .world
         .commit(Command::UpdateService { id, version, spec });
@@ -450,7 +448,8 @@ fn a_short_name_or_host_name_stays_with_the_stack_that_had_it() {
 #[test]
 fn an_update_that_fits_on_no_node_fails_as_a_new_service_does() {
     let mut world = deployed(&[StackFile::new(&["web"])]);
-    let (running, began) = (world.running(), world.world.now);
+    let running = world.running();
+    let began = world.world.now;
     let typo = StackFile::new(&["web constraint=zone:typo"]);
     assert_eq!(world.deploy(&typo), RevisionStatus::RolledBack);
     let failure = world.latest().failure.as_deref().expect("a failure");

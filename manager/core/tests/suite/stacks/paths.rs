@@ -20,7 +20,8 @@ use crate::world::node_id;
 fn with_copies(copies: [Option<VolumeCopy>; 3]) -> StackWorld {
     let mut world = StackWorld::new();
     for (number, copy) in (1..).zip(copies) {
-        let (node, changes) = (node_id(number), vec![("/data".to_owned(), copy)]);
+        let node = node_id(number);
+        let changes = vec![("/data".to_owned(), copy)];
         world
             .world
             .commit(Command::Volumes(VolumeCommand::Report { node, changes }));
@@ -155,18 +156,15 @@ fn running_tasks_are_pinned_where_they_are() {
         ],
     );
     let tasks = |world: &StackWorld| {
-        Vec::from_iter(
-            world
-                .world
-                .state
-                .tasks()
-                .map(|task| (task.id, task.desired)),
-        )
+        world
+            .world
+            .state
+            .tasks()
+            .map(|task| (task.id, task.desired))
+            .collect::<Vec<_>>()
     };
-    let (before, nodes) = (
-        tasks(&world),
-        ["one", "two"].map(|name| world.node_of(name)),
-    );
+    let before = tasks(&world);
+    let nodes = ["one", "two"].map(|name| world.node_of(name));
     assert!(pins(&world).is_empty() && nodes[0] != nodes[1]);
     deploy(
         &mut world,
@@ -192,7 +190,10 @@ fn running_tasks_are_pinned_where_they_are() {
         .tasks_of_service(world.service("web").id)
         .filter(|task| task.is_active());
     assert_eq!(
-        std::collections::BTreeSet::from_iter(of_web.map(|task| task.node_id)).len(),
+        of_web
+            .map(|task| task.node_id)
+            .collect::<std::collections::BTreeSet<_>>()
+            .len(),
         3
     );
 }
@@ -243,7 +244,8 @@ fn other_files_on_a_node_that_was_down_at_the_first_start_are_a_conflict() {
         world.world.set_liveness(node_id(3), NodeState::Down);
         deploy(&mut world, &["db bind=/data"]);
         for (number, copy) in &reports {
-            let (node, changes) = (node_id(*number), vec![("/data".to_owned(), *copy)]);
+            let node = node_id(*number);
+            let changes = vec![("/data".to_owned(), *copy)];
             world
                 .world
                 .commit(Command::Volumes(VolumeCommand::Report { node, changes }));
@@ -271,7 +273,10 @@ fn replicas_that_have_read_a_path_on_several_nodes_stay_there() {
         .tasks_of_service(world.service("web").id)
         .filter(|task| task.is_active());
     assert_eq!(
-        std::collections::BTreeSet::from_iter(running.map(|task| task.node_id)).len(),
+        running
+            .map(|task| task.node_id)
+            .collect::<std::collections::BTreeSet<_>>()
+            .len(),
         3
     );
 }
@@ -319,7 +324,8 @@ fn a_path_that_no_task_has_used_follows_files_that_appear_later() {
     world.create_by_hand("db bind=/data image=absent restart=none", true);
     assert_eq!(pins(&world), ["/data n1"]);
     for (number, copy) in [(1, Empty), (3, Found(None))] {
-        let (node, changes) = (node_id(number), vec![("/data".to_owned(), Some(copy))]);
+        let node = node_id(number);
+        let changes = vec![("/data".to_owned(), Some(copy))];
         world
             .world
             .commit(Command::Volumes(VolumeCommand::Report { node, changes }));
@@ -353,7 +359,9 @@ fn a_service_that_no_pin_leads_to_the_newest_files_is_warned() {
     let said = |world: &StackWorld, line: &str| {
         let state = &world.world.state;
         let service = muster_core::volumes::drafted(state, &super::harness::service(line).spec);
-        String::from_iter(other_files::of(state, &service).map(|one| one.to_string()))
+        other_files::of(state, &service)
+            .map(|one| one.to_string())
+            .collect::<String>()
     };
     let mut world = with_copies([Some(Found(None)), Some(Empty), None]);
     assert_eq!(said(&world, "db bind=/data"), "");
@@ -368,10 +376,8 @@ fn a_service_that_no_pin_leads_to_the_newest_files_is_warned() {
         .expect("pinned")
         .marker();
     marker.generation = 0;
-    let (node, changes) = (
-        node_id(2),
-        vec![("/srv/data".to_owned(), Some(VolumeCopy::Superseded(marker)))],
-    );
+    let node = node_id(2);
+    let changes = vec![("/srv/data".to_owned(), Some(VolumeCopy::Superseded(marker)))];
     world
         .world
         .commit(Command::Volumes(VolumeCommand::Report { node, changes }));

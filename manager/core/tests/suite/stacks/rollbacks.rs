@@ -84,17 +84,16 @@ fn a_service_outside_the_stack_keeps_its_own_rollback_and_its_pause() {
     world.deploy(&file("v1", "1"));
     world.create_by_hand("foreign secret=key", false);
     world.deploy(&file("v1", "2"));
-    let (id, version) = (
-        world.service("foreign").id,
-        world.service("foreign").version,
-    );
+    let id = world.service("foreign").id;
+    let version = world.service("foreign").version;
     world.world.commit(Command::RollbackService { id, version });
     world.run_for(Duration::from_secs(30));
     world.deploy(&file("v2", "2"));
     assert_eq!(world.started, ["web.1 v2 2"]);
 
     world.update_by_hand("foreign", "image=doubtful");
-    let (version, steer) = (world.service("foreign").version, RolloutControl::Pause);
+    let version = world.service("foreign").version;
+    let steer = RolloutControl::Pause;
     world
         .world
         .commit(Command::SteerRollout { id, version, steer });

@@ -73,7 +73,8 @@ fn with_canary(analysis: Option<CanaryAnalysis>) -> StackWorld {
     world.create_by_hand("web replicas=2 route=a.test:80", false);
     edit(&mut world, "web", &["a.test:81"], |spec| {
         "next".clone_into(&mut spec.task.container.image);
-        (spec.update.canary, spec.update.analysis) = (1, analysis);
+        spec.update.canary = 1;
+        spec.update.analysis = analysis;
     });
     world.run_for(Duration::from_mins(6));
     world
@@ -131,7 +132,7 @@ fn old_tasks_keep_their_port_through_an_edit_and_a_rollback() {
     let mut world = with_canary(None);
     let (_, rule) = rules(&world, "a.test").remove(0);
     assert_eq!(
-        (rule.port, Vec::from_iter(rule.task_ports.into_values())),
+        (rule.port, rule.task_ports.into_values().collect::<Vec<_>>()),
         (81, vec![80])
     );
     edit(
@@ -216,11 +217,10 @@ fn labels_for_the_route_of_another_service_name_that_service() {
         });
     }
     let reasons = |world: &StackWorld| {
-        Vec::from_iter(
-            rules(world, "a.test")
-                .into_iter()
-                .map(|(_, rule)| rule.closed),
-        )
+        rules(world, "a.test")
+            .into_iter()
+            .map(|(_, rule)| rule.closed)
+            .collect::<Vec<_>>()
     };
     let taken_by = |name| Some(format!("service {name} has the same host and path"));
     assert_eq!(reasons(&world), [None, taken_by("a")]);

@@ -22,16 +22,17 @@ impl Control {
             if state.may_have_original() {
                 return Ok(());
             }
-            let (names, mut doubts) = (NodeNames::new(state), Vec::new());
-            let mut known = Vec::from_iter(
-                state
-                    .access()
-                    .tokens
-                    .values()
-                    .map(|token| token.name.clone()),
-            );
+            let names = NodeNames::new(state);
+            let mut doubts = Vec::new();
+            let mut known: Vec<_> = state
+                .access()
+                .tokens
+                .values()
+                .map(|token| token.name.clone())
+                .collect();
             for node in state.managers() {
-                let (name, id) = (names.of(node), node.id.to_string());
+                let name = names.of(node);
+                let id = node.id.to_string();
                 let is_away = self.handle.leases.state(node.id) != NodeState::Ready
                     || matches!(health.get(&node.id), Some(ManagerHealth::Unreachable));
                 let is_trusted = node.id == self.handle.config.node_id

@@ -30,10 +30,8 @@ impl Control {
         &self,
         request: Request<v1::RotateKeysRequest>,
     ) -> Result<v1::RotateKeysResponse, Status> {
-        let (context, has_token) = (
-            self.context(&request)?,
-            request.extensions().get::<AccessToken>().is_some(),
-        );
+        let context = self.context(&request)?;
+        let has_token = request.extensions().get::<AccessToken>().is_some();
         let request = request.into_inner();
         self.up_to_date().await?;
         if has_token
@@ -148,7 +146,8 @@ impl Control {
     }
 
     fn needs_local_root(&self, state: &State) -> bool {
-        let (settings, table) = (&state.access().settings, self.handle.route_table(state));
+        let settings = &state.access().settings;
+        let table = self.handle.route_table(state);
         let needs = certificates::needs(state.routing(), &table);
         let served = settings
             .host
@@ -178,7 +177,9 @@ impl Control {
             let all = self
                 .user_credentials(state, |_| true)
                 .filter_map(|one| key.fingerprint(one.key, &one.content));
-            let new = Vec::from_iter(all.filter(|one| !state.keys().exposed_secrets.contains(one)));
+            let new: Vec<_> = all
+                .filter(|one| !state.keys().exposed_secrets.contains(one))
+                .collect();
             if !new.is_empty() {
                 return Ok(Some(KeyCommand::NoteSecrets(new).into()));
             }
@@ -208,10 +209,8 @@ impl Control {
         state: &State,
         is_wanted: fn(ExposedKind) -> bool,
     ) -> Vec<(ExposedKind, String)> {
-        let (known, mut all) = (
-            state.keys(),
-            keys::exposed(state, self.handle.platform.clock.now()),
-        );
+        let known = state.keys();
+        let mut all = keys::exposed(state, self.handle.platform.clock.now());
         let returned = self.user_credentials(state, is_wanted).filter(|one| {
             one.key == known.current() && self.is_exposed_content(state, &one.content)
         });
@@ -242,7 +241,8 @@ impl Control {
     }
 
     fn rotation(&self, state: &State) -> v1::RotateKeysResponse {
-        let (names, is_rotating) = (NodeNames::new(state), state.keys().rotation.is_some());
+        let names = NodeNames::new(state);
+        let is_rotating = state.keys().rotation.is_some();
         let exposed = if is_rotating {
             Vec::new()
         } else {

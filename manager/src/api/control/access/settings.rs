@@ -22,8 +22,14 @@ const SUBNETS_MAX: usize = 100;
 
 pub(super) fn show(settings: &AccessSettings, role: AccessRole) -> v1::AccessSettings {
     fn joined(items: impl IntoIterator<Item = impl ToString>) -> Option<String> {
-        Some(Vec::from_iter(items.into_iter().map(|one| one.to_string())).join(","))
-            .filter(|list| !list.is_empty())
+        Some(
+            items
+                .into_iter()
+                .map(|one| one.to_string())
+                .collect::<Vec<_>>()
+                .join(","),
+        )
+        .filter(|list| !list.is_empty())
     }
     v1::AccessSettings {
         port: settings.port.map(Into::into),
@@ -113,10 +119,8 @@ impl Control {
             .map(|list| list.split_terminator(',').map(str::parse).collect())
             .transpose()
             .map_err(invalid)?;
-        let (port, preflight) = (
-            port.map(u16::try_from).transpose().map_err(invalid)?,
-            &*self.handle.config.preflight,
-        );
+        let port = port.map(u16::try_from).transpose().map_err(invalid)?;
+        let preflight = &*self.handle.config.preflight;
         if let Some(port) = port.filter(|new| *new != 0 && port != state.access().settings.port)
             && preflight
                 .check_ingress_port(Protocol::Tcp, port, None)

@@ -93,7 +93,8 @@ impl Control {
         &self,
         request: v1::MuteWebhookRequest,
     ) -> Result<AccessCommand, Status> {
-        let (name, duration) = (request.name, Duration::from_millis(request.duration_ms));
+        let name = request.name;
+        let duration = Duration::from_millis(request.duration_ms);
         reject_if(
             duration > MUTE_MAX,
             "a webhook is muted for up to 30d; choose a shorter time, or remove it",

@@ -69,10 +69,8 @@ impl ImageService {
         image: &ClusterImage,
         node: NodeId,
     ) -> Result<v1::BlobStatus, Status> {
-        let (blobs, down): (BTreeSet<_>, _) = (
-            image.blobs().collect(),
-            self.control.handle.leases.down_now(),
-        );
+        let blobs: BTreeSet<_> = image.blobs().collect();
+        let down = self.control.handle.leases.down_now();
         let related = state
             .images()
             .iter()
@@ -114,10 +112,8 @@ impl ImageService {
         state: &State,
         image: &ClusterImage,
     ) -> Result<v1::BeginPushResponse, Status> {
-        let (mut best, mut most) = (
-            Err(Status::unavailable("no node is up; see `muster status`")),
-            0,
-        );
+        let mut best = Err(Status::unavailable("no node is up; see `muster status`"));
+        let mut most = 0;
         for node in self.candidates(state, image) {
             match self.copy(state, image, node).await {
                 Ok(status) if status.free_bytes >= most => {
@@ -138,7 +134,8 @@ impl ImageService {
     }
 
     pub(super) async fn replicate(&self, state: &State, image: &ClusterImage) -> ImageCopies {
-        let (mut candidates, mut copies) = (self.candidates(state, image), ImageCopies::default());
+        let mut candidates = self.candidates(state, image);
+        let mut copies = ImageCopies::default();
         loop {
             let nodes: Vec<_> = candidates
                 .by_ref()
@@ -147,9 +144,12 @@ impl ImageService {
             if nodes.is_empty() {
                 return copies;
             }
-            let results = join_all(Vec::from_iter(
-                nodes.iter().map(|node| self.copy(state, image, *node)),
-            ))
+            let results = join_all(
+                nodes
+                    .iter()
+                    .map(|node| self.copy(state, image, *node))
+                    .collect::<Vec<_>>(),
+            )
             .await;
             for (node, result) in nodes.into_iter().zip(results) {
                 match result {
@@ -166,7 +166,8 @@ impl ImageService {
 
     /// The leader's loop.
     pub async fn keep_copies(&self) -> Infallible {
-        let (handle, mut last) = (&self.control.handle, None::<(BTreeSet<NodeId>, Instant)>);
+        let handle = &self.control.handle;
+        let mut last = None::<(BTreeSet<NodeId>, Instant)>;
         loop {
             sleep(CHECK_INTERVAL).await;
             if handle.replica.leading().is_none() || !handle.replica.read(State::uses_runs) {
@@ -203,7 +204,7 @@ impl ImageService {
         let lost = images::needed(state)
             .into_iter()
             .filter(|image| lost.contains(image.digest.as_str()));
-        let images = Vec::from_iter(lost.map(|image| show(state, image)));
+        let images: Vec<_> = lost.map(|image| show(state, image)).collect();
         for store in state
             .operations()
             .stores
@@ -240,7 +241,8 @@ impl ImageService {
     async fn repair(&self, up: &BTreeSet<NodeId>) -> Result<Duration, Status> {
         let mut delay = PASS_INTERVAL;
         self.expire().await?;
-        let (handle, state) = (&self.control.handle, self.control.handle.state().await?);
+        let handle = &self.control.handle;
+        let state = self.control.handle.state().await?;
         let mut lost = BTreeSet::new();
         for image in state.images().iter().rev() {
             let copies = self.replicate(&state, image).await;

@@ -66,10 +66,8 @@ impl ImageService {
         &self,
         request: Request<v1::RemoveClusterImagesRequest>,
     ) -> Result<v1::RemoveClusterImagesResponse, Status> {
-        let (context, before) = (
-            self.control.context(&request)?,
-            self.control.handle.state().await?,
-        );
+        let context = self.control.context(&request)?;
+        let before = self.control.handle.state().await?;
         let request = request.into_inner();
         let scope = match request.unused() {
             Unused::None => None,
@@ -109,7 +107,7 @@ impl ImageService {
             return;
         };
         let unneeded = &blobs(before) - &blobs(&state);
-        let removed = Vec::from_iter((&unneeded - &pushes.blobs()).into_iter().cloned());
+        let removed: Vec<_> = (&unneeded - &pushes.blobs()).into_iter().cloned().collect();
         // A backup of the state copies images out of the engines, and those may have the same layers.
         let is_backing_up = state
             .operations()
@@ -156,10 +154,8 @@ impl ImageService {
     /// Notes the images that have become unused, and removes those that have long been.
     pub(super) async fn expire(&self) -> Result<(), Status> {
         let handle = &self.control.handle;
-        let (state, scope) = (
-            handle.state().await?,
-            PruneScope::Expired(handle.platform.clock.now()),
-        );
+        let state = handle.state().await?;
+        let scope = PruneScope::Expired(handle.platform.clock.now());
         if state.uses_provenance() && unused::pruned(&state, scope) != state.images() {
             let proposed = handle
                 .replica

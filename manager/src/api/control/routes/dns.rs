@@ -95,10 +95,8 @@ fn changed_spec(
     spec.ttl = request.ttl_seconds.map_or(spec.ttl, Duration::from_secs);
     spec.skips_check = request.skips_check.unwrap_or(spec.skips_check);
     if !(provider.ttl_min()..=TTL_MAX).contains(&spec.ttl) {
-        let ([min, max], provider) = (
-            [provider.ttl_min(), TTL_MAX].map(show::duration),
-            provider.as_str(),
-        );
+        let [min, max] = [provider.ttl_min(), TTL_MAX].map(show::duration);
+        let provider = provider.as_str();
         return Err(Status::invalid_argument(format!(
             "{provider} takes no such TTL; choose one from {min} to {max}"
         )));
@@ -126,10 +124,8 @@ impl Control {
         wire: v1::DnsZone,
     ) -> RpcResult<v1::RoutingChanged> {
         let zone = read_zone(&*self.handle.state().await?, wire)?;
-        let (command, replica) = (
-            RoutingCommand::from(DnsCommand::PutZone(zone.clone())),
-            &self.handle.replica,
-        );
+        let command = RoutingCommand::from(DnsCommand::PutZone(zone.clone()));
+        let replica = &self.handle.replica;
         replica
             .readable_by_all(&command.clone().into())
             .map_err(|error| status::unproposed(&error))?;
@@ -157,15 +153,17 @@ impl Control {
         context: RequestContext,
         name: &str,
     ) -> RpcResult<v1::RoutingChanged> {
-        let (name, state) = (read_name(name)?, self.handle.state().await?);
-        let (known, table) = (&state.routing().dns, self.handle.route_table(&state));
+        let name = read_name(name)?;
+        let state = self.handle.state().await?;
+        let known = &state.routing().dns;
+        let table = self.handle.route_table(&state);
         let left = known
             .challenges
             .iter()
             .filter(|(record, _)| record.zone == name);
-        let mut warnings = Vec::from_iter(
-            left.map(|(record, _)| format!("the TXT record {} stays; remove it", record.name)),
-        );
+        let mut warnings: Vec<_> = left
+            .map(|(record, _)| format!("the TXT record {} stays; remove it", record.name))
+            .collect();
         let mut needs = muster_core::routing::certificates::needs(state.routing(), &table);
         needs.retain(|host, need| {
             need.is_ordered_by_dns() && known.zone_of(host).is_none_or(|zone| zone.name == name)
@@ -196,7 +194,8 @@ impl Control {
         context: RequestContext,
         request: v1::AddAddressRequest,
     ) -> RpcResult<v1::RoutingChanged> {
-        let (name, state) = (read_name(&request.name)?, self.handle.state().await?);
+        let name = read_name(&request.name)?;
+        let state = self.handle.state().await?;
         let client = open_zone_of(&self.handle.replica, &self.handle.route_tables, &name)
             .await
             .map_err(failed)?;
@@ -222,12 +221,11 @@ impl Control {
         }
         former_owners.remove(&dns::owner_value(&state));
         if !request.adopt {
-            let values = Vec::from_iter(
-                adopted
-                    .iter()
-                    .map(ToString::to_string)
-                    .chain(former_owners.iter().cloned()),
-            );
+            let values: Vec<_> = adopted
+                .iter()
+                .map(ToString::to_string)
+                .chain(former_owners.iter().cloned())
+                .collect();
             if known.is_none() && !values.is_empty() {
                 let values = dns::listed(values);
                 return Err(failed(format!(
@@ -273,10 +271,10 @@ impl Control {
         } else {
             "node that meets the constraints"
         };
-        let mut warnings = match BTreeSet::from_iter(
-            dns::candidates(state, spec).map(|(_, node)| node.id),
-        )
-        .len()
+        let mut warnings = match dns::candidates(state, spec)
+            .map(|(_, node)| node.id)
+            .collect::<BTreeSet<_>>()
+            .len()
         {
             0 => return Err(failed(format!("no {node} has a public address; {ADVICE}"))),
             1 => vec![format!(
@@ -304,7 +302,8 @@ impl Control {
         context: RequestContext,
         name: &str,
     ) -> RpcResult<v1::RoutingChanged> {
-        let (name, state) = (read_name(name)?, self.handle.state().await?);
+        let name = read_name(name)?;
+        let state = self.handle.state().await?;
         let mut response = self
             .change_routing(
                 context,
@@ -313,7 +312,8 @@ impl Control {
             )
             .await?;
         if dns::active(&state).any(|(other, _)| *other == name) {
-            let (owner_name, own) = (dns::owner_name(&name), dns::owner_value(&state));
+            let owner_name = dns::owner_name(&name);
+            let own = dns::owner_value(&state);
             let is_unmarked =
                 match open_zone_of(&self.handle.replica, &self.handle.route_tables, &name).await {
                     Ok(client) => client.remove_text(&owner_name, &own).await.is_ok(),

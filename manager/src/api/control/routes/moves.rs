@@ -60,7 +60,8 @@ pub(super) fn admit(
         )));
     }
     with.endpoint.routes.push(route);
-    let (updates, mut change) = ([(from, without), (to, with)], Change::default());
+    let updates = [(from, without), (to, with)];
+    let mut change = Change::default();
     for (service, spec) in &updates {
         validate::service_spec(spec, v1::ServiceSpec::from(spec).encoded_len()).map_err(
             |error| Status::failed_precondition(format!("service {}: {error}", spec.name)),

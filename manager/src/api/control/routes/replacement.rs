@@ -47,11 +47,10 @@ pub(super) fn flaw(
         CertificateIssuer::Own => {}
     }
     let chain = certificates_in(&certificate.chain).ok()?;
-    let parsed = Vec::from_iter(
-        chain
-            .iter()
-            .filter_map(|der| Some(x509_parser::parse_x509_certificate(der).ok()?.1)),
-    );
+    let parsed: Vec<_> = chain
+        .iter()
+        .filter_map(|der| Some(x509_parser::parse_x509_certificate(der).ok()?.1))
+        .collect();
     let leaf = parsed.first()?;
     let verified = ServerChain {
         leaf: &chain[0],
@@ -99,15 +98,17 @@ pub(super) fn harmed_hosts(
     let mut known = std::collections::BTreeMap::new();
     let [old, new] = [before, after].map(|routing| {
         let needs = certificates::needs(routing, table).into_iter();
-        Vec::from_iter(needs.map(|(host, need)| {
-            let served = need.served_at(now);
-            let flaw = served.map_or(Some(ChainFlaw::Unusable), |one| {
-                *known
-                    .entry(&one.chain)
-                    .or_insert_with(|| flaw(one, roots, now))
-            });
-            (host, flaw)
-        }))
+        needs
+            .map(|(host, need)| {
+                let served = need.served_at(now);
+                let flaw = served.map_or(Some(ChainFlaw::Unusable), |one| {
+                    *known
+                        .entry(&one.chain)
+                        .or_insert_with(|| flaw(one, roots, now))
+                });
+                (host, flaw)
+            })
+            .collect::<Vec<_>>()
     });
     let harmed = old.into_iter().zip(new).filter(|(old, new)| old.1 < new.1);
     harmed.map(|((host, _), _)| host.to_owned()).collect()

@@ -39,7 +39,7 @@ pub(super) fn to_wire(settings: &RoutingSettings) -> v1::RoutingSettings {
         proxy_protocol: Some(proxy.proxy_protocol),
         access_log: Some(proxy.access_log),
         traefik_labels: Some(traefik_labels),
-        traefik_entry_points: Some(Vec::from_iter(entry_points).join(",")),
+        traefik_entry_points: Some(entry_points.into_iter().collect::<Vec<_>>().join(",")),
         acme_email: Some(acme.email),
         acme_directory: Some(acme.directory),
         acme_roots: Some(acme.roots),

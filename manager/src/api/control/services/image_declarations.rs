@@ -25,7 +25,8 @@ impl Control {
         let needs_check = needs.health_check
             && container.health == HealthPolicy::FromImage
             && container.checks.ready.is_none();
-        let (image, is_pinned) = (&container.image, container.pin.is_some());
+        let image = &container.image;
+        let is_pinned = container.pin.is_some();
         let with_same_image = before.filter(|before| {
             let old = &before.task.container;
             (&old.image, &old.pin) == (image, &container.pin)
@@ -125,7 +126,7 @@ fn keep_volumes(
     let mounts = before
         .iter()
         .flat_map(|before| &before.task.container.mounts);
-    let kept = Vec::from_iter(mounts.filter(|mount| spec.keeps(mount)));
+    let kept: Vec<_> = mounts.filter(|mount| spec.keeps(mount)).collect();
     let is_certain = declared.is_some() && spec.task.container.pin.is_some();
     let mut targets = declared.unwrap_or_default().volumes;
     if !is_certain {

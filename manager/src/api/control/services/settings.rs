@@ -12,7 +12,8 @@ pub(super) fn complete(
     spec: &mut ServiceSpec,
     current: Option<&Service>,
 ) -> Vec<String> {
-    let (mut warnings, name) = (Vec::new(), spec.name.clone());
+    let mut warnings = Vec::new();
+    let name = spec.name.clone();
     // A service that swarm-cronjob starts already stays as it is.
     if current.is_none_or(|service| service.schedule().is_some())
         && state.log_format() >= muster_core::formats::RUNS

@@ -221,7 +221,7 @@ impl Control {
             (
                 resolve,
                 kept,
-                Vec::from_iter(dropped.into_iter().chain(warning)),
+                dropped.into_iter().chain(warning).collect::<Vec<_>>(),
             )
         });
         let platforms = &mut service.spec.task.placement.platforms;
@@ -307,7 +307,7 @@ fn for_pushed_image(
 
 /// Returns what the image's name would stand for after a push of these variants.
 fn built_image(variants: Vec<v1::ImageVariant>) -> Option<Resolution> {
-    let mut variants = Vec::from_iter(variants.into_iter().map(ImageVariant::from));
+    let mut variants: Vec<_> = variants.into_iter().map(ImageVariant::from).collect();
     variants.sort_by(|one, other| one.platform.cmp(&other.platform));
     (!variants.is_empty()).then(|| Resolution {
         platforms: variants.iter().map(|one| one.platform.clone()).collect(),

@@ -28,10 +28,8 @@ impl Control {
             ReleasePart::Content(..) | ReleasePart::File(_) | ReleasePart::Network(_) => None,
         });
         let needed = levels.max().unwrap_or_default();
-        let (known, down) = (
-            self.handle.sessions.settings(),
-            self.handle.leases.down_now(),
-        );
+        let known = self.handle.sessions.settings();
+        let down = self.handle.leases.down_now();
         let is_behind = |node: &Node| {
             !down.contains(&node.id)
                 && known.get(&node.id).is_some_and(|level| *level >= needed)

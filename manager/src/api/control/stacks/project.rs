@@ -35,7 +35,7 @@ impl Control {
             volumes,
             sources,
         } = request;
-        let mut missing = BTreeSet::from_iter(volumes.clone());
+        let mut missing: BTreeSet<_> = volumes.clone().into_iter().collect();
         self.handle.replica.read(|state| {
             let known = state.volumes();
             missing.retain(|name| known.get(name).is_none() && known.copies(name).next().is_none());

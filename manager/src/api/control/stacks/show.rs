@@ -230,11 +230,9 @@ fn step(state: &State, down: &Down, step: &DeploymentStep) -> v1::StackStep {
                     && !rollout.failures.is_empty()
                     && step_state == WireState::Running
         };
-        (shown.slots, shown.ready, shown.is_job) = (
-            count(summary.slots),
-            count(summary.ready),
-            service.run.is_some(),
-        );
+        shown.slots = count(summary.slots);
+        shown.ready = count(summary.ready);
+        shown.is_job = service.run.is_some();
         shown.complete = count(summary.complete);
         shown.is_scheduled = service.schedule().is_some();
         shown.before_update_id = runs::present_hook(state, service)

@@ -47,10 +47,11 @@ impl Control {
                 .replica
                 .read(|state| super::labels::check(state, spec, current))?;
         }
-        let (mounts, mut warnings) = (
-            &spec.task.container.mounts,
-            Vec::from_iter(unused_scope(spec).into_iter().chain(unused_sharing(spec))),
-        );
+        let mounts = &spec.task.container.mounts;
+        let mut warnings: Vec<_> = unused_scope(spec)
+            .into_iter()
+            .chain(unused_sharing(spec))
+            .collect();
         if mounts.iter().all(|mount| spec.pinning(mount).is_none()) {
             return Ok(warnings);
         }
@@ -136,7 +137,11 @@ impl Control {
             adopted.map_err(|error| crate::status::unproposed(&error))?;
         }
         let now = tokio::time::Instant::now();
-        let storages = replica.read(|state| Vec::from_iter(host_storage::to_pin(state, service)));
+        let storages = replica.read(|state| {
+            host_storage::to_pin(state, service)
+                .into_iter()
+                .collect::<Vec<_>>()
+        });
         for session in self.handle.sessions.volumes().into_values().flatten() {
             let admitted = storages
                 .iter()

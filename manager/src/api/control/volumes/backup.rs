@@ -181,7 +181,9 @@ pub(super) fn command_service(
     }
     let writers = mounts
         .filter(|(service, mounted)| mounted.mount.is_exclusive() && !service.spec.mode.is_job());
-    let mut writers = Vec::from_iter(writers.map(|(service, _)| service.spec.name.as_str()));
+    let mut writers: Vec<_> = writers
+        .map(|(service, _)| service.spec.name.as_str())
+        .collect();
     writers.sort_unstable();
     writers.dedup();
     if writers.len() <= 1 {

@@ -26,7 +26,9 @@ pub(super) fn check(
 ) -> Result<(), Status> {
     let settings = |spec: &ServiceSpec| {
         let labels = spec.labels.clone().into_iter();
-        Vec::from_iter(labels.filter(|(key, _)| key.starts_with(backup::LABEL_PREFIX)))
+        labels
+            .filter(|(key, _)| key.starts_with(backup::LABEL_PREFIX))
+            .collect::<Vec<_>>()
     };
     let is_known = |error: &String| {
         current.is_some_and(|current| {
@@ -85,7 +87,8 @@ fn label_error(state: &State, spec: &ServiceSpec) -> Option<String> {
 /// Returns why the service may not set the volume's backups. The services of one stack get their
 /// settings from one file, and differ only during a deployment.
 fn conflict(state: &State, setting: &LabelledPolicy<'_>) -> Option<String> {
-    let (name, spec) = (&setting.volume, &setting.service.spec);
+    let name = &setting.volume;
+    let spec = &setting.service.spec;
     let stack = owner(&spec.labels);
     let of_volume = state
         .volumes()

@@ -32,11 +32,9 @@ pub(super) fn volumes(
     names: &[String],
     now: Timestamp,
 ) -> Vec<v1::Volume> {
-    let (known, users, node_names) = (
-        state.volumes(),
-        volumes::users(state),
-        NodeNames::new(state),
-    );
+    let known = state.volumes();
+    let users = volumes::users(state);
+    let node_names = NodeNames::new(state);
     let waiting = volumes::unreported::waiting(state);
     let mut listed: BTreeSet<&str> = names.iter().map(String::as_str).collect();
     if names.is_empty() {
@@ -92,10 +90,11 @@ pub(super) fn add_details(
                 continue;
             };
             if let Some(details) = session.latest().details.get(&volume.name) {
-                (copy.size_bytes, copy.modified_at) = (details.size_bytes, details.modified_at);
+                copy.size_bytes = details.size_bytes;
+                copy.modified_at = details.modified_at;
                 copy.successor.clone_from(&details.successor);
-                (copy.path, copy.former_paths) =
-                    (details.path.clone(), details.former_paths.clone());
+                copy.path = details.path.clone();
+                copy.former_paths = details.former_paths.clone();
             }
         }
     }
@@ -151,17 +150,16 @@ impl Listing<'_> {
             ..v1::Volume::default()
         };
         if let Some(volume) = pinned {
-            (shown.id, shown.generation, shown.created_at) = (
-                volume.id.to_string(),
-                volume.generation,
-                volume.created_at.millis(),
-            );
+            shown.id = volume.id.to_string();
+            shown.generation = volume.generation;
+            shown.created_at = volume.created_at.millis();
             shown.labels.clone_from(&volume.labels);
             shown
                 .host_path
                 .extend(volume.storage.iter().map(|storage| storage.path()));
             if let Some(node) = volumes::node_of(self.state, volume) {
-                (shown.node_id, shown.node_name) = (node.to_string(), self.node_name(volume, node));
+                shown.node_id = node.to_string();
+                shown.node_name = self.node_name(volume, node);
             }
         }
         Some(shown)

@@ -61,10 +61,8 @@ impl Control {
             .replica
             .read(|state| state.nodes().map(|node| node.id).collect());
         futures_util::future::join_all(nodes.into_iter().map(|node| self.known_state(node))).await;
-        let (liveness, now) = (
-            self.handle.leases.liveness(),
-            self.handle.platform.clock.now(),
-        );
+        let liveness = self.handle.leases.liveness();
+        let now = self.handle.platform.clock.now();
         let inspect = |state: &State| {
             let spec = spec(ClusterView {
                 state,
@@ -148,10 +146,8 @@ impl Control {
     }
 
     pub(super) fn show_operation(&self, id: OperationId) -> Result<v1::VolumeOperation, Status> {
-        let (liveness, now) = (
-            &self.handle.leases.liveness(),
-            self.handle.platform.clock.now(),
-        );
+        let liveness = &self.handle.leases.liveness();
+        let now = self.handle.platform.clock.now();
         let shown = self.handle.replica.read(|state| {
             Some(show(
                 state,
@@ -173,7 +169,8 @@ impl Control {
 
 /// Returns the name of a pinned volume whose node is not down.
 pub(super) fn readable(view: ClusterView<'_>, wanted: String) -> Result<String, Status> {
-    let (state, name) = (view.state, volume_name(view.state, wanted));
+    let state = view.state;
+    let name = volume_name(view.state, wanted);
     check_exists(state, &name)?;
     check_local(state, &name)?;
     let volume = state

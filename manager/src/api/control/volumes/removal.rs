@@ -54,10 +54,8 @@ impl Control {
         } else {
             confirm_current(&self.handle.replica, &self.handle.sessions, name).await
         };
-        let (sessions, down) = (
-            self.handle.sessions.volumes(),
-            self.handle.leases.down_now(),
-        );
+        let sessions = self.handle.sessions.volumes();
+        let down = self.handle.leases.down_now();
         let Repetition::New(targets) =
             self.inspect(context.first(), |state| targets(state, &down, &request))?
         else {
@@ -70,7 +68,8 @@ impl Control {
                  `muster volume ls` shows no problem, or add --force to remove it all the same"
             ))
         })?;
-        let (mut reachable, mut warnings) = (Vec::new(), Vec::new());
+        let mut reachable = Vec::new();
+        let mut warnings = Vec::new();
         let (storage, own) = self.handle.replica.read(|state| {
             let own = state.volumes().get(name).and_then(|volume| volume.node);
             (volumes::host_storage::of(state, name), own)
@@ -172,7 +171,8 @@ fn targets(
     down: &BTreeSet<NodeId>,
     request: &v1::DeleteVolumeRequest,
 ) -> Result<Vec<RemovalTarget>, Status> {
-    let (name, known) = (&request.name, state.volumes());
+    let name = &request.name;
+    let known = state.volumes();
     super::check_idle(state, name)?;
     // Former data outlives its volume.
     if request.former_id.is_empty() {
@@ -185,7 +185,8 @@ fn targets(
     let nodes: BTreeSet<NodeId> = match chosen_node(state, &request.node)? {
         Some(node) if request.only_former => [node].into(),
         Some(node) => {
-            let (node_name, copy) = (volumes::node_name(state, node), known.copy(name, node));
+            let node_name = volumes::node_name(state, node);
+            let copy = known.copy(name, node);
             if copy.is_none() {
                 return Err(Status::not_found(format!(
                     "node {node_name} has no volume {name}; \

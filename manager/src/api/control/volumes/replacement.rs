@@ -69,10 +69,12 @@ impl Control {
         self.refresh(name).await?;
         let down = self.handle.leases.down_now();
         let sessions = self.handle.sessions.volumes().into_values().flatten();
-        let foreign_writers = BTreeMap::from_iter(sessions.filter_map(|session| {
-            let writer = session.latest().any_foreign_writers.get(name)?.clone();
-            Some((session.node, writer))
-        }));
+        let foreign_writers: BTreeMap<_, _> = sessions
+            .filter_map(|session| {
+                let writer = session.latest().any_foreign_writers.get(name)?.clone();
+                Some((session.node, writer))
+            })
+            .collect();
         let inspect = |state: &State| {
             let users = volumes::users(state)
                 .remove(name.as_str())
@@ -91,7 +93,8 @@ impl Control {
         let mut response = v1::ReplaceVolumeResponse::default();
         let mut chosen = None;
         if let Repetition::New((node, warnings)) = self.inspect(context.first(), inspect)? {
-            (chosen, response.warnings) = (node, warnings);
+            chosen = node;
+            response.warnings = warnings;
             if let Some(content) = content {
                 let replace = VolumeCommand::Replace {
                     id: context.volume(),
@@ -113,7 +116,8 @@ impl Control {
             let volume = state.volumes().get(name);
             response.generation = volume.map_or(0, |volume| volume.generation);
             if let Some(node) = chosen.or(volume.and_then(|volume| volume.node)) {
-                (response.node_id, response.node_name) = (node.to_string(), node_name(state, node));
+                response.node_id = node.to_string();
+                response.node_name = node_name(state, node);
             }
         });
         Ok(response)
@@ -123,7 +127,8 @@ impl Control {
 impl Replacement<'_> {
     /// Returns the node of the next generation. `None` leaves the choice to the first task.
     fn check(&self) -> Result<Option<NodeId>, Status> {
-        let (state, name) = (self.state, self.name);
+        let state = self.state;
+        let name = self.name;
         super::check_idle(state, name)?;
         check_local(state, name)?;
         let named = chosen_node(state, &self.request.node)?;
@@ -162,7 +167,8 @@ impl Replacement<'_> {
 
     /// No first task may choose the node of host storage, because any node may have other files there.
     fn node_for_reset(&self, named: Option<NodeId>) -> Result<Option<NodeId>, Status> {
-        let (state, name) = (self.state, self.name);
+        let state = self.state;
+        let name = self.name;
         let Some(storage) = volumes::host_storage::of(state, name) else {
             return Ok(named);
         };
@@ -207,7 +213,9 @@ impl Replacement<'_> {
     }
 
     fn copy_to_adopt(&self, named: Option<NodeId>) -> Result<NodeId, Status> {
-        let (state, name, holders) = (self.state, self.name, self.holders());
+        let state = self.state;
+        let name = self.name;
+        let holders = self.holders();
         check_exists(state, name)?;
         let running = self
             .users
@@ -230,13 +238,13 @@ impl Replacement<'_> {
             return Err(Status::failed_precondition(obstacle.describe(name)));
         }
         let listed = || {
-            Vec::from_iter(
-                holders
-                    .iter()
-                    .map(|node| node_name(state, *node))
-                    .collect::<BTreeSet<_>>(),
-            )
-            .join(", ")
+            holders
+                .iter()
+                .map(|node| node_name(state, *node))
+                .collect::<BTreeSet<_>>()
+                .into_iter()
+                .collect::<Vec<_>>()
+                .join(", ")
         };
         match named.or(present).or_else(|| only(holders.clone())) {
             Some(node) if holders.contains(&node) => Ok(node),
@@ -259,8 +267,10 @@ impl Replacement<'_> {
     }
 
     fn node_for_upload(&self, named: Option<NodeId>) -> Result<NodeId, Status> {
-        let (state, name, known, holders) =
-            (self.state, self.name, self.state.volumes(), self.holders());
+        let state = self.state;
+        let name = self.name;
+        let known = self.state.volumes();
+        let holders = self.holders();
         self.check_stopped()?;
         let has_data = match known.get(name) {
             Some(volume) => {
@@ -310,7 +320,8 @@ impl Replacement<'_> {
 
     /// Tasks on a node that is down do not count. They are stopped when it returns.
     fn check_stopped(&self) -> Result<(), Status> {
-        let (name, own) = (self.name, self.own_node());
+        let name = self.name;
+        let own = self.own_node();
         let mut running = self.users.tasks.iter().filter(|task| {
             let is_pinned = || {
                 volumes::of_task(self.state, task)
@@ -381,7 +392,8 @@ impl Replacement<'_> {
 
     /// Rejects a node on which a service that needs the volume may not run.
     fn check_constraints(&self, node: NodeId) -> Result<(), Status> {
-        let (state, name) = (self.state, self.name);
+        let state = self.state;
+        let name = self.name;
         if let Some(host) = state.node(node)
             && let Some(service) = volumes::constrained::excluding(state, name, &self.users, host)
         {

@@ -60,7 +60,9 @@ impl Control {
             let key = found.secrets.clone().unwrap_or_default().key;
             backup_stores::seal(&self.handle.config.cluster_key, &key).map_err(Status::internal)
         };
-        let (key, mut volumes, mut others) = (seal(&found)?, vec![name.clone()], Vec::new());
+        let key = seal(&found)?;
+        let mut volumes = vec![name.clone()];
+        let mut others = Vec::new();
         for (other, found, own) in listing
             .companions(backup)
             .filter(|(_, _, own)| own.is_some())
@@ -134,7 +136,8 @@ fn choose<'a>(
     is_in_place: bool,
     is_grouped: bool,
 ) -> Result<(&'a v1::StoredBackup, Vec<String>), Status> {
-    let (name, backups) = (&listing.volumes[0], &listing.found.backups);
+    let name = &listing.volumes[0];
+    let backups = &listing.found.backups;
     let (backup, warnings) = if id.is_empty() {
         listing.latest(state, is_in_place)?
     } else {

@@ -33,8 +33,12 @@ impl Control {
             )));
         }
         let replica = &self.handle.replica;
-        let names = replica
-            .read(|state| Vec::from_iter(names.into_iter().map(|name| volume_name(state, name))));
+        let names = replica.read(|state| {
+            names
+                .into_iter()
+                .map(|name| volume_name(state, name))
+                .collect::<Vec<_>>()
+        });
         let changes = replica.read(|state| {
             let present = backup_settings::all(state);
             let change = |name: &String| {

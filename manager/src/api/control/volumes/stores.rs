@@ -77,7 +77,8 @@ impl Control {
         context: RequestContext,
         request: v1::PutBackupStoreRequest,
     ) -> Result<v1::PutBackupStoreResponse, Status> {
-        let (is_update, replaces_original) = (request.is_update, request.replaces_original);
+        let is_update = request.is_update;
+        let replaces_original = request.replaces_original;
         let mut warnings = Vec::new();
         if let Repetition::New(mut store) = self.inspect(context.first(), |state| {
             self.requested_store(state, request)
@@ -109,7 +110,8 @@ impl Control {
             } else {
                 self.find_keys(&mut store).await?
             };
-            let (is_empty, states) = (found.is_none(), found.unwrap_or_default());
+            let is_empty = found.is_none();
+            let states = found.unwrap_or_default();
             self.handle.replica.read(|state| {
                 check_unique(state, &store, |other| {
                     other.key_directory == store.key_directory
@@ -289,10 +291,8 @@ impl Control {
             .handle
             .replica
             .read(|state| volume_name(state, request.name));
-        let (store, volumes) = (
-            self.store_of(&name, &request.store)?,
-            std::slice::from_ref(&name),
-        );
+        let store = self.store_of(&name, &request.store)?;
+        let volumes = std::slice::from_ref(&name);
         let listed = self.list_backups_in(&store, volumes, "").await?;
         let mut response = self.former_backups(&store, &name).await;
         if listed.backups.is_empty()
@@ -357,7 +357,8 @@ impl Control {
         action: Action,
         backup_id: &str,
     ) -> Result<v1::VolumeJobStatus, Status> {
-        let (config, volume) = (&self.handle.config, volumes.first());
+        let config = &self.handle.config;
+        let volume = volumes.first();
         let job_of = |volume: Option<&String>| {
             let repository = self.handle.replica.read(|state| {
                 backup_stores::repository(
@@ -517,7 +518,8 @@ pub(super) fn chosen<'a>(
     subject: &BackupSubject,
     named: &str,
 ) -> Result<&'a BackupStore, Status> {
-    let (operations, stores) = (state.operations(), &state.operations().stores);
+    let operations = state.operations();
+    let stores = &state.operations().stores;
     let name = Some(named.to_owned())
         .filter(|name| !name.is_empty())
         .or_else(|| Some(backups::policies(state).remove(subject)?.0.store))

@@ -30,7 +30,8 @@ impl Control {
             .map(VerificationPolicy::parse_command);
         let command = command.transpose().map_err(Status::invalid_argument)?;
         self.begin_operation(context, |view| {
-            let (state, name) = (view.state, volume_name(view.state, request.name));
+            let state = view.state;
+            let name = volume_name(view.state, request.name);
             check_exists(state, &name)?;
             if state.volumes().get(&name).is_none() {
                 return Err(rejected(OperationError::NotPinned(name)));

@@ -115,7 +115,8 @@ struct TlsConnector(IdentityKeeper);
 
 impl Connect for TlsConnector {
     fn connect(&self, peer: &Peer) -> BoxFuture<'static, io::Result<Stream>> {
-        let (keeper, address) = (self.0.clone(), peer.address.clone());
+        let keeper = self.0.clone();
+        let address = peer.address.clone();
         async move {
             let stream = keeper
                 .dial(&address, ExpectedPeer::Node(NODE), Alpn::Grpc)

@@ -136,7 +136,8 @@ impl DiskImage {
         let none = Vec::new();
         let sure = |inode: &Inode| self.bytes.get(inode).unwrap_or(&none);
         for name in self.names.keys().chain(self.now.keys()) {
-            let (before, after) = (self.names.get(name), self.now.get(name));
+            let before = self.names.get(name);
+            let after = self.now.get(name);
             let replaced = before != after.map(|(inode, _)| inode);
             if let Some(inode) = before.filter(|_| replaced)
                 && (after.is_some() || random.random_bool(0.5))
@@ -159,10 +160,8 @@ fn torn_file(before: &[u8], after: &[u8], random: &mut StdRng) -> Vec<u8> {
     } else {
         after.len()
     };
-    let (share, run) = (
-        [0.05, 0.5, 0.95][random.random_range(0..3)],
-        [1, 8, 128][random.random_range(0..3)],
-    );
+    let share = [0.05, 0.5, 0.95][random.random_range(0..3)];
+    let run = [1, 8, 128][random.random_range(0..3)];
     let mut left = before.to_vec();
     left.resize(length, 0);
     let mut kept = true;

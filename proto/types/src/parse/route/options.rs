@@ -18,17 +18,13 @@ pub(super) fn read(
     task_tls: bool,
     dns_challenge: bool,
 ) -> Result<RouteOptions, ParseError> {
-    let (address, names) = (
-        fields.take(&["forward-auth", "forward_auth"])?,
-        fields.take_all("auth-header")?,
-    );
+    let address = fields.take(&["forward-auth", "forward_auth"])?;
+    let names = fields.take_all("auth-header")?;
     if address.is_none() && !names.is_empty() {
         return Err(fields.reject("auth-header needs forward-auth"));
     }
-    let (max_body, timeout) = (
-        fields.take(&["max-body", "max_body"])?,
-        fields.take(&["timeout"])?,
-    );
+    let max_body = fields.take(&["max-body", "max_body"])?;
+    let timeout = fields.take(&["timeout"])?;
     let max_body = max_body.map(|size| {
         let bytes = parse::memory(&size).ok().filter(|bytes| *bytes > 0);
         bytes.ok_or_else(|| fields.reject("max-body is not a size like 10m"))
@@ -82,7 +78,7 @@ pub fn forward_auth<'a>(
         .ok()
         .filter(|port| *port != 0 && is_segment(service) && is_in_url(path))
         .ok_or(WRONG)?;
-    let headers = Vec::from_iter(headers.map(str::to_ascii_lowercase));
+    let headers: Vec<_> = headers.map(str::to_ascii_lowercase).collect();
     if headers.len() > VALUES_MAX
         || headers
             .iter()

@@ -115,7 +115,8 @@ impl Scope<'_> {
     }
 
     fn call(self, function: Function, arguments: &[Expression]) -> Result<Value<'_>, ContentError> {
-        let (mut values, mut bytes) = (Vec::new(), 0);
+        let mut values = Vec::new();
+        let mut bytes = 0;
         for argument in arguments {
             let value = self.value(argument)?;
             // `and` and `or` stop at the argument that decides, and return it.
@@ -167,7 +168,9 @@ impl Scope<'_> {
     /// Knows `%s`, `%v`, `%d`, `%t` and `%q`, with the flags `-` and `0`, a width and a precision. Marks
     /// mistakes in the output, as Go does.
     fn printf(self, format: &str, arguments: &[Value<'_>]) -> Result<String, ContentError> {
-        let (mut output, mut rest, mut arguments) = (String::new(), format, arguments.iter());
+        let mut output = String::new();
+        let mut rest = format;
+        let mut arguments = arguments.iter();
         while let Some((before, after)) = rest.split_once('%') {
             output.push_str(before);
             let end = after.find(|c: char| !c.is_ascii_digit() && !"-.".contains(c));

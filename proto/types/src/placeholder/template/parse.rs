@@ -86,7 +86,8 @@ impl<'a> Parser<'a> {
         if depth > DEPTH_MAX {
             return Err(SyntaxError::TooDeep(opening.source));
         }
-        let (mut branches, mut condition) = (Vec::new(), opening.expression()?);
+        let mut branches = Vec::new();
+        let mut condition = opening.expression()?;
         let mut is_last = false;
         loop {
             let (nodes, next) = self.block(depth)?;
@@ -112,16 +113,19 @@ impl<'a> Parser<'a> {
         while let Some(start) = self.rest.find("{{") {
             let (mut before, action) = self.rest.split_at(start);
             let length = length(&action[2..]).ok_or(SyntaxError::Unclosed(action))?;
-            let (source, mut inside) = (&action[..length + 4], &action[2..length + 2]);
+            let source = &action[..length + 4];
+            let mut inside = &action[2..length + 2];
             self.rest = &action[length + 4..];
             // `{{- x -}}` removes the spaces around it.
             let trimmed = inside.strip_prefix('-');
             if let Some(rest) = trimmed.filter(|rest| rest.starts_with(char::is_whitespace)) {
-                (inside, before) = (rest, before.trim_end());
+                inside = rest;
+                before = before.trim_end();
             }
             let trimmed = inside.strip_suffix('-');
             if let Some(rest) = trimmed.filter(|rest| rest.ends_with(char::is_whitespace)) {
-                (inside, self.rest) = (rest, self.rest.trim_start());
+                inside = rest;
+                self.rest = self.rest.trim_start();
             }
             nodes.push(Node::Text(before));
             if !inside.trim_start().starts_with("/*") {
@@ -160,7 +164,8 @@ fn length(inside: &str) -> Option<usize> {
 }
 
 fn tokens<'a>(inside: &'a str, source: &'a str) -> Result<'a, Vec<Token<'a>>> {
-    let (mut tokens, mut rest) = (Vec::new(), inside.trim_start());
+    let mut tokens = Vec::new();
+    let mut rest = inside.trim_start();
     while let Some(first) = rest.chars().next() {
         let (token, after) = match first {
             '(' => (Token::Open, &rest[1..]),

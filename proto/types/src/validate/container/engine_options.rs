@@ -110,7 +110,8 @@ fn check_groups(groups: &[String]) -> Result {
 }
 
 fn check_privileges(all: &Privileges, sysctls: &BTreeMap<String, String>) -> Result {
-    let (field, list) = ("task.container.options.privileges", all.list());
+    let field = "task.container.options.privileges";
+    let list = all.list();
     count(field, "devices and privileges", list.len(), LIST_MAX)?;
     for (kind, text) in list {
         let is_normal = match kind {

@@ -50,7 +50,8 @@ pub(super) fn run_command(binary: &str, args: &[&str]) -> anyhow::Result<String>
 
 impl ContainerStarter for Docker {
     fn start(&self) -> anyhow::Result<String> {
-        let (memory, pids) = (MEMORY_BYTES.to_string(), PIDS.to_string());
+        let memory = MEMORY_BYTES.to_string();
+        let pids = PIDS.to_string();
         let limits = ["--memory", &memory, "--pids-limit", &pids];
         run_command(
             "docker",
@@ -215,7 +216,8 @@ pub(super) fn run(binary: &str, size: EngineOptions) -> anyhow::Result<()> {
         image: images.name("1.0.0"),
     };
     let embedded = Embedded::open(binary)?;
-    let (mut single, mut many) = ((Vec::new(), Vec::new()), (Vec::new(), Vec::new()));
+    let mut single = (Vec::new(), Vec::new());
+    let mut many = (Vec::new(), Vec::new());
     for _ in 0..size.rounds {
         single.0.extend(singly(&embedded, size.singles)?);
         single.1.extend(singly(&docker, size.singles)?);

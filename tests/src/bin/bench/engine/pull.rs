@@ -22,7 +22,8 @@ pub(super) fn run(binary: &str, size: EngineOptions) -> anyhow::Result<()> {
     let registry = Registry::start();
     let image = registry.name("bench/large:1");
     push(&image)?;
-    let (mut ours, mut theirs) = (Vec::new(), Vec::new());
+    let mut ours = Vec::new();
+    let mut theirs = Vec::new();
     for _ in 0..size.rounds {
         let daemon = Daemon::cluster(binary, Engine::Embedded);
         let began = Instant::now();

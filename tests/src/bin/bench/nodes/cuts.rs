@@ -84,7 +84,8 @@ impl NodeTestbed {
     /// Returns the seconds from the end of a cut that was longer than the lease until the tasks
     /// that were replaced meanwhile have stopped on the host.
     pub(super) fn surplus(&self, host: usize) -> anyhow::Result<f64> {
-        let (node, via) = (self.cluster[host].node_id(), (host + 1) % MANAGERS);
+        let node = self.cluster[host].node_id();
+        let via = (host + 1) % MANAGERS;
         let surplus = self.containers(host)?;
         self.cluster[via].ok(&["cluster", "update", "--keep-for", "0s"]);
         self.hosts.cut(host);

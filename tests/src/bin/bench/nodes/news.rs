@@ -31,7 +31,8 @@ impl NodeTestbed {
     /// knows this to the start of the last request that was sent there. The value is negative if
     /// that request started earlier. Returns `None` if no request was lost.
     pub(super) fn news(&mut self) -> anyhow::Result<Option<f64>> {
-        let (lost, entry_host) = (HOSTS - 1, HOSTS - 2);
+        let lost = HOSTS - 1;
+        let entry_host = HOSTS - 2;
         self.check_runs_something(lost, self.cluster.leader())?;
         let target = SocketAddr::from((self.hosts.address(entry_host), PORT));
         let stop = Arc::new(AtomicBool::new(false));

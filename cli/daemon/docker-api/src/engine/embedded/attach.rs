@@ -104,7 +104,8 @@ pub(super) async fn attach(
     if container.process.is_none() {
         return Err(not_running(&container));
     }
-    let (follow, past) = (call.flag("stream"), call.flag("logs"));
+    let follow = call.flag("stream");
+    let past = call.flag("logs");
     let wanted = LogOptions {
         stdout: call.flag("stdout"),
         stderr: call.flag("stderr"),

@@ -108,7 +108,8 @@ fn shown(command: &Command) -> Value {
 }
 
 pub(super) fn resize(api: &Api, call: &Call, id: &str) -> Outcome {
-    let (rows, columns) = (call.number("h")?, call.number("w")?);
+    let rows = call.number("h")?;
+    let columns = call.number("w")?;
     api.engine
         .commands
         .with(id, |command| match &command.state {
@@ -154,7 +155,8 @@ pub(super) async fn start(
             api.containers().exec(messages(begin, typed, resized)).await
         }
         _ => {
-            let (task, program) = (command.task.parse(), begin.command.first().cloned());
+            let task = command.task.parse();
+            let program = begin.command.first().cloned();
             let task_id = command.container;
             let begin = exec_input::Begin { task_id, ..begin };
             let mut engine = api.host_engine();

@@ -112,10 +112,8 @@ pub(super) async fn list(api: &Api, call: &Call) -> Outcome {
         let id = &choose(&containers, wanted)?.id;
         Ok(containers.iter().position(|container| container.id == *id))
     };
-    let (first, end) = (
-        place("before")?.map_or(0, |at| at + 1),
-        place("since")?.unwrap_or(containers.len()),
-    );
+    let first = place("before")?.map_or(0, |at| at + 1);
+    let end = place("since")?.unwrap_or(containers.len());
     let wanted = containers.iter().take(end).skip(first).filter(|container| {
         (shows_exited || container.process.is_some()) && passes(&filters, container)
     });
@@ -156,7 +154,9 @@ async fn remove_one(api: &Api, id: String) -> Result<(), ApiError> {
 /// Removes the containers that have exited.
 pub(super) async fn prune(api: &Api, call: &Call) -> Outcome {
     let filters = Filters::of(call, &["until", "label", "label!"])?;
-    let (until, mut removed, mut bytes) = (filters.until()?, Vec::new(), 0);
+    let until = filters.until()?;
+    let mut removed = Vec::new();
+    let mut bytes = 0;
     for container in all(api, true).await? {
         if container.exit.is_some()
             && container.created_at <= until.millis()

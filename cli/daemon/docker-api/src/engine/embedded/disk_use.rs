@@ -35,10 +35,8 @@ pub(super) async fn show(api: &Api, call: &Call) -> Outcome {
             is_used: container.process.is_some(),
         });
     let volumes = volumes::all(api, true).await?.into_iter().map(|volume| {
-        let (mut shown, bytes) = (
-            volumes::shown(&volume),
-            volume.size_bytes.unwrap_or_default(),
-        );
+        let mut shown = volumes::shown(&volume);
+        let bytes = volume.size_bytes.unwrap_or_default();
         shown["UsageData"] = json!({"Size": bytes, "RefCount": i32::from(volume.used)});
         UsageItem {
             shown,

@@ -69,7 +69,8 @@ async fn selected(
     api: &Api,
     filters: &Filters,
 ) -> Result<Vec<(v1::Image, BTreeMap<String, String>)>, ApiError> {
-    let (until, mut selected) = (filters.until()?, Vec::new());
+    let until = filters.until()?;
+    let mut selected = Vec::new();
     for image in all(api).await? {
         // The image may have been removed meanwhile.
         let config = config(api, &image.id)

@@ -121,7 +121,8 @@ pub(super) async fn prune(api: &Api, call: &Call) -> Outcome {
                 .to_owned(),
         ));
     }
-    let (mut removed, mut bytes) = (Vec::new(), 0);
+    let mut removed = Vec::new();
+    let mut bytes = 0;
     for volume in all(api, false).await? {
         // As in Docker, a volume with options stays. Its files are somewhere else.
         let is_selected =

@@ -255,7 +255,8 @@ async fn nodes_join_change_and_go() {
     join(&second, &first, "Manager").await;
     join(&third, &first, "Worker").await;
     let (_, info) = third.get("/info").await;
-    let (own, swarm) = (&info["Swarm"]["NodeID"], &info["Swarm"]);
+    let own = &info["Swarm"]["NodeID"];
+    let swarm = &info["Swarm"];
     assert_eq!(
         (&swarm["ControlAvailable"], ping(&third).await.as_str()),
         (&json!(false), "active/worker")

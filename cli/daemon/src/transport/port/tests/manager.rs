@@ -125,11 +125,10 @@ struct RunningManager {
 impl RunningManager {
     async fn start() -> Self {
         let dir = tempfile::tempdir().expect("a temporary directory");
-        let (cluster_key, key) = (
-            ClusterKey::generate().expect("random"),
-            NodeKey::generate().expect("random"),
-        );
-        let (spec, now) = (ClusterSpec::default(), WallClock.now());
+        let cluster_key = ClusterKey::generate().expect("random");
+        let key = NodeKey::generate().expect("random");
+        let spec = ClusterSpec::default();
+        let now = WallClock.now();
         let begun = bootstrap::begin(
             CLUSTER,
             MYSELF,

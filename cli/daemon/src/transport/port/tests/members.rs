@@ -215,10 +215,8 @@ async fn hold_until(channel: &tonic::transport::Channel, site: &TestPort) -> ton
 async fn a_connection_ends_with_the_root_that_signed_its_certificate() {
     let site = TestPort::start().await;
     let next = Authority::create(CLUSTER, WallClock.now()).expect("a CA");
-    let (old, new) = (
-        site.authority.cert_pem().to_owned(),
-        next.cert_pem().to_owned(),
-    );
+    let old = site.authority.cert_pem().to_owned();
+    let new = next.cert_pem().to_owned();
     let crossed = site
         .authority
         .certify(&next, WallClock.now())

@@ -73,7 +73,8 @@ impl Socket {
 #[tokio::test]
 #[expect(clippy::too_many_lines, reason = "mostly expected output")]
 async fn every_rpc_by_every_caller() {
-    let (site, socket) = (TestPort::start().await, Socket::open().await);
+    let site = TestPort::start().await;
+    let socket = Socket::open().await;
     let channels = [
         ("nobody", site.nobody().await),
         ("other CA", site.channel(&site.foreign())),

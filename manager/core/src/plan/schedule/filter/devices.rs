@@ -37,10 +37,8 @@ pub(super) fn check_free(
     offer: &NodeOffer<'_>,
 ) -> Result<(), FilterFailure> {
     for (class, count) in &want.template.spec.container.options.privileges.resources {
-        let (all, taken) = (
-            present(offer.node, class),
-            offer.in_use.devices.get(class).unwrap_or(&0),
-        );
+        let all = present(offer.node, class);
+        let taken = offer.in_use.devices.get(class).unwrap_or(&0);
         if taken + u64::from(all.min(*count)) > all.into() {
             return Err(FilterFailure::DevicesTaken(class.clone()));
         }

@@ -65,7 +65,8 @@ mod tests {
         let checked = |requested: &str, held: &str| {
             let port =
                 |text: &str| parse::port(&format!("published=53,target=53,mode=host,{text}"));
-            let (requested, held) = (port(requested).expect(requested), port(held).expect(held));
+            let requested = port(requested).expect(requested);
+            let held = port(held).expect(held);
             checked_ports(requested, held).is_ok()
         };
         assert!(checked("protocol=udp", "protocol=tcp"));

@@ -23,7 +23,8 @@ mod tests {
     #[test]
     fn the_limit_itself_may_be_reached_and_not_passed() {
         let mut template = fixture::template();
-        let (node, in_use) = (fixture::node(1), NodeUse::default());
+        let node = fixture::node(1);
+        let in_use = NodeUse::default();
         let mut checked = |max, replicas| {
             template.spec.placement.max_replicas_per_node = max;
             check(

@@ -44,7 +44,8 @@ mod tests {
 
     #[test]
     fn only_tasks_in_networks_need_a_node_with_networks() {
-        let (mut template, mut node) = (fixture::template(), fixture::node(1));
+        let mut template = fixture::template();
+        let mut node = fixture::node(1);
         let description = node
             .description
             .as_mut()
@@ -65,7 +66,8 @@ mod tests {
 
     #[test]
     fn a_route_of_the_host_keeps_only_tasks_of_the_overlapping_network_away() {
-        let (mut template, mut node) = (fixture::template(), fixture::node(1));
+        let mut template = fixture::template();
+        let mut node = fixture::node(1);
         let description = node.description.as_mut().expect("a description");
         description.networking.subnets = vec!["10.9.0.0/16".parse().expect("a subnet")];
         template.spec.networks.push(NetworkAttachment {
@@ -86,7 +88,8 @@ mod tests {
                     containers: Vec::new(),
                 });
             }
-            let (template, state) = (&template, &state);
+            let template = &template;
+            let state = &state;
             check(&PlacementRequest { template, state }, &node)
         };
         let rejected = checked([("app", "10.9.1.0/24"), ("other", "10.8.1.0/24")]);

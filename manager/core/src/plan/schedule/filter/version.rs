@@ -50,7 +50,8 @@ mod tests {
 
     #[test]
     fn only_newer_nodes_take_files() {
-        let (mut node, mut template) = (fixture::node(1), fixture::template());
+        let mut node = fixture::node(1);
+        let mut template = fixture::template();
         let mut checked = |template: &Template, takes_files| {
             let description = node.description.as_mut();
             description

@@ -67,7 +67,11 @@ fn proof_fails_canaries_and_doubt_holds_them() {
                 Some(Inconclusive(_)) => 'i',
             }
         });
-        assert_eq!(String::from_iter(verdicts), expected, "{canary:?}");
+        assert_eq!(
+            verdicts.into_iter().collect::<String>(),
+            expected,
+            "{canary:?}"
+        );
     }
 }
 
@@ -80,13 +84,16 @@ struct SimulationResult {
 
 /// `errors` has the rates of the old version and of the canaries. Latencies have a heavy tail.
 fn simulate(per_second: u32, weight: f64, errors: [f64; 2]) -> SimulationResult {
-    let (mut seed, mut result) = (1_u64, SimulationResult::default());
+    let mut seed = 1_u64;
+    let mut result = SimulationResult::default();
     let mut random = || {
         seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
         ((seed >> 32) + 1) as f64 / 2_f64.powi(32)
     };
     for _ in 0..ROLLOUTS {
-        let (mut both, mut verdict, mut end) = (<[VersionCounts; 2]>::default(), None, u64::MAX);
+        let mut both = <[VersionCounts; 2]>::default();
+        let mut verdict = None;
+        let mut end = u64::MAX;
         for second in 0.. {
             for _ in 0..per_second {
                 let version = usize::from(random() <= weight);
