@@ -205,7 +205,7 @@ const FORBIDDEN_DEPENDENCIES: &[(&str, &[&str])] = &[
         ],
     ),
     (
-        "cli",
+        "cli/commands",
         &[
             "muster-core",
             "muster-manager",
@@ -215,7 +215,7 @@ const FORBIDDEN_DEPENDENCIES: &[(&str, &[&str])] = &[
         ],
     ),
     (
-        "proto/compose",
+        "cli/compose",
         &["muster-proto", "muster-cli", "tokio", "tonic"],
     ),
     (
@@ -320,7 +320,7 @@ const DAEMON_LAYERS: &[&str] = &[
     "processes",
 ];
 
-/// The same for `cli/src`.
+/// The same for `cli/commands/src`.
 const CLI_LAYERS: &[&str] = &[
     "error",
     "out",
@@ -823,7 +823,7 @@ fn the_modules_of_core_manager_daemon_and_commands_depend_one_way() {
         ("manager/core/src/", CORE_LAYERS),
         ("manager/src/", MANAGER_LAYERS),
         ("cli/daemon/src/", DAEMON_LAYERS),
-        ("cli/src/", CLI_LAYERS),
+        ("cli/commands/src/", CLI_LAYERS),
     ];
     let mut problems = Vec::new();
     for (path, text) in files(".rs").iter().filter(|(path, _)| !is_test(path)) {

@@ -35,7 +35,7 @@ pub fn main(commit: Option<&'static str>) -> ExitCode {
     match args.next().as_deref().and_then(|word| word.to_str()) {
         Some(muster_engine::PROCESS) => return muster_engine::main(args),
         Some(muster_images::PROCESS) => return muster_images::main(args),
-        Some(muster_volumes::PROCESS) => return muster_volumes::main(),
+        Some(muster_backup::PROCESS) => return muster_backup::main(),
         Some(ingress::PROCESS) => return ingress::main(args),
         Some(copy::PROCESS) => return copy::main(args),
         Some(_) | None => {}

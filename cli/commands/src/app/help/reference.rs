@@ -111,6 +111,6 @@ fn the_reference_matches_the_help() {
     }
     let mut reference = Reference::default();
     reference.add(&root, &[]);
-    expect_test::expect_file!["../../../../docs/commands.md"]
+    expect_test::expect_file!["../../../../../docs/commands.md"]
         .assert_eq(&(text + &reference.sections));
 }

@@ -142,7 +142,7 @@ fn wrong_commands_in_a_document_are_found() {
 #[test]
 fn commands_in_documents_parse() {
     let mut files = Vec::new();
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent();
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2);
     markdown_files(root.expect("the workspace"), &mut files);
     assert!(files.iter().any(|file| file.ends_with("docs/services.md")));
     let mut parser = flags::alike(app::plain());
