@@ -24,7 +24,6 @@ mod network;
 mod number;
 mod options;
 mod pair;
-mod pasted;
 mod port;
 mod registry;
 mod route;
@@ -56,7 +55,6 @@ pub use mount::mount;
 pub use network::{attachment, host_entry, ip, ipv4, subnet};
 pub use number::{oom_score, ratio, replicas, scale, whole};
 pub use pair::{log_option, sysctl};
-pub use pasted::{is_long_dash, is_typographic_quote, without_typographic_quotes};
 pub use port::port;
 pub use registry::registry;
 pub use route::{address_range, forward_auth, ip_address, percent, route, route_host, route_name};
@@ -80,34 +78,37 @@ pub struct ParseError {
 }
 
 impl ParseError {
-    /// Creates an error. `wrong` is the mistake that the parser found. If the input has characters
-    /// that were copied by accident, an explanation of those replaces `wrong`, because it says
-    /// more.
     pub(crate) fn new(
         what: &'static str,
         text: &str,
         wrong: impl Into<String>,
         accepted: impl Into<String>,
     ) -> Self {
-        let wrong = pasted::blemish(text).unwrap_or_else(|| wrong.into());
         Self {
             what,
             text: text.to_owned(),
-            wrong,
+            wrong: wrong.into(),
             accepted: accepted.into(),
         }
     }
 }
 
-/// Describes mistakes in the name of a variable or a label that its parser does not detect: quotes
-/// that no shell has removed, and characters that were copied by accident.
+/// Returns whether the character is in ASCII, or is a letter or digit of any script. Names and
+/// unquoted values begin with such a character.
+#[must_use]
+pub fn is_ascii_or_alphanumeric(c: char) -> bool {
+    c.is_ascii() || c.is_alphanumeric()
+}
+
+/// Checks the first and the last character of the name of a variable or a label, and describes the
+/// mistake if there is one. Each must be a letter, a digit, or an ASCII character other than a quote.
 fn wrong_name(name: &str) -> Option<String> {
-    let quoted = name.starts_with(['"', '\'']) || name.ends_with(['"', '\'']);
-    if quoted {
-        Some("there are quotes around its name".to_owned())
-    } else {
-        pasted::blemish(name)
+    if name.starts_with(['"', '\'']) || name.ends_with(['"', '\'']) {
+        return Some("there are quotes around its name".to_owned());
     }
+    let ends = [name.chars().next()?, name.chars().next_back()?];
+    let symbol = ends.into_iter().find(|c| !is_ascii_or_alphanumeric(*c))?;
+    Some(format!("its name cannot begin or end with {symbol:?}"))
 }
 
 /// Returns the scheme of a URL, such as `https` for `https://docker.io`. For values that must not be

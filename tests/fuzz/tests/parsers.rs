@@ -164,7 +164,7 @@ fn fuzz_backup_settings() {
     text(&[r#"["pg_dump", "shop"]"#, "pg_dump shop"], |input| {
         BackupMethod::parse(None, Some(input)).is_ok()
     });
-    let file = "[default]\nexport AWS_ACCESS_KEY_ID='a1' # id\r\naws_secret_access_key = b2\n";
+    let file = "# shop\nexport AWS_ACCESS_KEY_ID=a1\r\nAWS_SECRET_ACCESS_KEY=b2\n";
     bytes(&[file], |input| S3Credentials::parse(input).is_ok());
 }
 

@@ -249,7 +249,9 @@ fn new_context(
                 ))
             })?;
         let token = parse::decode(&bytes)
-            .unwrap_or_default()
+            .map_err(|error| {
+                Error::Failed(format!("cannot read the file of --token-file: {error}"))
+            })?
             .parse::<PrintedToken>();
         token
             .map(|token| token.to_string())

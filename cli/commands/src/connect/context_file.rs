@@ -66,9 +66,7 @@ impl ContextFile {
             ))
         };
         let text = match environment.read_at_most(&path, FILE_BYTES_MAX) {
-            Ok(bytes) => {
-                parse::decode(&bytes).map_err(|_| unreadable("it is not in UTF-8".to_owned()))?
-            }
+            Ok(bytes) => parse::decode(&bytes).map_err(|error| unreadable(error.wrong))?,
             // A service's user often has a home that it cannot enter.
             Err(_) if !path.exists() => String::new(),
             Err(error) => return Err(unreadable(error.to_string())),

@@ -27,7 +27,7 @@ use super::{
     env,
     files::FileFlags,
     flags::{CommonFlags, Published},
-    job, keyed, mounts,
+    job, mounts,
     networks::NetworkFlags,
     order::{self, RolloutKind},
     rollout::rollback_default,
@@ -145,11 +145,6 @@ pub fn spec(
             .filter(|variable| !variable.contains('='))
             .map(|key| env::taken_away(key)),
     );
-    warnings.extend(keyed::typographic("label", &flags.label));
-    warnings.extend(keyed::typographic(
-        "container-label",
-        &flags.container_label,
-    ));
     let container = container(flags, image, args, variables, environment)?;
     let placement = Placement {
         constraints: flags.constraint.clone(),

@@ -10,7 +10,6 @@ use muster_types::{
     validate,
 };
 
-use super::keyed;
 use crate::{environment::CommandEnvironment, error::Error};
 
 /// Maximum number of variables that one warning names. More would hide the message.
@@ -41,15 +40,7 @@ pub fn collect(
     }
     for entry in flags.iter().cloned() {
         match complete(entry, environment) {
-            Ok(variable) => {
-                if let Some((key, value)) = variable.split_once('=') {
-                    warnings.extend(keyed::typographic(
-                        "env",
-                        &[(key.to_owned(), value.to_owned())],
-                    ));
-                }
-                set(&mut variables, variable);
-            }
+            Ok(variable) => set(&mut variables, variable),
             Err(key) => set(&mut variables, key),
         }
     }
@@ -133,10 +124,6 @@ fn oddity_warnings(path: &Path, oddities: &[(ValueWarning, VariableLine)]) -> Ve
         let (what, to_do) = match oddity {
             ValueWarning::Quotes => (
                 "quotes around a value",
-                "take them off unless the application expects them",
-            ),
-            ValueWarning::TypographicQuotes => (
-                "typographic quotes around a value",
                 "take them off unless the application expects them",
             ),
             ValueWarning::Comment => (
@@ -239,8 +226,7 @@ mod tests {
         expect![[r#"
             in the env file quoted.env, quotes around a value reach the application as part of it: A (line 1), B (line 2); take them off unless the application expects them
             in the env file quoted.env, a # behind a value and the text after it reach the application as part of it: B (line 2); put comments on lines of their own
-            in the env file quoted.env, spaces before and behind a value reach the application as part of it: C (line 3); take them out unless the application expects them
-            --env D: the typographic quotes are part of the value; use ' or " for quotes that a shell takes off"#]].assert_eq(&warnings.join("\n"));
+            in the env file quoted.env, spaces before and behind a value reach the application as part of it: C (line 3); take them out unless the application expects them"#]].assert_eq(&warnings.join("\n"));
         let many: Vec<(ValueWarning, VariableLine)> = (1..=9)
             .map(|line| {
                 (
@@ -276,7 +262,7 @@ mod tests {
         };
         expect![[r#"
             2: in the env file bad.env, line 2: the name "B C" has spaces; write it like KEY=value
-            2: in the env file latin1.env, line 2: it is not in UTF-8 but in a code page, such as Windows-1252; save the file as UTF-8
+            2: in the env file latin1.env, line 2: it is not UTF-8 text; save the file as UTF-8
             2: in the env file key.env, line 2: the quoted value of "KEY" continues for 2 more lines, but a variable must fit on one line; put the value into a file of its own and give --env NAME="$(cat FILE)"
             1: cannot read the env file missing.env: entity not found; name a file that exists"#]].assert_eq(&["bad.env", "latin1.env", "key.env", "missing.env"].map(said).join("\n"));
         let error = check(&[], &["A={{.Task.Foo}}"]).unwrap_err();

@@ -2,8 +2,6 @@
 
 use std::{collections::BTreeMap, fmt::Display};
 
-use muster_types::parse;
-
 use crate::error::Error;
 
 /// Rejects adding and removing the same thing in one command, because the intention is unclear.
@@ -82,23 +80,6 @@ pub fn labels(
             warnings.push(nothing(&format!("{what}-rm"), key));
         }
     }
-    warnings.extend(typographic(&format!("{what}-add"), add));
     labels.extend(add.iter().cloned());
     Ok(())
-}
-
-/// Returns a warning for each value in typographic quotes, which come from chats and word
-/// processors. The quotes may be intended, so they are kept.
-#[must_use]
-pub fn typographic(flag: &str, pairs: &[(String, String)]) -> Vec<String> {
-    let quoted = pairs
-        .iter()
-        .filter(|(_, value)| parse::without_typographic_quotes(value).is_some());
-    let warning = |(key, _): &(String, String)| {
-        format!(
-            "--{flag} {key}: the typographic quotes are part of the value; use ' or \" for quotes \
-             that a shell takes off"
-        )
-    };
-    quoted.map(warning).collect()
 }

@@ -29,7 +29,7 @@ pub fn split(text: &str) -> Result<Vec<String>, String> {
             }
             other => {
                 if word.is_none() {
-                    reject_long_dash(other, rest.clone().next())?;
+                    check_first_character(other)?;
                 }
                 word.get_or_insert_default().push(other);
             }
@@ -39,16 +39,13 @@ pub fn split(text: &str) -> Result<Vec<String>, String> {
     Ok(words)
 }
 
-/// Rejects a word that begins with a long dash. Chats and word processors turn the two dashes of a
-/// flag into a long one.
-fn reject_long_dash(first: char, second: Option<char>) -> Result<(), String> {
-    let is_flag = parse::is_long_dash(first)
-        && second.is_some_and(|c| c.is_alphanumeric() || parse::is_long_dash(c));
-    if !is_flag {
+/// Checks that a word outside quotes begins with a letter, a digit or an ASCII character.
+fn check_first_character(first: char) -> Result<(), String> {
+    if parse::is_ascii_or_alphanumeric(first) {
         return Ok(());
     }
     Err(format!(
-        "a word begins with {first} and not with -; put it in ' ' if that is meant"
+        "a word begins with {first:?}, which is not in ASCII; put it in ' ' if that is meant"
     ))
 }
 
@@ -118,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn flags_with_long_dashes_are_rejected() {
+    fn a_word_that_begins_with_a_symbol_needs_quotes() {
         for text in ["sh –c x", "sh —port 80"] {
             assert!(
                 split(text)
@@ -128,7 +125,7 @@ mod tests {
             );
         }
         assert_eq!(
-            split("say «oui» l’été – x").unwrap(),
+            split("say '«oui»' l’été '–' x").unwrap(),
             ["say", "«oui»", "l’été", "–", "x"]
         );
     }

@@ -194,7 +194,7 @@ impl<'a, 'b> EnvFileReader<'a, 'b> {
         };
         for (oddity, variable) in &found.oddities {
             let what = match oddity {
-                ValueWarning::Quotes | ValueWarning::TypographicQuotes => "quotes",
+                ValueWarning::Quotes => "quotes",
                 ValueWarning::Comment => "a comment",
                 ValueWarning::Spaces | ValueWarning::CarriageReturn => "spaces",
             };

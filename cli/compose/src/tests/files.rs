@@ -107,7 +107,7 @@ fn broken_files_name_the_cause() {
         --
         compose.yml:1:11: error: services: it is a list, but has to be a mapping; write name: value below it
         --
-        compose.yml:3:1: error: it is not in UTF-8 but in a code page, such as Windows-1252; save the file as UTF-8
+        compose.yml:3:1: error: it is not UTF-8 text; save the file as UTF-8
         --
         error: cannot read compose.yml: entity not found; check the path"#]].assert_eq(&said.join("\n--\n"));
 }

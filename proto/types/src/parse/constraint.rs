@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use super::{ParseError, QuotedInput, without_typographic_quotes};
+use super::{ParseError, QuotedInput, is_ascii_or_alphanumeric};
 use crate::placement::{Comparison, Constraint, NodeField, SpreadOver};
 
 const WHAT: &str = "constraint";
@@ -22,8 +22,8 @@ pub fn constraint(text: &str) -> Result<Constraint, ParseError> {
     read_constraint(text, |value| match without_quotes(value) {
         Some(inner) => Ok(inner.trim()),
         None if value.starts_with(['"', '\'']) => Err("the quote before its value is not closed"),
-        None if without_typographic_quotes(value).is_some() => {
-            Err("its value is in typographic quotes")
+        None if !value.starts_with(is_ascii_or_alphanumeric) => {
+            Err("its value begins with a symbol outside ASCII, and is not in ' or \" quotes")
         }
         None if names_another(value) => {
             Err("it holds a second constraint, which needs a --constraint of its own")

@@ -1,54 +1,25 @@
-//! Encodings of text files.
+//! Turns the bytes of a text file into a string.
+//!
+//! Readers of files that people write call [`decode`]. Its result has no byte order mark, so they
+//! need not strip one.
 
-use super::env_file::EnvFileError;
+use super::env_file::{EnvFileError, lines};
 
-const TO_DO: &str = "save the file as UTF-8";
-
-/// Decodes UTF-8, and UTF-16 if it is certain: the input has a byte order mark, or a zero byte
-/// beside its first character. A file in a code page such as Windows-1252 does not name its encoding,
-/// so it is rejected.
+/// Decodes UTF-8, or UTF-16 that begins with a byte order mark. Rejects all other bytes, and the
+/// character NUL, which is no part of any text file.
 pub fn decode(bytes: &[u8]) -> Result<String, EnvFileError> {
-    let (utf16, little_endian) = match bytes {
-        [0xff, 0xfe, rest @ ..] => (rest, true),
-        [0xfe, 0xff, rest @ ..] => (rest, false),
-        [first, 0, ..] if *first != 0 => (bytes, true),
-        [0, second, ..] if *second != 0 => (bytes, false),
-        _ => return utf8(bytes),
-    };
-    let units = utf16.chunks_exact(2).map(|pair| {
-        if little_endian {
-            u16::from_le_bytes([pair[0], pair[1]])
-        } else {
-            u16::from_be_bytes([pair[0], pair[1]])
-        }
-    });
-    let text = char::decode_utf16(units)
-        .collect::<Result<String, _>>()
-        .ok();
-    text.filter(|text| utf16.len().is_multiple_of(2) && !text.contains('\0'))
-        .ok_or_else(|| {
-            EnvFileError::new(
-                1,
-                "the file looks like UTF-16 but is not valid UTF-16",
-                TO_DO,
-            )
-        })
-}
-
-fn utf8(bytes: &[u8]) -> Result<String, EnvFileError> {
-    let bytes = bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(bytes);
-    std::str::from_utf8(bytes)
-        .map(str::to_owned)
-        .map_err(|error| {
-            let before = String::from_utf8_lossy(&bytes[..error.valid_up_to()]);
-            // Counts a line that has only begun, too. `lines` leaves it out if it is empty.
-            let line = super::env_file::lines(&format!("{before}?")).count();
-            EnvFileError::new(
-                line,
-                "it is not in UTF-8 but in a code page, such as Windows-1252",
-                TO_DO,
-            )
-        })
+    let (text, _, is_malformed) = encoding_rs::UTF_8.decode(bytes);
+    if !is_malformed && !text.contains('\0') {
+        return Ok(text.into_owned());
+    }
+    let valid_lines = lines(&text)
+        .take_while(|line| !line.contains([char::REPLACEMENT_CHARACTER, '\0']))
+        .count();
+    Err(EnvFileError::new(
+        valid_lines + 1,
+        "it is not UTF-8 text",
+        "save the file as UTF-8",
+    ))
 }
 
 #[cfg(test)]
@@ -60,14 +31,12 @@ mod tests {
     }
 
     #[test]
-    fn unicode_is_read_in_every_form() {
+    fn a_byte_order_mark_names_the_encoding_and_is_removed() {
         let text = "NAME=Jörg\nCITY=東京\n";
         let marked = format!("\u{feff}{text}");
         for bytes in [
             text.as_bytes().to_vec(),
             marked.as_bytes().to_vec(),
-            utf16(text, u16::to_le_bytes),
-            utf16(text, u16::to_be_bytes),
             utf16(&marked, u16::to_le_bytes),
             utf16(&marked, u16::to_be_bytes),
         ] {
@@ -84,15 +53,16 @@ mod tests {
             (b"A=1\rB=\xf6", 2),
             (b"\xf6", 1),
             (b"\xff\xfeA\0=\0\xd8", 1),
-            (b"A\0=\x001", 1),
+            // UTF-16 without a byte order mark.
+            (b"A\0=\0B\0", 1),
             // UTF-32.
             (b"\xff\xfe\0\0A\0\0\0", 1),
         ] {
-            let error = decode(bytes).expect_err("not Unicode");
+            let error = decode(bytes).expect_err("not UTF-8");
             assert_eq!(error.line, line, "{bytes:?}");
-            assert!(
-                error.to_string().ends_with("; save the file as UTF-8"),
-                "{error}"
+            assert_eq!(
+                error.to_string(),
+                "it is not UTF-8 text; save the file as UTF-8"
             );
         }
     }

@@ -79,7 +79,7 @@ mod tests {
         check::says(
             env,
             "“A=1”",
-            r#"invalid environment entry "“A=1”": it has the typographic quote “, which a shell does not remove; write it like KEY=value, or KEY to use the value from your environment"#,
+            r#"invalid environment entry "“A=1”": its name cannot begin or end with '“'; write it like KEY=value, or KEY to use the value from your environment"#,
         );
     }
 }

@@ -5,7 +5,7 @@
 //! because they remove quotes and comments. Values that they would read differently are reported as
 //! an [`ValueWarning`] so that the caller can warn about them.
 
-use super::{EnvEntry, QuotedInput, encoding, env, without_typographic_quotes};
+use super::{EnvEntry, QuotedInput, encoding, env};
 
 /// Contents of an env file, in the order of the file.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -28,8 +28,6 @@ pub struct VariableLine {
 pub enum ValueWarning {
     /// `"value"`
     Quotes,
-    /// `“value”`
-    TypographicQuotes,
     /// `value # text`
     Comment,
     /// Spaces at the start or the end.
@@ -165,9 +163,6 @@ fn oddities(value: &str) -> Vec<ValueWarning> {
     if quoted {
         found.push(ValueWarning::Quotes);
     }
-    if without_typographic_quotes(trimmed).is_some() {
-        found.push(ValueWarning::TypographicQuotes);
-    }
     if rest.contains(" #") || rest.contains("\t#") {
         found.push(ValueWarning::Comment);
     }
@@ -241,12 +236,11 @@ mod tests {
 
     #[test]
     fn parts_that_other_readers_leave_out_are_kept_and_reported() {
-        use ValueWarning::{CarriageReturn, Comment, Quotes, Spaces, TypographicQuotes};
+        use ValueWarning::{CarriageReturn, Comment, Quotes, Spaces};
         for (value, expected) in [
             ("\"two words\"", vec![Quotes]),
             ("'x' # why", vec![Quotes, Comment]),
             ("\"a # b\"", vec![Quotes]),
-            ("“x”", vec![TypographicQuotes]),
             ("x # why", vec![Comment]),
             ("x ", vec![Spaces]),
             (" x", vec![Spaces]),
@@ -293,7 +287,7 @@ mod tests {
             ("A=1\n\n=2", "3: its name is empty; write it like KEY=value"),
             (
                 "“A”=1",
-                "1: it has the typographic quote “, which a shell does not remove; write it like KEY=value",
+                "1: its name cannot begin or end with '“'; write it like KEY=value",
             ),
         ] {
             assert_eq!(said(text), expected);

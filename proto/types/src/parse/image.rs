@@ -279,20 +279,12 @@ mod tests {
 
     #[test]
     fn slips_of_the_hand_are_named() {
+        check::rejected(image, &["app:1.0 ", "“app:1”", "–-replicas"]);
         for (text, wrong) in [
-            ("app:1.0 ", "there is a space at the end"),
             ("app:", "there is no tag after its colon"),
             (
                 "app::1",
                 "the tag may have letters, digits, _ . and - (128 at most)",
-            ),
-            (
-                "“app:1”",
-                "it has the typographic quote “, which a shell does not remove",
-            ),
-            (
-                "–-replicas",
-                "it begins with the long dash – and not with -",
             ),
         ] {
             check::says(

@@ -280,7 +280,7 @@ mod tests {
                 "8080:8000 9090:9000",
                 "it holds several ports, and each needs a --publish of its own",
             ),
-            ("8080:80 ", "there is a space at the end"),
+            ("8080:80 ", "\"80 \" is not a port from 0 to 65535"),
             ("70000:80", "\"70000\" is not a port from 0 to 65535"),
             ("target=80,size=1", "\"size\" is not a known field"),
         ] {

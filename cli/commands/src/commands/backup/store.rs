@@ -326,11 +326,12 @@ pub(super) fn read_password(
     path: &Path,
     environment: &dyn CommandEnvironment,
 ) -> Result<String, Error> {
-    let text = parse::decode(&read_small_file(path, environment)?).unwrap_or_default();
-    let line = text.trim_start_matches('\u{feff}').trim().lines().next();
+    let text = parse::decode(&read_small_file(path, environment)?)
+        .map_err(|error| Error::Failed(format!("cannot read {}: {error}", path.display())))?;
+    let line = text.trim().lines().next();
     line.map(|line| line.trim().to_owned()).ok_or_else(|| {
         Error::Failed(format!(
-            "{} is empty or is not UTF-8; write the password into its first line",
+            "{} is empty; write the password into its first line",
             path.display()
         ))
     })

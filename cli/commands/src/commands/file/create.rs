@@ -12,11 +12,7 @@ use muster_types::{
 };
 
 use super::content;
-use crate::{
-    context::Context,
-    error::Error,
-    spec::{keyed, managers},
-};
+use crate::{context::Context, error::Error, spec::managers};
 
 #[derive(clap::Args, Clone, Debug)]
 pub struct Args {
@@ -44,7 +40,6 @@ pub struct Args {
 }
 
 pub async fn run(kind: FileKind, args: Args, context: &mut Context<'_>) -> Result<(), Error> {
-    context.out.warn(&keyed::typographic("label", &args.label));
     let spec = FileSpec {
         kind,
         name: args.name,

@@ -10,7 +10,7 @@ use muster_types::{
     validate,
 };
 
-use crate::{context::Context, error::Error, spec::keyed};
+use crate::{context::Context, error::Error};
 
 /// Create a network
 ///
@@ -132,7 +132,6 @@ fn rejected(what: &'static str, text: &str, wrong: &str, accepted: &str) -> Pars
 }
 
 pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
-    context.out.warn(&keyed::typographic("label", &args.label));
     let spec = spec(&args);
     validate::network_spec(&spec).map_err(|invalid| Error::Usage(invalid.to_string()))?;
     let daemon = context.connect().await?;

@@ -245,7 +245,7 @@ fn values_that_slipped() {
     check_create(
         "--name web -e '“A=1”' app:1",
         expect![[r#"
-            exit code 2: error: invalid value '“A=1”' for '--env <VARIABLE>': invalid environment entry "“A=1”": it has the typographic quote “, which a shell does not remove; write it like KEY=value, or KEY to use the value from your environment
+            exit code 2: error: invalid value '“A=1”' for '--env <VARIABLE>': invalid environment entry "“A=1”": its name cannot begin or end with '“'; write it like KEY=value, or KEY to use the value from your environment
         "#]],
     );
     check_create(
@@ -253,7 +253,6 @@ fn values_that_slipped() {
         expect![[r#"
         + "Labels": {
         + "title": "“Shop”"
-        warning: --label title: the typographic quotes are part of the value; use ' or " for quotes that a shell takes off
     "#]],
     );
     check_create(
@@ -277,7 +276,7 @@ fn values_that_slipped() {
     check_create(
         "--name web 'app:1.0 '",
         expect![[r#"
-        exit code 2: invalid image "app:1.0 ": there is a space at the end; write it like app:1.0 or registry.example:5000/team/app:1.0
+        exit code 2: invalid image "app:1.0 ": the tag may have letters, digits, _ . and - (128 at most); write it like app:1.0 or registry.example:5000/team/app:1.0
     "#]],
     );
     check_create(

@@ -3,7 +3,7 @@
 use super::super::{Result, ValidationError, placeholders};
 use crate::{
     container::{ContainerSpec, HOSTNAME_BYTES_MAX},
-    parse::{QuotedInput, is_dns_name, is_typographic_quote},
+    parse::{QuotedInput, is_ascii_or_alphanumeric, is_dns_name},
     placeholder::PlaceholderValues,
 };
 
@@ -54,7 +54,7 @@ fn hostname(name: &str, example: &PlaceholderValues<'_>) -> Result {
 
 /// Returns whether the string is `USER[:GROUP]`. Both can be names or numbers.
 fn is_user(user: &str) -> bool {
-    let is_strange = |c: char| c.is_whitespace() || c.is_control() || is_typographic_quote(c);
+    let is_strange = |c: char| c.is_whitespace() || c.is_control() || !is_ascii_or_alphanumeric(c);
     let is_name = |name: &str| !name.is_empty() && !name.contains(is_strange);
     user.len() <= USER_BYTES_MAX && user.split(':').count() <= 2 && user.split(':').all(is_name)
 }
