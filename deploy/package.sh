@@ -125,7 +125,7 @@ write_documents() {
     write_pages "$share/man/man1" "run services on a cluster of a few hosts"
     # The manual keeps the layout of the repository, which its links rely on.
     mkdir -p "$share/doc/muster"
-    tar -C "$deploy/.." --mode=go=u,go-w -c README.md docs deploy/RUNBOOK.md deploy/three-hosts.md deploy/grafana-dashboard.json |
+    tar -C "$deploy/.." --mode=go=u,go-w -c README.md docs deploy/RUNBOOK.md deploy/grafana-dashboard.json |
         tar -C "$share/doc/muster" --no-same-owner -x
     copy_examples "$share/doc/muster/deploy"
     muster completion bash >"$share/bash-completion/completions/muster"

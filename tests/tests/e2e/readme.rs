@@ -1,4 +1,4 @@
-//! Runs the commands of `README.md` and of the tour on test hosts that have no route out.
+//! Runs the commands of `README.md`, and of two sections of other pages, on test hosts that have no route out.
 //!
 //! Each section with commands has a test. The hosts have their own addresses and paths, and stand-ins
 //! for the images that a reader pulls or builds.
@@ -17,11 +17,12 @@ use muster_tests::{
 use serde_json::json;
 
 const README: &str = include_str!("../../../README.md");
-const TOUR: &str = include_str!("../../../docs/tour.md");
+const PRODUCTION: &str = include_str!("../../../docs/production.md");
+const TESTING: &str = include_str!("../../../docs/development/testing.md");
 
 const SERVICE: &str = "Run a service";
 const PROJECT: &str = "Run a Compose project";
-const QUICK_START: &str = "The shop on three hosts";
+const QUICK_START: &str = "Set up three hosts";
 const MORE_COMMANDS: &str = "A daemon from the source tree";
 
 /// Beginnings of the commands that are run. Others might change the machine.
@@ -71,10 +72,24 @@ struct ReadmeCommand {
     script: String,
 }
 
+/// Returns the lines of one section of a page, beginning with its heading.
+fn section_lines(page: &'static str, title: &str) -> Vec<&'static str> {
+    let mut lines = page
+        .lines()
+        .skip_while(|line| line.strip_prefix("## ") != Some(title));
+    let heading = lines.next().expect("the page has the section");
+    let mut section = vec![heading];
+    section.extend(lines.take_while(|line| !line.starts_with("## ")));
+    section
+}
+
 fn commands() -> Vec<ReadmeCommand> {
     let mut commands = Vec::<ReadmeCommand>::new();
     let mut section = "";
-    let mut lines = README.lines().chain(TOUR.lines());
+    let mut lines = README
+        .lines()
+        .chain(section_lines(PRODUCTION, QUICK_START))
+        .chain(section_lines(TESTING, MORE_COMMANDS));
     while let Some(line) = lines.next() {
         assert!(!line.contains("```"), "indent the README's code blocks");
         section = line.strip_prefix("## ").unwrap_or(section);
