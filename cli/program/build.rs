@@ -2,11 +2,13 @@
 //! nothing else, so the demo needs no registry and no network. The app is compressed, because it is
 //! mostly the C library.
 
-use std::{env, fs, path::Path, process::Command};
+use std::{env, fs, io::Read, path::Path, process::Command};
+
+use flate2::{Compression, bufread::DeflateEncoder};
 
 const SOURCE: &str = "../../deploy/demo-app/src/main.rs";
 /// The best ratio of size to time. Higher levels gain one percent.
-const COMPRESSION: u8 = 6;
+const COMPRESSION: Compression = Compression::new(6);
 
 fn main() {
     println!("cargo::rerun-if-changed={SOURCE}");
@@ -45,7 +47,10 @@ fn main() {
     match status {
         Ok(status) if status.success() => {
             let program = fs::read(&output).expect("rustc has written the executable");
-            let compressed = miniz_oxide::deflate::compress_to_vec(&program, COMPRESSION);
+            let mut compressed = Vec::new();
+            DeflateEncoder::new(program.as_slice(), COMPRESSION)
+                .read_to_end(&mut compressed)
+                .expect("compression in memory does not fail");
             fs::write(output.with_extension("deflate"), compressed)
                 .expect("the directory takes another file");
         }

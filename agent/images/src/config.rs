@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use chrono::DateTime;
+use muster_types::rfc3339::UtcTime;
 use serde::{Deserialize, Deserializer};
 
 use crate::{digest, error::ContentError};
@@ -82,10 +82,9 @@ impl ConfigFile {
             let wrong = format!("the digest {id:?} of a layer is not a SHA-256 digest");
             return Err(ContentError::Damaged(wrong));
         }
-        let created = file.created.and_then(|text| {
-            let time = DateTime::parse_from_rfc3339(&text).ok()?;
-            u64::try_from(time.timestamp_millis()).ok()
-        });
+        let created = file
+            .created
+            .and_then(|text| UtcTime::parse(&text)?.unix_millis());
         Ok(Self {
             config: file.config.into_config(file.architecture, file.os),
             created_ms: created,

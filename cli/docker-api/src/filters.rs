@@ -5,8 +5,7 @@
 
 use std::{collections::BTreeMap, time::SystemTime};
 
-use chrono::DateTime;
-use muster_types::{parse, time::Timestamp};
+use muster_types::{parse, rfc3339::UtcTime, time::Timestamp};
 use serde::Deserialize;
 
 use crate::{call::Call, error::ApiError};
@@ -99,11 +98,8 @@ impl Filters {
             .parse::<u64>()
         {
             seconds.checked_mul(1_000)
-        } else if let Some(time) = times
-            .iter()
-            .find_map(|time| DateTime::parse_from_rfc3339(time).ok())
-        {
-            u64::try_from(time.timestamp_millis()).ok()
+        } else if let Some(time) = times.iter().find_map(|time| UtcTime::parse(time)) {
+            time.unix_millis()
         } else {
             let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
             parse::duration(text)

@@ -6,10 +6,9 @@
 use std::io;
 
 use bytes::Bytes;
-use chrono::{DateTime, SecondsFormat};
 use futures_util::{StreamExt, future::ready};
 use muster_proto::v1;
-use muster_types::{id::TaskId, service::Service};
+use muster_types::{id::TaskId, rfc3339::UtcTime, service::Service};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
 use crate::{
@@ -212,9 +211,9 @@ pub(crate) fn piece(
 
 /// Writes a time of an engine in the form that clients parse.
 fn nine_decimals(time: &str) -> String {
-    match DateTime::parse_from_rfc3339(time) {
-        Ok(time) => time.to_utc().to_rfc3339_opts(SecondsFormat::Nanos, true),
-        Err(_) => time.to_owned(),
+    match UtcTime::parse(time) {
+        Some(time) => time.to_string(),
+        None => time.to_owned(),
     }
 }
 

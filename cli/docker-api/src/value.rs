@@ -1,8 +1,12 @@
 //! Values as Docker writes them.
 
-use chrono::{DateTime, Datelike, Timelike};
+use std::time::Duration;
+
+use jiff::civil::{DateTime, datetime};
 pub(crate) use muster_docker::{duration, nanos};
 use muster_types::time::Timestamp;
+
+const UNIX_EPOCH: DateTime = datetime(1970, 1, 1, 0, 0, 0, 0);
 
 /// Returns the time in RFC 3339, in UTC and with nine decimals.
 pub(crate) fn time(at: Timestamp) -> String {
@@ -17,25 +21,23 @@ pub(crate) fn write_time(out: &mut Vec<u8>, at: Timestamp) {
 }
 
 fn digits(at: Timestamp) -> [u8; 30] {
-    let millis = i64::try_from(at.millis()).unwrap_or(i64::MAX);
-    let at = DateTime::from_timestamp_millis(millis)
-        .unwrap_or_default()
-        .naive_utc();
+    let elapsed = Duration::from_millis(at.millis());
+    let at = UNIX_EPOCH.checked_add(elapsed).unwrap_or(UNIX_EPOCH);
     let mut text = *b"0000-00-00T00:00:00.000000000Z";
     // A list of tasks has tens of thousands of times, so they are written digit by digit.
-    let mut write = |end: usize, digits: usize, mut number: u32| {
+    let mut write = |end: usize, digits: usize, mut number: i16| {
         for digit in text[end - digits..end].iter_mut().rev() {
             *digit = b'0' + u8::try_from(number % 10).unwrap_or_default();
             number /= 10;
         }
     };
-    write(4, 4, u32::try_from(at.year()).unwrap_or_default());
-    write(7, 2, at.month());
-    write(10, 2, at.day());
-    write(13, 2, at.hour());
-    write(16, 2, at.minute());
-    write(19, 2, at.second());
-    write(23, 3, at.nanosecond() / 1_000_000);
+    write(4, 4, at.year());
+    write(7, 2, at.month().into());
+    write(10, 2, at.day().into());
+    write(13, 2, at.hour().into());
+    write(16, 2, at.minute().into());
+    write(19, 2, at.second().into());
+    write(23, 3, at.millisecond());
     text
 }
 

@@ -46,6 +46,7 @@ pub mod quorum;
 pub mod registry;
 pub mod resources;
 pub mod restart;
+pub mod rfc3339;
 pub mod rollout;
 pub mod route;
 pub mod runs;

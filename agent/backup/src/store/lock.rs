@@ -180,7 +180,7 @@ impl HeldLock {
         let plain = self.cipher.decrypt(Nonce::from_slice(nonce), sealed).ok()?;
         match plain.split_first()? {
             (&COMPRESSED, compressed) => {
-                let decoder = ruzstd::decoding::StreamingDecoder::new(compressed).ok()?;
+                let decoder = zstd::Decoder::with_buffer(compressed).ok()?.single_frame();
                 serde_json::from_reader(decoder.take(LOCK_BYTES_MAX)).ok()
             }
             _ => serde_json::from_slice(&plain).ok(),

@@ -87,7 +87,7 @@ pub(super) fn requests_long_delay(headers: &HeaderMap) -> bool {
 fn retry_after(headers: &HeaderMap) -> Option<Duration> {
     let text = headers.get(RETRY_AFTER)?.to_str().ok()?.trim();
     text.parse().ok().map(Duration::from_secs).or_else(|| {
-        let at = SystemTime::from(chrono::DateTime::parse_from_rfc2822(text).ok()?);
+        let at = SystemTime::try_from(jiff::fmt::rfc2822::parse(text).ok()?.timestamp()).ok()?;
         Some(at.duration_since(SystemTime::now()).unwrap_or_default())
     })
 }

@@ -2,12 +2,12 @@
 
 use std::{collections::VecDeque, time::Duration};
 
-use chrono::{DateTime, SecondsFormat};
 use futures_util::{
     StreamExt,
     stream::{self, BoxStream},
 };
 use muster_engine::{Line, Reader, State};
+use muster_types::rfc3339::UtcTime;
 use tokio::time::sleep;
 
 use super::{EmbeddedExecutor, Inner, of_disk};
@@ -56,8 +56,8 @@ struct OpenLogFile {
 }
 
 fn timestamp(nanos: u64) -> String {
-    let time = DateTime::from_timestamp_nanos(i64::try_from(nanos).unwrap_or(i64::MAX));
-    time.to_rfc3339_opts(SecondsFormat::Nanos, true)
+    let time = UtcTime::from_unix(Duration::from_nanos(nanos));
+    time.unwrap_or_default().to_string()
 }
 
 fn record(line: Line) -> (LogRecord, bool) {
@@ -189,8 +189,8 @@ impl LogReader {
 
     fn to_items(&self, batch: Vec<LogRecord>) -> Vec<Result<LogItem>> {
         let since = self.options.since.and_then(|since| {
-            let since = DateTime::from_timestamp_millis(i64::try_from(since).ok()?)?;
-            Some(since.to_rfc3339_opts(SecondsFormat::Nanos, true))
+            let since = UtcTime::from_unix(Duration::from_millis(since))?;
+            Some(since.to_string())
         });
         let is_wanted =
             |line: &LogRecord| since.as_ref().is_none_or(|since| line.timestamp >= *since);

@@ -1,10 +1,11 @@
 //! Images of the demo app. An image contains only one static executable and reaches the engine as an
 //! archive, without a registry.
 
-use std::{path::Path, sync::LazyLock, time::Duration};
+use std::{io::Read, path::Path, sync::LazyLock, time::Duration};
 
 use anyhow::{Context, bail};
 use bollard::{Docker, query_parameters::ImportImageOptions};
+use flate2::bufread::DeflateDecoder;
 use futures_util::TryStreamExt;
 use muster_agent::executor::{ExecutorError, docker};
 use muster_types::parse;
@@ -14,7 +15,11 @@ use serde_json::json;
 /// Compiled and compressed by the build script. The source is in `deploy/demo-app`.
 const COMPRESSED: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/demo-app.deflate"));
 static EXECUTABLE: LazyLock<Vec<u8>> = LazyLock::new(|| {
-    miniz_oxide::inflate::decompress_to_vec(COMPRESSED).expect("the build script compressed it")
+    let mut executable = Vec::new();
+    DeflateDecoder::new(COMPRESSED)
+        .read_to_end(&mut executable)
+        .expect("the build script compressed it");
+    executable
 });
 const CALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// Port on which the app listens in its container.

@@ -152,9 +152,7 @@ mod tests {
     /// `zstd:chunked` and `pzstd` write a layer as many frames.
     #[test]
     fn a_blob_has_all_frames_of_its_layer() {
-        let level = ruzstd::encoding::CompressionLevel::Fastest;
-        let frames =
-            [b"one ", b"two."].map(|part| ruzstd::encoding::compress_to_vec(&part[..], level));
+        let frames = [b"one ", b"two."].map(|part| zstd::encode_all(&part[..], 1).unwrap());
         assert_eq!(round_trip(&frames.concat()).1, b"one two.");
     }
 }

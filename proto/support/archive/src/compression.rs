@@ -3,15 +3,13 @@
 use std::io::{self, BufRead, ErrorKind, Read};
 
 use flate2::bufread::MultiGzDecoder;
-use ruzstd::decoding::{
-    BlockDecodingStrategy, FrameDecoder,
-    errors::{FrameDecoderError, ReadFrameHeaderError},
-};
 
 const GZIP: &[u8] = &[0x1f, 0x8b];
 const ZSTD: &[u8] = &[0x28, 0xb5, 0x2f, 0xfd];
 /// Magic numbers of Zstandard frames without content differ in the first byte.
 const ZSTD_SKIPPED: &[u8] = &[0x2a, 0x4d, 0x18];
+/// A Zstandard frame names the size of the window that its decoder must allocate. The limit is 2^27 bytes, or 128 MiB.
+const ZSTD_WINDOW_LOG_MAX: u32 = 27;
 
 /// Returns whether input with this start needs [`plain`].
 pub fn is_compressed(start: &[u8]) -> bool {
@@ -28,67 +26,30 @@ pub fn plain<'a>(mut input: impl BufRead + 'a) -> io::Result<Box<dyn Read + 'a>>
     Ok(if start.starts_with(GZIP) {
         Box::new(MultiGzDecoder::new(input))
     } else if is_zstd(start) {
-        Box::new(Frames {
-            input,
-            decoder: FrameDecoder::new(),
-        })
+        let mut decoder = zstd::Decoder::with_buffer(input)?;
+        decoder.window_log_max(ZSTD_WINDOW_LOG_MAX)?;
+        Box::new(ZstdReader(decoder))
     } else {
         Box::new(input)
     })
 }
 
-/// Decompresses all frames of a Zstandard stream. `ruzstd` reads one.
-struct Frames<R> {
-    input: R,
-    decoder: FrameDecoder,
-}
+/// Decompresses all frames of a Zstandard stream, and ignores the skippable ones.
+///
+/// Damaged input is an error of the kind `InvalidData`, which `zstd` itself reports as `Other`. Truncated input is
+/// an error of the kind `UnexpectedEof`.
+struct ZstdReader<R>(zstd::Decoder<'static, R>);
 
-impl<R: BufRead> Frames<R> {
-    /// Begins with the next frame. Returns false at the end of the input.
-    fn next(&mut self) -> io::Result<bool> {
-        loop {
-            if self.input.fill_buf()?.is_empty() {
-                return Ok(false);
-            }
-            match self.decoder.init(&mut self.input) {
-                Ok(()) => return Ok(true),
-                Err(FrameDecoderError::ReadFrameHeaderError(ReadFrameHeaderError::SkipFrame {
-                    length,
-                    ..
-                })) => {
-                    let mut skipped = (&mut self.input).take(length.into());
-                    io::copy(&mut skipped, &mut io::sink())?;
-                }
-                Err(error) => return Err(self.damage(error)),
-            }
-        }
-    }
-
-    /// Converts an error of the decoder, which does not say whether the input is truncated.
-    fn damage(&mut self, error: FrameDecoderError) -> io::Error {
-        let kind = match self.input.fill_buf() {
-            Ok([]) => ErrorKind::UnexpectedEof,
-            Ok(_) | Err(_) => ErrorKind::InvalidData,
-        };
-        io::Error::new(kind, error)
-    }
-}
-
-impl<R: BufRead> Read for Frames<R> {
+impl<R: BufRead> Read for ZstdReader<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        while self.decoder.can_collect() == 0 {
-            if self.decoder.is_finished() {
-                if !self.next()? {
-                    return Ok(0);
-                }
-                continue;
-            }
-            let one = BlockDecodingStrategy::UptoBlocks(1);
-            if let Err(error) = self.decoder.decode_blocks(&mut self.input, one) {
-                return Err(self.damage(error));
-            }
+        // `zstd` would keep trying to fill an empty buffer, and then fail.
+        if buffer.is_empty() {
+            return Ok(0);
         }
-        self.decoder.read(buffer)
+        self.0.read(buffer).map_err(|error| match error.kind() {
+            ErrorKind::Other => io::Error::new(ErrorKind::InvalidData, error),
+            _ => error,
+        })
     }
 }
 
@@ -97,7 +58,6 @@ mod tests {
     use std::io::Write;
 
     use flate2::{Compression, write::GzEncoder};
-    use ruzstd::encoding::{CompressionLevel, compress_to_vec};
 
     use super::*;
 
@@ -108,7 +68,7 @@ mod tests {
     }
 
     fn zstd(text: &[u8]) -> Vec<u8> {
-        compress_to_vec(text, CompressionLevel::Fastest)
+        zstd::encode_all(text, 1).expect("compressed")
     }
 
     fn read(bytes: &[u8]) -> io::Result<Vec<u8>> {
@@ -129,6 +89,15 @@ mod tests {
             assert_eq!(read(&bytes).expect("read"), b"one two");
         }
         assert_eq!(read(b"").expect("read"), b"");
+    }
+
+    #[test]
+    fn a_window_above_128_mib_is_rejected() {
+        // A header with the size of the window, and a last block that holds one byte as it is.
+        let frame = |window_log: u8| [ZSTD, &[0, (window_log - 10) << 3, 9, 0, 0, b'x']].concat();
+        assert_eq!(read(&frame(27)).expect("read"), b"x");
+        let error = read(&frame(28)).expect_err("too large");
+        assert_eq!(error.kind(), ErrorKind::InvalidData);
     }
 
     #[test]

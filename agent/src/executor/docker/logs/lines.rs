@@ -5,7 +5,7 @@
 //! newline. Pieces of stdout and stderr alternate, so each stream is joined separately.
 
 use bollard::container::LogOutput;
-use chrono::{DateTime, SecondsFormat};
+use muster_types::rfc3339::UtcTime;
 
 use crate::executor::{LogRecord, lines::LINE_BYTES_MAX};
 
@@ -63,17 +63,15 @@ pub(super) fn piece(output: &LogOutput) -> LogPiece {
 fn begins_with_time(message: &[u8]) -> bool {
     let stamp = message.split(|byte| *byte == b' ').next();
     let stamp = stamp.and_then(|stamp| std::str::from_utf8(stamp).ok());
-    stamp.is_some_and(|stamp| DateTime::parse_from_rfc3339(stamp).is_ok())
+    stamp.is_some_and(|stamp| UtcTime::parse(stamp).is_some())
 }
 
 /// Converts a timestamp to UTC. The "local" log driver of older engines uses the host's time zone,
 /// but timestamps are compared as text.
 fn utc(stamp: &str) -> String {
-    match DateTime::parse_from_rfc3339(stamp) {
-        Ok(time) if !stamp.ends_with('Z') => {
-            time.to_utc().to_rfc3339_opts(SecondsFormat::Nanos, true)
-        }
-        Ok(_) | Err(_) => stamp.to_owned(),
+    match UtcTime::parse(stamp) {
+        Some(time) if !stamp.ends_with('Z') => time.to_string(),
+        Some(_) | None => stamp.to_owned(),
     }
 }
 

@@ -105,8 +105,7 @@ impl ImageBuilder {
         let times = self.inspect(image, format).await?;
         let millis = |time: &str| {
             time.parse().ok().or_else(|| {
-                let time = chrono::DateTime::parse_from_rfc3339(time.trim_matches('"')).ok()?;
-                time.timestamp_millis().try_into().ok()
+                muster_types::rfc3339::UtcTime::parse(time.trim_matches('"'))?.unix_millis()
             })
         };
         times.split(' ').filter_map(millis).max()

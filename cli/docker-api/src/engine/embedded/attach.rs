@@ -1,17 +1,13 @@
 //! The output of containers, their input, signals, and their exit.
 
-use std::{
-    io,
-    time::{Duration, SystemTime},
-};
+use std::{io, time::Duration};
 
 use bytes::Bytes;
-use chrono::DateTime;
 use futures_util::{Stream, StreamExt, future::ready, stream};
 use http::StatusCode;
 use hyper::upgrade::OnUpgrade;
 use muster_proto::v1;
-use muster_types::parse;
+use muster_types::{parse, rfc3339::UtcTime};
 use serde_json::json;
 use tokio::{sync::mpsc, time::sleep};
 use tokio_stream::wrappers::ReceiverStream;
@@ -61,12 +57,8 @@ async fn lines(
     let lines = api.host_engine().logs(request).await?.into_inner();
     let is_later = move |line: &v1::LogLine| {
         let Some(until) = until else { return false };
-        let at = DateTime::parse_from_rfc3339(&line.timestamp);
-        at.is_ok_and(|at| {
-            SystemTime::from(at)
-                .duration_since(SystemTime::UNIX_EPOCH)
-                .is_ok_and(|at| at > until)
-        })
+        let at = UtcTime::parse(&line.timestamp).and_then(UtcTime::unix);
+        at.is_some_and(|at| at > until)
     };
     let lines = lines.take_while(move |line| ready(!line.as_ref().is_ok_and(is_later)));
     Ok(lines.filter_map(move |line| {

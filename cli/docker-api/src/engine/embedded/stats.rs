@@ -8,6 +8,7 @@ use std::{
 use bytes::Bytes;
 use futures_util::stream;
 use muster_proto::v1;
+use muster_types::rfc3339::UtcTime;
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
@@ -84,8 +85,10 @@ fn shown(
     let moved = [("read", now.read_bytes), ("write", now.written_bytes)];
     let moved = moved.map(|(op, value)| json!({"major": 0, "minor": 0, "op": op, "value": value}));
     let time = |at: SystemTime| {
-        chrono::DateTime::<chrono::Utc>::from(at)
-            .to_rfc3339_opts(chrono::SecondsFormat::Nanos, true)
+        let elapsed = at
+            .duration_since(SystemTime::UNIX_EPOCH)
+            .unwrap_or_default();
+        UtcTime::from_unix(elapsed).unwrap_or_default().to_string()
     };
     let read_at = SystemTime::now();
     // Clients divide by the time between the samples.

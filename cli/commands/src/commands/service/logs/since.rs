@@ -3,9 +3,9 @@
 
 use std::time::Duration;
 
-use chrono::{
-    DateTime, Days, FixedOffset, Local, MappedLocalTime, NaiveDateTime, ParseError as ChronoError,
-    TimeZone, Utc, format::ParseErrorKind,
+use jiff::{
+    civil::{DateTime, datetime},
+    tz::{AmbiguousOffset, Offset, TimeZone},
 };
 use muster_types::{
     parse::{self, ParseError},
@@ -18,6 +18,8 @@ const ACCEPTED: &str = "write a time like 2026-01-02T15:04:05 or 2026-01-02T15:0
 /// Smallest number that counts as a Unix time. It stands for March 1973, and a smaller number is
 /// more likely a duration whose unit was forgotten.
 const UNIX_TIME_MIN: u64 = 100_000_000;
+const UNIX_EPOCH: DateTime = datetime(1970, 1, 1, 0, 0, 0, 0);
+const FRACTION_DIGITS_MAX: usize = 9;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LogTime {
@@ -28,7 +30,7 @@ pub enum LogTime {
 impl LogTime {
     /// Parses the value. Times without a zone are in this host's time zone.
     pub fn parse(text: &str) -> Result<Self, ParseError> {
-        parse_in(text, &Local)
+        parse_in(text, &TimeZone::system())
     }
 
     #[must_use]
@@ -40,7 +42,7 @@ impl LogTime {
     }
 }
 
-fn parse_in(text: &str, zone: &impl TimeZone) -> Result<LogTime, ParseError> {
+fn parse_in(text: &str, zone: &TimeZone) -> Result<LogTime, ParseError> {
     let reject = |wrong: &str| ParseError {
         what: "time",
         text: text.to_owned(),
@@ -70,17 +72,16 @@ fn parse_in(text: &str, zone: &impl TimeZone) -> Result<LogTime, ParseError> {
     if local.contains('-') && year.len() != 4 && year.bytes().all(|byte| byte.is_ascii_digit()) {
         return Err(reject("it does not begin with a year of four digits"));
     }
-    let local = local_time(local).map_err(|error| match error.kind() {
-        ParseErrorKind::OutOfRange | ParseErrorKind::Impossible => {
+    let local = local_time(local).map_err(|error| {
+        if error.is_range() {
             reject("there is no such day or time")
+        } else {
+            reject("it is neither a time nor a duration")
         }
-        _ => reject("it is neither a time nor a duration"),
     })?;
-    let at = match offset {
-        Some(offset) => first(&offset, local),
-        None => first(zone, local),
-    };
-    let millis = at.map_or(0, |at| at.timestamp_millis());
+    let offset = offset.unwrap_or_else(|| earliest_offset(zone, local));
+    let millis =
+        local.duration_since(UNIX_EPOCH).as_millis() - i128::from(offset.seconds()) * 1_000;
     // Times before 1970 count as 1970, which is before all output.
     Ok(LogTime::At(
         Timestamp::from_millis(u64::try_from(millis).unwrap_or(0)).min(Timestamp::MAX),
@@ -109,9 +110,9 @@ fn unix_time(text: &str) -> Option<Option<Timestamp>> {
 
 /// Splits the string into the local time and the offset, if there is one. Returns `None` if the
 /// offset is invalid.
-fn without_zone(text: &str) -> Option<(&str, Option<FixedOffset>)> {
+fn without_zone(text: &str) -> Option<(&str, Option<Offset>)> {
     if let Some(local) = text.strip_suffix(['Z', 'z']) {
-        return Some((local, FixedOffset::east_opt(0)));
+        return Some((local, Some(Offset::UTC)));
     }
     // The first two hyphens belong to the date.
     let after_date = text
@@ -122,12 +123,35 @@ fn without_zone(text: &str) -> Option<(&str, Option<FixedOffset>)> {
         return Some((text, None));
     };
     let (local, offset) = text.split_at(after_date + at);
-    offset.parse().ok().map(|offset| (local, Some(offset)))
+    Some((local, Some(parse_offset(offset)?)))
+}
+
+/// Parses an offset such as `+01:00` or `-0800`. Anything after the minutes is ignored, for example the name of the
+/// zone that Go prints there.
+fn parse_offset(text: &str) -> Option<Offset> {
+    let (sign, rest) = text.split_at_checked(1)?;
+    let (hours, rest) = rest.split_at_checked(2)?;
+    let rest = rest.trim_start_matches(|letter: char| letter == ':' || letter.is_whitespace());
+    let minutes = rest.get(..2)?;
+    if !hours
+        .bytes()
+        .chain(minutes.bytes())
+        .all(|byte| byte.is_ascii_digit())
+    {
+        return None;
+    }
+    let hours: i32 = hours.parse().ok()?;
+    let minutes: i32 = minutes.parse().ok()?;
+    if hours > 23 || minutes > 59 {
+        return None;
+    }
+    let seconds = hours * 3_600 + minutes * 60;
+    Offset::from_seconds(if sign == "-" { -seconds } else { seconds }).ok()
 }
 
 /// Parses a local time. A day without a time means midnight, and an hour without minutes means its
 /// first minute.
-fn local_time(text: &str) -> Result<NaiveDateTime, ChronoError> {
+fn local_time(text: &str) -> Result<DateTime, jiff::Error> {
     let text = text.replacen(' ', "T", 1);
     let whole = match (text.contains('T'), text.matches(':').count()) {
         (false, _) => format!("{text}T00:00:00"),
@@ -135,81 +159,37 @@ fn local_time(text: &str) -> Result<NaiveDateTime, ChronoError> {
         (true, 1) => format!("{text}:00"),
         (true, _) => text,
     };
-    NaiveDateTime::parse_from_str(&whole, "%Y-%m-%dT%H:%M:%S%.f")
+    DateTime::strptime("%Y-%m-%dT%H:%M:%S%.f", without_excess_decimals(&whole))
 }
 
-/// Returns the earliest time that the clocks of `zone` may have meant so that no line is left out.
-/// The clocks show one hour twice when summer time ends, and skip one when it begins.
-fn first<Z: TimeZone>(zone: &Z, local: NaiveDateTime) -> Option<DateTime<Utc>> {
-    match zone.from_local_datetime(&local) {
-        MappedLocalTime::Single(at) => Some(at.to_utc()),
-        MappedLocalTime::Ambiguous(one, other) => Some(one.to_utc().min(other.to_utc())),
-        MappedLocalTime::None => {
-            let next_day = zone
-                .from_local_datetime(&local.checked_add_days(Days::new(1))?)
-                .earliest()?;
-            next_day.to_utc().checked_sub_days(Days::new(1))
+/// Removes the decimals after the ninth, which `jiff` rejects.
+fn without_excess_decimals(time: &str) -> &str {
+    match time.split_once('.') {
+        Some((whole_seconds, fraction)) if fraction.bytes().all(|byte| byte.is_ascii_digit()) => {
+            let length_max = whole_seconds.len() + ".".len() + FRACTION_DIGITS_MAX;
+            time.get(..length_max).unwrap_or(time)
         }
+        Some(_) | None => time,
+    }
+}
+
+/// Returns the offset that gives the earliest time that the clocks of `zone` may have meant, so no line is left out.
+/// The clocks show one hour twice when summer time ends, and skip one when it begins.
+fn earliest_offset(zone: &TimeZone, local: DateTime) -> Offset {
+    match zone.to_ambiguous_timestamp(local).offset() {
+        AmbiguousOffset::Unambiguous { offset } => offset,
+        AmbiguousOffset::Gap { after, .. } => after,
+        AmbiguousOffset::Fold { before, .. } => before,
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use chrono::{NaiveDate, Offset};
-
     use super::*;
 
-    /// Time zone that is two hours ahead of UTC from 2026-03-29T01:00Z to 2026-10-25T01:00Z, else
-    /// one.
-    #[derive(Clone, Copy, Debug)]
-    struct BerlinZone;
-
-    #[derive(Clone, Copy, Debug)]
-    struct Hours(i32);
-
-    impl Offset for Hours {
-        fn fix(&self) -> FixedOffset {
-            FixedOffset::east_opt(self.0 * 3_600).expect("a few hours")
-        }
-    }
-
-    fn is_summer(utc: &NaiveDateTime) -> bool {
-        let at_one = |month, day| {
-            NaiveDate::from_ymd_opt(2026, month, day).and_then(|day| day.and_hms_opt(1, 0, 0))
-        };
-        (at_one(3, 29)..at_one(10, 25)).contains(&Some(*utc))
-    }
-
-    impl TimeZone for BerlinZone {
-        type Offset = Hours;
-
-        fn from_offset(_: &Hours) -> Self {
-            BerlinZone
-        }
-
-        fn offset_from_local_date(&self, _: &NaiveDate) -> MappedLocalTime<Hours> {
-            unreachable!("only times are queried")
-        }
-
-        fn offset_from_local_datetime(&self, local: &NaiveDateTime) -> MappedLocalTime<Hours> {
-            let fits = |hours: i32| {
-                let utc = *local - chrono::TimeDelta::hours(hours.into());
-                (is_summer(&utc) == (hours == 2)).then_some(Hours(hours))
-            };
-            match (fits(2), fits(1)) {
-                (Some(summer), Some(winter)) => MappedLocalTime::Ambiguous(summer, winter),
-                (Some(one), None) | (None, Some(one)) => MappedLocalTime::Single(one),
-                (None, None) => MappedLocalTime::None,
-            }
-        }
-
-        fn offset_from_utc_date(&self, _: &NaiveDate) -> Hours {
-            unreachable!("only times are queried")
-        }
-
-        fn offset_from_utc_datetime(&self, utc: &NaiveDateTime) -> Hours {
-            Hours(if is_summer(utc) { 2 } else { 1 })
-        }
+    /// Returns a zone that is two hours ahead of UTC from 2026-03-29T01:00Z to 2026-10-25T01:00Z, and otherwise one.
+    fn berlin() -> TimeZone {
+        TimeZone::get("Europe/Berlin").expect("a bundled zone")
     }
 
     #[test]
@@ -221,6 +201,9 @@ mod tests {
             ("2026-01-02T15:04-08:00", "2026-01-02T23:04:00.000Z"),
             ("2026-01-02T15+01:00", "2026-01-02T14:00:00.000Z"),
             ("2026-01-02-08:00", "2026-01-02T08:00:00.000Z"),
+            ("2026-01-02 15:04:05+0100 CET", "2026-01-02T14:04:05.000Z"),
+            ("2026-1-2T3:04:05.1234567891Z", "2026-01-02T03:04:05.123Z"),
+            ("9999-12-31Z", "9999-12-31T00:00:00.000Z"),
             ("2026-01-02Z", "2026-01-02T00:00:00.000Z"),
             // Times in the host's zone, in winter and in summer.
             ("2026-01-02T15:04:05", "2026-01-02T14:04:05.000Z"),
@@ -237,7 +220,7 @@ mod tests {
             ("0", "1970-01-01T00:00:00.000Z"),
             ("1969-12-31Z", "1970-01-01T00:00:00.000Z"),
         ] {
-            match parse_in(text, &BerlinZone) {
+            match parse_in(text, &berlin()) {
                 Ok(LogTime::At(at)) => assert_eq!(at.to_string(), expected, "{text}"),
                 other => panic!("{text}: {other:?}"),
             }
@@ -247,7 +230,7 @@ mod tests {
     #[test]
     fn a_span_is_how_long_ago() {
         assert_eq!(
-            parse_in("1h30m", &BerlinZone),
+            parse_in("1h30m", &berlin()),
             Ok(LogTime::Ago(Duration::from_secs(5_400)))
         );
         let now = Timestamp::from_millis(10_000);
@@ -286,7 +269,7 @@ mod tests {
             ("", "it is neither a time nor a duration"),
         ] {
             assert_eq!(
-                parse_in(text, &BerlinZone).map_err(|error| error.wrong),
+                parse_in(text, &berlin()).map_err(|error| error.wrong),
                 Err(wrong.to_owned()),
                 "{text}"
             );
@@ -302,7 +285,7 @@ mod tests {
             "10m",
         ];
         muster_fuzz::text(&samples, |input| {
-            let Ok(time) = parse_in(input, &BerlinZone) else {
+            let Ok(time) = parse_in(input, &berlin()) else {
                 return false;
             };
             assert!(time.at(Timestamp::MAX) <= Timestamp::MAX);
