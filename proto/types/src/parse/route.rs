@@ -13,7 +13,7 @@ use crate::{
 
 const ACCEPTED: &str = "write HOST[/PATH]:PORT, like shop.example.com:8000, and after commas options \
                         such as compress, tls=off or response-header=\"NAME=VALUE\", as in \
-                        docs/routes.md and docs/route-options.md";
+                        docs/routes.md";
 const PATH_BYTES_MAX: usize = 255;
 
 pub fn route(text: &str) -> Result<Route, ParseError> {

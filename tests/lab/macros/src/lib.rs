@@ -54,7 +54,7 @@ impl Arguments {
 }
 
 /// Runs a test in a sandbox, such as `#[muster_lab::test(gate(embedded), full(docker))]`.
-/// `docs/testing.md` has the arguments.
+/// `docs/development/testing.md` has the arguments.
 #[proc_macro_attribute]
 pub fn test(attribute: TokenStream, item: TokenStream) -> TokenStream {
     let mut arguments = Arguments::default();
