@@ -21,6 +21,7 @@ function send(message) {
 
 // The cookie reaches every port of this host, so it is valid only with the mask, which stays in this origin.
 async function post(path, body = "") {
+  // A manager of version 0.3 masks the cookie only if the login has this header.
   const headers = { "muster-mask": localStorage.mask || "none" };
   const response = await fetch(path, { method: "POST", headers, body, signal: AbortSignal.timeout(path === "/session" ? 8000 : 60000) });
   if (response.ok && ["/login", "/sign-in"].includes(path)) localStorage.mask = response.headers.get("muster-mask") ?? "";

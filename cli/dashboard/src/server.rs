@@ -201,11 +201,8 @@ impl DashboardServer {
         )
     }
 
-    /// A client that requests no mask gets the whole secret in its cookie, as programs for version 0.2 expect.
-    fn signed_in(&self, request: &Parts, (bearer, life): SessionCookie) -> Response<Body> {
-        if !request.headers.contains_key(MASK_HEADER) {
-            return self.with_cookie(Some((bearer, life)));
-        }
+    /// Responds to a login. The cookie gets the masked secret, and a header has the mask for the page's storage.
+    fn signed_in(&self, (bearer, life): SessionCookie) -> Response<Body> {
         let mask = SessionMask(AccessSecret(rand::random()));
         with_header(
             self.with_cookie(Some((mask.apply(bearer), life))),
@@ -220,14 +217,14 @@ impl DashboardServer {
                 .sessions
                 .log_in(request, body)
                 .await
-                .map(|session| self.signed_in(request, session))
+                .map(|session| self.signed_in(session))
                 .map_err(|why| (StatusCode::UNAUTHORIZED, why));
         }
         if request.uri.path() == "/sign-in" {
             let form = serde_json::from_str(body).map_err(|_| malformed())?;
             let session = self.sessions.sign_in(request, form).await;
             return session
-                .map(|session| self.signed_in(request, session))
+                .map(|session| self.signed_in(session))
                 .map_err(|why| (StatusCode::UNAUTHORIZED, why));
         }
         let session = self

@@ -28,7 +28,7 @@ use tonic::Code;
 
 /// A check that takes longer waits for a leader, and the page then says so. Each later call is checked too.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(4);
-/// Carries the [`SessionMask`]. At a login, it requests one.
+/// Carries the [`SessionMask`], in the response to a login and in each later request.
 pub(crate) const MASK_HEADER: &str = "muster-mask";
 const LINK_USED: &str =
     "this link was used already or has expired; get another with `muster dashboard`";
@@ -186,15 +186,8 @@ impl Sessions {
             .await
             .map_err(|status| Error::from(status).to_string())?;
         let id = created.into_inner().id.parse().map_err(|_| LINK_USED)?;
-        let (bearer, life) = self
-            .log_in(request, &Bearer { id, secret }.to_string())
-            .await?;
-        // An older leader ignores the length.
-        Ok((
-            bearer,
-            form.hours
-                .map_or(life, |hours| life.min(Duration::from_hours(hours.into()))),
-        ))
+        self.log_in(request, &Bearer { id, secret }.to_string())
+            .await
     }
 
     pub(crate) fn advice(&self) -> &'static str {
@@ -246,6 +239,7 @@ impl Sessions {
         Ok((session, life.unwrap_or(*SESSION_LENGTHS.end())))
     }
 
+    /// Returns the session of a request. A cookie is valid only together with its mask.
     pub(crate) async fn of(&self, request: &Parts) -> Option<Session> {
         let cookies = request
             .headers
@@ -261,7 +255,7 @@ impl Sessions {
                     .parse()
                     .ok()
             })?;
-        let bearer = mask(request).map_or(bearer, |mask| mask.apply(bearer));
+        let bearer = mask(request)?.apply(bearer);
         let (daemon, context, closed) = match self {
             Self::Local(local) => (
                 local.daemon.clone(),

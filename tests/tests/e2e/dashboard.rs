@@ -1,6 +1,7 @@
 //! The dashboard with curl and in Chromium. The browser's steps are in `tests/browser`.
 
 use muster_lab::{hosts, require, require::command};
+use muster_proto::access_token::{Bearer, SessionMask};
 use muster_tests::{
     binary, busybox,
     daemon::Engine,
@@ -54,7 +55,6 @@ fn a_token_signs_in_from_an_allowed_address_for_a_chosen_time() {
             r#"{curl} -b cookies -ic cookies https://m.test/sign-in -d '{{"token": "'{token}'", "hours": {hours}}}'"#
         )
     };
-    let session = format!("{curl} -ib cookies -d '' https://m.test/session");
     laptop.until(&format!("{} | grep 'at most'", sign_in("$(<ann)", 720)));
     let wrong = sign_in("$(sed 's/......$/000000/' ann)", 1)
         .replace("-ic cookies", "-Z 'https://m.test/sign-in?[1-49]'");
@@ -63,20 +63,26 @@ fn a_token_signs_in_from_an_allowed_address_for_a_chosen_time() {
         "50"
     );
     laptop.ok(&format!(
-        "{} | grep -E 'Max-Age=17....;'",
+        "{} | tee signed-in | grep -E 'Max-Age=17....;'",
         sign_in("$(<ann)", 48)
     ));
+    let mask = laptop.ok("grep -i ^muster-mask signed-in | cut -d' ' -f2 | tr -d '\\r'");
+    let mask: SessionMask = mask.parse().expect("a mask");
+    let session = format!("{curl} -ib cookies -Hmuster-mask:{mask} -d '' https://m.test/session");
     laptop.ok(&format!(
         "{session} | grep '\"ok\":true'; ! grep $(cut -d- -f5 ann) cookies"
     ));
     // Neither stands in for the other.
+    let cookie = laptop.ok("grep m.test cookies | cut -f7");
+    let session_bearer = mask.apply(cookie.parse().expect("a cookie"));
     laptop.ok(&format!(
         "{} | grep 'session is not valid'",
-        sign_in("$(cut -d- -f-3 ann)-$(grep m.test cookies | cut -f7)", 1)
+        sign_in(&format!("$(cut -d- -f-3 ann)-{session_bearer}"), 1)
     ));
+    let token_bearer: Bearer = laptop.ok("cut -d- -f4- ann").parse().expect("a token");
     laptop.ok(&format!(
-        "{curl} -b __Host-muster=$(cut -d- -f4- ann) -d '' https://m.test/session | grep \
-     '\"ok\":false'"
+        "{curl} -b __Host-muster={} -Hmuster-mask:{mask} -d '' https://m.test/session | grep '\"ok\":false'",
+        mask.apply(token_bearer)
     ));
     laptop.ok("admin cluster update --session-max 30m; admin token ls | grep 'session.*minutes'");
     laptop.fails(
@@ -136,8 +142,12 @@ fn a_link_signs_in_once_and_a_button_scales_a_service() {
     };
     let scale = post("action", r#"{"kind": "Scale", "name": "web", "number": 3}"#);
     laptop.fails(&scale, "401");
-    laptop.ok(&post("login", code));
+    laptop.ok(&format!("{} -D headers", post("login", code)));
     laptop.fails(&post("login", code), "401");
-    laptop.ok(&scale);
+    // The cookie alone is not enough.
+    laptop.fails(&scale, "401");
+    laptop.ok(&format!(
+        r#"{scale} -H "$(grep -i ^muster-mask headers | tr -d '\r')""#
+    ));
     laptop.cluster[0].wait_running("web", 3);
 }

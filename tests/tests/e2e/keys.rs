@@ -24,15 +24,15 @@ services:
 secrets: {key: {file: key}}
 ";
 
-/// Signs in with a link from this command line, and keeps the cookie in a file.
+/// Signs in with a link from this command line, and keeps the cookie and its mask in files.
 fn sign_in(laptop: &Laptop, muster: &str, file: &str) {
-    laptop.until(&format!(r#"{CURL} -c {file} https://m.test/login -d "$({muster} dashboard | grep -o '#.*' | cut -c2-)""#));
+    laptop.until(&format!(r#"{CURL} -c {file} -D {file}.headers -Hmuster-mask:none https://m.test/login -d "$({muster} dashboard | grep -o '#.*' | cut -c2-)""#));
     assert!(is_signed_in(laptop, file));
 }
 
 fn is_signed_in(laptop: &Laptop, file: &str) -> bool {
     let response = laptop.until(&format!(
-        r#"{CURL} --no-fail -b {file} -d '' https://m.test/session | grep '"ok"'"#
+        r#"{CURL} --no-fail -b {file} -H "$(grep -i ^muster-mask {file}.headers | tr -d '\r')" -d '' https://m.test/session | grep '"ok"'"#
     ));
     response.contains(r#""ok":true"#)
 }
