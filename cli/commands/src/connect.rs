@@ -182,24 +182,10 @@ impl Daemon {
         RoutesClient::new(self.retrying()).max_decoding_message_size(RESPONSE_BYTES_MAX)
     }
 
-    /// Returns `None` if the daemon or the leader does not know routes.
-    pub async fn routing_settings(&self) -> Result<Option<v1::RoutingSettings>, Error> {
-        match self
-            .routes()
-            .get_routing_settings(v1::GetRoutingSettingsRequest {})
-            .await
-        {
-            // A manager denies every call that its table lacks.
-            Err(status)
-                if matches!(
-                    status.code(),
-                    tonic::Code::Unimplemented | tonic::Code::PermissionDenied
-                ) =>
-            {
-                Ok(None)
-            }
-            response => Ok(Some(response?.into_inner())),
-        }
+    pub async fn routing_settings(&self) -> Result<v1::RoutingSettings, Error> {
+        let request = v1::GetRoutingSettingsRequest {};
+        let response = self.routes().get_routing_settings(request).await?;
+        Ok(response.into_inner())
     }
 
     /// Returns a client for the volumes of the cluster.

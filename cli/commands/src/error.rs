@@ -88,8 +88,8 @@ fn sentence(status: &Status) -> String {
     }
     let text = status.message();
     match status.code() {
-        Code::Unimplemented => "the daemon does not know this command; it may have another \
-                                version than this muster, compare with `muster version`"
+        Code::Unimplemented => "the daemon or the leader runs an older muster that does not know \
+                                this command; upgrade it, and try again"
             .to_owned(),
         Code::Cancelled | Code::DeadlineExceeded
             if text.contains("Timeout expired") || text.is_empty() =>
@@ -176,7 +176,7 @@ mod tests {
             shown(Status::aborted("h2 protocol error: http2 error"))
                 .contains("lost the connection")
         );
-        assert!(shown(Status::unimplemented("")).contains("another version"));
+        assert!(shown(Status::unimplemented("")).contains("upgrade it"));
         assert!(shown(Status::internal("")).contains("without a reason"));
     }
 

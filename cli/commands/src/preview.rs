@@ -2,7 +2,6 @@
 
 use muster_proto::v1::{self, TaskEffect};
 use muster_types::show::counted;
-use tonic::{Code, Status};
 
 use crate::{error::Error, format::text::one_line, object, out::Out};
 
@@ -21,20 +20,6 @@ pub fn print(response: &v1::PreviewResponse, out: &mut Out) -> Result<(), Error>
         out.line(line)?;
     }
     out.line("dry run: nothing was changed")
-}
-
-/// Converts the rejection of a dry run.
-#[must_use]
-pub fn error(status: Status) -> Error {
-    if status.code() == Code::Unimplemented {
-        Error::Failed(
-            "a manager runs a version of muster without --dry-run, and nothing was changed; \
-             upgrade the managers first"
-                .to_owned(),
-        )
-    } else {
-        status.into()
-    }
 }
 
 /// Returns the changes as lines, or one line that there are none.

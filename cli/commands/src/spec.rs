@@ -12,7 +12,6 @@ pub mod flags;
 pub mod health;
 mod job;
 pub mod keyed;
-pub mod managers;
 pub mod members;
 pub mod mounts;
 pub mod name;

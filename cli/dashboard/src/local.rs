@@ -12,10 +12,9 @@ use hyper::{body::Incoming, server::conn::http1, service::service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use muster_cli::{
     commands::standalone::dashboard::Args, connect::Daemon, context::Context, error::Error,
-    spec::managers,
 };
 use muster_proto::{access_token::AccessSecret, v1};
-use muster_types::{access::SESSION_VALIDITY, task::SettingsLevel};
+use muster_types::access::SESSION_VALIDITY;
 use qrcode::{EcLevel, QrCode, render::unicode::Dense1x2};
 use tokio::{net::TcpListener, sync::mpsc, task::JoinSet};
 use tonic::body::Body;
@@ -53,15 +52,12 @@ pub fn open(args: &Args, context: &mut Context<'_>) -> Result<(), Error> {
         if url.is_empty() || args.local || args.port.is_some() {
             return serve(daemon, &page, args, context).await;
         }
-        if args.expires.is_some() {
-            managers::check_settings(&daemon, SettingsLevel::Restrictions).await?;
-        }
         let secret = AccessSecret(rand::random());
         let created = daemon
             .access()
             .create_login(v1::SecretHash {
                 hash: secret.hash().to_string(),
-session_ms: args.expires.and_then(|length| length.as_millis().try_into().ok()),
+                session_ms: args.expires.and_then(|length| length.as_millis().try_into().ok()),
             })
             .await?
             .into_inner();

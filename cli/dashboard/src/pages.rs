@@ -59,11 +59,9 @@ fn overview(view: &View<'_>) -> Markup {
         .iter()
         .filter(|service| service.is_updating)
         .count();
-    let unmeasured = view.cluster.unmeasured_nodes as usize;
     let exposed = view.cluster.exposed_credentials as usize;
     let (tone, title) = match view.problems.len() {
         0 if exposed > 0 => (Tone::Good, "Everything runs".to_owned()),
-        0 if unmeasured > 0 => (Tone::Good, "No known problem".to_owned()),
         0 => (Tone::Good, "All is well".to_owned()),
         count => (Tone::Bad, counted(count, "problem")),
     };
@@ -83,10 +81,6 @@ fn overview(view: &View<'_>) -> Markup {
                     @if exposed > 0 {
                         " · " (counted(exposed, "credential")) " to replace, see "
                             code { "muster cluster rotate-keys --status" }
-                    }
-                    @if unmeasured > 0 {
-                        " · memory, disks and paths are unknown on " (counted(unmeasured, "node"))
-                            " of an older version"
                     }
                 }
             }

@@ -28,7 +28,7 @@ pub struct Membership {
     pub role: Role,
     /// Address at which other nodes reach this one: `host:port`.
     pub address: String,
-    /// The last known managers. Old managers do not report their ids.
+    /// The last known managers. The id is missing if this node has only recorded the address.
     pub managers: Vec<(Option<NodeId>, String)>,
     /// Reason why no manager has a session with this node.
     pub trouble: Option<String>,

@@ -12,7 +12,6 @@ use muster_proto::v1;
 use muster_types::{
     registry::{Registry, RegistryCredentials},
     service::{Mode, Service, ServiceSpec},
-    task::SettingsLevel,
     version::Version,
 };
 use serde::Serialize;
@@ -142,7 +141,7 @@ pub(crate) async fn create(api: &Api, call: &Call) -> Outcome {
         remembered(read_spec(written, None, &state)?, &state)?
     };
     let request = v1::CreateServiceRequest {
-        login: for_leader(api, call, &spec).await?,
+        login: image_credentials(call, &spec)?,
         spec: Some((&spec).into()),
     };
     let created = api.control().create_service(request).await;
@@ -322,8 +321,8 @@ async fn try_update(
         resolve_image: is_same && spec.task.force_update != base.task.force_update,
         spec: Some((&spec).into()),
         names_files: true,
-        login: for_leader(api, call, &spec).await?,
-        settings: SettingsLevel::NEWEST.number(),
+        login: image_credentials(call, &spec)?,
+        settings: muster_proto::SETTINGS_GENERATION,
     };
     unless_overtaken(api.control().update_service(request).await, warnings)
 }
@@ -358,43 +357,17 @@ fn check_identity(before: &ServiceSpec, after: &ServiceSpec) -> Result<(), ApiEr
     }
 }
 
-/// Checks that the leader knows the spec's settings, and returns the credentials that the client sends for
-/// the image. An older leader has none for single services, and stores them for the whole registry.
-async fn for_leader(
-    api: &Api,
-    call: &Call,
-    spec: &ServiceSpec,
-) -> Result<Option<v1::Login>, ApiError> {
-    // Some clients leave the registry out.
-    let registry = Registry::of_image(&spec.task.container.image);
-    let credentials = distribution::registry_auth(call)?.map(|credentials| {
-        (&RegistryCredentials {
-            registry,
-            ..credentials
-        })
-            .into()
-    });
-    let has_new_settings = spec.settings() >= SettingsLevel::SecurityOptions;
-    if credentials.is_none() && !has_new_settings {
+/// Returns the credentials that the client sends for the spec's image.
+fn image_credentials(call: &Call, spec: &ServiceSpec) -> Result<Option<v1::Login>, ApiError> {
+    let Some(credentials) = distribution::registry_auth(call)? else {
         return Ok(None);
-    }
-    let cluster = api
-        .control()
-        .get_cluster(v1::GetClusterRequest {})
-        .await?
-        .into_inner();
-    if SettingsLevel::known(cluster.settings) >= SettingsLevel::SecurityOptions {
-        return Ok(credentials);
-    }
-    if has_new_settings {
-        return Err(ApiError::not_implemented(
-            "the leader runs a version of muster that does not know all of these settings; upgrade the managers first",
-        ));
-    }
-    api.control()
-        .store_login(v1::StoreLoginRequest { login: credentials })
-        .await?;
-    Ok(None)
+    };
+    let credentials = RegistryCredentials {
+        // Some clients leave the registry out.
+        registry: Registry::of_image(&spec.task.container.image),
+        ..credentials
+    };
+    Ok(Some((&credentials).into()))
 }
 
 pub(crate) async fn remove(api: &Api, id: &str) -> Outcome {

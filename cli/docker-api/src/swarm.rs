@@ -324,7 +324,6 @@ pub(crate) async fn update(api: &Api, call: &Call) -> Outcome {
             ));
         }
         (true, true) if is_locked => Some(v1::LockChange::Rotate),
-        // An older leader does not know the call, so it is made only if it is needed.
         (locks, _) if locks == is_locked => None,
         (true, _) => Some(v1::LockChange::On),
         (false, false) => Some(v1::LockChange::Off),

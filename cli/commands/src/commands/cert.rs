@@ -164,9 +164,6 @@ pub async fn run(command: Command, context: &mut Context<'_>) -> Result<(), Erro
         } => {
             crate::flags::apart(("--any-name", any_name), &[("--constrained", constrained)])?;
             let constrained = !any_name;
-            if constrained {
-                daemon.check_provenance("a root without --any-name").await?;
-            }
             let request = v1::GetLocalRootRequest {
                 is_constrained: constrained,
             };

@@ -50,8 +50,8 @@ pub async fn run(command: Command, context: &mut Context<'_>) -> Result<(), Erro
     }
 }
 
-/// Describes when the node was last seen by a leader. Managers of earlier versions forget this time
-/// for nodes that are down when the leader changes.
+/// Describes when the node was last seen by a leader. The time is unknown if the node was already down
+/// when the present leader was elected, and no leader has recorded it.
 fn last_seen(node: &Node, now: Timestamp) -> String {
     match (node.last_seen, node.state) {
         (Some(at), _) => ago(at, now),

@@ -6,7 +6,6 @@ use muster_proto::v1;
 use muster_types::{
     access::{WebhookFormat, check_name},
     parse, show,
-    task::SettingsLevel,
     time::Timestamp,
 };
 
@@ -15,7 +14,6 @@ use crate::{
     context::{BatchOutcome, Context},
     error::Error,
     format::list::{Column, List, ListFlags},
-    spec::managers,
 };
 
 #[derive(Clone, Debug, clap::Subcommand)]
@@ -103,7 +101,6 @@ pub async fn run(command: Command, context: &mut Context<'_>) -> Result<(), Erro
     let daemon = context.connect().await?;
     let mut access = daemon.access();
     let mute = async |name: String, duration: Duration| {
-        managers::check_settings(&daemon, SettingsLevel::Restrictions).await?;
         let duration_ms = duration.as_millis().try_into().unwrap_or(u64::MAX);
         daemon
             .access()
@@ -124,9 +121,6 @@ pub async fn run(command: Command, context: &mut Context<'_>) -> Result<(), Erro
             stack,
             name,
         } => {
-            if !stack.is_empty() || format > WebhookFormat::Heartbeat {
-                managers::check_settings(&daemon, SettingsLevel::Restrictions).await?;
-            }
             let warnings = super::token::unknown_stacks(&daemon, &stack).await?;
             let format = v1::WebhookFormat::from(format).into();
             let delay_ms = delay.as_millis().try_into().unwrap_or(u64::MAX);

@@ -217,15 +217,12 @@ async fn until_over(
         Ok(daemon.control().watch_moves(request).await?.into_inner())
     });
     loop {
-        let response = match responses.next(out).await? {
-            StreamEvent::Response(response) => response,
-            StreamEvent::Gone | StreamEvent::Unsupported => {
-                return Err(Error::Failed(
-                    "the moves have begun, but the leading manager is older and does not report \
-                     their progress; watch them with `muster node ps`"
-                        .to_owned(),
-                ));
-            }
+        let StreamEvent::Response(response) = responses.next(out).await? else {
+            return Err(Error::Failed(
+                "the moves have begun, but the leader does not report their progress; watch them \
+                 with `muster node ps`"
+                    .to_owned(),
+            ));
         };
         let state = response.state();
         *latest = response.tasks;

@@ -102,21 +102,9 @@ async fn list(args: ListArgs, context: &mut Context<'_>) -> Result<(), Error> {
     let request = v1::ListRoutesRequest {
         with_traefik_labels: args.traefik_labels,
     };
-    let v1::ListRoutesResponse {
-        mut routes,
-        with_traefik_labels,
-    } = context
-        .connect()
-        .await?
-        .routes()
-        .list_routes(request)
-        .await?
-        .into_inner();
-    if with_traefik_labels != args.traefik_labels {
-        return Err(Error::Failed(
-            "the leader's version cannot check labels that are off; upgrade it".to_owned(),
-        ));
-    }
+    let daemon = context.connect().await?;
+    let response = daemon.routes().list_routes(request).await?;
+    let mut routes = response.into_inner().routes;
     routes.retain(|route| {
         filters.any("host", |host| route.host.starts_with(host))
             && filters.any("service", |name| route.service.starts_with(name))

@@ -80,9 +80,8 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     }
     if matches!(args.format, Format::Table) && checked.nodes > 0 {
         context.out.flush()?;
-        if let Some(line) = super::cluster::check::status_line(&daemon).await {
-            context.out.line(line)?;
-        }
+        let line = super::cluster::check::status_line(&daemon).await;
+        context.out.line(line)?;
     }
     if problems.is_empty() {
         return Ok(());
@@ -92,25 +91,16 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
 }
 
 /// Returns the problems of the cluster. A missing leader or a locked manager is then the only one.
-/// The error has the code `Unimplemented` if the leader is too old to list problems.
 pub(crate) async fn problems(daemon: &Daemon) -> Result<Vec<Problem>, Error> {
     Ok(query(daemon).await?.problems)
 }
 
 async fn report(daemon: &Daemon) -> Result<StatusReport, Error> {
-    let outcome = match query(daemon).await {
+    match query(daemon).await {
         // The leader has just failed. The next attempt finds its successor, or that there is none.
         Err(error) if error.code() == Some(Code::Unavailable) => query(daemon).await,
         outcome => outcome,
-    };
-    outcome.map_err(|error| match error.code() {
-        Some(Code::Unimplemented) => Error::Failed(
-            "the leader runs an older muster that does not list problems; upgrade all managers, \
-             and use `muster node ls` and `muster service ls` until then"
-                .to_owned(),
-        ),
-        _ => error,
-    })
+    }
 }
 
 /// Queries the leader. Such a request waits long for a leader, so the local daemon is checked before
@@ -188,13 +178,6 @@ fn all_well(checked: &v1::ObjectCounts) -> String {
         none if none.is_empty() => String::new(),
         states => format!(" ({})", states.join(", ")),
     };
-    let unmeasured = match checked.unmeasured_nodes {
-        0 => String::new(),
-        nodes => format!(
-            "; memory, disks and paths are unknown on {} of an older version",
-            counted(nodes, "node")
-        ),
-    };
     let (verdict, exposed) = match checked.exposed_credentials {
         0 => ("all is well", String::new()),
         count => (
@@ -206,7 +189,7 @@ fn all_well(checked: &v1::ObjectCounts) -> String {
         ),
     };
     format!(
-        "{verdict}: {}{drained}, {}, {}{pending}, {}{unmeasured}{exposed}",
+        "{verdict}: {}{drained}, {}, {}{pending}, {}{exposed}",
         counted(checked.nodes, "node"),
         counted(checked.stacks, "stack"),
         counted(checked.services, "service"),

@@ -88,17 +88,6 @@ impl Daemon {
         Ok(response.into_inner().volumes)
     }
 
-    /// Fails if the leader would ignore this flag of a backup or a store.
-    pub(crate) async fn check_provenance(&self, flag: &str) -> Result<(), Error> {
-        (self.cluster().await?.settings >= muster_types::task::SettingsLevel::Restrictions)
-            .then_some(())
-            .ok_or_else(|| {
-                Error::Failed(format!(
-                    "the leader runs a version of muster without {flag}; upgrade the managers first"
-                ))
-            })
-    }
-
     /// Finds a volume by its name or its id.
     async fn volume(&self, name: &str) -> Result<v1::Volume, Error> {
         let found = self.list_volumes(vec![name.to_owned()], true).await?.pop();

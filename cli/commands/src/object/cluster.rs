@@ -1,7 +1,7 @@
 //! The cluster as the daemon reports it.
 
 use muster_proto::v1;
-use muster_types::{cluster::ClusterSpec, task::SettingsLevel, time::Timestamp};
+use muster_types::{cluster::ClusterSpec, time::Timestamp};
 
 use super::required;
 use crate::error::Error;
@@ -17,8 +17,6 @@ pub struct Cluster {
     pub nodes: u32,
     pub services: u32,
     pub tasks_running: u32,
-    /// Newest settings of tasks that the leader knows.
-    pub settings: SettingsLevel,
     pub locks_managers: bool,
 }
 
@@ -36,7 +34,6 @@ impl TryFrom<v1::GetClusterResponse> for Cluster {
             nodes: response.nodes,
             services: response.services,
             tasks_running: response.tasks_running,
-            settings: SettingsLevel::known(response.settings),
             locks_managers: response.locks_managers,
         })
     }

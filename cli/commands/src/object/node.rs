@@ -23,10 +23,8 @@ pub struct Node {
     pub labels: BTreeMap<String, String>,
     /// `None` until the first session of the node's agent.
     pub description: Option<NodeDescription>,
-    /// `None` under an older leader.
     pub system_memory: Option<SystemMemory>,
-    /// `None` under an older leader.
-    pub public_ips: Option<Vec<String>>,
+    pub public_ips: Vec<String>,
     pub address: String,
     pub state: NodeState,
     pub leader: bool,
@@ -129,7 +127,7 @@ impl TryFrom<v1::Node> for Node {
             labels: node.labels.into_iter().collect(),
             description: description.map_err(|why| unreadable("a node's description", why))?,
             system_memory: node.system_memory.map(Into::into),
-            public_ips: node.public_ips.map(|public| public.ips),
+            public_ips: node.public_ips.unwrap_or_default().ips,
             address: node.address,
             state,
             leader: node.leader,

@@ -170,12 +170,7 @@ impl TryFrom<v1::Task> for Task {
     fn try_from(task: v1::Task) -> Result<Self, Error> {
         let desired = read("a task's desired state", task.desired())?;
         let status: TaskStatus = required("a task's status", task.status)?;
-        let reason = WaitingReason::try_from(
-            v1::WaitingReason::try_from(task.waiting_reason).unwrap_or_default(),
-        );
-        let waiting_reason = reason
-            .ok()
-            .or_else(|| task.waiting.as_deref().and_then(reason_of_sentence));
+        let waiting_reason = WaitingReason::try_from(task.waiting_reason()).ok();
         Ok(Self {
             id: task.id,
             version: task.version,
@@ -197,6 +192,7 @@ impl TryFrom<v1::Task> for Task {
             },
             start_after: task.start_after.map(Timestamp::from_millis),
             waiting: match waiting_reason {
+                // Managers of version 0.3 send other words for this reason.
                 Some(WaitingReason::Turn) => Some(WaitingOn::Turn.to_string()),
                 Some(_) | None => task.waiting.as_deref().map(one_line),
             },
@@ -209,17 +205,5 @@ impl TryFrom<v1::Task> for Task {
             is_primary: task.is_primary,
             node_hostname: task.node_hostname.as_deref().map(one_line),
         })
-    }
-}
-
-/// Derives the reason from the sentence, because managers of the first release send only the
-/// sentence. Only these reasons affect decisions.
-pub(crate) fn reason_of_sentence(waiting: &str) -> Option<WaitingReason> {
-    match waiting {
-        "the slot's previous task has not stopped" => Some(WaitingReason::Predecessor),
-        "it moves to another node once others of the service have" => Some(WaitingReason::Turn),
-        _ => waiting
-            .ends_with(" restarts are used up; update the service, or use --force")
-            .then_some(WaitingReason::RestartsUsedUp),
     }
 }

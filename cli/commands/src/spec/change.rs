@@ -384,8 +384,8 @@ fn placement(
     Ok(())
 }
 
-/// Returns true if the service has the constraint that a flag names. Constraints from an earlier
-/// release may have quotes around their value.
+/// Returns true if the service has the constraint that a flag names. A constraint that an earlier
+/// release has stored may have quotes around its value.
 fn is_same(known: &Constraint, named: &Constraint) -> bool {
     let unquoted = parse::without_quotes(&known.value).map(str::trim);
     let is_value = known.value == named.value || unquoted == Some(&named.value);

@@ -1,9 +1,9 @@
 //! A fake daemon on a real socket. It returns the responses that a test prescribes, and records the
 //! requests.
 
+mod empty;
 mod stacks;
 
-use muster_proto::v1::stacks_server::StacksServer;
 use std::{
     collections::VecDeque,
     path::PathBuf,
@@ -18,11 +18,16 @@ use muster_proto::{
     unlock_key::UnlockKey,
     v1::{
         self,
+        access_server::AccessServer,
+        cluster_images_server::ClusterImagesServer,
         containers_server::{Containers, ContainersServer},
         control_server::{Control, ControlServer},
+        doctor_server::{Doctor, DoctorServer},
         events_server::{Events, EventsServer},
         images_server::{Images, ImagesServer},
         local_server::{Local, LocalServer},
+        routes_server::RoutesServer,
+        stacks_server::StacksServer,
     },
 };
 use muster_types::{cluster::ClusterSpec, lock::MutexExt};
@@ -30,6 +35,7 @@ use tokio::net::UnixListener;
 use tokio_stream::{Stream, StreamExt, wrappers::UnixListenerStream};
 use tonic::{Request, Response, Status, Streaming, metadata::MetadataValue, transport::Server};
 
+use self::empty::EmptyResponses;
 use super::{FakeEnvironment, judged::TestJudge};
 use crate::out::Out;
 
@@ -78,8 +84,8 @@ pub(crate) struct DaemonState {
     /// Number of streams of a watch, of logs or of a backup that still close after their first
     /// message, because there is no leader.
     pub(crate) breaks_left: u32,
-    /// Response to dry runs. `None` stands for a leader that has none.
-    pub(crate) preview: Option<v1::PreviewResponse>,
+    /// Response to dry runs.
+    pub(crate) preview: v1::PreviewResponse,
     pub(crate) services_previewed: Vec<v1::PreviewServicesRequest>,
     pub(crate) nodes_previewed: Vec<v1::UpdateNodeRequest>,
     pub(crate) rebalance: v1::RebalanceResponse,
@@ -116,12 +122,11 @@ pub(crate) struct DaemonState {
     pub(crate) files_updated: Vec<v1::UpdateFileRequest>,
     pub(crate) files_removed: Vec<String>,
     pub(crate) logins: Vec<v1::StoredLogin>,
-    /// `None` stands for a leader that is too old to list problems.
-    pub(crate) problems: Option<v1::ListProblemsResponse>,
-    pub(crate) losses: Option<v1::CheckClusterResponse>,
+    pub(crate) problems: v1::ListProblemsResponse,
+    pub(crate) losses: Vec<v1::HostLoss>,
     pub(crate) credentials_stored: Vec<v1::Login>,
-    /// Without it, the leader is older than the service for stacks.
-    pub(crate) knows_stacks: bool,
+    /// Credentials that came with the creation or the update of a service.
+    pub(crate) service_credentials: Vec<v1::Login>,
     pub(crate) deployed: Vec<v1::DeployStackRequest>,
     pub(crate) credentials_removed: Vec<String>,
     /// Registries reject all credentials.
@@ -328,13 +333,21 @@ fn serve(
     runtime.block_on(async {
         let listener = UnixListener::bind(&socket).expect("a socket");
         ready.send(()).expect("the test waits");
-        let knows_stacks = fake.world().knows_stacks;
         let server = Server::builder()
             .add_service(ControlServer::new(fake.clone()))
             .add_service(ContainersServer::new(fake.clone()))
             .add_service(EventsServer::new(fake.clone()))
             .add_service(ImagesServer::new(fake.clone()))
-            .add_optional_service(knows_stacks.then(|| StacksServer::new(fake.clone())))
+            .add_service(StacksServer::new(fake.clone()))
+            .add_service(DoctorServer::new(fake.clone()))
+            .add_service(EmptyResponses::<AccessServer<()>>::to(&["GetAccess"]))
+            .add_service(EmptyResponses::<ClusterImagesServer<()>>::to(&[
+                "RemoveClusterImages",
+            ]))
+            .add_service(EmptyResponses::<RoutesServer<()>>::to(&[
+                "GetRoutingSettings",
+                "ListRoutes",
+            ]))
             .add_service(LocalServer::new(fake))
             .serve_with_incoming(UnixListenerStream::new(listener));
         tokio::select! {
@@ -530,7 +543,7 @@ impl Images for FakeDaemon {
         &self,
         _: Request<v1::CheckLoginRequest>,
     ) -> RpcResult<v1::CheckLoginResponse> {
-        Err(Status::unimplemented("no command calls this"))
+        Ok(Response::new(v1::CheckLoginResponse::default()))
     }
 }
 
@@ -546,7 +559,9 @@ impl Control for FakeDaemon {
         &self,
         request: Request<v1::CreateServiceRequest>,
     ) -> RpcResult<v1::CreateServiceResponse> {
-        let spec = request.into_inner().spec.expect("the client sends one");
+        let request = request.into_inner();
+        self.world().service_credentials.extend(request.login);
+        let spec = request.spec.expect("the client sends one");
         let id = super::objects::id(&format!("s{}", spec.name));
         self.world().created.push(spec);
         Ok(Response::new(v1::CreateServiceResponse {
@@ -566,7 +581,9 @@ impl Control for FakeDaemon {
                 "the service has changed since it was read; read it again",
             ));
         }
-        world.updated.push(request.into_inner());
+        let request = request.into_inner();
+        world.service_credentials.extend(request.login.clone());
+        world.updated.push(request);
         Ok(Response::new(v1::UpdateServiceResponse {
             version: 20,
             warnings: Vec::new(),
@@ -930,9 +947,7 @@ impl Control for FakeDaemon {
         _: Request<v1::CheckClusterRequest>,
     ) -> RpcResult<v1::CheckClusterResponse> {
         let losses = self.world().losses.clone();
-        losses
-            .map(Response::new)
-            .ok_or_else(|| Status::unimplemented(""))
+        Ok(Response::new(v1::CheckClusterResponse { losses }))
     }
 
     async fn list_problems(
@@ -942,10 +957,7 @@ impl Control for FakeDaemon {
         let mut world = self.world();
         world.is_led()?;
         world.serves_managers()?;
-        let problems = world.problems.clone();
-        problems
-            .map(Response::new)
-            .ok_or_else(|| Status::unimplemented(""))
+        Ok(Response::new(world.problems.clone()))
     }
 
     async fn get_node(
@@ -1064,8 +1076,7 @@ impl Control for FakeDaemon {
     ) -> RpcResult<v1::PreviewResponse> {
         let mut world = self.world();
         world.services_previewed.push(request.into_inner());
-        let response = world.preview.clone().map(Response::new);
-        response.ok_or_else(|| Status::unimplemented(""))
+        Ok(Response::new(world.preview.clone()))
     }
 
     async fn preview_node(
@@ -1074,8 +1085,7 @@ impl Control for FakeDaemon {
     ) -> RpcResult<v1::PreviewResponse> {
         let mut world = self.world();
         world.nodes_previewed.push(request.into_inner());
-        let response = world.preview.clone().map(Response::new);
-        response.ok_or_else(|| Status::unimplemented(""))
+        Ok(Response::new(world.preview.clone()))
     }
 
     async fn rebalance(
@@ -1194,8 +1204,39 @@ impl Control for FakeDaemon {
                     .unwrap_or_else(|| (&ClusterSpec::default()).into()),
             ),
             incarnation: 1,
-            settings: 1,
+            settings: muster_proto::SETTINGS_GENERATION,
             locks_managers: world.unlock_key.is_some(),
+        }))
+    }
+}
+
+#[tonic::async_trait]
+impl Doctor for FakeDaemon {
+    /// Only the engine has findings, and only a request for all checks includes it.
+    async fn examine(
+        &self,
+        request: Request<v1::ExamineRequest>,
+    ) -> RpcResult<v1::ExamineResponse> {
+        let world = self.world();
+        let mut messages = Vec::new();
+        if request.get_ref().checks.is_empty() {
+            if let Some(reason) = world.engine_unavailable {
+                messages.push(format!("this node runs no tasks yet: {reason}"));
+            }
+            messages.extend(
+                world
+                    .engine_problems
+                    .iter()
+                    .map(|&problem| problem.to_owned()),
+            );
+        }
+        let findings = messages.into_iter().map(|message| v1::Finding {
+            severity: v1::Severity::Warning.into(),
+            message,
+            ..v1::Finding::default()
+        });
+        Ok(Response::new(v1::ExamineResponse {
+            findings: findings.collect(),
         }))
     }
 }

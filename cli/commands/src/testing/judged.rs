@@ -21,7 +21,7 @@ use muster_types::{
     waiting::{WaitingOn, WaitingReason},
 };
 
-use crate::object::{self, task::reason_of_sentence};
+use crate::object;
 
 /// A judge and the strings that stand for ids in tests.
 #[derive(Debug)]
@@ -126,7 +126,6 @@ impl TestJudge {
         down.extend(node.filter(|_| task.node_down));
         let spec = task.spec.clone().expect("a spec");
         let reason = WaitingReason::try_from(task.waiting_reason()).ok();
-        let reason = reason.or_else(|| reason_of_sentence(task.waiting.as_deref()?));
         Task {
             id: TaskId::from_bits(bits),
             version: Version(task.version),

@@ -29,8 +29,6 @@ pub enum StreamEvent<A> {
     Response(A),
     /// The object does not exist any more.
     Gone,
-    /// The leading manager is older than this client and does not judge changes.
-    Unsupported,
 }
 
 /// Whether an earlier stream about the same change broke.
@@ -76,9 +74,6 @@ where
                     Ok(stream) => self.stream = Some(stream),
                     Err(error) if error.code() == Some(Code::NotFound) => {
                         return Ok(StreamEvent::Gone);
-                    }
-                    Err(error) if error.code() == Some(Code::Unimplemented) => {
-                        return Ok(StreamEvent::Unsupported);
                     }
                     Err(error) => {
                         self.lost(error, out)?;

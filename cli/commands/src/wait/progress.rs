@@ -67,9 +67,10 @@ impl Progress {
 
     /// Shows the snapshot if the service has at least this version, which contains the change.
     pub fn show(&mut self, snapshot: &Snapshot, version: u64, out: &mut Out) {
-        let (Some(service), Some(judged)) = (&snapshot.service, &snapshot.progress) else {
+        let Some(service) = &snapshot.service else {
             return;
         };
+        let judged = &snapshot.progress;
         if self.verbosity == Verbosity::Quiet || service.version < version {
             return;
         }

@@ -5,7 +5,6 @@ use std::{collections::BTreeSet, time::Duration};
 use muster_proto::v1;
 use muster_types::{problem::Problem, service::ServiceSpec};
 use tokio::time::{Instant, sleep};
-use tonic::Code;
 
 use crate::{
     connect::{Daemon, Host},
@@ -25,14 +24,9 @@ const REPORT_DELAY: Duration = Duration::from_secs(3);
 const CHECK_MAX: Duration = Duration::from_secs(45);
 
 async fn list(daemon: &Daemon) -> Result<Vec<v1::RouteInfo>, Error> {
-    match daemon
-        .routes()
-        .list_routes(v1::ListRoutesRequest::default())
-        .await
-    {
-        Err(status) if status.code() == Code::Unimplemented => Ok(Vec::new()),
-        listed => Ok(listed?.into_inner().routes),
-    }
+    let request = v1::ListRoutesRequest::default();
+    let response = daemon.routes().list_routes(request).await?;
+    Ok(response.into_inner().routes)
 }
 
 fn sentence(wire: Option<v1::Problem>) -> Option<String> {

@@ -18,8 +18,7 @@ pub struct Snapshot {
     /// `None` once the service was removed.
     pub service: Option<Service>,
     pub tasks: Vec<Task>,
-    /// `None` if the leading manager is older than this client.
-    pub progress: Option<ServiceProgress>,
+    pub progress: ServiceProgress,
 }
 
 #[derive(Clone, Debug)]
@@ -54,10 +53,13 @@ impl Snapshot {
             closed_ports,
             ..service
         });
+        let progress = message
+            .progress
+            .ok_or_else(|| object::missing("the progress of a service"))?;
         Ok(Self {
             service,
             tasks: object::all(message.tasks)?,
-            progress: message.progress.map(ServiceProgress::read).transpose()?,
+            progress: ServiceProgress::read(progress)?,
         })
     }
 
@@ -70,8 +72,9 @@ impl Snapshot {
             .map(|task| (task.id.as_str(), task))
             .collect();
         let task = |id: &Option<String>| tasks.get(id.as_deref()?).copied();
-        let slots = self.progress.iter().flat_map(|progress| &progress.slots);
-        slots
+        self.progress
+            .slots
+            .iter()
             .filter_map(|slot| {
                 Some(SlotTasks {
                     slot: slot.slot.clone()?.try_into().ok()?,

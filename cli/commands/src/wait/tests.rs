@@ -63,7 +63,7 @@ impl Scenario {
         };
         let response = self.judged.response(&seen, Duration::from_secs(seconds));
         let snapshot = Snapshot::read(response).expect("it is whole");
-        let progress = snapshot.progress.as_ref().expect("it is judged");
+        let progress = &snapshot.progress;
         let outcome = match report::outcome("web", &snapshot, progress) {
             None => "going".to_owned(),
             Some(Ok(text)) => text,
@@ -355,6 +355,7 @@ fn a_job_that_cannot_succeed_fails_the_wait() {
     let mut last = failing(failed(&job, 1, "t5", "exit code 3"), 4);
     last.waiting =
         Some("all 4 restarts are used up; update the service, or use --force".to_owned());
+    last.set_waiting_reason(v1::WaitingReason::RestartsUsedUp);
     Scenario::new(Change::Spec)
         .at(0, &job, &[&finished, &again])
         .at(5, &job, &[&finished, &last])
@@ -384,6 +385,7 @@ fn a_slot_that_waits_for_its_next_attempt_is_not_given_up() {
     let mut last = rejected("t3", 2);
     last.waiting =
         Some("all 2 restarts are used up; update the service, or use --force".to_owned());
+    last.set_waiting_reason(v1::WaitingReason::RestartsUsedUp);
     Scenario::new(Change::Spec)
         .at(0, &web, &[&first])
         .at(9, &web, &[&first])
@@ -760,7 +762,7 @@ fn a_service_removed_meanwhile_fails_the_wait() {
     let gone = v1::WatchServiceResponse::default();
     let response = TestJudge::new(change(Change::Spec)).response(&gone, Duration::ZERO);
     let snapshot = Snapshot::read(response).expect("it is whole");
-    let progress = snapshot.progress.as_ref().expect("it is judged");
+    let progress = &snapshot.progress;
     let outcome = report::outcome("web", &snapshot, progress);
     assert!(matches!(outcome, Some(Err(text)) if text.contains("was removed")));
 }

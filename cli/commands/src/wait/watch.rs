@@ -94,18 +94,13 @@ async fn follow(
         let snapshot = match event {
             StreamEvent::Response(response) => Snapshot::read(response)?,
             StreamEvent::Gone => return Err(Error::Failed(report::removed(wait.name))),
-            StreamEvent::Unsupported => return Err(unsupported(wait.name)),
         };
         progress.show(&snapshot, wait.change.version.0, out);
-        let outcome = snapshot
-            .progress
-            .as_ref()
-            .map(|progress| report::outcome(wait.name, &snapshot, progress));
+        let outcome = report::outcome(wait.name, &snapshot, &snapshot.progress);
         *latest = Some(Box::new(snapshot));
         match outcome {
-            None => return Err(unsupported(wait.name)),
-            Some(None) => {}
-            Some(Some(Ok(text))) => {
+            None => {}
+            Some(Ok(text)) => {
                 let service = latest
                     .as_ref()
                     .and_then(|snapshot| snapshot.service.as_ref());
@@ -113,17 +108,9 @@ async fn follow(
                     .await?;
                 return Ok(WaitOutcome::Converged(text));
             }
-            Some(Some(Err(text))) => return Err(Error::Failed(text)),
+            Some(Err(text)) => return Err(Error::Failed(text)),
         }
     }
-}
-
-/// The outcome is unknown, so scripts must not take the change for a success.
-fn unsupported(name: &str) -> Error {
-    Error::Failed(format!(
-        "service {name}: the change was accepted, but the leading manager is older and does not \
-         report its progress; watch it with `muster service ps {name}`, or repeat with --detach"
-    ))
 }
 
 /// Adds to a lost connection that the change itself was accepted.

@@ -151,11 +151,7 @@ async fn of_stack(daemon: &Daemon, request: &v1::DeployStackRequest) -> Result<A
 }
 
 async fn of_node(daemon: &Daemon, request: &v1::UpdateNodeRequest) -> Result<ActionPlan, Error> {
-    let response = daemon
-        .control()
-        .preview_node(request.clone())
-        .await
-        .map_err(preview::error)?;
+    let response = daemon.control().preview_node(request.clone()).await?;
     let mut volumes = daemon.list_volumes(Vec::new(), false).await?;
     volumes.retain(|volume| {
         request.availability() == v1::Availability::Drain && volume.node_id == request.node

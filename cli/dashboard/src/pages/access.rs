@@ -1,12 +1,11 @@
 //! Who may do what: tokens, sessions, grants and webhooks.
 
 use maud::{Markup, html};
-use muster_cli::{commands::token::stacks, spec::managers};
+use muster_cli::commands::token::stacks;
 use muster_proto::{rights::Rpc, v1};
 use muster_types::{
     access::{AccessRole, EVERY_STACK, Grant, WebhookFormat},
     problem::ProblemCause,
-    task::SettingsLevel,
 };
 
 use crate::{
@@ -123,7 +122,6 @@ fn grants(view: &View<'_>) -> Markup {
         view.access.stacks.clone(),
         ON_CHANGE.end..ON_CHANGE.end,
         |daemon, mut stacks| async move {
-            managers::check_settings(&daemon, SettingsLevel::Restrictions).await?;
             stacks.extend(stacks.is_empty().then(String::new));
             let mut all = Vec::new();
             for name in stacks {

@@ -30,8 +30,8 @@ fn name<'a>(view: &View<'_>, route: &v1::RouteInfo) -> Cell<'a> {
         && !host.contains(['*', ':'])
         && (path.is_empty() || path.starts_with('/'));
     let url = match (settings.get().filter(|_| is_plain), &route.certificate) {
-        (Some(Some(ports)), Some(_)) => format!("https://{host}:{}{path}", ports.https_port()),
-        (Some(Some(ports)), None) => format!("http://{host}:{}{path}", ports.http_port()),
+        (Some(ports), Some(_)) => format!("https://{host}:{}{path}", ports.https_port()),
+        (Some(ports), None) => format!("http://{host}:{}{path}", ports.http_port()),
         _ => return Cell::text(format!("{host}{path}")),
     };
     Cell::Url(url, format!("{host}{path}").into())

@@ -187,13 +187,7 @@ async fn connect(args: &Args, context: &mut Context<'_>) -> Result<Daemon, Error
         check_only: true,
         ..settings(args)
     };
-    let response = daemon.local().restore(tokio_stream::once(check)).await?;
-    if args.revoke_tokens && !response.get_ref().revoke_tokens {
-        return Err(Error::Failed(
-            "nothing was restored: this daemon does not support --revoke-tokens; upgrade it first"
-                .to_owned(),
-        ));
-    }
+    daemon.local().restore(tokio_stream::once(check)).await?;
     Ok(daemon)
 }
 

@@ -272,9 +272,6 @@ async fn put(
         ..request
     };
     let daemon = context.connect().await?;
-    if read_only == Some(true) {
-        daemon.check_provenance("--read-only").await?;
-    }
     let response = daemon.volumes().put_backup_store(request).await;
     let is_rejected = |code| {
         matches!(
@@ -283,7 +280,6 @@ async fn put(
                 | Code::FailedPrecondition
                 | Code::AlreadyExists
                 | Code::PermissionDenied
-                | Code::Unimplemented
         )
     };
     if let (Err(status), Some(password)) = (&response, &generated)

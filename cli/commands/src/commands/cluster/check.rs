@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 use muster_proto::v1::{self, loss_effect::Outcome};
 use muster_types::{parse, placement::NodeField, show, time::Timestamp};
 use serde_json::{Value, json};
-use tonic::Code;
 
 use crate::{connect::Daemon, context::Context, error::Error, format::text::one_line};
 
@@ -79,14 +78,7 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
         by: by.clone().unwrap_or_default(),
         is_quick: false,
     };
-    let losses = query(&context.connect().await?, request)
-        .await?
-        .ok_or_else(|| {
-            Error::Failed(
-                "the leader runs an older muster without this check; upgrade all managers"
-                    .to_owned(),
-            )
-        })?;
+    let losses = query(&context.connect().await?, request).await?;
     let lines = match args.format {
         CheckFormat::Json => losses.iter().map(|loss| object(loss).to_string()).collect(),
         CheckFormat::Table => lines(&losses, by.as_deref().unwrap_or("node")),
@@ -102,29 +94,26 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     }
 }
 
-/// Returns the line for `muster status`, or `None` under an older leader.
-pub(crate) async fn status_line(daemon: &Daemon) -> Option<String> {
+/// Returns the line for `muster status`.
+pub(crate) async fn status_line(daemon: &Daemon) -> String {
     let request = v1::CheckClusterRequest {
         by: String::new(),
         is_quick: true,
     };
-    let result = match query(daemon, request).await.transpose()? {
-        Ok(losses) if survives(&losses) => return Some(summary(&losses, "node")),
+    let result = match query(daemon, request).await {
+        Ok(losses) if survives(&losses) => return summary(&losses, "node"),
         Ok(losses) => summary(&losses, "node"),
         Err(_) => "it is unknown what the loss of a node would do".to_owned(),
     };
-    Some(format!("{result}; see `muster cluster check`"))
+    format!("{result}; see `muster cluster check`")
 }
 
 async fn query(
     daemon: &Daemon,
     request: v1::CheckClusterRequest,
-) -> Result<Option<Vec<v1::HostLoss>>, Error> {
-    match daemon.control().check_cluster(request).await {
-        Ok(response) => Ok(Some(response.into_inner().losses)),
-        Err(status) if status.code() == Code::Unimplemented => Ok(None),
-        Err(status) => Err(status.into()),
-    }
+) -> Result<Vec<v1::HostLoss>, Error> {
+    let response = daemon.control().check_cluster(request).await?;
+    Ok(response.into_inner().losses)
 }
 
 fn survives(losses: &[v1::HostLoss]) -> bool {

@@ -1,6 +1,10 @@
 //! `muster cluster inspect`.
 
-use muster_types::show;
+use std::time::Duration;
+
+use muster_proto::v1;
+use muster_types::{access::SESSION_LENGTHS, show};
+use serde_json::{Value, json};
 
 use crate::{
     context::Context, error::Error, flags::inspect::InspectFlags, format::lines::Lines,
@@ -22,51 +26,39 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     let cluster = daemon.cluster().await?;
     let mut shown = view::cluster::cluster(&cluster);
     let mut lines = pretty(&cluster);
-    if let Some(settings) = daemon.routing_settings().await? {
-        super::routing::show(&settings, &mut shown["Spec"]["Routing"], &mut lines);
-    }
-    match daemon
-        .access()
-        .get_access(muster_proto::v1::GetAccessRequest {})
-        .await
-    {
-        Err(older)
-            if matches!(
-                older.code(),
-                tonic::Code::Unimplemented | tonic::Code::PermissionDenied
-            ) => {}
-        response => {
-            let settings = response?.into_inner().settings.unwrap_or_default();
-            let session_max = settings.session_max_ms.map_or(
-                *muster_types::access::SESSION_LENGTHS.end(),
-                std::time::Duration::from_millis,
-            );
-            shown["Spec"]["Access"] = serde_json::json!({
-                "Port": settings.port(),
-                "Host": settings.host(),
-                "Privileges": settings.privileges(),
-                "ClusterName": settings.cluster_name(),
-                "LogSink": settings.log_sink(),
-                "Allow": settings.allowed().split_terminator(',').collect::<Vec<_>>(),
-                "SessionMax": session_max.as_secs() * 1_000_000_000
-            });
-            lines
-                .heading("Access")
-                .under(
-                    "Port",
-                    settings
-                        .port
-                        .map_or("closed".to_owned(), |port| port.to_string()),
-                )
-                .under("Host", settings.host())
-                .under("Cluster name", settings.cluster_name())
-                .under("Log sink", settings.log_sink())
-                .under("Allow", settings.allowed())
-                .under("Session max", muster_types::show::duration(session_max))
-                .under("Privileges", settings.privileges());
-        }
-    }
+    let routing = daemon.routing_settings().await?;
+    super::routing::show(&routing, &mut shown["Spec"]["Routing"], &mut lines);
+    let response = daemon.access().get_access(v1::GetAccessRequest {}).await?;
+    let access = response.into_inner().settings.unwrap_or_default();
+    show_access(&access, &mut shown["Spec"]["Access"], &mut lines);
     args.shape.print(vec![shown], &[lines.text()], context.out)
+}
+
+fn show_access(settings: &v1::AccessSettings, shown: &mut Value, lines: &mut Lines) {
+    let session_max = settings
+        .session_max_ms
+        .map_or(*SESSION_LENGTHS.end(), Duration::from_millis);
+    *shown = json!({
+        "Port": settings.port(),
+        "Host": settings.host(),
+        "Privileges": settings.privileges(),
+        "ClusterName": settings.cluster_name(),
+        "LogSink": settings.log_sink(),
+        "Allow": settings.allowed().split_terminator(',').collect::<Vec<_>>(),
+        "SessionMax": session_max.as_secs() * 1_000_000_000
+    });
+    let port = settings
+        .port
+        .map_or("closed".to_owned(), |port| port.to_string());
+    lines
+        .heading("Access")
+        .under("Port", port)
+        .under("Host", settings.host())
+        .under("Cluster name", settings.cluster_name())
+        .under("Log sink", settings.log_sink())
+        .under("Allow", settings.allowed())
+        .under("Session max", show::duration(session_max))
+        .under("Privileges", settings.privileges());
 }
 
 fn pretty(cluster: &Cluster) -> Lines {

@@ -56,7 +56,6 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
         ));
     }
     let daemon = context.connect().await?;
-    daemon.check_provenance("rotate-keys").await?;
     let first = if args.status {
         Action::Inspect
     } else {

@@ -12,7 +12,6 @@ use muster_types::{
     practice::Requirement,
     problem::ProblemCause,
     resources::PIDS_MAX,
-    task::SettingsLevel,
     validate,
 };
 use tokio::time::{Instant, sleep};
@@ -25,7 +24,6 @@ use crate::{
     error::Error,
     flags::whole,
     format::text::one_line,
-    spec::managers,
 };
 
 /// A node gets the setting with its next heartbeat, and waits 20 s for the sink.
@@ -219,21 +217,7 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     let id = retry::when_overtaken(async || {
         let before = daemon.cluster().await?;
         let spec = args.changed(before.spec)?;
-        let maps_entry_points = routing
-            .iter()
-            .any(|change| change.traefik_entry_points.is_some());
-        let limits_access = args.access_allow.is_some() || args.session_max.is_some();
-        if maps_entry_points
-            || limits_access
-            || args.log_sink.is_some()
-            || args.name.is_some()
-            || args.keep_for.is_some()
-            || spec.must_survive_host_loss
-        {
-            managers::check_settings(&daemon, SettingsLevel::Restrictions).await?;
-        }
         if let Some(change) = &routing {
-            managers::check_routes(&daemon).await?;
             let changed = daemon
                 .routes()
                 .update_routing_settings(change.clone())
@@ -241,9 +225,6 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
             context.out.warn(&changed.get_ref().warnings);
         }
         if let Some(change) = &access {
-            if change.privileges.is_some() {
-                managers::check_settings(&daemon, SettingsLevel::Privileges).await?;
-            }
             daemon
                 .access()
                 .update_access_settings(change.clone())
@@ -251,12 +232,6 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
         }
         if !args.names_anything() {
             return Ok(before.id);
-        }
-        if args.default_no_new_privileges == Some(false) {
-            managers::check_settings(&daemon, SettingsLevel::SecurityOptions).await?;
-        }
-        if !spec.required.is_empty() {
-            managers::check_settings(&daemon, SettingsLevel::ContainerOptions).await?;
         }
         let request = v1::UpdateClusterRequest {
             version: before.version,

@@ -11,7 +11,6 @@ use tokio::{
     sync::mpsc,
 };
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::Code;
 
 use super::{MESSAGES_MAX, message};
 use crate::{connect::Daemon, error::Error, object::Task, task_name};
@@ -42,18 +41,11 @@ pub(crate) async fn join(
     let (messages, receiver) = mpsc::channel(MESSAGES_MAX);
     // The channel has room for its first message.
     drop(messages.try_send(message(exec_input::Message::Begin(begin))));
-    let responses = daemon
+    let mut responses = daemon
         .containers()
         .exec(ReceiverStream::new(receiver))
-        .await;
-    let mut responses = match responses {
-        Err(status) if status.code() == Code::InvalidArgument => {
-            return Err(Error::Failed(
-                "the manager or the task's node runs an older muster; upgrade them".to_owned(),
-            ));
-        }
-        responses => responses?.into_inner(),
-    };
+        .await?
+        .into_inner();
     let (mut reader, mut writer) = tokio::io::split(socket);
     let count = |bytes: &[u8]| carried.set(carried.get() + bytes.len() as u64);
     let broken = |error| Error::Failed(format!("the local connection has failed: {error}"));

@@ -6,13 +6,11 @@ use clap::builder::PossibleValuesParser;
 use muster_proto::v1;
 use muster_types::{
     file::{FileKind, FileSpec},
-    parse, placeholder,
-    task::SettingsLevel,
-    validate,
+    parse, placeholder, validate,
 };
 
 use super::content;
-use crate::{context::Context, error::Error, spec::managers};
+use crate::{context::Context, error::Error};
 
 #[derive(clap::Args, Clone, Debug)]
 pub struct Args {
@@ -52,9 +50,6 @@ pub async fn run(kind: FileKind, args: Args, context: &mut Context<'_>) -> Resul
         placeholder::content::check(&bytes).map_err(|error| Error::Usage(error.to_string()))?;
     }
     let daemon = context.connect().await?;
-    if spec.has_placeholders {
-        managers::check_settings(&daemon, SettingsLevel::ContainerOptions).await?;
-    }
     let request = v1::CreateFileRequest {
         spec: Some((&spec).into()),
         content: Some(v1::FileContent { bytes }),

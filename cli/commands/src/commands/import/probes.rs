@@ -15,7 +15,6 @@ use crate::{
     connect::Daemon,
     error::Error,
     object::{self, Task},
-    preview,
 };
 
 /// Least time for the pulls, and for the removal of the probes. Neither is part of the pause.
@@ -53,7 +52,7 @@ pub(super) async fn check(daemon: &Daemon, plan: &SwitchPlan) -> Result<(), Erro
         requests: requests.collect(),
     };
     let response = daemon.control().preview_services(request).await;
-    let found = response.map_err(preview::error)?.into_inner().preview;
+    let found = response?.into_inner().preview;
     let found = found.ok_or_else(|| object::missing("the preview"))?;
     let check = |probe: &ImageProbe| probe.check_preview(&name(probe), &found);
     probes.iter().try_for_each(check).map_err(Error::Failed)

@@ -4,9 +4,7 @@ use std::path::PathBuf;
 
 use muster_proto::v1::{self, Finding, HostCheck, Severity};
 use muster_types::{node::ListenAddress, show::counted};
-use tonic::Code;
 
-use super::engine;
 use crate::{
     commands::standalone::{
         StandaloneCommands,
@@ -134,18 +132,12 @@ pub(super) async fn warn(daemon: &Daemon, checks: &[HostCheck], context: &mut Co
         quick: true,
         ..Default::default()
     };
-    match daemon.doctor().examine(request).await {
-        Ok(response) => {
-            let findings = response.into_inner().findings.into_iter();
-            let warnings = findings.filter(needs_action).map(|it| it.message);
-            context.out.warn(&warnings.collect::<Vec<_>>());
-        }
-        // The daemon of an earlier version knows the problems of its engine only.
-        Err(status) if status.code() == Code::Unimplemented && checks.is_empty() => {
-            engine::warn(daemon, context).await;
-        }
-        Err(_) => {}
-    }
+    let Ok(response) = daemon.doctor().examine(request).await else {
+        return;
+    };
+    let findings = response.into_inner().findings.into_iter();
+    let warnings = findings.filter(needs_action).map(|finding| finding.message);
+    context.out.warn(&warnings.collect::<Vec<_>>());
 }
 
 fn needs_action(finding: &Finding) -> bool {

@@ -201,13 +201,11 @@ fn required(cluster: &v1::GetClusterResponse) -> Vec<&'static str> {
         .unwrap_or_default()
 }
 
-/// Earlier managers do not send the setting, and have it on.
 fn no_new_privileges(cluster: &v1::GetClusterResponse) -> bool {
     cluster
         .spec
         .as_ref()
-        .and_then(|spec| spec.no_new_privileges)
-        .unwrap_or(true)
+        .is_some_and(v1::ClusterSpec::no_new_privileges)
 }
 
 fn expiry(membership: &v1::Member) -> Option<Timestamp> {
@@ -216,7 +214,6 @@ fn expiry(membership: &v1::Member) -> Option<Timestamp> {
         .map(Timestamp::from_millis)
 }
 
-#[expect(clippy::too_many_lines, reason = "a list of lines")]
 fn render_text(host: &v1::InfoResponse, cluster: &ClusterInfo) -> String {
     let mut lines = Lines::new();
     lines

@@ -91,7 +91,6 @@ async fn follow(
         let response = match responses.next(out).await? {
             StreamEvent::Response(response) => response,
             StreamEvent::Gone => return Err(Error::Failed(removed(wait.node))),
-            StreamEvent::Unsupported => return Err(Error::Failed(unsupported(wait.node))),
         };
         let state = response.state();
         let Some(node) = response.node.map(Node::try_from).transpose()? else {
@@ -159,13 +158,6 @@ fn cancelled(wait: &DrainWait<'_>, node: &Node) -> String {
 
 fn removed(node: &str) -> String {
     format!("node {node} was removed from the cluster; its tasks are replaced on other nodes")
-}
-
-fn unsupported(node: &str) -> String {
-    format!(
-        "the drain of node {node} has begun, but the leading manager is older and does not report \
-         its progress; watch it with `muster node ps {node}`"
-    )
 }
 
 fn reasons(tasks: &[v1::TaskProgress]) -> String {

@@ -66,10 +66,7 @@ fn pretty(node: &Node, now: Timestamp) -> String {
         .top("Joined", ago(node.created_at, now))
         .top("Role", node.role)
         .top("Address", &node.address)
-        .top(
-            "Public",
-            node.public_ips.as_deref().unwrap_or_default().join(", "),
-        );
+        .top("Public", node.public_ips.join(", "));
     lines
         .heading("Status")
         .under("State", node.state)

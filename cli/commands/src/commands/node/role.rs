@@ -150,7 +150,6 @@ async fn follow(
         let response = match responses.next(out).await {
             Ok(StreamEvent::Response(response)) => response,
             Ok(StreamEvent::Gone) => return Err(Error::Failed(removed(node))),
-            Ok(StreamEvent::Unsupported) => return Err(Error::Failed(unsupported(node, role))),
             // This host's own manager still forwards calls while it stops, but they already count
             // as a worker's calls.
             Err(error) if demotes_own && error.code() == Some(Code::PermissionDenied) => {
@@ -187,13 +186,6 @@ async fn follow(
             ProgressState::Underway | ProgressState::Waiting | ProgressState::Unspecified => {}
         }
     }
-}
-
-fn unsupported(node: &str, role: Role) -> String {
-    format!(
-        "node {node} becomes a {role}, but the leading manager is older and does not report its progress; check \
-         `muster node ls`"
-    )
 }
 
 fn removed(node: &str) -> String {

@@ -184,8 +184,8 @@ async fn dry_run(args: &Args, daemon: &Daemon, context: &mut Context<'_>) -> Res
         let before = daemon.node(&args.node).await?;
         let (change, warnings) = changed(args, &before)?;
         let request = change::request(&before, change, keeps_volumes(args));
-        let response = daemon.control().preview_node(request).await;
-        Ok((response.map_err(preview::error)?.into_inner(), warnings))
+        let response = daemon.control().preview_node(request).await?;
+        Ok((response.into_inner(), warnings))
     })
     .await?;
     context.out.warn(&warnings);
@@ -200,22 +200,6 @@ async fn is_own(daemon: &Daemon, node: &str) -> Result<bool, Error> {
 fn changed(args: &Args, node: &Node) -> Result<(NodeChange, Vec<String>), Error> {
     let public_ips = (!args.public_addr.is_empty())
         .then(|| args.public_addr.iter().filter_map(|ip| ip.0).collect());
-    for (flag, is_unknown) in [
-        (
-            "--system-memory",
-            args.system_memory.is_some() && node.system_memory.is_none(),
-        ),
-        (
-            "--public-addr",
-            public_ips.is_some() && node.public_ips.is_none(),
-        ),
-    ] {
-        if is_unknown {
-            return Err(Error::Failed(format!(
-                "the leader runs an older muster without {flag}; upgrade all managers"
-            )));
-        }
-    }
     let availability = args.availability.unwrap_or(node.availability);
     let mut change = NodeChange {
         role: args.role,

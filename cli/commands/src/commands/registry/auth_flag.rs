@@ -6,7 +6,6 @@ use std::collections::BTreeSet;
 use muster_proto::v1;
 use muster_types::{
     registry::{Registry, RegistryCredentials},
-    task::SettingsLevel,
     validate,
 };
 use tonic::Code;
@@ -71,22 +70,10 @@ impl DeployCredentials {
 }
 
 impl AuthFlag {
-    /// Returns the credentials for these images, if the flag was given. An older leader has none for single
-    /// services, and stores them for their whole registries.
+    /// Returns the credentials for these images, if the flag was given.
     pub async fn credentials(
         self,
         images: impl IntoIterator<Item = &str>,
-        daemon: &Daemon,
-        context: &mut Context<'_>,
-    ) -> Result<DeployCredentials, Error> {
-        self.credentials_for(images, false, daemon, context).await
-    }
-
-    /// Like [`AuthFlag::credentials`]. A dry run stores none, also with an older leader.
-    pub async fn credentials_for(
-        self,
-        images: impl IntoIterator<Item = &str>,
-        is_dry_run: bool,
         daemon: &Daemon,
         context: &mut Context<'_>,
     ) -> Result<DeployCredentials, Error> {
@@ -94,7 +81,6 @@ impl AuthFlag {
         if !self.with_registry_auth {
             return Ok(credentials);
         }
-        let is_leader_older = daemon.cluster().await?.settings < SettingsLevel::SecurityOptions;
         let config = DockerConfig::read(context.environment)?;
         if let Some(warning) = config.warning() {
             context.out.warn(&[warning]);
@@ -110,31 +96,23 @@ impl AuthFlag {
                 continue;
             };
             check(&login)?;
-            if !is_leader_older || is_dry_run {
-                // A deployment must not fail half-way on them. The leader reports a registry that is unreachable.
-                let request = v1::CheckLoginRequest {
-                    login: Some((&login).into()),
-                };
-                if !context.host.uses_token()
-                    && let Err(status) = daemon.images().check_login(request).await
-                    && status.code() == Code::Unauthenticated
-                {
-                    return Err(unusable(
-                        &registry,
-                        &format!(
-                            "the registry rejects them ({}); run `docker login {registry}`",
-                            status.message()
-                        ),
-                    ));
-                }
-                credentials.0.push(login);
-                continue;
+            // A deployment must not fail half-way on them. The leader reports a registry that is unreachable.
+            let request = v1::CheckLoginRequest {
+                login: Some((&login).into()),
+            };
+            if !context.host.uses_token()
+                && let Err(status) = daemon.images().check_login(request).await
+                && status.code() == Code::Unauthenticated
+            {
+                return Err(unusable(
+                    &registry,
+                    &format!(
+                        "the registry rejects them ({}); run `docker login {registry}`",
+                        status.message()
+                    ),
+                ));
             }
-            let stored = daemon.store_login(&login, context.out).await;
-            stored.map_err(|error| match error.code() {
-                Some(Code::PermissionDenied) => unusable(&registry, &error.to_string()),
-                _ => error,
-            })?;
+            credentials.0.push(login);
         }
         Ok(credentials)
     }

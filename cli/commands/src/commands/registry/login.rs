@@ -132,11 +132,7 @@ fn prompt_for(
 
 impl Daemon {
     /// Stores the credentials in the cluster after checking them against the registry.
-    pub(super) async fn store_login(
-        &self,
-        login: &RegistryCredentials,
-        out: &mut Out,
-    ) -> Result<(), Error> {
+    async fn store_login(&self, login: &RegistryCredentials, out: &mut Out) -> Result<(), Error> {
         let request = v1::StoreLoginRequest {
             login: Some(login.into()),
         };

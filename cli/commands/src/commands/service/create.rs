@@ -10,7 +10,7 @@ use crate::{
     commands::registry::auth_flag::AuthFlag,
     context::Context,
     error::Error,
-    spec::{build, managers, name},
+    spec::{build, name},
 };
 
 /// Create a service
@@ -56,12 +56,8 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     let (spec, warnings) = build::spec(&args.flags, &made_up, context.environment)?;
     context.out.warn(&warnings);
     let daemon = context.connect().await?;
-    managers::check(&daemon, &spec).await?;
     let image = spec.task.container.image.as_str();
-    let credentials = args
-        .auth
-        .credentials_for([image], args.dry_run, &daemon, context)
-        .await?;
+    let credentials = args.auth.credentials([image], &daemon, context).await?;
     let request = v1::CreateServiceRequest {
         spec: Some((&spec).into()),
         login: credentials.of_image(image),

@@ -70,8 +70,8 @@ pub async fn simulate(
     let request = v1::PreviewServicesRequest {
         requests: requests.collect(),
     };
-    let response = daemon.control().preview_services(request).await;
-    Ok(response.map_err(preview::error)?.into_inner())
+    let response = daemon.control().preview_services(request).await?;
+    Ok(response.into_inner())
 }
 
 fn print_fields(before: &ServiceSpec, after: &v1::ServiceSpec, out: &mut Out) -> Result<(), Error> {

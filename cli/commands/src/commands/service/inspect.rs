@@ -35,7 +35,6 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     for service in &args.services {
         match daemon.service(service).await {
             Ok(service) => {
-                // Managers of earlier versions have no networks to list.
                 let has_networks = !service.virtual_addresses.is_empty();
                 if args.shape.pretty && has_networks && networks.is_empty() {
                     networks = daemon.networks().await?;

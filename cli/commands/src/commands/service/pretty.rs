@@ -114,7 +114,7 @@ fn show_resources(lines: &mut Lines, resources: &ResourceRequirements, in_force:
             shown(amount)
         }
     };
-    // Older managers do not report the limits in force.
+    // Only the response about a single service has the limits in force.
     let limits = in_force.unwrap_or(&resources.limits);
     let limit =
         |requested: u64, in_force: u64, shown: fn(u64) -> String| match amount(in_force, shown) {

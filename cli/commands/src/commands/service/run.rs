@@ -160,13 +160,6 @@ async fn detach(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     let daemon = context.connect().await?;
     let created = daemon.jobs().create_run(request).await?.into_inner();
     let name = created.detached_name;
-    if name.is_empty() {
-        return Err(Error::Failed(
-            "the command was not run, because the leader runs an older muster; upgrade all \
-             managers, or leave out --detach"
-                .to_owned(),
-        ));
-    }
     context.out.note(format_args!(
         "`muster service ps {name}` shows its result, and `muster service logs {name}` its output"
     ));

@@ -1,7 +1,7 @@
 //! `muster service update`.
 
 use muster_proto::v1;
-use muster_types::{service::ServiceSpec, task::SettingsLevel};
+use muster_types::service::ServiceSpec;
 
 use super::{
     dry_run, rollback,
@@ -14,10 +14,7 @@ use crate::{
     environment::CommandEnvironment,
     error::Error,
     object::Service,
-    spec::{
-        change::{self, ChangeFlags},
-        managers,
-    },
+    spec::change::{self, ChangeFlags},
 };
 
 /// Change a service
@@ -98,7 +95,7 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
         };
         credentials = args
             .auth
-            .credentials_for([image.as_str()], args.dry_run, &daemon, context)
+            .credentials([image.as_str()], &daemon, context)
             .await?;
     }
     let environment = context.environment;
@@ -137,7 +134,6 @@ async fn prepare(
     if args.flags.only_scale() && login.is_none() && spec == before.spec {
         return Ok(PreparedUpdate::unchanged(before));
     }
-    managers::check(daemon, &spec).await?;
     let request = v1::UpdateServiceRequest {
         resolve_image: args.flags.image.is_some(),
         login,
@@ -175,7 +171,7 @@ impl PreparedUpdate {
             spec: Some(spec.into()),
             resolve_image: false,
             names_files: true,
-            settings: SettingsLevel::NEWEST.number(),
+            settings: muster_proto::SETTINGS_GENERATION,
             login: None,
         }
     }

@@ -68,7 +68,7 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
                 Reason::Unspecified => "-",
             }
             .to_owned(),
-            // An earlier leader sends no owners, and restic records none.
+            // A backup that restic itself has made records no owner.
             if backup.owner.is_empty() {
                 "-".to_owned()
             } else {

@@ -174,12 +174,6 @@ pub async fn relocate(args: MoveArgs, context: &mut Context<'_>) -> Result<(), E
 
 pub async fn back_up(args: BackupArgs, context: &mut Context<'_>) -> Result<(), Error> {
     let daemon = context.connect().await?;
-    if args.service.is_some() {
-        daemon.check_provenance("--service").await?;
-    }
-    if args.accept_size {
-        daemon.check_provenance("--accept-size").await?;
-    }
     let request = v1::BackUpVolumeRequest {
         name: args.name,
         store: args.store.unwrap_or_default(),
@@ -271,7 +265,6 @@ pub async fn restore(args: RestoreArgs, context: &mut Context<'_>) -> Result<(),
 
 pub async fn verify(args: VerifyArgs, context: &mut Context<'_>) -> Result<(), Error> {
     let daemon = context.connect().await?;
-    daemon.check_provenance("`volume verify`").await?;
     let request = v1::VerifyVolumeRequest {
         name: args.name,
         store: args.store.unwrap_or_default(),

@@ -83,7 +83,6 @@ pub async fn run(
         ));
     }
     let daemon = context.connect().await?;
-    daemon.check_provenance("`volume update`").await?;
     let request = v1::UpdateVolumesRequest {
         names: names.clone(),
         backup: (!backup_rm).then_some(change),

@@ -44,7 +44,29 @@ fn the_settings_are_shown() {
                     "AutoLockManagers": false
                   },
                   "RequiredPractices": [],
-                  "BackupsOptional": false
+                  "BackupsOptional": false,
+                  "Routing": {
+                    "HTTPPort": null,
+                    "HTTPSPort": null,
+                    "TrustedProxies": [],
+                    "ProxyProtocol": null,
+                    "AccessLog": null,
+                    "TraefikLabels": null,
+                    "TraefikEntryPoints": null,
+                    "ACMEEmail": null,
+                    "ACMEDirectory": null,
+                    "ACMERoots": null,
+                    "ACMEKeyID": null
+                  },
+                  "Access": {
+                    "Port": 0,
+                    "Host": "",
+                    "Privileges": "",
+                    "ClusterName": "",
+                    "LogSink": "",
+                    "Allow": [],
+                    "SessionMax": 2592000000000000
+                  }
                 },
                 "DefaultAddrPool": [
                   "10.64.0.0/10"
@@ -84,6 +106,14 @@ fn the_settings_are_shown() {
              Autolock:          off
              Address pool:      10.64.0.0/10 in subnets of /20
              Required:          nothing
+            Routes:
+             Ports:             0, 0
+             PROXY protocol:    off
+             Access log:        off
+             Traefik labels:    off
+            Access:
+             Port:              closed
+             Session max:       720h
             exit code 0
         "#]],
     );

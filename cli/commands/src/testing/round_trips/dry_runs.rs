@@ -25,7 +25,7 @@ fn previewing() -> DaemonState {
     let after = service("--name web --replicas 4 -p 8000:8000 -l team=shop myapp:1.0.0");
     let mut world = world();
     world.services.push(service("--name db db:1"));
-    world.preview = Some(v1::PreviewResponse {
+    world.preview = v1::PreviewResponse {
         preview: Some(v1::Preview {
             before_update: Vec::new(),
             tasks: vec![task],
@@ -33,7 +33,7 @@ fn previewing() -> DaemonState {
         }),
         warnings: Vec::new(),
         specs: after.spec.into_iter().collect(),
-    });
+    };
     world
 }
 
@@ -117,19 +117,14 @@ fn contradicting_flags_are_rejected() {
 }
 
 #[test]
-fn an_older_leader_changes_nothing_and_stores_no_credentials() {
+fn a_dry_run_sends_credentials_and_stores_none() {
     let config = r#"{"auths": {"ghcr.io": {"auth": "YW5uYTpodW50ZXIy"}}}"#;
     let environment = FakeEnvironment::default()
         .variable("HOME", "/home/anna")
         .file("/home/anna/.docker/config.json", config);
     let line = "service create --dry-run --with-registry-auth ghcr.io/team/app:1";
-    let ran = run_within(&environment, world(), line);
+    let ran = run_within(&environment, previewing(), line);
     assert_unchanged(&ran);
-    assert_eq!(ran.code, 1);
-    assert!(
-        ran.stderr.contains("upgrade the managers"),
-        "{}",
-        ran.stderr
-    );
+    assert_eq!(ran.code, 0, "{}", ran.stderr);
     assert!(matches!(&requests(&ran)[..], [Request::Create(sent)] if sent.login.is_some()));
 }

@@ -130,7 +130,6 @@ fn a_host_in_no_cluster() {
 }
 
 #[test]
-#[expect(clippy::too_many_lines, reason = "mostly expected output")]
 fn managers_in_every_state() {
     let with =
         |name: &str, hostname: &str, role: v1::Role, manager: Option<(bool, bool)>| v1::Node {
@@ -147,7 +146,7 @@ fn managers_in_every_state() {
             certificate_expires_at: Some(crate::testing::NOW.millis() + 86_400_000),
             ..node(name, hostname)
         };
-    // The agent also reports the closed port as a sentence, for earlier managers.
+    // The agent also reports the closed port as a sentence.
     let mut taken = v1::Node {
         address: "10.0.0.10:7377".to_owned(),
         ..with("na", "host10", v1::Role::Worker, None)

@@ -32,10 +32,20 @@ fn home() -> FakeEnvironment {
     FakeEnvironment::default().variable("HOME", "/home/anna")
 }
 
-/// Returns the stored credentials as `registry user password identity-token`.
+/// Returns the credentials that were stored for whole registries.
 fn sent(ran: &CommandResult) -> Vec<String> {
-    let logins = ran.world.credentials_stored.iter();
-    let texts = logins.map(|login| {
+    described(&ran.world.credentials_stored)
+}
+
+/// Returns the credentials that were sent for single services.
+fn sent_with_services(ran: &CommandResult) -> Vec<String> {
+    assert!(sent(ran).is_empty(), "the cluster's credentials stay");
+    described(&ran.world.service_credentials)
+}
+
+/// Returns credentials as `registry user password identity-token`.
+fn described(logins: &[v1::Login]) -> Vec<String> {
+    let texts = logins.iter().map(|login| {
         let secret = login.secret.clone().expect("a secret");
         let v1::LoginSecret {
             password,
@@ -199,7 +209,7 @@ fn a_service_sends_docker_credentials_for_its_image() {
         let line = format!("service create --name a --detach --with-registry-auth {image}");
         let ran = run_within(&environment, with_credentials(), &line);
         assert_eq!(ran.code, 0, "{}", ran.stderr);
-        sent(&ran)
+        sent_with_services(&ran)
     };
     assert_eq!(sent_for("team/app:1"), ["docker.io anna hunter2 "]);
     assert_eq!(
@@ -221,7 +231,7 @@ fn a_service_sends_docker_credentials_for_its_image() {
     );
     let line = "service update --detach --with-registry-auth web";
     let ran = run_within(&environment, with_credentials(), line);
-    assert_eq!(sent(&ran), ["docker.io anna hunter2 "]);
+    assert_eq!(sent_with_services(&ran), ["docker.io anna hunter2 "]);
     let line = "service create --name a --detach --with-registry-auth app:1";
     check(
         &home(),
@@ -271,7 +281,7 @@ fn credential_helpers_are_queried() {
     let sent_for = |image: &str| {
         let line = format!("service create --name a --detach --with-registry-auth {image}");
         let ran = run_within(&environment, with_credentials(), &line);
-        (sent(&ran), ran.stderr)
+        (sent_with_services(&ran), ran.stderr)
     };
     assert_eq!(sent_for("app:1").0, ["docker.io anna hunter2 "]);
     assert_eq!(
@@ -299,11 +309,7 @@ fn each_service_of_a_stack_gets_the_credentials_of_its_registry() {
         .file("/home/me/shop/compose.yml", compose);
     let deploy = |flags: &str| {
         let line = format!("stack deploy -c compose.yml --detach {flags} shop");
-        let world = DaemonState {
-            knows_stacks: true,
-            ..with_credentials()
-        };
-        let ran = run_within(&environment, world, &line);
+        let ran = run_within(&environment, with_credentials(), &line);
         assert_eq!(ran.code, 0, "{}", ran.stderr);
         assert!(sent(&ran).is_empty(), "the cluster's credentials stay");
         let specs = ran

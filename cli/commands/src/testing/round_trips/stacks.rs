@@ -153,7 +153,7 @@ fn files_are_checked_without_a_cluster() {
         stderr: error: the following required arguments were not provided:
         stderr:   --compose-file <PATH>
         stderr: 
-        stderr: Usage: muster stack check [OPTIONS] --compose-file <PATH>
+        stderr: Usage: muster stack check --compose-file <PATH>
         stderr: 
         stderr: For more information, try '--help'.
         exit code 2
@@ -161,9 +161,9 @@ fn files_are_checked_without_a_cluster() {
     );
 }
 
-/// The fake daemon has no service for stacks, like a leader of an earlier version.
+/// The stack has services and no revisions, as after a deployment by another client.
 #[test]
-fn stacks_are_listed_and_removed_under_an_older_leader() {
+fn stacks_without_revisions_are_listed_and_removed() {
     let mut world = world();
     for name in ["shop_db", "shop_web"] {
         let flags = format!("--label com.docker.stack.namespace=shop --name {name} app:1");
@@ -177,8 +177,6 @@ fn stacks_are_listed_and_removed_under_an_older_leader() {
         "stack ls",
         "stack services shop",
         "stack history shop",
-        "stack rollback shop",
-        "stack deploy -c other.yml shop",
         "stack deploy -c broken.yml shop",
         "stack deploy -c other.yml my.shop",
         "stack rollback shop 0",
@@ -191,7 +189,7 @@ fn stacks_are_listed_and_removed_under_an_older_leader() {
     expect![[r#"
         $ stack ls
         NAME      SERVICES   REVISION   HEALTH
-        shop      2                     unknown
+        shop      2                     healthy
         exit code 0
         $ stack services shop
         ID             NAME       MODE         REPLICAS   IMAGE     PORTS
@@ -202,12 +200,6 @@ fn stacks_are_listed_and_removed_under_an_older_leader() {
         REVISION   CREATED   CAUSE     STATUS    CHANGED   AUTHOR    DIGESTS   ERROR
         stderr: stack shop has no revisions yet, because another client or an earlier version deployed it; the next `muster stack deploy` takes it over
         exit code 0
-        $ stack rollback shop
-        stderr: muster: nothing was changed: the leader runs an older muster, which does not know the deployments of this version; upgrade all managers, or run the command on the leader's host
-        exit code 1
-        $ stack deploy -c other.yml shop
-        stderr: muster: nothing was changed: the leader runs an older muster, which does not know the deployments of this version; upgrade all managers, or run the command on the leader's host
-        exit code 1
         $ stack deploy -c broken.yml shop
         stderr: broken.yml:1:17: error: services.web: the service has no image; name one, like image: nginx:1.29
         stderr: broken.yml:1:18: error: services.web.imag: there is no such key; did you mean image?

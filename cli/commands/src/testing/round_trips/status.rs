@@ -18,20 +18,18 @@ use super::{
 
 fn with(problems: &[Problem]) -> DaemonState {
     DaemonState {
-        problems: Some(v1::ListProblemsResponse {
+        problems: v1::ListProblemsResponse {
             problems: problems.iter().map(Into::into).collect(),
             checked: Some(v1::ObjectCounts {
                 nodes: 3,
                 drained_nodes: 1,
                 stacks: 1,
                 services: 2,
-                held_services: 0,
                 unready_services: 1,
-                unmeasured_nodes: 2,
-                exposed_credentials: 0,
-                volumes: 0,
+                ..v1::ObjectCounts::default()
             }),
-        }),
+        },
+        losses: vec![v1::HostLoss::default()],
         ..world()
     }
 }
@@ -51,7 +49,8 @@ fn crash_loop() -> Problem {
 #[test]
 fn all_is_well() {
     expect![[r#"
-        all is well: 3 nodes (1 drained), 1 stack, 2 services (1 not ready yet), 0 volumes; memory, disks and paths are unknown on 2 nodes of an older version
+        all is well: 3 nodes (1 drained), 1 stack, 2 services (1 not ready yet), 0 volumes
+        the cluster survives the loss of any node
         exit code 0
     "#]]
     .assert_eq(&shown(&run(with(&[]), "status")));
@@ -111,6 +110,7 @@ fn each_problem_has_its_reason_and_next_step() {
         service shop_web (since 5 minutes ago): shop_web.1, shop_web.2, shop_web.3, shop_web.4 and 2 more keep failing: exit code 3  [2J
           -> read `muster service logs shop_web`
         6 problems
+        the cluster survives the loss of any node
         exit code 1
     "#]].assert_eq(&shown(&run(with(&problems), "status")));
     expect![[r#"
@@ -135,7 +135,7 @@ fn only_people_get_a_shortened_list() {
         "{text}"
     );
     assert!(
-        text.contains("and 3 more of kind node-down") && text.ends_with("9 problems\n"),
+        text.contains("and 3 more of kind node-down") && text.contains("\n9 problems\n"),
         "{text}"
     );
     let ran = run(with(&problems), "status --format '{{.Subject}}'");
@@ -173,17 +173,14 @@ fn a_change_of_leader_is_waited_for() {
 }
 
 #[test]
-fn leaders_of_other_versions() {
-    expect![[r#"
-        stderr: muster: the leader runs an older muster that does not list problems; upgrade all managers, and use `muster node ls` and `muster service ls` until then
-        exit code 1
-    "#]].assert_eq(&shown(&run(world(), "status")));
+fn a_problem_of_a_newer_leader_is_shown() {
     let mut newer = with(&[crash_loop()]);
-    newer.problems.as_mut().unwrap().problems[0].kind = 9_999;
+    newer.problems.problems[0].kind = 9_999;
     expect![[r#"
         service shop_web (since 5 minutes ago): it has a problem that this version of muster does not know
           -> run `muster status` on the leader, which has a newer version
         1 problem
+        the cluster survives the loss of any node
         exit code 1
     "#]].assert_eq(&shown(&run(newer, "status")));
 }
@@ -241,9 +238,7 @@ fn the_check_fails_for_a_stop_and_for_what_it_does_not_know() {
             effects,
         }];
         let said = |line| {
-            let losses = Some(v1::CheckClusterResponse {
-                losses: losses.clone(),
-            });
+            let losses = losses.clone();
             shown(&run(
                 DaemonState {
                     losses,
@@ -272,5 +267,4 @@ fn the_check_fails_for_a_stop_and_for_what_it_does_not_know() {
         );
         assert!(status.ends_with("exit code 0\n"), "{status}");
     }
-    assert!(shown(&run(with(&[]), "cluster check")).contains("upgrade all managers"));
 }

@@ -65,8 +65,6 @@ async fn prune_pushed(
         .into(),
     };
     let removed = match daemon.cluster_images().remove_cluster_images(request).await {
-        // Such a leader keeps no images.
-        Err(status) if status.code() == Code::Unimplemented => return Ok(()),
         Err(status) if status.code() == Code::FailedPrecondition => {
             let why = status.message();
             context
@@ -76,10 +74,7 @@ async fn prune_pushed(
         }
         removed => removed?.into_inner(),
     };
-    if removed.freed_bytes.is_none() {
-        let older = "pushed images are kept, because the leader runs an older muster; upgrade it";
-        context.out.warn(&[older.to_owned()]);
-    } else if !removed.names.is_empty() {
+    if !removed.names.is_empty() {
         let count = counted(removed.names.len(), "pushed image");
         let freed = rm::freed(&removed);
         context.out.note(format_args!("{count} removed, {freed}"));

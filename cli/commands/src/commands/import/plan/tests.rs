@@ -42,7 +42,7 @@ fn own_node(number: u32) -> Node {
     };
     Node {
         system_memory: None,
-        public_ips: None,
+        public_ips: Vec::new(),
         id: NodeId::from_bits(number.into()).to_string(),
         version: 1,
         created_at: Timestamp::from_millis(0),
