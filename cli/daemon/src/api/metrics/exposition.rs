@@ -1,138 +1,143 @@
-//! Prometheus' text format. All series of a metric stand together, below its help and type.
+//! Collects the metrics for one scrape, and has the crate `prometheus` write them in Prometheus' text format.
+//!
+//! The other modules read their values at the time of the scrape, so there is no registry that keeps values. All
+//! series of a metric stand together, in the order in which they were added.
+//!
+//! `prometheus-client` does not fit. It writes only OpenMetrics, and it names the bucket of ten seconds `le="10.0"`.
+//! For Prometheus 2 that is another series than `le="10"`.
 
-use std::{
-    fmt::{self, Write},
-    time::Duration,
-};
+use std::time::Duration;
 
 use muster_types::timings::{CLASSES, TimingCounts};
+use prometheus::{
+    TextEncoder,
+    proto::{self, Bucket, Counter, Gauge, Histogram, LabelPair, MetricFamily, MetricType},
+};
 
 /// Names and values of a series' labels.
 pub(super) type Labels<'a> = &'a [(&'a str, &'a str)];
 
 #[derive(Debug, Default)]
-pub(super) struct Exposition(String);
+pub(super) struct Exposition(Vec<MetricFamily>);
 
 /// One metric, to which series are added.
 #[derive(Debug)]
-pub(super) struct Metric<'a> {
-    text: &'a mut String,
-    name: &'static str,
-}
+pub(super) struct Metric<'a>(&'a mut MetricFamily);
 
-/// A value that the format can always express.
+/// The value of a series. A duration counts in seconds, and a boolean as 0 or 1.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(super) enum Value {
-    Whole(u64),
-    Seconds(Duration),
-}
+pub(super) struct Value(f64);
 
 impl Exposition {
     /// Begins a metric whose value only grows, until the daemon exits.
     pub(super) fn counter(&mut self, name: &'static str, help: &str) -> Metric<'_> {
-        self.begin(name, "counter", help)
+        self.begin(name, MetricType::COUNTER, help)
     }
 
     pub(super) fn gauge(&mut self, name: &'static str, help: &str) -> Metric<'_> {
-        self.begin(name, "gauge", help)
+        self.begin(name, MetricType::GAUGE, help)
     }
 
     pub(super) fn histogram(&mut self, name: &'static str, help: &str) -> Metric<'_> {
-        self.begin(name, "histogram", help)
+        self.begin(name, MetricType::HISTOGRAM, help)
     }
 
-    fn begin(&mut self, name: &'static str, kind: &str, help: &str) -> Metric<'_> {
-        let text = &mut self.0;
-        let _ = write!(text, "# HELP {name} ");
-        escape(text, help, false);
-        let _ = writeln!(text, "\n# TYPE {name} {kind}");
-        Metric { text, name }
+    fn begin(&mut self, name: &'static str, kind: MetricType, help: &str) -> Metric<'_> {
+        let mut family = MetricFamily::default();
+        family.set_name(name.to_owned());
+        family.set_help(help.to_owned());
+        family.set_field_type(kind);
+        let index = self.0.len();
+        self.0.push(family);
+        Metric(&mut self.0[index])
     }
 
-    pub(super) fn into_text(self) -> String {
-        self.0
+    /// Returns the names of all metrics, including those without a series.
+    #[cfg(test)]
+    pub(super) fn names(&self) -> impl Iterator<Item = &str> {
+        self.0.iter().map(MetricFamily::name)
+    }
+
+    /// Returns the page for Prometheus. It leaves out the metrics without a series, which the encoder rejects.
+    pub(super) fn into_text(mut self) -> String {
+        self.0.retain(|family| !family.get_metric().is_empty());
+        TextEncoder::new()
+            .encode_to_string(&self.0)
+            .expect("each metric has a name and a series")
     }
 }
 
 impl Metric<'_> {
+    /// Adds a series to a counter or a gauge.
     pub(super) fn add(&mut self, labels: Labels<'_>, value: impl Into<Value>) {
-        self.series("", labels, None, value.into());
+        let Value(value) = value.into();
+        let mut series = new_series(labels);
+        if self.0.get_field_type() == MetricType::COUNTER {
+            let mut counter = Counter::default();
+            counter.set_value(value);
+            series.set_counter(counter);
+        } else {
+            let mut gauge = Gauge::default();
+            gauge.set_value(value);
+            series.set_gauge(gauge);
+        }
+        self.0.mut_metric().push(series);
     }
 
-    /// Adds the series of a histogram.
+    /// Adds a series to a histogram.
     pub(super) fn add_timings(&mut self, labels: Labels<'_>, timings: &TimingCounts) {
-        let mut count = 0;
-        let limits = CLASSES.into_iter().map(Some).chain([None]);
-        for (limit, class) in limits.zip(timings.classes) {
-            count += class;
-            let limit = limit.map_or("+Inf".to_owned(), |limit| Value::from(limit).to_string());
-            self.series("_bucket", labels, Some(&limit), Value::Whole(count));
+        // The last class has no limit. The encoder writes its bucket from the total count.
+        let mut buckets = Vec::new();
+        let mut cumulative_count = 0;
+        for (limit, count) in CLASSES.into_iter().zip(timings.classes) {
+            cumulative_count += count;
+            let mut bucket = Bucket::default();
+            bucket.set_upper_bound(limit.as_secs_f64());
+            bucket.set_cumulative_count(cumulative_count);
+            buckets.push(bucket);
         }
-        self.series("_sum", labels, None, timings.sum.into());
-        self.series("_count", labels, None, count.into());
-    }
-
-    /// Writes one line. `limit` is the upper limit of a histogram's class.
-    fn series(&mut self, suffix: &str, labels: Labels<'_>, limit: Option<&str>, value: Value) {
-        let text = &mut *self.text;
-        let _ = write!(text, "{}{suffix}", self.name);
-        let limit = limit.map(|limit| ("le", limit));
-        let mut mark = '{';
-        for (label, value) in labels.iter().copied().chain(limit) {
-            let _ = write!(text, "{mark}{label}=\"");
-            escape(text, value, true);
-            text.push('"');
-            mark = ',';
-        }
-        if mark == ',' {
-            text.push('}');
-        }
-        let _ = writeln!(text, " {value}");
+        let mut histogram = Histogram::default();
+        histogram.set_bucket(buckets);
+        histogram.set_sample_count(timings.classes.iter().sum());
+        histogram.set_sample_sum(timings.sum.as_secs_f64());
+        let mut series = new_series(labels);
+        series.set_histogram(histogram);
+        self.0.mut_metric().push(series);
     }
 }
 
-/// Writes a help text, or a label's value, which is in quotes.
-fn escape(text: &mut String, value: &str, is_quoted: bool) {
-    for letter in value.chars() {
-        match letter {
-            '\\' => text.push_str("\\\\"),
-            '\n' => text.push_str("\\n"),
-            '"' if is_quoted => text.push_str("\\\""),
-            other => text.push(other),
-        }
+fn new_series(labels: Labels<'_>) -> proto::Metric {
+    let mut pairs = Vec::new();
+    for &(name, value) in labels {
+        let mut pair = LabelPair::default();
+        pair.set_name(name.to_owned());
+        pair.set_value(value.to_owned());
+        pairs.push(pair);
     }
-}
-
-impl fmt::Display for Value {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Whole(number) => number.fmt(out),
-            Self::Seconds(duration) => duration.as_secs_f64().fmt(out),
-        }
-    }
+    proto::Metric::from_label(pairs)
 }
 
 impl From<u64> for Value {
     fn from(number: u64) -> Self {
-        Self::Whole(number)
+        Self(number as f64)
     }
 }
 
 impl From<usize> for Value {
     fn from(number: usize) -> Self {
-        Self::Whole(u64::try_from(number).unwrap_or(u64::MAX))
+        Self(number as f64)
     }
 }
 
 impl From<bool> for Value {
-    fn from(is_so: bool) -> Self {
-        Self::Whole(is_so.into())
+    fn from(is_true: bool) -> Self {
+        Self(u8::from(is_true).into())
     }
 }
 
 impl From<Duration> for Value {
     fn from(duration: Duration) -> Self {
-        Self::Seconds(duration)
+        Self(duration.as_secs_f64())
     }
 }
 
@@ -149,6 +154,7 @@ mod tests {
         let mut open = out.gauge("open", "Open \\ \"doors\"\nand windows.");
         open.add(&[], true);
         open.add(&[("kind", "a\\b\"c\nd"), ("floor", "")], 7_usize);
+        out.counter("without_series_total", "Is left out.");
         let timings = TimingCounts {
             classes: [3, 0, 2, 0, 0, 0, 0, 1],
             sum: Duration::from_millis(12_345),
@@ -197,9 +203,9 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_text_can_be_a_label(label in r#"([\\"n\n{},= ]|\PC)*"#, value: u64) {
+        fn any_text_can_be_a_label(label in r#"([\\"n\n{},= ]|\PC)*"#, value in 0_u64..1 << 53) {
             let mut out = Exposition::default();
-            out.counter("metric", &label).add(&[("label", &label)], value);
+            out.counter("metric", &format!("About {label}")).add(&[("label", &label)], value);
             let text = out.into_text();
             let lines: Vec<_> = text.strip_suffix('\n').expect("a last line").split('\n').collect();
             prop_assert_eq!(lines.len(), 3);
@@ -208,7 +214,10 @@ mod tests {
 
         #[test]
         fn a_duration_is_a_plain_number(micros in 0_u64..1 << 50) {
-            let text = Value::from(Duration::from_micros(micros)).to_string();
+            let mut out = Exposition::default();
+            out.gauge("metric", "Help.").add(&[], Duration::from_micros(micros));
+            let page = out.into_text();
+            let (_, text) = page.trim_end().rsplit_once(' ').expect("a value");
             prop_assert!(text.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.'), "{}", text);
             let read = Duration::from_secs_f64(text.parse().expect("a number"));
             prop_assert!(read.abs_diff(Duration::from_micros(micros)) < Duration::from_micros(1));

@@ -149,7 +149,7 @@ fn liveness() -> Liveness {
 }
 
 /// Returns the metrics of a leader.
-fn everything() -> String {
+fn everything() -> Exposition {
     let timings = TimingCounts {
         classes: [3, 2, 1, 0, 0, 0, 0, 1],
         sum: Duration::from_millis(11_020),
@@ -206,7 +206,7 @@ fn everything() -> String {
     cluster::write(&mut out, &state, &liveness());
     super::backups::write(&mut out, &state, state.stamped());
     super::routes::write_certificates(&mut out, &state, &Default::default(), state.stamped());
-    out.into_text()
+    out
 }
 
 /// Returns the words in a string that look like names of Muster's metrics.
@@ -225,17 +225,15 @@ fn series(metrics: &str) -> BTreeSet<&str> {
 
 #[test]
 fn a_leader_reports_this() {
-    expect_file!["leader.txt"].assert_eq(&everything());
+    expect_file!["leader.txt"].assert_eq(&everything().into_text());
 }
 
 #[test]
 fn the_dashboard_and_the_guide_know_the_metrics() {
-    let metrics = everything();
+    let metrics = everything().into_text();
     let series = series(&metrics);
-    let types = metrics
-        .lines()
-        .filter_map(|line| line.strip_prefix("# TYPE "));
-    let families: BTreeSet<&str> = types.filter_map(|line| line.split(' ').next()).collect();
+    let exposition = everything();
+    let families: BTreeSet<&str> = exposition.names().collect();
     let unknown: Vec<_> = names(DASHBOARD).difference(&series).copied().collect();
     assert!(unknown.is_empty(), "the dashboard shows {unknown:?}");
     let known = &series | &families;
@@ -249,7 +247,7 @@ fn the_dashboard_and_the_guide_know_the_metrics() {
 fn prometheus_accepts_the_metrics() {
     let dir = tempfile::tempdir().expect("a directory");
     let page = dir.path().join("metrics");
-    std::fs::write(&page, everything()).expect("written");
+    std::fs::write(&page, everything().into_text()).expect("written");
     let input = std::fs::File::open(&page).expect("readable");
     let mut promtool = Process::new("promtool");
     match promtool.args(["check", "metrics"]).stdin(input).output() {
