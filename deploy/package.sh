@@ -108,7 +108,7 @@ write_pages() {
     for command; do related+=" $name" name+=-$command; done
     help=$(muster "$@" --help)
     # One line for each command: its name and its summary, which the help may have wrapped.
-    commands=$(awk '/^Commands:$/ { on = 1; next } on && /^$/ { exit }
+    commands=$(awk '/^(C|[A-Z].* c)ommands:$/ { on = 1; next } /^$/ { on = 0 }
         on { printf "%s", (/^  [a-z]/ ? "\n" : " "); $1 = $1; printf "%s", $0 }' <<<"$help" | sed '/^$/d; /^help /d; s/ \[alias.*//')
     while read -r command text; do
         [ -n "$command" ] || continue

@@ -55,7 +55,7 @@ in_usage { in_usage = 0; section("Description"); printf "%s", description }
 
 after_blank && /^[A-Z][A-Za-z ,]*:$/ && length($0) < 50 { section(substr($0, 1, length($0) - 1)); after_blank = 0; in_item = 0; next }
 
-current == "Commands" && /^  [a-z]/ {
+current ~ /[Cc]ommands$/ && /^  [a-z]/ {
     sub(/^[^ ]+ +/, "", text)
     print ".TP\n.B " escaped($1) "\n" escaped(text)
     in_item = 1

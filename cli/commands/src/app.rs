@@ -10,7 +10,7 @@ use std::ffi::OsString;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand, error::ErrorKind};
 use futures_util::FutureExt;
 
-use self::{help::HelpLength, usage::line::CommandLine};
+use self::help::HelpLength;
 use crate::{
     commands::{
         address, audit, backup, ca, cert, cluster, contexts, cp, dial_stdio, dns_zone, events,
@@ -254,43 +254,45 @@ fn parse(words: &mut [OsString], out: &mut Out) -> Result<App, u8> {
         .skip(1)
         .map(|word| word.to_string_lossy().into_owned())
         .collect();
-    let line = CommandLine::read(&command, &typed);
-    let warnings = usage::check(&command, &line).map_err(|error| exit_code(Err(error), out))?;
-    let parsed = command
+    let matches = command
         .try_get_matches_from_mut(words.iter())
-        .and_then(|matches| {
-            let consent = accept::read(&matches).map(Consent::of_command);
-            Ok(App {
-                consent: consent.unwrap_or_default(),
-                ..App::from_arg_matches(&matches)?
-            })
-        });
-    let app = parsed.map_err(|error| report_clap_error(error, &command, &line, out))?;
-    out.warn(&warnings);
-    let removes = line
-        .path
+        .map_err(|error| report_clap_error(error, &command, &typed, out))?;
+    let mut app = App::from_arg_matches(&matches)
+        .map_err(|error| report_clap_error(error, &command, &typed, out))?;
+    let warning = usage::check_accepted(&matches, &command, &typed)
+        .map_err(|error| exit_code(Err(error), out))?;
+    out.warn(warning.as_slice());
+
+    let consent = accept::read(&matches).map(Consent::of_command);
+    app.consent = consent.unwrap_or_default();
+    let (path, _) = usage::innermost(&matches);
+    app.removes = path
         .last()
         .is_some_and(|verb| ["rm", "prune", "reset", "leave", "down"].contains(&verb.as_str()));
-    Ok(App { removes, ..app })
+    Ok(app)
 }
 
 /// Prints requested help to stdout and mistakes to stderr. Returns the exit code.
 fn report_clap_error(
     error: clap::Error,
-    command: &clap::Command,
-    line: &CommandLine<'_>,
+    root: &clap::Command,
+    words: &[String],
     out: &mut Out,
 ) -> u8 {
+    if let Err(wrong_dashes) = usage::check_rejected(&error, root, words) {
+        return exit_code(Err(wrong_dashes), out);
+    }
+    let (path, _) = usage::split_at_command(root, words);
     let requested = match error.kind() {
-        ErrorKind::DisplayHelp => help::page(&line.path, HelpLength::requested(line), out.screen),
+        ErrorKind::DisplayHelp => help::page(&path, HelpLength::requested(words), out.screen),
         ErrorKind::DisplayVersion => help::shown(&error.render(), out.screen),
         // Clap would list the commands in one line, including hidden ones.
         ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand | ErrorKind::MissingSubcommand => {
-            out.note(help::page(&line.path, HelpLength::Short, out.screen).trim_end());
+            out.note(help::page(&path, HelpLength::Short, out.screen).trim_end());
             return Error::EXIT_USAGE;
         }
         _ => {
-            out.note(help::shown(&usage::explain(error, command, line), out.screen).trim_end());
+            out.note(usage::message(error, root, words).trim_end());
             return Error::EXIT_USAGE;
         }
     };

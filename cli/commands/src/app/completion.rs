@@ -1,15 +1,15 @@
 //! `muster completion`. The scripts know commands and flags, and call back for the names of objects.
 
+mod line;
+
 use std::time::Duration;
 
 use clap_complete::Shell;
 use muster_proto::v1;
 
+use self::line::{CommandLine, WordKind};
 use crate::{
-    app::{
-        self,
-        usage::line::{CommandLine, WordKind, is_called},
-    },
+    app::{self, usage::is_called},
     connect::{Daemon, Host, context_file::ContextFile},
     context::Context,
     environment::CommandEnvironment,

@@ -3,6 +3,7 @@
 //! Switches are shown without their optional truth value. Clap wraps paragraphs at the width of the
 //! terminal. Examples and commands are never broken so that they can be copied.
 
+mod groups;
 #[cfg(test)]
 mod reference;
 
@@ -10,13 +11,7 @@ use std::any::TypeId;
 
 use clap::{Arg, ArgAction, Command, builder::StyledStr};
 
-use crate::{
-    app::{
-        self,
-        usage::line::{CommandLine, WordKind},
-    },
-    out::Screen,
-};
+use crate::{app, out::Screen};
 
 /// Maximum width in characters. Longer lines are hard to read.
 const WIDTH_MAX: usize = 100;
@@ -32,13 +27,9 @@ pub(crate) enum HelpLength {
 }
 
 impl HelpLength {
-    /// Returns the length that the first help flag requests.
-    pub(crate) fn requested(line: &CommandLine<'_>) -> Self {
-        let is_first_long = line.of(WordKind::Flag).find_map(|word| match word {
-            "--help" => Some(true),
-            word => (!word.starts_with("--") && word.contains('h')).then_some(false),
-        });
-        if line.is_help_command || is_first_long == Some(true) {
+    /// Returns the length that a request for help asks for.
+    pub(crate) fn requested(words: &[String]) -> Self {
+        if words.iter().any(|word| word == "--help" || word == "help") {
             HelpLength::Long
         } else {
             HelpLength::Short
@@ -48,12 +39,15 @@ impl HelpLength {
 
 /// Returns the help page of the command at this path.
 pub(crate) fn page(path: &[String], length: HelpLength, screen: Screen) -> String {
-    let root = laid_out(app::plain());
     // Without a terminal the width has to be constant.
-    let mut root = match screen {
-        Screen::Terminal => root.max_term_width(WIDTH_MAX),
-        Screen::Lines => root.term_width(WIDTH_MAX),
+    let set_width = |command: Command| match screen {
+        Screen::Terminal => command.max_term_width(WIDTH_MAX),
+        Screen::Lines => command.term_width(WIDTH_MAX),
     };
+    let mut root = set_width(laid_out(app::plain()));
+    if path.is_empty() {
+        root = groups::grouped(root, set_width);
+    }
     root.build();
     let command = at(&mut root, path);
     let text = match length {
@@ -61,13 +55,6 @@ pub(crate) fn page(path: &[String], length: HelpLength, screen: Screen) -> Strin
         HelpLength::Long => command.render_long_help(),
     };
     shown(&text, screen).replace(FIXED_SPACE, " ")
-}
-
-/// Returns the `Usage: …` text of the command at this path.
-pub(crate) fn usage(path: &[String]) -> StyledStr {
-    let mut root = app::plain();
-    root.build();
-    at(&mut root, path).render_usage()
 }
 
 pub(crate) fn shown(text: &StyledStr, screen: Screen) -> String {

@@ -6,8 +6,8 @@ use std::ffi::OsString;
 use clap::Command;
 use muster_types::parse;
 
-use super::line::{CommandLine, WordKind};
-
+/// Clap's id for the image of `service create` and the words after it.
+pub(super) const IMAGE_AND_ARGS: &str = "image_and_args";
 const DOCKERS: &str = "--host";
 const OURS: &str = "--add-host";
 
@@ -16,29 +16,38 @@ const OURS: &str = "--add-host";
 pub(crate) fn rename(root: &Command, words: &mut [OsString]) {
     let typed: Vec<String> = words
         .iter()
-        .skip(1)
         .map(|word| word.to_string_lossy().into_owned())
         .collect();
-    let line = CommandLine::read(root, &typed);
-    if line.path != ["service", "create"] {
+    let (path, rest) = super::split_at_command(root, typed.get(1..).unwrap_or_default());
+    if path != ["service", "create"] {
         return;
     }
-    for (at, (kind, word)) in line.words.iter().enumerate() {
-        let place = line.places[at];
-        if *kind != WordKind::Flag || place < line.begin {
-            continue;
-        }
-        let next = match line.words.get(at + 1) {
-            Some((WordKind::Value, value)) => Some(*value),
-            Some(_) | None => None,
-        };
-        let renamed = match word.split_once('=') {
-            Some((DOCKERS, value)) if is_entry(value) => format!("{OURS}={value}"),
-            None if *word == DOCKERS && next.is_some_and(is_entry) => OURS.to_owned(),
+    // A `--host` right after the command's name is not part of `rest`, because it is a global flag.
+    let before_rest = &typed[..typed.len() - rest.len()];
+    let start = before_rest.iter().rposition(|word| word == "create");
+
+    let mut renamed = words.to_vec();
+    for (position, word) in typed.iter().enumerate().skip(start.unwrap_or(0)) {
+        let next = typed.get(position + 1);
+        renamed[position] = match word.split_once('=') {
+            Some((DOCKERS, value)) if is_entry(value) => format!("{OURS}={value}").into(),
+            None if word == DOCKERS && next.is_some_and(|value| is_entry(value)) => OURS.into(),
             Some(_) | None => continue,
         };
-        words[place + 1] = renamed.into();
     }
+    if renamed == words {
+        return;
+    }
+    // The words after the image belong to the container, and stay as they are.
+    let container_words = match root.clone().try_get_matches_from(&renamed) {
+        Ok(matches) => {
+            let (_, create) = super::innermost(&matches);
+            create.get_raw(IMAGE_AND_ARGS).map_or(0, Iterator::count)
+        }
+        Err(_) => 0,
+    };
+    let end = words.len() - container_words;
+    words[..end].clone_from_slice(&renamed[..end]);
 }
 
 /// Returns true for a name with an address, also if one of the two is wrong. Sockets have a slash,

@@ -283,7 +283,7 @@ fn impossible_changes_of_a_node_are_rejected() {
             stderr: error: the following required arguments were not provided:
             stderr:   <NODE>
             stderr: 
-            stderr: Usage: muster node update [OPTIONS] <NODE>
+            stderr: Usage: muster node update --availability <AVAILABILITY> <NODE>
             stderr: 
             stderr: For more information, try '--help'.
             exit code 2

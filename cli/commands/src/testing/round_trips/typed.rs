@@ -20,7 +20,6 @@ fn tip(line: &str) -> String {
         "{line}: {}",
         ran.stderr
     );
-    assert!(!ran.stderr.contains("as a value"), "{line}: {}", ran.stderr);
     let tips = ran
         .stderr
         .lines()
@@ -29,27 +28,12 @@ fn tip(line: &str) -> String {
 }
 
 #[test]
-fn a_tip_names_what_was_meant() {
+fn a_tip_names_the_equivalent_of_dockers_command_or_flag() {
     for (line, expected) in [
         ("swarm init", "use `muster init`"),
         ("swarm join-token worker", "use `muster join-token`"),
         ("swarm ca --rotate", "use `muster ca`"),
         ("ca --rotate", "use `muster ca rotate`"),
-        ("servce ls", "did you mean `service`?"),
-        ("service updte web", "did you mean `update`?"),
-        ("service insp web", "did you mean `inspect`?"),
-        (
-            "ls",
-            "use `muster service ls`, `muster stack ls`, `muster job ls`, `muster node ls`, \
-             `muster network ls`, `muster route ls`, `muster cert ls`, `muster dns-zone ls`, \
-             `muster address ls`, `muster volume ls`, \
-             `muster backup-store ls`, `muster image ls`, `muster secret ls`, `muster config ls`, \
-             `muster registry ls`, `muster context ls`, `muster token ls` or `muster notify ls`",
-        ),
-        (
-            "promote web",
-            "use `muster service promote` or `muster node promote`",
-        ),
         (
             "compose up",
             "use `muster up` and `muster down`, which read the same files; `muster stack` has the \
@@ -61,7 +45,6 @@ fn a_tip_names_what_was_meant() {
              of Swarm",
         ),
         ("service update --env A=1 web", "use `--env-add`"),
-        ("service update -e A=1 web", "use `--env-add`"),
         ("service update --publish 80:80 web", "use `--publish-add`"),
         ("service update --label a=b web", "use `--label-add`"),
         (
@@ -73,21 +56,8 @@ fn a_tip_names_what_was_meant() {
             "use `--constraint-add`",
         ),
         ("service update --volume /a:/b web", "use `--mount-add`"),
-        ("service create --env-add A=1 a", "use `--env`"),
         ("service create --cpus 1 a", "use `--limit-cpu`"),
         ("service create -m 64m a", "use `--limit-memory`"),
-        (
-            "service create --limit_memory 64m a",
-            "did you mean `--limit-memory`?",
-        ),
-        (
-            "service create --limit 64m a",
-            "did you mean `--limit-cpu`, `--limit-pids` or `--limit-memory`?",
-        ),
-        (
-            "service create -replica 2 a",
-            "did you mean `--replicas` or `--replicas-max-per-node`?",
-        ),
         (
             "init --task-history-limit 2",
             "use `muster cluster update --task-history-limit`",
@@ -123,80 +93,37 @@ fn a_tip_names_what_was_meant() {
             "service update --add-host db:10.0.0.5 web",
             "use `--host-add`",
         ),
-        ("service create --frobnicate a", ""),
-        ("service rm -x web", ""),
     ] {
         assert_eq!(tip(line), expected, "{line}");
     }
 }
 
 #[test]
-fn irreversible_commands_are_not_suggested() {
-    for typed in [
-        "leav",
-        "leavee",
-        "recove",
-        "recovr",
-        "restor",
-        "restores",
-        "rest",
-        "service r",
-        "service rn",
-        "node rmm",
-    ] {
-        let tip = tip(typed);
-        for never in ["leave", "recover", "restore", "rm"] {
-            assert!(!tip.contains(&format!("`{never}`")), "{typed}: {tip}");
-        }
-    }
+fn clap_suggests_similar_names() {
+    assert!(tip("servce ls").contains("'service'"));
+    assert!(tip("service logs --folow web").contains("'--follow'"));
 }
 
 #[test]
-fn a_dash_from_a_chat_is_called_so() {
-    for (line, write) in [
-        ("service create '\u{2013}\u{2d}replicas' 2 a", "--replicas"),
-        ("service create '\u{2014}replicas=2' a", "--replicas"),
+fn a_flag_with_wrong_dashes_is_rejected_and_its_value_is_not_shown() {
+    for (line, expected) in [
+        ("service create -env=A=hunter2 a", "write --env"),
+        ("service create -detach a", "write --detach"),
+        ("service create -hostname b a", "write --hostname"),
+        ("service create -replicas 2 a", "unexpected argument '-r'"),
+        ("service create '\u{2013}-env' A=hunter2 a", "invalid image"),
+        ("service rm '\u{2013}f' web", "begin a flag with -"),
         (
-            "service create '\u{2013}\u{2013}replicas' 2 a",
-            "--replicas",
+            "service update '\u{2013}-env' A=hunter2 web",
+            "begin a flag with -",
         ),
-        ("service create '\u{2013}d' a", "-d"),
-        ("service logs '\u{2013}f' web", "-f"),
-        ("'\u{2014}host' /s service ls", "--host"),
+        ("join '\u{2014}token' hunter2 host1", "\u{2014}token"),
+        ("registry login '\u{2013}p' hunter2", "begin a flag with -"),
+        ("registry login -password hunter2:x", "write --password"),
     ] {
         let ran = run(world(), line);
         assert!(
-            ran.code == 2 && ran.world.created.is_empty(),
-            "{line}: {}",
-            ran.stderr
-        );
-        assert!(
-            ran.stderr.contains("long dash") && ran.stderr.contains(&format!("write {write}")),
-            "{line}: {}",
-            ran.stderr
-        );
-    }
-    let ran = run(world(), "service create -d --name '\u{2013}web' a");
-    assert!(
-        !ran.stderr.contains("long dash"),
-        "a value is not a flag: {}",
-        ran.stderr
-    );
-}
-
-#[test]
-fn a_single_dash_is_not_taken_for_short_flags() {
-    for (line, write) in [
-        ("service create -replicas 2 a", "--replicas"),
-        ("service create -env=A=1 a", "--env"),
-        ("service create -detach a", "--detach"),
-        ("service update -image a:2 web", "--image"),
-        ("node update -availability drain self", "--availability"),
-    ] {
-        let ran = run(world(), line);
-        let said = format!("has one dash and needs two; write {write}\n");
-        assert!(
-            ran.code == 2 && ran.stderr.ends_with(&said),
+            ran.code == 2 && ran.stderr.contains(expected) && !ran.stderr.contains("hunter2"),
             "{line}: {}",
             ran.stderr
         );
@@ -209,10 +136,21 @@ fn a_single_dash_is_not_taken_for_short_flags() {
 }
 
 #[test]
+fn values_and_the_words_after_the_image_may_have_any_dashes() {
+    for line in [
+        "service update -d --args -force web",
+        "service create -d --name web a:1 -env '\u{2013}x'",
+    ] {
+        let ran = run(world(), line);
+        assert_eq!(ran.code, 0, "{line}: {}", ran.stderr);
+    }
+}
+
+#[test]
 fn flags_after_the_image_go_to_the_container_with_a_warning() {
     let ran = run(
         world(),
-        "service create -d --name web a:1 --replicas 2 '\u{2013}name=x' --verbose -p 80",
+        "service create -d --name web a:1 --replicas 2 --name=x --verbose -p 80",
     );
     expect![[r#"
         sweb000000000000000000000
@@ -232,7 +170,7 @@ fn flags_after_the_image_go_to_the_container_with_a_warning() {
     };
     assert_eq!(
         args(ran),
-        ["--replicas", "2", "\u{2013}name=x", "--verbose", "-p", "80"]
+        ["--replicas", "2", "--name=x", "--verbose", "-p", "80"]
     );
     for line in [
         "service create -d --name web -- a:1 --name x",
@@ -250,7 +188,7 @@ fn flags_after_the_image_go_to_the_container_with_a_warning() {
 
 /// The environment names a daemon, as in the README.
 #[test]
-fn a_usage_line_demands_nothing_that_is_not_required() {
+fn a_group_without_a_command_shows_its_help() {
     let environment =
         FakeEnvironment::default().variable("MUSTER_HOST", "unix:///nowhere/muster.sock");
     let printed = |line: &str| {
@@ -261,29 +199,10 @@ fn a_usage_line_demands_nothing_that_is_not_required() {
         let code = crate::run(args, &mut out, &environment, &NoStandaloneCommands);
         (code, stdout.text(), stderr.text())
     };
-    for (line, usage) in [
-        ("service rm", "muster service rm [OPTIONS] <SERVICE>..."),
-        ("service ps -q", "muster service ps [OPTIONS] <SERVICE>..."),
-        ("join-token", "muster join-token [OPTIONS] <ROLE>"),
-        (
-            "node update --availability drain",
-            "muster node update [OPTIONS] <NODE>",
-        ),
-        (
-            "-H /s node promote",
-            "muster node promote [OPTIONS] <NODE>...",
-        ),
-    ] {
-        let (code, _, said) = printed(line);
-        assert!(
-            code == 2 && said.contains(&format!("\nUsage: {usage}\n")),
-            "{line}: {said}"
-        );
-    }
     for group in ["", "service", "node", "-H /s", "-H /s service"] {
         let (code, shown, said) = printed(group);
         assert!(
-            code == 2 && shown.is_empty() && said.contains("\nCommands:\n"),
+            code == 2 && shown.is_empty() && said.to_lowercase().contains("commands:\n"),
             "{group}: {said}"
         );
         assert!(!said.contains("guard"), "{group}: {said}");

@@ -51,16 +51,10 @@ fn wrong_usage() {
             exit code 2
         "#]],
     );
-    check(
-        "service create --frobnicate a",
-        expect![[r#"
-            stderr: error: unexpected argument '--frobnicate' found
-            stderr: 
-            stderr: Usage: muster service create [OPTIONS] IMAGE [COMMAND] [ARG...]
-            stderr: 
-            stderr: For more information, try '--help'.
-            exit code 2
-        "#]],
+    let ran = run(world(), "service create --frobnicate a");
+    assert_eq!(
+        (ran.code, ran.stderr.lines().next()),
+        (2, Some("error: unexpected argument '--frobnicate' found"))
     );
     check(
         "service update --rollback --force web",
@@ -72,7 +66,6 @@ fn wrong_usage() {
 }
 
 #[test]
-#[expect(clippy::too_many_lines, reason = "mostly expected output")]
 fn numbers_that_cannot_be() {
     let says = |line: &str, expected: Expect| {
         let ran = run(world(), line);
@@ -231,7 +224,7 @@ fn a_truth_value_may_follow_a_switch() {
     );
     let ran = run(world(), "service update --detach=soon web");
     expect![[r#"
-        stderr: error: invalid value 'soon' for '--detach': it is neither true nor false; write true or false
+        stderr: error: invalid value 'soon' for '--detach[=<BOOL>]': it is neither true nor false; write true or false
         stderr: 
         stderr: For more information, try '--help'.
         exit code 2

@@ -1,10 +1,12 @@
-//! Splits a command line the way clap reads it: the named commands, then flags, their values and
-//! arguments. Clap itself provides this only for lines that it accepts.
+//! Finds the role of each word in an unfinished command line, so that completion knows what may
+//! follow. Clap reports this only for lines that it accepts.
 
 use clap::{Arg, Command};
 
+use crate::app::usage::is_called;
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum WordKind {
+pub(super) enum WordKind {
     /// A flag, whether or not the command knows it.
     Flag,
     /// The value of the previous flag.
@@ -17,17 +19,11 @@ pub(crate) enum WordKind {
 }
 
 #[derive(Debug)]
-pub(crate) struct CommandLine<'a> {
+pub(super) struct CommandLine<'a> {
     /// The named commands, outermost first, without `muster` itself.
-    pub(crate) path: Vec<String>,
+    pub(super) path: Vec<String>,
     /// The words after the commands.
-    pub(crate) words: Vec<(WordKind, &'a str)>,
-    /// Position of each of these words in the typed line.
-    pub(crate) places: Vec<usize>,
-    /// Position after the last of the named commands.
-    pub(crate) begin: usize,
-    /// The line begins with `muster help`.
-    pub(crate) is_help_command: bool,
+    pub(super) words: Vec<(WordKind, &'a str)>,
 }
 
 /// Meaning of the next word according to the previous words.
@@ -39,17 +35,14 @@ enum NextWord<'a> {
 impl<'a> CommandLine<'a> {
     /// Reads a line. `root` is the top-level command, and `words` are the words after the binary's
     /// name.
-    pub(crate) fn read(root: &Command, words: &'a [String]) -> Self {
+    pub(super) fn read(root: &Command, words: &'a [String]) -> Self {
         let mut line = Self {
             path: Vec::new(),
             words: Vec::new(),
-            places: Vec::new(),
-            begin: 0,
-            is_help_command: false,
         };
         let mut command = root;
         let mut next = None;
-        for (place, word) in words.iter().enumerate() {
+        for word in words {
             let kind = match next.take() {
                 Some(NextWord::Rest(kind)) => {
                     next = Some(NextWord::Rest(kind));
@@ -77,12 +70,10 @@ impl<'a> CommandLine<'a> {
                     match command.find_subcommand(word) {
                         Some(below) if may_be_command => {
                             line.path.push(below.get_name().to_owned());
-                            line.begin = place + 1;
                             command = below;
                             continue;
                         }
                         None if may_be_command && command.has_subcommands() && word == "help" => {
-                            line.is_help_command = true;
                             continue;
                         }
                         Some(_) | None => {}
@@ -94,12 +85,11 @@ impl<'a> CommandLine<'a> {
                 }
             };
             line.words.push((kind, word));
-            line.places.push(place);
         }
         line
     }
 
-    pub(crate) fn of(&self, wanted: WordKind) -> impl Iterator<Item = &'a str> {
+    pub(super) fn of(&self, wanted: WordKind) -> impl Iterator<Item = &'a str> {
         self.words
             .iter()
             .filter(move |(kind, _)| *kind == wanted)
@@ -130,13 +120,6 @@ fn awaits_value<'c>(flags: &[&'c Arg], word: &str) -> Option<&'c Arg> {
         }
     }
     None
-}
-
-pub(crate) fn is_called(flag: &Arg, long: &str) -> bool {
-    flag.get_long() == Some(long)
-        || flag
-            .get_all_aliases()
-            .is_some_and(|aliases| aliases.contains(&long))
 }
 
 #[cfg(test)]
