@@ -230,7 +230,6 @@ impl Agent {
     }
 
     /// Opens the agent with the given clock, which sets the times in statuses. For tests.
-    #[expect(clippy::too_many_lines, reason = "connects all parts of the agent")]
     pub async fn open_with_clock(config: Config, clock: Arc<dyn Clock>) -> Result<Self, OpenError> {
         let stored = RestoredState::read(config.data_dir.clone()).await?;
         config.executor.recall(Record::containers(&stored.records));

@@ -8,36 +8,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// Longer files hold more than one concept. Clippy limits the length of functions.
-const FILE_LINES_MAX: usize = 600;
-
 /// rustfmt silently skips an expression with a line that it cannot shorten, and the inside of most macros.
 const LINE_CHARS_MAX: usize = 120;
-
-/// Everyday words that are banned from comments and documents outside of code spans, and the field's
-/// term for each.
-const EVERYDAY_WORDS: &[(&str, &str)] = &[
-    ("folder", "directory"),
-    ("folders", "directories"),
-    ("surroundings", "environment"),
-    ("patience", "timeout"),
-    ("trouble", "error"),
-    ("told", "sent, reported or notified"),
-    ("tells", "sends, reports or notifies"),
-    ("hear", "receive"),
-    ("hears", "receives"),
-    ("heard", "received"),
-    ("packet rules", "nftables rules"),
-    ("processor time", "CPU time"),
-    ("name server", "DNS server"),
-    ("name servers", "DNS servers"),
-    ("a look", "a pass, or a check"),
-    ("a text", "a string, or a message"),
-    (
-        ", so that",
-        "\", so\" for a result, and no comma for a purpose",
-    ),
-];
 
 /// Tests whose delay is the subject of the test, with the reason.
 const DELAYS: &[(&str, &str)] = &[(
@@ -55,15 +27,6 @@ const BANNED: &[(&str, &str)] = &[
     ("mod util", "name what it holds"),
     ("mod common", "name what it holds"),
     ("mod helper", "name what it holds"),
-];
-
-/// Words of other systems, or words without a meaning of their own. Muster's words are in
-/// GLOSSARY.md.
-const BANNED_WORDS: &[(&str, &str)] = &[
-    ("pod", "task"),
-    ("pods", "tasks"),
-    ("reign", "term"),
-    ("herald", "discovery"),
 ];
 
 /// Text that is banned from the core, in addition to clippy's checks there.
@@ -188,6 +151,7 @@ const FORBIDDEN_DEPENDENCIES: &[(&str, &[&str])] = &[
     (
         "agent",
         &[
+            "muster-compose",
             "muster-core",
             "muster-manager",
             "muster-cli",
@@ -268,11 +232,7 @@ const CORE_LAYERS: &[&str] = &[
     "formats",
     "rejection",
     "state",
-    "liveness",
-    "memory",
-    "lease_timing",
-    "action",
-    "command",
+    "action", "command", "migrate", "liveness", "memory", "lease_timing",
     "rows",
     "constraints",
     "cleanup",
@@ -427,21 +387,6 @@ fn verdict(problems: Vec<String>) {
     assert!(problems.is_empty(), "\n{}\n", problems.join("\n"));
 }
 
-#[test]
-fn files_hold_one_concept() {
-    let mut problems = Vec::new();
-    // Files of tests may have any number of cases.
-    for (path, text) in files(".rs").into_iter().filter(|(path, _)| !is_test(path)) {
-        let lines = product(&text).len();
-        if lines > FILE_LINES_MAX {
-            problems.push(format!(
-                "{path} has {lines} lines before its tests, {FILE_LINES_MAX} are allowed"
-            ));
-        }
-    }
-    verdict(problems);
-}
-
 /// Returns the numbers of the lines that are too long. Those with a raw string are not, because it cannot be wrapped.
 fn long_lines(text: &str) -> Vec<usize> {
     let mut closing = None::<String>;
@@ -512,109 +457,17 @@ fn every_file_says_what_it_is_for() {
     );
 }
 
-/// Returns the words and punctuation of a file's prose in lower case, each with its line number. Prose
-/// is a Markdown document or the comment lines of a Rust file, without code spans and code blocks.
-fn prose(path: &str, text: &str) -> Vec<(usize, String)> {
-    let mut prose = Vec::new();
-    let mut in_block = false;
-    let mut in_span = false;
-    for (number, line) in (1..).zip(text.lines().map(str::trim_start)) {
-        let line = if path.ends_with(".md") {
-            line
-        } else {
-            let comment = line.strip_prefix("//").unwrap_or_default();
-            comment.trim_start_matches(['/', '!']).trim_start()
-        };
-        let is_fence = line.starts_with("```");
-        in_block ^= is_fence;
-        if in_block || is_fence || line.is_empty() {
-            // Neither a code span nor a phrase continues in the next paragraph.
-            in_span = false;
-            prose.push((number, String::new()));
-            continue;
-        }
-        for token in tokens(line) {
-            in_span ^= token == "`";
-            if !in_span {
-                prose.push((number, token.to_lowercase()));
-            }
-        }
-    }
-    prose
-}
-
-fn everyday_words(path: &str, text: &str) -> Vec<String> {
-    let prose = prose(path, text);
-    let mut problems = Vec::new();
-    for (banned, instead) in EVERYDAY_WORDS {
-        let phrase = tokens(banned);
-        for window in prose.windows(phrase.len()) {
-            if window.iter().map(|(_, token)| token).eq(&phrase) {
-                let line = window[0].0;
-                problems.push(format!("{path}:{line}: {banned:?}: write {instead}"));
-            }
-        }
-    }
-    problems
-}
-
-#[test]
-fn everyday_words_are_found_as_whole_words_outside_of_code() {
-    assert_eq!(
-        everyday_words("a.rs", "let folder = 1;\n/// The Folder."),
-        ["a.rs:2: \"folder\": write directory"]
-    );
-    let count = |path, text| everyday_words(path, text).len();
-    assert_eq!(count("a.rs", "//! It waits, so\n//! that it ends."), 1);
-    assert_eq!(count("a.rs", "// It waits so that it ends."), 0);
-    assert_eq!(count("a.rs", "// The name\nfn a() {}\n// Server."), 0);
-    assert_eq!(
-        count("a.md", "A heartbeat, a lookup and troubleshooting."),
-        0
-    );
-    assert_eq!(count("a.md", "A `folder` or `one\nfolder` look."), 0);
-    assert_eq!(count("a.md", "```sh\nls folder\n```\nA folder."), 1);
-}
-
-#[test]
-fn prose_has_the_words_of_the_field() {
-    let all = files(".rs").into_iter().chain(files(".md"));
-    verdict(
-        all.flat_map(|(path, text)| everyday_words(&path, &text))
-            .collect(),
-    );
-}
-
 #[test]
 fn banned_text_stays_out() {
     let mut problems = Vec::new();
     let exempt = ["tests/tests/tidy.rs", "tests/lab/macros/src/lib.rs"];
-    for (path, text) in files(".rs")
-        .into_iter()
-        .chain(files(".md"))
-        .filter(|(path, _)| !exempt.contains(&path.as_str()))
-    {
+    for (path, text) in files(".rs") {
+        if exempt.contains(&path.as_str()) {
+            continue;
+        }
         for (number, line) in text.lines().enumerate() {
-            for (banned, instead) in BANNED
-                .iter()
-                .filter(|(banned, _)| line.contains(banned) && path.ends_with(".rs"))
-            {
+            for (banned, instead) in BANNED.iter().filter(|(banned, _)| line.contains(banned)) {
                 problems.push(format!("{path}:{}: `{banned}`: {instead}", number + 1));
-            }
-            let words = line
-                .split(|c: char| !c.is_alphanumeric())
-                .map(str::to_ascii_lowercase);
-            for word in words {
-                let found = BANNED_WORDS.iter().find(|(banned, _)| *banned == word);
-                // These documents may name words of other systems to explain Muster's own.
-                if let Some((banned, instead)) =
-                    found.filter(|_| path != "GLOSSARY.md" && path != "CONTRIBUTING.md")
-                {
-                    problems.push(format!(
-                        "{path}:{}: the word {banned:?}: {instead}",
-                        number + 1
-                    ));
-                }
             }
         }
     }

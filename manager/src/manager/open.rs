@@ -274,10 +274,6 @@ async fn replicate(
     })
 }
 
-#[expect(
-    clippy::too_many_lines,
-    reason = "puts the parts of the manager together"
-)]
 pub(super) async fn start(
     config: Config,
     platform: Platform,

@@ -79,7 +79,6 @@ async fn call(daemon: &Daemon, rpc: &str, message: &[u8]) -> Result<String, Stat
 }
 
 /// Returns a request about the stack, if the RPC can name one. What it removes is in use, or is created for it.
-#[expect(clippy::too_many_lines, reason = "one arm for each RPC")]
 async fn request(admin: &Daemon, caller: &Daemon, rpc: &str, stack: &str) -> Option<Vec<u8>> {
     macro_rules! message {
         ($kind:ident { $($field:ident: $value:expr),* }) => {{

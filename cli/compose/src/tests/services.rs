@@ -6,7 +6,6 @@ use muster_types::mount::{BindOptions, MountSource, Propagation, VolumeOptions};
 use super::{FakeInputs, shown};
 
 #[test]
-#[expect(clippy::too_many_lines, reason = "mostly expected output")]
 fn a_small_service_has_defaults() {
     let (stack, findings) = FakeInputs::of("services:\n  web:\n    image: nginx:1.29\n").stack();
     assert!(findings.list().is_empty(), "{:?}", findings.list());
@@ -285,7 +284,6 @@ volumes:
 "#;
 
 #[test]
-#[expect(clippy::too_many_lines, reason = "mostly expected output")]
 fn every_key_reaches_the_spec() {
     let (stack, findings) = FakeInputs::of(FULL).stack();
     assert!(findings.list().is_empty(), "{:?}", findings.list());

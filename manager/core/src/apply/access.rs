@@ -25,7 +25,6 @@ const WEBHOOKS_MAX: usize = 16;
 /// Maximum sessions and links of one caller. A further one replaces the oldest.
 const SESSIONS_MAX: usize = 16;
 
-#[expect(clippy::too_many_lines, reason = "one arm for each command")]
 pub(super) fn apply(
     state: &mut State,
     stamp: EntryStamp,

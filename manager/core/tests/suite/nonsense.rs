@@ -584,7 +584,6 @@ pub(crate) fn command() -> impl Strategy<Value = Command> {
 }
 
 /// Fills in the current versions of existing objects, which chance would rarely hit.
-#[expect(clippy::too_many_lines, reason = "one arm for each command")]
 pub(crate) fn informed(state: &State, mut command: Command) -> Command {
     let service_version = |id: ServiceId| state.service(id).map(|service| service.version);
     let task_version = |id: TaskId| state.task(id).map(|task| task.version);

@@ -84,7 +84,6 @@ fn port(text: &str, mode: PublishMode) -> PortConfig {
 }
 
 /// Changes one part of the spec.
-#[expect(clippy::too_many_lines, reason = "one arm for each setting")]
 pub(crate) fn set(spec: &mut ServiceSpec, word: &str) {
     let (key, value) = word.split_once('=').unwrap_or((word, ""));
     match key {

@@ -58,7 +58,6 @@ fn repetition(rpc: Rpc, first: CommandOutcome) -> Option<Result<CheckedRequest, 
     Some(version.map(|version| CheckedRequest::Repeated(response(version.0).into())))
 }
 
-#[expect(clippy::too_many_lines, reason = "one arm for each RPC")]
 fn dispatch(check: &mut RequestCheck<'_>, message: &mut Bytes) -> Verdict {
     macro_rules! with {
         (|$request:ident: $kind:ident| $body:expr) => {{

@@ -30,7 +30,6 @@ pub(super) fn filter_error(error: &Status, token: &AccessToken, replica: &Replic
     Status::with_details_and_metadata(error.code(), message, details, error.metadata().clone())
 }
 
-#[expect(clippy::too_many_lines, reason = "one arm for each RPC")]
 pub(super) fn filter(
     rpc: Rpc,
     message: Bytes,

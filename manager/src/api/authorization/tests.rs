@@ -54,7 +54,6 @@ fn every_method_has_one_row_and_every_row_a_method() {
 }
 
 #[test]
-#[expect(clippy::too_many_lines, reason = "mostly expected output")]
 fn each_method_lists_its_allowed_callers() {
     let callers = [
         ("nobody", Caller::Nobody),

@@ -11,7 +11,6 @@ const NAMES_SHOWN_MAX: usize = 4;
 impl Problem {
     /// Returns what is wrong, and the next step. Both may contain output of tasks.
     #[must_use]
-    #[expect(clippy::too_many_lines, reason = "one arm for each cause")]
     pub fn reason_and_next_step(&self) -> (String, String) {
         let name = &self.subject.name;
         let affected = show::listed(self.cause.affected(), NAMES_SHOWN_MAX);

@@ -6,7 +6,6 @@ use super::{check_update, difference};
 use crate::testing::objects::{create, update};
 
 #[test]
-#[expect(clippy::too_many_lines, reason = "mostly expected output")]
 fn adds_replaces_and_removes() {
     check_update(
         "--env-add A=9 --env-add C=3 --env-rm B",

@@ -250,7 +250,6 @@ fn nodes() {
 }
 
 #[test]
-#[expect(clippy::too_many_lines, reason = "mostly expected output")]
 fn services_in_full() {
     check(
         "service inspect web",

@@ -71,7 +71,6 @@ impl Socket {
 }
 
 #[tokio::test]
-#[expect(clippy::too_many_lines, reason = "mostly expected output")]
 async fn every_rpc_by_every_caller() {
     let site = TestPort::start().await;
     let socket = Socket::open().await;
