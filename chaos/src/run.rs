@@ -64,15 +64,11 @@ pub struct RunOptions {
     /// The binary under test (default: `muster` beside this one, which `cargo run` builds)
     #[arg(long, value_name = "PATH")]
     muster: Option<PathBuf>,
-    /// The binary from which the cluster is upgraded, plain or .xz
-    #[arg(
-        long,
-        value_name = "PATH",
-        default_value = "../shared/released/e5a6e303/muster.xz"
-    )]
-    released: PathBuf,
-    /// Leave out the upgrade
-    #[arg(long, conflicts_with_all = ["released", "faults"])]
+    /// Begin with this binary of a release, plain or .xz, and upgrade the cluster (default: no upgrade)
+    #[arg(long, value_name = "PATH")]
+    released: Option<PathBuf>,
+    /// Leave out the upgrade, which is the default; scripts still pass this flag
+    #[arg(long, hide = true, conflicts_with_all = ["released", "faults"])]
     no_upgrade: bool,
     /// Also run PostgreSQL from this image, such as target/shop/patroni.tar, and aim faults at its primary
     #[arg(long, value_name = "ARCHIVE", conflicts_with = "soak")]
@@ -142,12 +138,20 @@ impl RunOptions {
             .iter()
             .filter(|operation| is_chosen(&self.operations, operation.name, operation.restarts))
             .collect();
-        let upgrade = !self.no_upgrade && is_chosen(&self.faults, faults::upgrade::NAME, true);
-        ensure!(
-            !upgrade || self.released.is_file(),
-            "there is no {}; name the binary of a release with --released, or use --no-upgrade",
-            self.released.display()
-        );
+        if let Some(released) = &self.released {
+            ensure!(
+                released.is_file(),
+                "there is no {}; name the binary of a release with --released",
+                released.display()
+            );
+        } else {
+            ensure!(
+                !self.faults.iter().any(|name| name == faults::upgrade::NAME),
+                "the upgrade needs the binary of a release; name it with --released"
+            );
+        }
+        let upgrade =
+            self.released.is_some() && is_chosen(&self.faults, faults::upgrade::NAME, true);
         ensure!(
             !self.soak || self.minutes >= 10,
             "a soak needs at least --minutes 10"
@@ -191,6 +195,15 @@ pub fn run(options: &RunOptions) -> Result<bool> {
             .unwrap_or_else(|| format!("target/chaos/{seed}-{}", std::process::id()).into()),
     )?;
     println!("seed {seed}");
+    if options.released.is_none()
+        && options.faults.is_empty()
+        && !options.no_upgrade
+        && !options.soak
+    {
+        println!(
+            "this run has no upgrade; name the binary of a release with --released to add one"
+        );
+    }
     let logs = out.join("logs");
     let run = Run {
         lab: Lab::make(&logs, Disk::Image)?,
@@ -268,10 +281,9 @@ impl Run {
         selection: &Selection,
         binary: &Path,
     ) -> Result<Vec<BTreeSet<String>>> {
-        let first = if selection.upgrade {
-            self.lab.import(&options.released, "released")?
-        } else {
-            binary.to_owned()
+        let first = match &options.released {
+            Some(released) if selection.upgrade => self.lab.import(released, "released")?,
+            Some(_) | None => binary.to_owned(),
         };
         let pristine = lab::each(&self.lab.machines, |machine| {
             machine.install(options.engine.of(machine.index), &first)?;
@@ -325,5 +337,26 @@ impl Run {
         if let Err(error) = saved {
             eprintln!("cannot save the state of the hosts: {error:#}");
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+
+    use super::*;
+
+    fn selection(flags: &[&str]) -> Result<Selection> {
+        let words = [["run", "--engine", "embedded"].as_slice(), flags].concat();
+        RunOptions::parse_from(words).selection()
+    }
+
+    #[test]
+    fn only_the_upgrade_needs_a_released_binary() {
+        let existing_file = concat!(env!("CARGO_MANIFEST_DIR"), "/Cargo.toml");
+        assert!(!selection(&[]).unwrap().upgrade);
+        assert!(selection(&["--released", existing_file]).unwrap().upgrade);
+        assert!(selection(&["--released", "/nowhere/muster"]).is_err());
+        assert!(selection(&["--faults", "upgrade"]).is_err());
     }
 }
