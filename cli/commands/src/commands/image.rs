@@ -1,4 +1,11 @@
-//! `muster image …`: images of this host's container engine. Only `prune --cluster` reaches other nodes.
+//! The commands below `muster image`.
+//!
+//! They work on two sets of images. *This host's images* are those in the container engine of the daemon that the
+//! command connects to. *The cluster's images* are those that were pushed to the cluster, from which every node can get
+//! them. `push` and the flag `--cluster` concern the cluster. All other commands concern this host alone.
+//!
+//! The commands that deploy services also use `builder`, `push` and `share`, to send images that exist only on
+//! the user's machine.
 
 pub(crate) mod builder;
 mod export_cache;
@@ -40,6 +47,7 @@ pub async fn run(command: Command, context: &mut Context<'_>) -> Result<(), Erro
 }
 
 impl Command {
+    /// Returns whether the command works on the whole cluster, and not only on this host's engine.
     pub(crate) fn concerns_cluster(&self) -> bool {
         match self {
             Self::Push(_) => true,
@@ -52,7 +60,8 @@ impl Command {
 }
 
 impl Daemon {
-    async fn listed_images(&self) -> Result<Vec<v1::Image>, Error> {
+    /// Returns the images in this host's engine.
+    async fn host_images(&self) -> Result<Vec<v1::Image>, Error> {
         let response = self.images().list(v1::ListImagesRequest {}).await?;
         Ok(response.into_inner().images)
     }

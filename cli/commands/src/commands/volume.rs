@@ -1,4 +1,10 @@
-//! `muster volume …`.
+//! The commands below `muster volume`, and the words for a volume's scope, state and size that they share with the
+//! dashboard.
+//!
+//! A volume is *pinned* if the cluster records which node has its current data. Only such a volume has an id. Any other
+//! volume has separate data on each node. Data that is no longer current is called *former data*.
+//!
+//! The leader makes every change to a volume. These commands send the requests and show the responses.
 
 pub mod backups;
 pub mod create;
@@ -54,7 +60,7 @@ pub async fn run(command: Command, context: &mut Context<'_>) -> Result<(), Erro
         Command::Backup(args) => operation::back_up(args, context).await,
         Command::Backups(args) => backups::run(args, context).await,
         Command::Cancel(args) => operation::cancel(args, context).await,
-        Command::Move(args) => operation::relocate(args, context).await,
+        Command::Move(args) => operation::move_volume(args, context).await,
         Command::Restore(args) => operation::restore(args, context).await,
         Command::Verify(args) => operation::verify(args, context).await,
         Command::Create(args) => create::run(args, context).await,
@@ -71,27 +77,25 @@ pub async fn run(command: Command, context: &mut Context<'_>) -> Result<(), Erro
 }
 
 impl Daemon {
-    /// No names stand for all volumes.
+    /// Returns the volumes with these names or ids, or all volumes if `names` is empty. Unknown names are left out.
     pub async fn list_volumes(
         &self,
         names: Vec<String>,
         with_sizes: bool,
     ) -> Result<Vec<v1::Volume>, Error> {
-        let response = self
-            .volumes()
-            .list_volumes(v1::ListClusterVolumesRequest {
-                names,
-                with_sizes,
-                with_former: false,
-            })
-            .await?;
+        let request = v1::ListClusterVolumesRequest {
+            names,
+            with_sizes,
+            with_former: false,
+        };
+        let response = self.volumes().list_volumes(request).await?;
         Ok(response.into_inner().volumes)
     }
 
     /// Finds a volume by its name or its id.
     async fn volume(&self, name: &str) -> Result<v1::Volume, Error> {
-        let found = self.list_volumes(vec![name.to_owned()], true).await?.pop();
-        found.ok_or_else(|| {
+        let mut volumes = self.list_volumes(vec![name.to_owned()], true).await?;
+        volumes.pop().ok_or_else(|| {
             Error::Failed(format!("no volume {name}; `muster volume ls` lists them"))
         })
     }
@@ -109,8 +113,8 @@ fn scope(volume: &v1::Volume) -> &'static str {
     }
 }
 
-/// The states as users read them and write them in filters.
-const STATES: [(State, &str); 9] = [
+/// The name of each state, as lists show it and as filters accept it.
+const STATE_NAMES: [(State, &str); 9] = [
     (State::New, "new"),
     (State::InUse, "in-use"),
     (State::Unused, "unused"),
@@ -122,24 +126,30 @@ const STATES: [(State, &str); 9] = [
     (State::Unconfirmed, "unconfirmed"),
 ];
 
+/// Returns the name of the volume's state.
 pub fn state(volume: &v1::Volume) -> &'static str {
-    STATES
+    STATE_NAMES
         .iter()
         .find(|(state, _)| *state == volume.state())
         .map_or("unknown", |(_, name)| name)
 }
 
-/// Returns the size of a pinned volume's data, or else that of all copies together.
+/// Returns the size of a pinned volume's current data. For any other volume, returns the sum over all nodes.
+///
+/// Returns `None` if there is no such data, or if a part of it has not been measured.
 pub fn size_bytes(volume: &v1::Volume) -> Option<u64> {
-    let counted = volume
+    let counted_copies = volume
         .copies
         .iter()
         .filter(|copy| copy.is_current || !is_pinned(volume));
-    counted
-        .map(|copy| copy.size_bytes)
-        .reduce(|sum, size| Some(sum?.saturating_add(size?)))?
+    let mut total: Option<u64> = None;
+    for copy in counted_copies {
+        total = Some(total.unwrap_or(0).saturating_add(copy.size_bytes?));
+    }
+    total
 }
 
-fn size(bytes: Option<u64>) -> String {
+/// Formats a size, or returns a dash if it is unknown.
+fn format_size(bytes: Option<u64>) -> String {
     bytes.map_or_else(|| "-".to_owned(), show::bytes)
 }

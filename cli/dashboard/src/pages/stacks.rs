@@ -1,9 +1,14 @@
-//! The list of stacks, and the pages of one: its services, its revisions with their changes, and its logs.
+//! The dashboard's list of stacks, and the page of one stack with its tabs for the summary, the revisions and the logs.
+//!
+//! [`crate::pages`] calls this module each time a tab of the browser is rendered. The functions here only read: they
+//! use the overview in the [`View`], and request anything else through [`View::load`].
+//!
+//! A stack is shown if it has services or revisions. One that another client has deployed has no revisions.
 
 use std::collections::BTreeMap;
 
 use maud::{Markup, html};
-use muster_cli::{commands::stack::history, spec::difference};
+use muster_cli::{commands::stack::history, connect::Daemon, error::Error, spec::difference};
 use muster_proto::v1::{
     self,
     stack_change::{Kind, Operation},
@@ -24,39 +29,34 @@ use crate::{
 /// Maximum number of objects whose changes are listed.
 const CHANGES_MAX: usize = 200;
 
+/// The parts of the cluster's overview that belong to one stack.
 #[derive(Default)]
 struct StackSummary<'a> {
     services: Vec<&'a v1::ServiceOverview>,
+    /// The revisions that are kept, the oldest first.
     revisions: &'a [v1::StackRevision],
     has_problem: bool,
 }
 
-fn all<'a>(view: &View<'a>) -> BTreeMap<&'a str, StackSummary<'a>> {
+/// Groups the overview by the names of the stacks.
+fn stacks_by_name<'a>(view: &View<'a>) -> BTreeMap<&'a str, StackSummary<'a>> {
     let mut stacks = BTreeMap::<_, StackSummary<'_>>::new();
-    for service in view
-        .cluster
-        .services
-        .iter()
-        .filter(|service| service.stack.is_some())
-    {
-        stacks
-            .entry(service.stack())
-            .or_default()
-            .services
-            .push(service);
+    for service in &view.cluster.services {
+        if let Some(name) = service.stack.as_deref() {
+            stacks.entry(name).or_default().services.push(service);
+        }
     }
     for stack in &view.cluster.stacks {
         stacks.entry(&stack.name).or_default().revisions = &stack.revisions;
     }
-    for name in view
+    let names_with_problems = view
         .problems
         .iter()
-        .filter_map(|problem| problem.stack.as_deref())
-    {
-        stacks
-            .get_mut(name)
-            .into_iter()
-            .for_each(|stack| stack.has_problem = true);
+        .filter_map(|problem| problem.stack.as_deref());
+    for name in names_with_problems {
+        if let Some(stack) = stacks.get_mut(name) {
+            stack.has_problem = true;
+        }
     }
     stacks
 }
@@ -72,47 +72,61 @@ fn revision_state(revision: &v1::StackRevision) -> (Tone, &'static str) {
     (tone, history::status(revision))
 }
 
-impl StackSummary<'_> {
+impl<'a> StackSummary<'a> {
+    /// Returns the stack's status. A deployment in progress takes precedence over a problem.
     fn state(&self) -> (Tone, &'static str) {
-        match (
-            self.revisions.last().map(revision_state),
-            services::task_counts(&self.services),
-        ) {
-            (Some(state @ (Tone::Busy, _)), _) => state,
-            _ if self.has_problem => (Tone::Bad, "problem"),
-            (_, (running, desired)) if running < desired => (Tone::Busy, "starting"),
-            (_, (_, 0))
-                if self
-                    .services
-                    .iter()
-                    .any(|one| one.waiting > 0 || one.has_schedule) =>
-            {
-                (Tone::Idle, "waiting")
+        if let Some(latest) = self.revisions.last() {
+            let (tone, status) = revision_state(latest);
+            if tone == Tone::Busy {
+                return (tone, status);
             }
-            (_, (_, 0)) => (Tone::Idle, "stopped"),
-            _ => (Tone::Good, "running"),
         }
+        let (running, desired) = services::task_counts(&self.services);
+        if self.has_problem {
+            (Tone::Bad, "problem")
+        } else if running < desired {
+            (Tone::Busy, "starting")
+        } else if desired > 0 {
+            (Tone::Good, "running")
+        } else if self.has_waiting_service() {
+            (Tone::Idle, "waiting")
+        } else {
+            (Tone::Idle, "stopped")
+        }
+    }
+
+    fn has_waiting_service(&self) -> bool {
+        self.services
+            .iter()
+            .any(|service| service.waiting > 0 || service.has_schedule)
+    }
+
+    /// Returns the service whose failures the summary shows. That is the service which has failed the latest
+    /// deployment, or else the first one whose tasks are failing.
+    fn failing_service(&self, view: &View<'_>) -> Option<&'a v1::ServiceOverview> {
+        if self.has_problem
+            && let Some(latest) = self.revisions.last()
+            && let Some(failure) = &latest.failure
+            && let Some(service) = self
+                .services
+                .iter()
+                .find(|service| service.name == failure.name)
+        {
+            return Some(service);
+        }
+        self.services
+            .iter()
+            .copied()
+            .find(|service| tasks::are_failing(view, &service.name))
     }
 }
 
+/// Renders the list of all stacks.
 pub(super) fn list(view: &View<'_>) -> Markup {
     let usage = chart::usage(view, &[], "");
-    let rows = all(view).into_iter().map(|(name, stack)| {
-        let [cpu, memory, requests] = services::usage_cells(&stack.services, usage.get());
-        let (running, desired) = services::task_counts(&stack.services);
-        let latest = stack.revisions.last();
-        vec![
-            Cell::Link("stacks", name),
-            Cell::status(stack.state()),
-            Cell::Number(Some(stack.services.len() as f32), Quantity::Whole),
-            Cell::Count(running, desired),
-            cpu,
-            memory,
-            requests,
-            Cell::Number(latest.map(|latest| latest.number as f32), Quantity::Whole),
-            Cell::Ago(latest.map(|latest| latest.created_at)),
-        ]
-    });
+    let rows = stacks_by_name(view)
+        .into_iter()
+        .map(|(name, stack)| stack_row(name, &stack, usage.get()));
     let columns = [
         "Name", "Status", "Services", "Tasks", "CPU", "Memory", "Requests", "Revision", "Deployed",
     ];
@@ -128,43 +142,35 @@ pub(super) fn list(view: &View<'_>) -> Markup {
     }
 }
 
-pub(super) fn one(view: &View<'_>, name: &str, tab: &[&str]) -> Option<Markup> {
-    let stack = all(view).remove(name)?;
-    let failed = stack
-        .revisions
-        .last()
-        .filter(|_| stack.has_problem)
-        .and_then(|latest| latest.failure.as_ref());
-    let culprit = stack
-        .services
-        .iter()
-        .find(|service| failed.is_some_and(|failure| failure.name == service.name));
-    let failing = culprit.or_else(|| {
-        stack
-            .services
-            .iter()
-            .find(|service| tasks::are_failing(view, &service.name))
-    });
+fn stack_row<'a>(
+    name: &'a str,
+    stack: &StackSummary<'_>,
+    usage: Option<&v1::UsageHistory>,
+) -> Vec<Cell<'a>> {
+    let [cpu, memory, requests] = services::usage_cells(&stack.services, usage);
+    let (running, desired) = services::task_counts(&stack.services);
+    let latest = stack.revisions.last();
+    vec![
+        Cell::Link("stacks", name),
+        Cell::status(stack.state()),
+        Cell::Number(Some(stack.services.len() as f32), Quantity::Whole),
+        Cell::Count(running, desired),
+        cpu,
+        memory,
+        requests,
+        Cell::Number(latest.map(|latest| latest.number as f32), Quantity::Whole),
+        Cell::Ago(latest.map(|latest| latest.created_at)),
+    ]
+}
+
+/// Renders the page of one stack. `tab` is the rest of the path after the stack's name. Returns `None` if there is no
+/// such stack or tab.
+pub(super) fn detail(view: &View<'_>, name: &str, tab: &[&str]) -> Option<Markup> {
+    let stack = stacks_by_name(view).remove(name)?;
     let body = match tab {
-        [] => html! {
-            @let usage = chart::usage(view, &stack.services, "");
-            (parts::problems(view, |problem| problem.stack.as_deref() == Some(name)))
-            @if let Some(service) = failing { (tasks::evidence(view, service)) }
-            (hosts::picture(view, &stack.services, usage.get(), Some(name)))
-            @if !stack.services.is_empty() {
-                (chart::charts(view, &usage, &stack.services, &chart::UsageBounds::of_services(&stack.services)))
-            }
-            (services::table(view, "Services", &stack.services, usage.get()))
-        },
-        ["revisions"] => revisions(view, name, stack.revisions),
-        ["logs"] => logs::panel(
-            view,
-            v1::ServiceLogsRequest {
-                stack: name.to_owned(),
-                ..Default::default()
-            },
-            false,
-        ),
+        [] => summary_tab(view, name, &stack),
+        ["revisions"] => revisions_tab(view, name, stack.revisions),
+        ["logs"] => logs_tab(view, name),
         _ => return None,
     };
     let subtitle = html! {
@@ -174,120 +180,166 @@ pub(super) fn one(view: &View<'_>, name: &str, tab: &[&str]) -> Option<Markup> {
         }
     };
     Some(html! {
-        (
-            parts::header(name, Some(stack.state()), subtitle, rollback_button(view, name))
-        ) (parts::tabs(view, &["Summary", "Revisions", "Logs"])) (body)
+        (parts::header(name, Some(stack.state()), subtitle, rollback_button(view, name)))
+        (parts::tabs(view, &["Summary", "Revisions", "Logs"]))
+        (body)
     })
 }
 
-/// Undoes the stack's last deployment.
+/// Renders the button that undoes the stack's last deployment, or nothing if the stack has no earlier revision.
 pub(super) fn rollback_button(view: &View<'_>, name: &str) -> Markup {
-    let has_earlier = view
+    let has_earlier_revision = view
         .cluster
         .stacks
         .iter()
         .any(|stack| stack.name == name && stack.revisions.len() > 1);
-    html! { @if has_earlier { (button(view, ActionKind::RollBackStack, name, 0)) } }
+    html! { @if has_earlier_revision { (button(view, ActionKind::RollBackStack, name, 0)) } }
 }
 
-fn revisions(view: &View<'_>, name: &str, all: &[v1::StackRevision]) -> Markup {
-    let latest = all.last().map(|latest| latest.number);
-    let chosen = view.location.get("revision").parse().ok().or(latest);
-    let rows = all.iter().rev().map(|one| {
-        let link = html! {
-            a href=(
-                view.location.with("revision", &one.number.to_string())
-            ) aria-current=[(chosen == Some(one.number)).then_some("true")] {
-                "Revision " (one.number)
-            }
-        };
-        let action = (one.status() == Status::Deployed && Some(one.number) != latest)
-            .then(|| button(view, ActionKind::RollBackStack, name, one.number));
-        vec![
-            Cell::Custom(one.number, link),
-            Cell::status(revision_state(one)),
-            Cell::text(history::cause(one)),
-            Cell::text(one.author.clone()),
-            Cell::Ago(Some(one.created_at)),
-            Cell::Message(
-                one.failure
-                    .as_ref()
-                    .map_or("", |failure| &failure.summary)
-                    .into(),
-            ),
-            Cell::Custom(0, action.unwrap_or_default()),
-        ]
-    });
-    let compared = chosen.map(|revision| {
-        let request = v1::CompareRevisionRequest {
-            stack: name.to_owned(),
-            revision,
-        };
-        let changes = view.load(
-            request,
-            ON_CHANGE.end..ON_CHANGE.end,
-            |daemon, request| async move {
-                Ok(changes(
-                    daemon
-                        .overview()
-                        .compare_revision(request)
-                        .await?
-                        .into_inner(),
-                ))
-            },
-        );
-        parts::section(
-            &format!("Changes of revision {revision}"),
-            "",
-            changes.show(Markup::clone),
-        )
-    });
+fn summary_tab(view: &View<'_>, name: &str, stack: &StackSummary<'_>) -> Markup {
+    let usage = chart::usage(view, &stack.services, "");
+    html! {
+        (parts::problems(view, |problem| problem.stack.as_deref() == Some(name)))
+        @if let Some(service) = stack.failing_service(view) { (tasks::evidence(view, service)) }
+        (hosts::picture(view, &stack.services, usage.get(), Some(name)))
+        @if !stack.services.is_empty() {
+            (chart::charts(view, &usage, &stack.services, &chart::UsageBounds::of_services(&stack.services)))
+        }
+        (services::table(view, "Services", &stack.services, usage.get()))
+    }
+}
+
+fn logs_tab(view: &View<'_>, name: &str) -> Markup {
+    let request = v1::ServiceLogsRequest {
+        stack: name.to_owned(),
+        ..Default::default()
+    };
+    logs::panel(view, request, false)
+}
+
+/// Renders the table of revisions, the newest first. Below it are the changes of the revision that the URL selects, or
+/// else of the latest one.
+fn revisions_tab(view: &View<'_>, name: &str, revisions: &[v1::StackRevision]) -> Markup {
+    let latest_number = revisions.last().map(|latest| latest.number);
+    let selected_number = view.location.get("revision").parse().ok().or(latest_number);
+    let rows = revisions
+        .iter()
+        .rev()
+        .map(|revision| revision_row(view, name, revision, selected_number, latest_number));
+    let changes = selected_number.map(|number| changes_section(view, name, number));
     let if_empty = "Another client has deployed this stack. The next `muster stack deploy` records a revision.";
     let columns = [
         "Number", "Status", "Cause", "Author", "Created", "Reason", "",
     ];
     html! {
         (table(view, "Revisions", &columns, if_empty, rows.collect()))
-        (compared.unwrap_or_default())
+        (changes.unwrap_or_default())
     }
 }
 
-fn changes(compared: v1::CompareRevisionResponse) -> Markup {
-    let rows = compared.changes.iter().take(CHANGES_MAX).map(|change| {
-        let kind = match change.kind() {
-            Kind::Service | Kind::Unspecified => "service",
-            Kind::Network => "network",
-            Kind::Secret => "secret",
-            Kind::Config => "config",
-        };
-        let specs =
-            [&change.before, &change.after].map(|spec| ServiceSpec::try_from(spec.clone()?).ok());
-        let lines = match (change.operation(), specs) {
-            (_, [Some(before), Some(after)]) => difference::services(&before, &after),
-            (Operation::Create, _) => vec![format!("new {kind}")],
-            (Operation::Remove, _) => vec![format!("{kind} removed")],
-            _ => Vec::new(),
-        };
-        (
-            change.name.as_str(),
-            parts::lines(if lines.is_empty() {
-                vec![format!("{kind} changed")]
-            } else {
-                lines
-            }),
-        )
-    });
+fn revision_row<'a>(
+    view: &View<'_>,
+    stack_name: &str,
+    revision: &'a v1::StackRevision,
+    selected_number: Option<u64>,
+    latest_number: Option<u64>,
+) -> Vec<Cell<'a>> {
+    let number = revision.number;
+    let url = view.location.with("revision", &number.to_string());
+    let is_selected = selected_number == Some(number);
+    let link = html! {
+        a href=(url) aria-current=[is_selected.then_some("true")] { "Revision " (number) }
+    };
+    let can_roll_back_to = revision.status() == Status::Deployed && latest_number != Some(number);
+    let action = html! {
+        @if can_roll_back_to { (button(view, ActionKind::RollBackStack, stack_name, number)) }
+    };
+    let reason = revision
+        .failure
+        .as_ref()
+        .map_or("", |failure| &failure.summary);
+    vec![
+        Cell::Custom(number, link),
+        Cell::status(revision_state(revision)),
+        Cell::text(history::cause(revision)),
+        Cell::text(revision.author.clone()),
+        Cell::Ago(Some(revision.created_at)),
+        Cell::Message(reason.into()),
+        Cell::Custom(0, action),
+    ]
+}
+
+/// Renders what a revision has changed, compared with the deployed revision before it.
+fn changes_section(view: &View<'_>, stack_name: &str, revision: u64) -> Markup {
+    let request = v1::CompareRevisionRequest {
+        stack: stack_name.to_owned(),
+        revision,
+    };
+    let changes = view.load(request, ON_CHANGE.end..ON_CHANGE.end, load_changes);
+    let title = format!("Changes of revision {revision}");
+    parts::section(&title, "", changes.show(Markup::clone))
+}
+
+async fn load_changes(
+    daemon: Daemon,
+    request: v1::CompareRevisionRequest,
+) -> Result<Markup, Error> {
+    let response = daemon.overview().compare_revision(request).await?;
+    Ok(render_changes(response.get_ref()))
+}
+
+fn render_changes(comparison: &v1::CompareRevisionResponse) -> Markup {
+    let changes = &comparison.changes;
+    let rows: Vec<_> = changes
+        .iter()
+        .take(CHANGES_MAX)
+        .map(|change| (change.name.as_str(), parts::lines(describe_change(change))))
+        .collect();
     html! {
-        @if compared.changes.is_empty() { (parts::empty("Nothing has changed.")) } @else {
-            (parts::facts(&rows.collect::<Vec<_>>()))
+        @if changes.is_empty() {
+            (parts::empty("Nothing has changed."))
+        } @else {
+            (parts::facts(&rows))
         }
         p.muted {
-            @if compared.changes.len() > CHANGES_MAX {
-                (compared.changes.len() - CHANGES_MAX) " more objects have changed. "
+            @if changes.len() > CHANGES_MAX {
+                (changes.len() - CHANGES_MAX) " more objects have changed. "
             }
-            @if compared.basis == 0 { "No earlier deployed revision is kept." } @else {
-                "Compared with revision " (compared.basis) "."
+            @if comparison.basis == 0 {
+                "No earlier deployed revision is kept."
+            } @else {
+                "Compared with revision " (comparison.basis) "."
             }
         }
     }
+}
+
+/// Returns at least one line about a changed object. For an updated service, there is a line for each changed field.
+fn describe_change(change: &v1::StackChange) -> Vec<String> {
+    let kind = match change.kind() {
+        Kind::Service | Kind::Unspecified => "service",
+        Kind::Network => "network",
+        Kind::Secret => "secret",
+        Kind::Config => "config",
+    };
+    let lines = if let Some(before) = read_spec(change.before.as_ref())
+        && let Some(after) = read_spec(change.after.as_ref())
+    {
+        difference::services(&before, &after)
+    } else if change.operation() == Operation::Create {
+        vec![format!("new {kind}")]
+    } else if change.operation() == Operation::Remove {
+        vec![format!("{kind} removed")]
+    } else {
+        Vec::new()
+    };
+    if lines.is_empty() {
+        return vec![format!("{kind} changed")];
+    }
+    lines
+}
+
+/// Returns `None` if the spec is missing or cannot be read.
+fn read_spec(spec: Option<&v1::ServiceSpec>) -> Option<ServiceSpec> {
+    ServiceSpec::try_from(spec?.clone()).ok()
 }

@@ -1,10 +1,22 @@
-//! The list of volumes with the state of their backups, and the page of one.
+//! The dashboard's list of volumes with the state of their backups, and the page of one volume.
+//!
+//! [`crate::pages`] calls this module each time a tab of the browser is rendered. The cluster's overview has no
+//! volumes, so they are requested through [`View::load`]. Sizes and the contents of a store are expensive to get. They
+//! are loaded separately and rarely, and the rest of a page does not wait for them.
 
 use std::{collections::BTreeMap, ops::Range, time::Duration};
 
 use maud::{Markup, html};
-use muster_cli::commands::volume::{self, backups};
-use muster_proto::v1::{self, volume::State, volume_operation::Kind};
+use muster_cli::{
+    commands::volume::{self, backups},
+    connect::Daemon,
+    error::Error,
+};
+use muster_proto::v1::{
+    self,
+    volume::State,
+    volume_operation::{Kind, Step},
+};
 use muster_types::problem::SubjectKind;
 
 use crate::{
@@ -15,228 +27,278 @@ use crate::{
     view::{Loaded, ON_CHANGE, View},
 };
 
-/// For sizes, for which nodes walk their volumes, and for the lists of a store.
-const RARELY: Range<Duration> = Duration::from_secs(300)..Duration::from_secs(300);
+/// Interval between two requests for sizes, which make nodes walk their volumes, or for the backups in a store.
+const SLOW_REFRESH: Range<Duration> = Duration::from_secs(300)..Duration::from_secs(300);
 
-fn load(
-    view: &View<'_>,
-    names: Vec<String>,
-) -> (
-    Loaded<Vec<v1::Volume>>,
-    impl Fn(&v1::Volume) -> Option<f32> + use<>,
-) {
-    let sizes = view.load(names.clone(), RARELY, |daemon, names| async move {
-        let volumes = daemon.list_volumes(names, true).await?;
-        Ok(volumes
-            .iter()
-            .filter_map(|one| Some((one.name.clone(), volume::size_bytes(one)? as f32)))
-            .collect::<BTreeMap<_, _>>())
-    });
-    // A list of all does not wait for a node that is silent.
-    let volumes = view.load((), ON_CHANGE, |daemon, ()| async move {
+/// The size of each volume in bytes, by its name. A volume that has not been measured has no entry.
+type VolumeSizes = BTreeMap<String, f32>;
+
+/// Loads the sizes of the volumes with these names, or of all volumes if `names` is empty.
+fn load_sizes(view: &View<'_>, names: Vec<String>) -> Loaded<VolumeSizes> {
+    view.load(names, SLOW_REFRESH, request_sizes)
+}
+
+async fn request_sizes(daemon: Daemon, names: Vec<String>) -> Result<VolumeSizes, Error> {
+    let mut sizes = VolumeSizes::new();
+    for volume in daemon.list_volumes(names, true).await? {
+        if let Some(bytes) = volume::size_bytes(&volume) {
+            sizes.insert(volume.name, bytes as f32);
+        }
+    }
+    Ok(sizes)
+}
+
+fn volume_size(sizes: &Loaded<VolumeSizes>, volume: &v1::Volume) -> Option<f32> {
+    sizes.get()?.get(&volume.name).copied()
+}
+
+/// Loads all volumes without their sizes. The page of one volume uses this list too, because the leader responds to a
+/// request for all volumes without waiting for a node that does not respond.
+fn load_volumes(view: &View<'_>) -> Loaded<Vec<v1::Volume>> {
+    view.load((), ON_CHANGE, |daemon, ()| async move {
         daemon.list_volumes(Vec::new(), false).await
-    });
-    (volumes, move |volume| {
-        sizes.get()?.get(&volume.name).copied()
     })
 }
 
-/// A volume keeps its last operation after that has ended.
+/// Returns the operation that is in progress. A volume also reports its last operation after that has finished.
 fn active_operation(volume: &v1::Volume) -> Option<&v1::VolumeOperation> {
-    use v1::volume_operation::Step;
     volume
         .operation
         .as_ref()
-        .filter(|one| !matches!(one.step(), Step::Done | Step::Failed))
+        .filter(|operation| !matches!(operation.step(), Step::Done | Step::Failed))
 }
 
+/// Returns the volume's status. An operation in progress takes precedence over its state.
 fn state(volume: &v1::Volume) -> (Tone, &'static str) {
-    let tone = match (
-        active_operation(volume).map(v1::VolumeOperation::kind),
-        volume.state(),
-    ) {
-        (Some(Kind::Move), _) => return (Tone::Busy, "moving"),
-        (Some(Kind::Backup), _) => return (Tone::Busy, "backing up"),
-        (Some(Kind::Restore), _) => return (Tone::Busy, "restoring"),
-        (Some(Kind::Verification), _) => return (Tone::Busy, "verifying"),
-        (_, State::InUse) => Tone::Good,
-        (_, State::New | State::Unused | State::Unspecified) => Tone::Idle,
-        (
-            _,
-            State::Conflict
-            | State::NodeDown
-            | State::NodeRemoved
-            | State::Superseded
-            | State::Unconfirmed
-            | State::Missing,
-        ) => Tone::Bad,
+    match active_operation(volume).map(v1::VolumeOperation::kind) {
+        Some(Kind::Move) => return (Tone::Busy, "moving"),
+        Some(Kind::Backup) => return (Tone::Busy, "backing up"),
+        Some(Kind::Restore) => return (Tone::Busy, "restoring"),
+        Some(Kind::Verification) => return (Tone::Busy, "verifying"),
+        Some(Kind::Unspecified) | None => {}
+    }
+    let tone = match volume.state() {
+        State::InUse => Tone::Good,
+        State::New | State::Unused | State::Unspecified => Tone::Idle,
+        State::Conflict
+        | State::NodeDown
+        | State::NodeRemoved
+        | State::Superseded
+        | State::Unconfirmed
+        | State::Missing => Tone::Bad,
     };
     (tone, volume::state(volume))
 }
 
 fn backup_state(view: &View<'_>, volume: &v1::Volume) -> (Tone, String) {
-    let tone = match &volume.backup {
-        None => return (Tone::Idle, "never".to_owned()),
-        Some(backup) if backup.is_overdue || !backup.error.is_empty() => Tone::Bad,
-        Some(backup) => backup.succeeded_at.map_or(Tone::Idle, |_| Tone::Good),
+    let Some(backup) = &volume.backup else {
+        return (Tone::Idle, "never".to_owned());
     };
-    (tone, backups::age(volume.backup.as_ref(), view.now))
+    let tone = outcome_tone(backup.succeeded_at, &backup.error, backup.is_overdue);
+    (tone, backups::age(Some(backup), view.now))
 }
 
 fn verification_state(view: &View<'_>, volume: &v1::Volume) -> (Tone, String) {
-    let tone = match volume
-        .backup
-        .as_ref()
-        .and_then(|backup| backup.verification.as_ref())
-    {
-        None => return (Tone::Idle, "never".to_owned()),
-        Some(last) if last.is_overdue || !last.error.is_empty() => Tone::Bad,
-        Some(last) => last.succeeded_at.map_or(Tone::Idle, |_| Tone::Good),
+    let backup = volume.backup.as_ref();
+    let Some(verification) = backup.and_then(|backup| backup.verification.as_ref()) else {
+        return (Tone::Idle, "never".to_owned());
     };
-    (tone, backups::verified(volume.backup.as_ref(), view.now))
+    let tone = outcome_tone(
+        verification.succeeded_at,
+        &verification.error,
+        verification.is_overdue,
+    );
+    (tone, backups::verified(backup, view.now))
 }
 
-/// Only a pinned volume has an id, and backups.
-fn back_up(view: &View<'_>, volume: &v1::Volume) -> Markup {
-    html! { @if !volume.id.is_empty() { (button(view, ActionKind::BackUp, &volume.name, 0)) } }
-}
-
-pub(super) fn list(view: &View<'_>) -> Markup {
-    let (volumes, size) = load(view, Vec::new());
-    let all = volumes.show(|volumes| {
-        let rows = volumes.iter().map(|volume| {
-            vec![
-                Cell::Link("volumes", &volume.name),
-                Cell::status(state(volume)),
-                Cell::Link("nodes", &volume.node_name),
-                Cell::Number(size(volume), Quantity::Bytes),
-                Cell::text(volume.services.join(", ")),
-                Cell::status(backup_state(view, volume)),
-                Cell::status(verification_state(view, volume)),
-                Cell::Time(volume.backup.as_ref().and_then(|it| it.next_at)),
-                Cell::Custom(0, back_up(view, volume)),
-            ]
-        });
-        let columns = [
-            "Name",
-            "Status",
-            "Node",
-            "Size",
-            "Services",
-            "Last backup",
-            "Verified",
-            "Next backup",
-            "",
-        ];
-        table(
-            view,
-            "All volumes",
-            &columns,
-            "No volumes yet. A service creates one when it first mounts it.",
-            rows.collect(),
-        )
-    });
-    html! {
-        (parts::header("Volumes", None, "Where the data is, and when it was last backed up", ""))
-        (parts::problems(view, |problem| problem.subject.kind == SubjectKind::Volume))
-        (all)
+/// Returns the tone for the status of a volume's backups, or of their verification.
+fn outcome_tone(succeeded_at: Option<u64>, error: &str, is_overdue: bool) -> Tone {
+    if is_overdue || !error.is_empty() {
+        Tone::Bad
+    } else if succeeded_at.is_some() {
+        Tone::Good
+    } else {
+        Tone::Idle
     }
 }
 
-pub(super) fn one(view: &View<'_>, name: &str) -> Option<Markup> {
-    let (volumes, size) = load(view, vec![name.to_owned()]);
-    let Some(all) = volumes.get() else {
-        return Some(
-            html! { (parts::header(name, None, "Volume", "")) (volumes.show(|_| Markup::default())) },
-        );
+/// Renders the button that starts a backup. Only a pinned volume can be backed up, and only such a volume has an id.
+fn backup_button(view: &View<'_>, volume: &v1::Volume) -> Markup {
+    html! { @if !volume.id.is_empty() { (button(view, ActionKind::BackUp, &volume.name, 0)) } }
+}
+
+/// Renders the list of all volumes.
+pub(super) fn list(view: &View<'_>) -> Markup {
+    let sizes = load_sizes(view, Vec::new());
+    let volumes = load_volumes(view);
+    let content = volumes.show(|volumes| volumes_table(view, volumes, &sizes));
+    html! {
+        (parts::header("Volumes", None, "Where the data is, and when it was last backed up", ""))
+        (parts::problems(view, |problem| problem.subject.kind == SubjectKind::Volume))
+        (content)
+    }
+}
+
+fn volumes_table(view: &View<'_>, volumes: &[v1::Volume], sizes: &Loaded<VolumeSizes>) -> Markup {
+    let rows = volumes
+        .iter()
+        .map(|volume| volume_row(view, volume, volume_size(sizes, volume)));
+    let columns = [
+        "Name",
+        "Status",
+        "Node",
+        "Size",
+        "Services",
+        "Last backup",
+        "Verified",
+        "Next backup",
+        "",
+    ];
+    table(
+        view,
+        "All volumes",
+        &columns,
+        "No volumes yet. A service creates one when it first mounts it.",
+        rows.collect(),
+    )
+}
+
+fn volume_row<'a>(view: &View<'_>, volume: &'a v1::Volume, size: Option<f32>) -> Vec<Cell<'a>> {
+    vec![
+        Cell::Link("volumes", &volume.name),
+        Cell::status(state(volume)),
+        Cell::Link("nodes", &volume.node_name),
+        Cell::Number(size, Quantity::Bytes),
+        Cell::text(volume.services.join(", ")),
+        Cell::status(backup_state(view, volume)),
+        Cell::status(verification_state(view, volume)),
+        Cell::Time(volume.backup.as_ref().and_then(|backup| backup.next_at)),
+        Cell::Custom(0, backup_button(view, volume)),
+    ]
+}
+
+/// Renders the page of one volume. Returns `None` if the volumes are loaded and none has this name.
+pub(super) fn detail(view: &View<'_>, name: &str) -> Option<Markup> {
+    let sizes = load_sizes(view, vec![name.to_owned()]);
+    let loaded_volumes = load_volumes(view);
+    let Some(volumes) = loaded_volumes.get() else {
+        // Without a value, `show` renders a placeholder or the error.
+        return Some(html! {
+            (parts::header(name, None, "Volume", ""))
+            (loaded_volumes.show(|_| Markup::default()))
+        });
     };
-    let volume = all.iter().find(|volume| volume.name == name)?;
-    let policy = volume.backup.clone().unwrap_or_default();
-    let details = parts::facts(&[
-        (
-            "Last operation",
-            html! {
-                @if let Some(it) = &volume.operation {
-                    p.bad[!it.error.is_empty()] { (parts::message(&volume::progress::describe(it))) }
-                }
-                @if let Some(it) = active_operation(volume) {
-                    progress value=(it.done_bytes) max=(it.total_bytes.max(1))
-                        aria-label="Copied bytes" {}
-                }
-            },
-        ),
-        ("Node", parts::link("nodes", &volume.node_name)),
-        (
-            "Size",
-            html! { @if let Some(size) = size(volume) { (Quantity::Bytes.format(size)) } },
-        ),
-        (
-            "Services",
-            html! { @for service in &volume.services { div { (parts::link("services", service)) } } },
-        ),
-        ("Last backup", parts::status(backup_state(view, volume))),
-        ("Verified", parts::status(verification_state(view, volume))),
-        ("Store", html! { (policy.store) }),
-        ("Schedule", html! { (policy.schedule) }),
-        ("Method", html! { (policy.method) }),
-        ("Keeps", html! { (policy.keep) }),
-    ]);
+    let volume = volumes.iter().find(|volume| volume.name == name)?;
+    let backup_status = volume.backup.clone().unwrap_or_default();
+    let facts = volume_facts(view, volume, &backup_status, volume_size(&sizes, volume));
     let actions = html! {
-        (back_up(view, volume))
-        @if policy.succeeded_at.is_some() { (button(view, ActionKind::Verify, name, 0)) }
+        (backup_button(view, volume))
+        @if backup_status.succeeded_at.is_some() { (button(view, ActionKind::Verify, name, 0)) }
     };
     Some(html! {
         (parts::header(name, Some(state(volume)), "Volume", actions))
         (parts::problems(view, is_about(SubjectKind::Volume, name)))
-        (parts::section("Details", "", details))
-        (stored_backups(view, name, &policy))
+        (parts::section("Details", "", facts))
+        (stored_backups(view, name, &backup_status))
     })
 }
 
-fn stored_backups(view: &View<'_>, name: &str, policy: &v1::BackupStatus) -> Markup {
+fn volume_facts(
+    view: &View<'_>,
+    volume: &v1::Volume,
+    backup_status: &v1::BackupStatus,
+    size: Option<f32>,
+) -> Markup {
+    let last_operation = html! {
+        @if let Some(operation) = &volume.operation {
+            p.bad[!operation.error.is_empty()] { (parts::message(&volume::progress::describe(operation))) }
+        }
+        @if let Some(operation) = active_operation(volume) {
+            progress value=(operation.done_bytes) max=(operation.total_bytes.max(1)) aria-label="Copied bytes" {}
+        }
+    };
+    let size = html! { @if let Some(size) = size { (Quantity::Bytes.format(size)) } };
+    let services = html! {
+        @for service in &volume.services { div { (parts::link("services", service)) } }
+    };
+    parts::facts(&[
+        ("Last operation", last_operation),
+        ("Node", parts::link("nodes", &volume.node_name)),
+        ("Size", size),
+        ("Services", services),
+        ("Last backup", parts::status(backup_state(view, volume))),
+        ("Verified", parts::status(verification_state(view, volume))),
+        ("Store", html! { (backup_status.store) }),
+        ("Schedule", html! { (backup_status.schedule) }),
+        ("Method", html! { (backup_status.method) }),
+        ("Keeps", html! { (backup_status.keep) }),
+    ])
+}
+
+/// Renders the backups that the volume's store has.
+fn stored_backups(view: &View<'_>, name: &str, backup_status: &v1::BackupStatus) -> Markup {
     let request = v1::ListBackupsRequest {
         name: name.to_owned(),
         store: String::new(),
     };
-    let stored = view.load(
-        (request, policy.succeeded_at),
-        RARELY,
-        |daemon, (request, _)| async move {
-            Ok(daemon.volumes().list_backups(request).await?.into_inner())
-        },
-    );
-    stored.show(|stored| {
-        let bytes = |bytes: u64| Cell::Number(Some(bytes as f32), Quantity::Bytes);
-        let rows = stored.backups.iter().rev().map(|one| {
-            let is_verified = policy
-                .verification
-                .iter()
-                .any(|last| last.backup_id == one.id && last.error.is_empty());
-            vec![
-                Cell::text(one.short_id()),
-                Cell::Time(Some(one.created_at)),
-                Cell::text(&one.method),
-                bytes(one.size_bytes),
-                bytes(one.added_bytes),
-                Cell::text(one.describe_origin()),
-                if is_verified {
-                    Cell::status((Tone::Good, "verified"))
-                } else {
-                    Cell::text("")
-                },
-                if one.is_dump {
-                    Cell::Message("a dump needs `volume restore --as`".into())
-                } else {
-                    Cell::Custom(0, restore_button(view, name, &one.id))
-                },
-            ]
+    // The time of the last backup is part of the key, so a new backup loads the list again at once.
+    let key = (request, backup_status.succeeded_at);
+    let response = view.load(key, SLOW_REFRESH, |daemon, (request, _)| async move {
+        Ok(daemon.volumes().list_backups(request).await?.into_inner())
+    });
+    response.show(|response| backups_table(view, name, response, backup_status))
+}
+
+fn backups_table(
+    view: &View<'_>,
+    volume_name: &str,
+    response: &v1::ListBackupsResponse,
+    backup_status: &v1::BackupStatus,
+) -> Markup {
+    let rows = response
+        .backups
+        .iter()
+        .rev()
+        .map(|backup| backup_row(view, volume_name, backup, backup_status));
+    let columns = [
+        "ID", "Created", "Method", "Size", "Added", "Origin", "Check", "",
+    ];
+    html! {
+        @for warning in &response.warnings { p.bad { (parts::sentence(warning)) } }
+        (table(view, "Backups", &columns, "No backups yet.", rows.collect()))
+    }
+}
+
+fn backup_row<'a>(
+    view: &View<'_>,
+    volume_name: &str,
+    backup: &'a v1::StoredBackup,
+    backup_status: &v1::BackupStatus,
+) -> Vec<Cell<'a>> {
+    let is_verified = backup_status
+        .verification
+        .as_ref()
+        .is_some_and(|verification| {
+            verification.backup_id == backup.id && verification.error.is_empty()
         });
-        let columns = [
-            "ID", "Created", "Method", "Size", "Added", "Origin", "Check", "",
-        ];
-        html! {
-            @for warning in &stored.warnings { p.bad { (parts::sentence(warning)) } }
-            (table(view, "Backups", &columns, "No backups yet.", rows.collect()))
-        }
-    })
+    let check = if is_verified {
+        Cell::status((Tone::Good, "verified"))
+    } else {
+        Cell::text("")
+    };
+    let action = if backup.is_dump {
+        Cell::Message("a dump needs `volume restore --as`".into())
+    } else {
+        Cell::Custom(0, restore_button(view, volume_name, &backup.id))
+    };
+    vec![
+        Cell::text(backup.short_id()),
+        Cell::Time(Some(backup.created_at)),
+        Cell::text(&backup.method),
+        Cell::Number(Some(backup.size_bytes as f32), Quantity::Bytes),
+        Cell::Number(Some(backup.added_bytes as f32), Quantity::Bytes),
+        Cell::text(backup.describe_origin()),
+        check,
+        action,
+    ]
 }

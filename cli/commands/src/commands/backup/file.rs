@@ -1,4 +1,7 @@
-//! Writes the file of a backup atomically: either the whole file is on the disk, or nothing.
+//! Writes the file of `muster backup` atomically.
+//!
+//! The content goes to a temporary file in the same directory, which is renamed once it is on the disk. The final name
+//! therefore never refers to a partial backup. Only the user may read the file.
 
 use std::{
     fs::File,
@@ -21,37 +24,37 @@ pub(super) enum IfExists {
 #[derive(Debug)]
 pub(super) struct NewFile {
     path: PathBuf,
-    existing: IfExists,
-    to: BufWriter<NamedTempFile>,
+    if_exists: IfExists,
+    writer: BufWriter<NamedTempFile>,
 }
 
 impl NewFile {
     /// Creates a file that only the user may read.
-    pub(super) fn create(path: &Path, existing: IfExists) -> Result<Self, Error> {
+    pub(super) fn create(path: &Path, if_exists: IfExists) -> Result<Self, Error> {
         match path.metadata() {
-            Ok(found) if found.is_dir() => {
+            Ok(metadata) if metadata.is_dir() => {
                 return Err(Error::Failed(format!(
                     "{} is a directory; name a file in it",
                     path.display()
                 )));
             }
-            Ok(_) if existing == IfExists::Keep => return Err(is_there(path)),
+            Ok(_) if if_exists == IfExists::Keep => return Err(already_exists(path)),
             Ok(_) | Err(_) => {}
         }
-        let to = tempfile::Builder::new()
+        let temporary_file = tempfile::Builder::new()
             .prefix(".muster-backup-")
             .suffix(".partial")
-            .tempfile_in(dir(path))
+            .tempfile_in(parent_directory(path))
             .map_err(|error| unwritable(path, &error))?;
         Ok(Self {
             path: path.to_owned(),
-            existing,
-            to: BufWriter::new(to),
+            if_exists,
+            writer: BufWriter::new(temporary_file),
         })
     }
 
     pub(super) fn writer(&mut self) -> &mut impl io::Write {
-        &mut self.to
+        &mut self.writer
     }
 
     pub(super) fn unwritable(&self, error: &io::Error) -> Error {
@@ -61,39 +64,43 @@ impl NewFile {
     /// Syncs the file to the disk, gives it its final name and syncs the directory. Returns the file's
     /// length.
     pub(super) fn finish(self) -> Result<u64, Error> {
-        let Self { path, existing, to } = self;
-        let failed = |error: io::Error| unwritable(&path, &error);
-        let whole = to
+        let Self {
+            path,
+            if_exists,
+            writer,
+        } = self;
+        let to_error = |error: io::Error| unwritable(&path, &error);
+        let temporary_file = writer
             .into_inner()
-            .map_err(|error| failed(error.into_error()))?;
-        whole.as_file().sync_all().map_err(failed)?;
-        let length = whole.as_file().metadata().map_err(failed)?.len();
-        match existing {
-            IfExists::Replace => whole.persist(&path).map_err(|error| failed(error.error))?,
-            IfExists::Keep => {
-                whole
-                    .persist_noclobber(&path)
-                    .map_err(|error| match error.error.kind() {
-                        io::ErrorKind::AlreadyExists => is_there(&path),
-                        _ => failed(error.error),
-                    })?
-            }
+            .map_err(|error| to_error(error.into_error()))?;
+        temporary_file.as_file().sync_all().map_err(to_error)?;
+        let length = temporary_file.as_file().metadata().map_err(to_error)?.len();
+        let renamed = match if_exists {
+            IfExists::Replace => temporary_file.persist(&path),
+            // Another process may have created the file since `create` has checked for it.
+            IfExists::Keep => temporary_file.persist_noclobber(&path),
         };
-        File::open(dir(&path))
-            .and_then(|dir| dir.sync_all())
-            .map_err(failed)?;
+        if let Err(failure) = renamed {
+            if if_exists == IfExists::Keep && failure.error.kind() == io::ErrorKind::AlreadyExists {
+                return Err(already_exists(&path));
+            }
+            return Err(to_error(failure.error));
+        }
+        File::open(parent_directory(&path))
+            .and_then(|directory| directory.sync_all())
+            .map_err(to_error)?;
         Ok(length)
     }
 }
 
-fn dir(path: &Path) -> &Path {
+fn parent_directory(path: &Path) -> &Path {
     match path.parent() {
         Some(parent) if !parent.as_os_str().is_empty() => parent,
         Some(_) | None => Path::new("."),
     }
 }
 
-fn is_there(path: &Path) -> Error {
+fn already_exists(path: &Path) -> Error {
     Error::Failed(format!(
         "{} exists already and is kept; name another file, or replace it with --force",
         path.display()
@@ -101,8 +108,8 @@ fn is_there(path: &Path) -> Error {
 }
 
 fn unwritable(path: &Path, error: &io::Error) -> Error {
-    let dir = dir(path).display();
-    let next = match error.kind() {
+    let dir = parent_directory(path).display();
+    let next_step = match error.kind() {
         io::ErrorKind::NotFound => format!("make the directory {dir} first, or name another"),
         io::ErrorKind::NotADirectory => format!("{dir} is not a directory, name another"),
         io::ErrorKind::PermissionDenied => {
@@ -116,7 +123,10 @@ fn unwritable(path: &Path, error: &io::Error) -> Error {
         }
         _ => "no partial file was left, check the disk or name another directory".to_owned(),
     };
-    Error::Failed(format!("cannot write {}: {error}; {next}", path.display()))
+    Error::Failed(format!(
+        "cannot write {}: {error}; {next_step}",
+        path.display()
+    ))
 }
 
 #[cfg(test)]

@@ -1,4 +1,11 @@
-//! `muster restore`.
+//! `muster restore` makes this host the only manager of a cluster whose state comes from a backup file or a backup
+//! store.
+//!
+//! A file is decrypted here. It is read twice: once to verify all of it, and once to send it. The daemon begins the
+//! restore only when the stream of requests closes, and that happens only after the whole file was sent.
+//!
+//! After the restore, the command lists what the operator has to check or decide. A failure to find that out is
+//! ignored, because the cluster is restored in any case.
 
 mod from_store;
 
@@ -23,10 +30,11 @@ use super::{
     secret::SecretFlags,
 };
 use crate::{
-    commands::{join_token, local::engine, unlock_key},
+    commands::{dns_zone, join_token, local::engine, unlock_key},
     connect::Daemon,
     context::Context,
     error::Error,
+    out::Out,
 };
 
 /// Maximum number of messages that wait for the daemon. Each holds up to 64 KiB.
@@ -84,11 +92,12 @@ pub struct Args {
 
 pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     let (daemon, response) = match &args.file {
-        Some(file) => from_file(&args, file, context).await?,
+        Some(file) => restore_from_file(&args, file, context).await?,
         None => {
-            let daemon = connect(&args, context).await?;
+            let daemon = connect_and_check(&args, context).await?;
             let response =
-                from_store::restore(&args.from_store, settings(&args), &daemon, context).await?;
+                from_store::restore(&args.from_store, settings_request(&args), &daemon, context)
+                    .await?;
             (daemon, response)
         }
     };
@@ -102,52 +111,9 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
         unlock_key::print_instructions(&key, context)?;
     }
     engine::warn(&daemon, context).await;
-    let listed = daemon
-        .volumes()
-        .list_backup_stores(v1::ListBackupStoresRequest {})
-        .await;
-    let listed = listed.map(Response::into_inner).unwrap_or_default();
-    if listed.is_confined {
-        warn_of_decision(ProblemCause::ClusterConfined, context);
-    }
-    if listed.avoids_shared_storage {
-        context.out.warn(&[
-            "tasks that may write to shared storage wait until another node of the backup returns; \
-             if the original cluster is gone for good, run `muster cluster update --replace-original`"
-                .to_owned(),
-        ]);
-    }
-    for store in listed
-        .stores
-        .into_iter()
-        .filter(|store| store.is_inherited && !store.is_read_only)
-    {
-        warn_of_decision(ProblemCause::StoreInherited { store: store.name }, context);
-    }
-    if let Ok(listed) = daemon
-        .routes()
-        .list_dns_zones(v1::ListDnsZonesRequest {})
-        .await
-    {
-        context.out.warn(&crate::commands::dns_zone::problems(
-            &listed.get_ref().zones,
-        ));
-    }
-    if let Ok(listed) = daemon.access().list_tokens(v1::ListTokensRequest {}).await
-        && let names @ [_, ..] = &listed
-            .into_inner()
-            .tokens
-            .into_iter()
-            .filter(|token| token.is_suspended)
-            .map(|token| token.name)
-            .collect::<Vec<_>>()[..]
-    {
-        context.out.warn(&[format!(
-            "these tokens are suspended, because they may have been removed after the backup: {}; run \
-             `muster token confirm` or `muster token rm` for each",
-            names.join(", ")
-        )]);
-    }
+    warn_about_original_cluster(&daemon, context.out).await;
+    warn_about_dns_zones(&daemon, context.out).await;
+    warn_about_suspended_tokens(&daemon, context.out).await;
     context.out.note(if args.revoke_tokens {
         "the access tokens and join tokens of the backup are revoked"
     } else {
@@ -156,76 +122,129 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     join_token::print_instructions(&daemon, Role::Manager, context).await
 }
 
-fn warn_of_decision(cause: ProblemCause, context: &mut Context<'_>) {
+/// Warns about everything that the restored cluster holds back because the original cluster may still run.
+async fn warn_about_original_cluster(daemon: &Daemon, out: &mut Out) {
+    let request = v1::ListBackupStoresRequest {};
+    let Ok(response) = daemon.volumes().list_backup_stores(request).await else {
+        return;
+    };
+    let response = response.into_inner();
+    if response.is_confined {
+        warn_about_decision(ProblemCause::ClusterConfined, out);
+    }
+    if response.avoids_shared_storage {
+        out.warn(&[
+            "tasks that may write to shared storage wait until another node of the backup returns; \
+             if the original cluster is gone for good, run `muster cluster update --replace-original`"
+                .to_owned(),
+        ]);
+    }
+    for store in response.stores {
+        if store.is_inherited && !store.is_read_only {
+            warn_about_decision(ProblemCause::StoreInherited { store: store.name }, out);
+        }
+    }
+}
+
+fn warn_about_decision(cause: ProblemCause, out: &mut Out) {
     let (reason, next_step) = Problem::new(SubjectKind::Cluster, "", cause).reason_and_next_step();
-    context.out.warn(&[format!(
+    out.warn(&[format!(
         "this cluster needs a decision: {reason}; {next_step}"
     )]);
 }
 
-/// Says which data a restored or recovered state waits for, and which it cannot wait for.
-pub(crate) fn describe_volumes(pinned: u32, awaits_nodes: bool, context: &mut Context<'_>) {
+async fn warn_about_dns_zones(daemon: &Daemon, out: &mut Out) {
+    let request = v1::ListDnsZonesRequest {};
+    if let Ok(response) = daemon.routes().list_dns_zones(request).await {
+        out.warn(&dns_zone::problems(&response.get_ref().zones));
+    }
+}
+
+async fn warn_about_suspended_tokens(daemon: &Daemon, out: &mut Out) {
+    let Ok(response) = daemon.access().list_tokens(v1::ListTokensRequest {}).await else {
+        return;
+    };
+    let suspended_names: Vec<String> = response
+        .into_inner()
+        .tokens
+        .into_iter()
+        .filter(|token| token.is_suspended)
+        .map(|token| token.name)
+        .collect();
+    if suspended_names.is_empty() {
+        return;
+    }
+    out.warn(&[format!(
+        "these tokens are suspended, because they may have been removed after the backup: {}; run \
+         `muster token confirm` or `muster token rm` for each",
+        suspended_names.join(", ")
+    )]);
+}
+
+/// Explains what a restored or recovered state means for its pinned volumes. Tasks wait for the nodes that the state
+/// knows, but they cannot wait for hosts that joined later. `muster recover` prints this too.
+pub(crate) fn describe_volumes(pinned_volumes: u32, awaits_nodes: bool, context: &mut Context<'_>) {
     if awaits_nodes {
         context.out.note(
             "stopped tasks with pinned volumes wait until every node has reported its copies; start \
              the hosts that you still have, and remove the others with `muster node rm --force`",
         );
     }
-    if pinned > 0 {
+    if pinned_volumes > 0 {
         context.out.warn(&[format!(
             "this state has {}, and does not know hosts that joined after it: tasks can start \
              without what was written there; if `muster node ls` lacks a host, join it again",
-            counted(pinned as usize, "pinned volume")
+            counted(pinned_volumes as usize, "pinned volume")
         )]);
     }
 }
 
-/// Connects to a daemon that can restore with these settings.
-async fn connect(args: &Args, context: &mut Context<'_>) -> Result<Daemon, Error> {
+/// Connects to the daemon, and fails if it would reject a restore with these settings. Nothing is changed yet.
+async fn connect_and_check(args: &Args, context: &mut Context<'_>) -> Result<Daemon, Error> {
     let daemon = context.connect().await?;
     let check = v1::RestoreRequest {
         check_only: true,
-        ..settings(args)
+        ..settings_request(args)
     };
     daemon.local().restore(tokio_stream::once(check)).await?;
     Ok(daemon)
 }
 
-async fn from_file(
+async fn restore_from_file(
     args: &Args,
     file: &Path,
     context: &mut Context<'_>,
 ) -> Result<(Daemon, v1::RestoreResponse), Error> {
-    let rejected =
+    let to_error =
         |error: OpenError| Error::Failed(format!("cannot restore {}: {error}", file.display()));
-    let (header, _) = open(file).map_err(rejected)?;
+    let (header, _) = read_header(file).map_err(to_error)?;
     // Run the checks that need no key first. Key derivation from a passphrase is slow on purpose.
-    let daemon = connect(args, context).await?;
-    let secret = args.secret.recall(header.kind, context.environment)?;
-    // Verify the whole file before the daemon receives any of it.
-    let mut opener = opener(file, &secret).map_err(rejected)?;
-    while opener.next().map_err(rejected)?.is_some() {}
+    let daemon = connect_and_check(args, context).await?;
+    let secret = args
+        .secret
+        .for_existing_backup(header.kind, context.environment)?;
+    verify_file(file, &secret).map_err(to_error)?;
 
+    // The daemon takes a closed queue for the end of the file, and begins the restore. After a read error, the queue
+    // must therefore stay open until the call is cancelled. The error carries the sender for that purpose.
     let (queue, messages) = mpsc::channel(QUEUE_MAX);
     let sending = async {
-        match send(args, file, &secret, &queue).await {
-            // The closed queue signals to the daemon that the file is complete, so the daemon
-            // starts the restore.
+        match send_backup(args, file, &secret, &queue).await {
             Ok(()) => {
                 drop(queue);
                 Ok(())
             }
-            Err(error) => Err((rejected(error), Some(queue))),
+            Err(error) => Err((to_error(error), Some(queue))),
         }
     };
-    let mut local = daemon.local();
+    let mut client = daemon.local();
     let restoring = async {
-        let response = local.restore(ReceiverStream::new(messages)).await;
+        let response = client.restore(ReceiverStream::new(messages)).await;
         response
             .map(Response::into_inner)
             .map_err(|status| (Error::from(status), None))
     };
-    let ((), response) = tokio::try_join!(sending, restoring).map_err(|(error, _)| error)?;
+    let ((), response) = tokio::try_join!(sending, restoring).map_err(|(error, _queue)| error)?;
     Ok((daemon, response))
 }
 
@@ -241,18 +260,27 @@ fn print_result(response: &v1::RestoreResponse, context: &mut Context<'_>) -> Re
     ))
 }
 
-fn open(path: &Path) -> Result<(Header, impl Read + use<>), OpenError> {
+/// Returns the header of a backup file, and a reader that is positioned after it.
+fn read_header(path: &Path) -> Result<(Header, impl Read + use<>), OpenError> {
     let mut file = BufReader::new(File::open(path)?);
     let header = Header::read(&mut file)?;
     Ok((header, file))
 }
 
-fn opener(path: &Path, secret: &Secret) -> Result<Opener<impl Read + use<>>, OpenError> {
-    let (header, file) = open(path)?;
+fn open_backup(path: &Path, secret: &Secret) -> Result<Opener<impl Read + use<>>, OpenError> {
+    let (header, file) = read_header(path)?;
     Opener::new(secret, &header, file)
 }
 
-fn settings(args: &Args) -> v1::RestoreRequest {
+/// Decrypts the whole file and discards the content, to find damage before the daemon receives any of it.
+fn verify_file(path: &Path, secret: &Secret) -> Result<(), OpenError> {
+    let mut opener = open_backup(path, secret)?;
+    while opener.next()?.is_some() {}
+    Ok(())
+}
+
+/// Returns a request with the settings of the command line, and without content.
+fn settings_request(args: &Args) -> v1::RestoreRequest {
     v1::RestoreRequest {
         advertise_addr: Some(args.advertise_addr.clone()),
         force: args.force,
@@ -261,26 +289,24 @@ fn settings(args: &Args) -> v1::RestoreRequest {
     }
 }
 
-/// Sends the settings, then the content.
-async fn send(
+/// Sends the settings, and then the decrypted content. If the daemon stops receiving, this returns without an error,
+/// because the daemon's response has the reason.
+async fn send_backup(
     args: &Args,
     file: &Path,
     secret: &Secret,
     queue: &mpsc::Sender<v1::RestoreRequest>,
 ) -> Result<(), OpenError> {
-    if queue.send(settings(args)).await.is_err() {
+    if queue.send(settings_request(args)).await.is_err() {
         return Ok(());
     }
-    let mut opener = opener(file, secret)?;
+    let mut opener = open_backup(file, secret)?;
     while let Some(bytes) = opener.next()? {
-        if queue
-            .send(v1::RestoreRequest {
-                bytes,
-                ..v1::RestoreRequest::default()
-            })
-            .await
-            .is_err()
-        {
+        let request = v1::RestoreRequest {
+            bytes,
+            ..v1::RestoreRequest::default()
+        };
+        if queue.send(request).await.is_err() {
             break;
         }
     }

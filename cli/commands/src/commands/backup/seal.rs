@@ -1,4 +1,4 @@
-//! The sealed file: encrypts a backup, and decrypts or rejects it.
+//! Encrypts a backup into a *sealed* file, and decrypts or rejects such a file.
 //!
 //! A header describes the key derivation. The chunks that follow are encrypted and authenticated
 //! one by one, so a backup of any size needs little memory (the STREAM construction: Hoang,
@@ -32,16 +32,16 @@ pub(super) enum OpenError {
     #[error("it is not a backup made by `muster backup`; name another file")]
     NoBackup,
     #[error(
-        "it is a backup of format {found}, and this muster reads format {}; use the version of muster that made it",
+        "it is a backup of format {format}, and this muster reads format {}; use the version of muster that made it",
         header::FORMAT
     )]
-    Format { found: u16 },
+    Format { format: u16 },
     #[error("it is encrypted with a key file; give that file with --key-file")]
-    WantsKeyFile,
+    NeedsKeyFile,
     #[error(
         "it is encrypted with a passphrase; give that with --passphrase-file, MUSTER_PASSPHRASE or at the prompt"
     )]
-    WantsPassphrase,
+    NeedsPassphrase,
     #[error("the passphrase is not the one it was encrypted with; try again with the right one")]
     WrongPassphrase,
     #[error("the key file is not the one it was encrypted with; name the right one")]

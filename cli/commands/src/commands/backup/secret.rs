@@ -1,4 +1,7 @@
-//! Chooses the secret of a backup: from a file, the environment or the terminal.
+//! Obtains the secret that encrypts or decrypts a backup file, for `muster backup` and `muster restore`.
+//!
+//! The first of these sources that is present is used: `--key-file`, `--passphrase-file`, the variable
+//! `MUSTER_PASSPHRASE`, and a prompt. No flag takes the secret itself, so it never appears in a command line.
 
 use std::path::{Path, PathBuf};
 
@@ -32,43 +35,38 @@ pub struct SecretFlags {
 impl SecretFlags {
     /// Returns the secret for a new backup. A passphrase has to have a minimum length, and is typed
     /// twice.
-    pub(super) fn choose(&self, environment: &dyn CommandEnvironment) -> Result<Secret, Error> {
+    pub(super) fn for_new_backup(
+        &self,
+        environment: &dyn CommandEnvironment,
+    ) -> Result<Secret, Error> {
         if let Some(path) = &self.key_file {
-            return key_file(path, KeyFileUse::Seal, environment);
+            return read_key_file(path, KeyFileUse::Seal, environment);
         }
-        let passphrase = match self.given(environment)? {
-            Some(given) => given,
-            None => {
-                let first = prompt_for("passphrase for the backup: ", environment)?;
-                long_enough(&first)?;
-                if prompt_for("repeat the passphrase: ", environment)? != first {
-                    return Err(Error::Failed(
-                        "the passphrases differ, and no backup was made; try again".to_owned(),
-                    ));
-                }
-                first
-            }
+        let passphrase = match self.passphrase_without_prompt(environment)? {
+            Some(passphrase) => passphrase,
+            None => prompt_for_new_passphrase(environment)?,
         };
-        long_enough(&passphrase)?;
+        check_passphrase_length(&passphrase)?;
         Ok(Secret::Passphrase(passphrase))
     }
 
     /// Returns the secret for an existing backup. Its header records the kind of secret.
-    pub(super) fn recall(
+    pub(super) fn for_existing_backup(
         &self,
         kind: SecretKind,
         environment: &dyn CommandEnvironment,
     ) -> Result<Secret, Error> {
         if let Some(path) = &self.key_file {
-            return key_file(path, KeyFileUse::Open, environment);
+            return read_key_file(path, KeyFileUse::Open, environment);
         }
-        match (self.given(environment)?, kind) {
-            // The file decides whether the kind fits.
-            (Some(given), SecretKind::Passphrase | SecretKind::KeyFile) => {
-                Ok(Secret::Passphrase(given))
+        match (self.passphrase_without_prompt(environment)?, kind) {
+            // If the backup needs a key file, the attempt to open it says so.
+            (Some(passphrase), SecretKind::Passphrase | SecretKind::KeyFile) => {
+                Ok(Secret::Passphrase(passphrase))
             }
             (None, SecretKind::Passphrase) => {
-                prompt_for("passphrase of the backup: ", environment).map(Secret::Passphrase)
+                prompt_for_passphrase("passphrase of the backup: ", environment)
+                    .map(Secret::Passphrase)
             }
             (None, SecretKind::KeyFile) => Err(Error::Failed(
                 "this backup is encrypted with a key file; give that file with --key-file"
@@ -77,7 +75,11 @@ impl SecretFlags {
         }
     }
 
-    fn given(&self, environment: &dyn CommandEnvironment) -> Result<Option<String>, Error> {
+    /// Returns the passphrase from `--passphrase-file` or from the variable, or `None` if neither is present.
+    fn passphrase_without_prompt(
+        &self,
+        environment: &dyn CommandEnvironment,
+    ) -> Result<Option<String>, Error> {
         let Some(path) = &self.passphrase_file else {
             return Ok(environment.variable(VARIABLE));
         };
@@ -94,7 +96,20 @@ impl SecretFlags {
     }
 }
 
-fn long_enough(passphrase: &str) -> Result<(), Error> {
+fn prompt_for_new_passphrase(environment: &dyn CommandEnvironment) -> Result<String, Error> {
+    let passphrase = prompt_for_passphrase("passphrase for the backup: ", environment)?;
+    // A passphrase that is too short is rejected before the user has to repeat it.
+    check_passphrase_length(&passphrase)?;
+    let repeated = prompt_for_passphrase("repeat the passphrase: ", environment)?;
+    if repeated != passphrase {
+        return Err(Error::Failed(
+            "the passphrases differ, and no backup was made; try again".to_owned(),
+        ));
+    }
+    Ok(passphrase)
+}
+
+fn check_passphrase_length(passphrase: &str) -> Result<(), Error> {
     if passphrase.chars().count() < PASSPHRASE_CHARS_MIN {
         return Err(Error::Failed(format!(
             "the passphrase is too short and could be guessed; use at least \
@@ -104,7 +119,10 @@ fn long_enough(passphrase: &str) -> Result<(), Error> {
     Ok(())
 }
 
-fn prompt_for(question: &str, environment: &dyn CommandEnvironment) -> Result<String, Error> {
+fn prompt_for_passphrase(
+    question: &str,
+    environment: &dyn CommandEnvironment,
+) -> Result<String, Error> {
     match environment.prompt(question, Echo::Hidden) {
         Ok(Some(typed)) => Ok(typed),
         Ok(None) => Err(Error::Failed(format!(
@@ -128,29 +146,29 @@ enum KeyFileUse {
     Open,
 }
 
-fn key_file(
+fn read_key_file(
     path: &Path,
-    to: KeyFileUse,
+    purpose: KeyFileUse,
     environment: &dyn CommandEnvironment,
 ) -> Result<Secret, Error> {
     let key = environment
         .read_bytes(path)
         .map_err(|error| unreadable(path, &error))?;
-    let shown = path.display();
+    let path = path.display();
     match key.len() {
         KEY_FILE_BYTES_MIN..=KEY_FILE_BYTES_MAX => Ok(Secret::KeyFile(key)),
-        0..KEY_FILE_BYTES_MIN => Err(Error::Failed(match to {
+        0..KEY_FILE_BYTES_MIN => Err(Error::Failed(match purpose {
             KeyFileUse::Seal => format!(
-                "the key file {shown} has fewer than {KEY_FILE_BYTES_MIN} bytes; make one with \
-                 `head -c 32 /dev/urandom > {shown}`"
+                "the key file {path} has fewer than {KEY_FILE_BYTES_MIN} bytes; make one with \
+                 `head -c 32 /dev/urandom > {path}`"
             ),
             KeyFileUse::Open => format!(
-                "the key file {shown} has fewer than {KEY_FILE_BYTES_MIN} bytes, so it cannot be \
+                "the key file {path} has fewer than {KEY_FILE_BYTES_MIN} bytes, so it cannot be \
                  the complete key of this backup; name the right file or an intact copy"
             ),
         })),
         _ => Err(Error::Failed(format!(
-            "the key file {shown} is larger than 1MiB; check that it is the right file"
+            "the key file {path} is larger than 1MiB; check that it is the right file"
         ))),
     }
 }

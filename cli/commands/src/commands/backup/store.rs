@@ -1,4 +1,9 @@
-//! `muster backup-store …`.
+//! The commands below `muster backup-store`. A store is a bucket at S3 or a directory. It receives the backups of
+//! volumes and of the cluster's state.
+//!
+//! Unless the user gives a password for a new store, this module generates one and prints it once. It prints the
+//! password whenever the store may have been created, even if the response is lost, because no backup can be read
+//! without it.
 
 use std::path::{Path, PathBuf};
 
@@ -155,84 +160,98 @@ const COLUMNS: &[Column] = &[
 
 pub async fn run(command: Command, context: &mut Context<'_>) -> Result<(), Error> {
     match command {
-        Command::Add(args) => {
-            let request = v1::PutBackupStoreRequest {
-                name: args.name,
-                url: Some(args.url),
-                ..Default::default()
-            };
-            put(request, args.flags, context).await
-        }
-        Command::Update(args) => {
-            let read_only = ("--read-only", args.flags.read_only == Some(true));
-            crate::flags::apart(("--replace-original", args.replace_original), &[read_only])?;
-            let request = v1::PutBackupStoreRequest {
-                name: args.name,
-                url: args.url,
-                is_update: true,
-                replaces_original: args.replace_original,
-                ..Default::default()
-            };
-            put(request, args.flags, context).await
-        }
-        Command::Backup(args) => {
-            let daemon = context.connect().await?;
-            let request = v1::BackUpVolumeRequest {
-                store: args.name,
-                checks: args.check,
-                ..Default::default()
-            };
-            let begun = daemon.volumes().back_up_volume(request).await?;
-            progress::follow(&daemon, begun.into_inner(), args.wait, context).await
-        }
-        Command::Ls(args) => {
-            let listed = context
-                .connect()
-                .await?
-                .volumes()
-                .list_backup_stores(v1::ListBackupStoresRequest {})
-                .await?;
-            let now = context.environment.now();
-            let rows = listed.into_inner().stores.into_iter().map(|store| {
-                let age = backups::age(store.state.as_ref(), now);
-                let state = store.state.unwrap_or_default();
-                let next = state
-                    .next_at
-                    .map(|at| Timestamp::from_millis(at).to_string());
-                vec![
-                    store.name,
-                    store.url,
-                    state.schedule,
-                    age,
-                    match (store.is_read_only, store.is_inherited) {
-                        (true, _) => "read-only",
-                        (false, true) => "undecided",
-                        (false, false) => "read-write",
-                    }
-                    .to_owned(),
-                    next.unwrap_or_default(),
-                    state.keep,
-                    store.credentials,
-                    store.key_directory,
-                ]
-            });
-            args.shape
-                .print(&List::new(COLUMNS, rows.collect()), context.out)
-        }
-        Command::Rm(RmArgs { name }) => {
-            let request = v1::DeleteBackupStoreRequest { name: name.clone() };
-            context
-                .connect()
-                .await?
-                .volumes()
-                .delete_backup_store(request)
-                .await?;
-            context.out.line(name)
-        }
+        Command::Add(args) => add(args, context).await,
+        Command::Update(args) => update(args, context).await,
+        Command::Backup(args) => back_up_state(args, context).await,
+        Command::Ls(args) => list(args, context).await,
+        Command::Rm(args) => remove(args, context).await,
     }
 }
 
-async fn put(
+async fn add(args: AddArgs, context: &mut Context<'_>) -> Result<(), Error> {
+    let request = v1::PutBackupStoreRequest {
+        name: args.name,
+        url: Some(args.url),
+        ..Default::default()
+    };
+    put_store(request, args.flags, context).await
+}
+
+async fn update(args: UpdateArgs, context: &mut Context<'_>) -> Result<(), Error> {
+    let read_only = ("--read-only", args.flags.read_only == Some(true));
+    crate::flags::apart(("--replace-original", args.replace_original), &[read_only])?;
+    let request = v1::PutBackupStoreRequest {
+        name: args.name,
+        url: args.url,
+        is_update: true,
+        replaces_original: args.replace_original,
+        ..Default::default()
+    };
+    put_store(request, args.flags, context).await
+}
+
+async fn back_up_state(args: BackupArgs, context: &mut Context<'_>) -> Result<(), Error> {
+    let daemon = context.connect().await?;
+    // A request without the name of a volume backs up the cluster's state.
+    let request = v1::BackUpVolumeRequest {
+        store: args.name,
+        checks: args.check,
+        ..Default::default()
+    };
+    let response = daemon.volumes().back_up_volume(request).await?;
+    progress::follow(&daemon, response.into_inner(), args.wait, context).await
+}
+
+async fn list(args: LsArgs, context: &mut Context<'_>) -> Result<(), Error> {
+    let daemon = context.connect().await?;
+    let request = v1::ListBackupStoresRequest {};
+    let response = daemon.volumes().list_backup_stores(request).await?;
+    let now = context.environment.now();
+    let stores = response.into_inner().stores;
+    let rows = stores.into_iter().map(|store| row(store, now));
+    args.shape
+        .print(&List::new(COLUMNS, rows.collect()), context.out)
+}
+
+fn row(store: v1::list_backup_stores_response::Store, now: Timestamp) -> Vec<String> {
+    let age = backups::age(store.state.as_ref(), now);
+    let state_backup = store.state.unwrap_or_default();
+    let next_at = match state_backup.next_at {
+        Some(millis) => Timestamp::from_millis(millis).to_string(),
+        None => String::new(),
+    };
+    let access = if store.is_read_only {
+        "read-only"
+    } else if store.is_inherited {
+        "undecided"
+    } else {
+        "read-write"
+    };
+    vec![
+        store.name,
+        store.url,
+        state_backup.schedule,
+        age,
+        access.to_owned(),
+        next_at,
+        state_backup.keep,
+        store.credentials,
+        store.key_directory,
+    ]
+}
+
+async fn remove(args: RmArgs, context: &mut Context<'_>) -> Result<(), Error> {
+    let daemon = context.connect().await?;
+    let request = v1::DeleteBackupStoreRequest {
+        name: args.name.clone(),
+    };
+    daemon.volumes().delete_backup_store(request).await?;
+    context.out.line(args.name)
+}
+
+/// Completes the request of `add` or `update` from the flags, and sends it. Prints the generated password if there is
+/// one, and otherwise the store's name.
+async fn put_store(
     request: v1::PutBackupStoreRequest,
     flags: StoreFlags,
     context: &mut Context<'_>,
@@ -252,16 +271,19 @@ async fn put(
             "a read-only store has a password already; give it with --password-file".to_owned(),
         ));
     }
-    let given = password_file
-        .map(|path| read_password(&path, context.environment))
-        .transpose()?;
-    let generated = (given.is_none() && !is_update).then(new_password);
-    let secrets = given
-        .or(generated.clone())
-        .map(|password| v1::StoreSecrets {
-            password,
-            ..Default::default()
-        });
+    let mut generated_password = None;
+    let password = match password_file {
+        Some(path) => Some(read_password(&path, context.environment)?),
+        None if is_update => None,
+        None => {
+            generated_password = Some(new_password());
+            generated_password.clone()
+        }
+    };
+    let secrets = password.map(|password| v1::StoreSecrets {
+        password,
+        ..Default::default()
+    });
     let request = v1::PutBackupStoreRequest {
         credentials,
         secrets,
@@ -273,17 +295,9 @@ async fn put(
     };
     let daemon = context.connect().await?;
     let response = daemon.volumes().put_backup_store(request).await;
-    let is_rejected = |code| {
-        matches!(
-            code,
-            Code::InvalidArgument
-                | Code::FailedPrecondition
-                | Code::AlreadyExists
-                | Code::PermissionDenied
-        )
-    };
-    if let (Err(status), Some(password)) = (&response, &generated)
-        && !is_rejected(status.code())
+    if let Err(status) = &response
+        && !is_definite_rejection(status.code())
+        && let Some(password) = &generated_password
     {
         context
             .out
@@ -291,15 +305,27 @@ async fn put(
         context.out.line(password)?;
     }
     context.out.warn(&response?.into_inner().warnings);
-    if generated.is_some() {
+    if generated_password.is_some() {
         context.out.note(format_args!(
             "store {name} is added; keep its password outside of the cluster, because it is shown \
              only once:"
         ));
     }
-    context.out.line(generated.unwrap_or(name))
+    context.out.line(generated_password.unwrap_or(name))
 }
 
+/// Returns whether an error with this code proves that the leader has not created the store.
+fn is_definite_rejection(code: Code) -> bool {
+    matches!(
+        code,
+        Code::InvalidArgument
+            | Code::FailedPrecondition
+            | Code::AlreadyExists
+            | Code::PermissionDenied
+    )
+}
+
+/// Returns a random password for a store.
 pub(crate) fn new_password() -> String {
     Alphanumeric.sample_string(&mut rand::rng(), PASSWORD_CHARS)
 }
@@ -317,7 +343,8 @@ pub(super) fn read_small_file(
     })
 }
 
-/// Ignores a byte order mark and surrounding white space, as restic does.
+/// Reads the password from the first line of a file. A byte order mark and white space around the password are ignored,
+/// as in restic.
 pub(super) fn read_password(
     path: &Path,
     environment: &dyn CommandEnvironment,

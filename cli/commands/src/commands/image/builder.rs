@@ -1,4 +1,10 @@
-//! Runs docker, podman or buildah on this machine, without a shell.
+//! Builds, inspects and exports images with the docker, podman or buildah on the user's machine.
+//!
+//! `image push`, the builds of a stack, and [`super::share`] call this module. It hides the differences between the
+//! three programs, and knows nothing about the cluster.
+//!
+//! The programs run without a shell and without standard input, and are killed if their future is dropped. Their output
+//! never reaches this command's standard output. The value of a build secret is never part of a command line.
 
 use std::{
     ffi::OsStr,
@@ -10,51 +16,62 @@ use std::{
     time::Duration,
 };
 
+use muster_archive::LocalImage;
 use muster_compose::{build::BuildCommand, stack::ContentSource};
+use muster_types::rfc3339::UtcTime;
 use tokio::{process::Command, time::timeout};
 
-use crate::{environment::CommandEnvironment, error::Error};
-use muster_archive::LocalImage;
+use crate::{
+    commands::dial_stdio::is_other_program, environment::CommandEnvironment, error::Error,
+};
 
-/// An engine that hangs must not stop a deployment.
+/// Maximum time for a query to a builder. An engine that hangs must not block a deployment.
 const INSPECT_TIMEOUT: Duration = Duration::from_secs(30);
-const BUILDKIT: (&str, &str) = ("DOCKER_BUILDKIT", "1");
+/// The environment variable that makes `docker build` use `BuildKit`, and its value.
+const ENABLE_BUILDKIT: (&str, &str) = ("DOCKER_BUILDKIT", "1");
+/// The supported programs, in the order of preference.
+const PROGRAMS: [&str; 3] = ["docker", "podman", "buildah"];
 
+/// One of the [`PROGRAMS`] that is installed on this machine.
 #[derive(Debug)]
 pub(crate) struct ImageBuilder {
     pub(crate) name: &'static str,
     path: PathBuf,
 }
 
+/// Where an image in a builder's store has come from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ImageOrigin {
     /// No registry is known to have the image.
     Built,
+    /// The image was pulled from a registry or pushed to one.
     Registry,
-    /// Docker's containerd store lists a digest for every image: its id, which is not the digest of its configuration.
-    /// Only an export shows the origin and that digest.
+    /// Only an export of the image shows its origin and the digest of its configuration.
+    ///
+    /// This is the case with Docker's containerd store. It lists a repository digest for every image, even for one that
+    /// was built here. That digest is also the image's id, which is not the digest of its configuration.
     Unknown,
 }
 
 impl ImageBuilder {
-    /// Returns those in `PATH` in the order of preference, or the one that `MUSTER_BUILDER` names.
+    /// Returns the builders in `PATH`, in the order of preference. If `MUSTER_BUILDER` names one, returns at most that.
     pub(crate) fn installed(environment: &dyn CommandEnvironment) -> Vec<Self> {
-        let paths = environment.variable("PATH").unwrap_or_default();
-        let chosen = environment.variable("MUSTER_BUILDER").unwrap_or_default();
-        let find = |name: &'static str| {
-            let mut paths = std::env::split_paths(&paths)
-                .filter(|dir| dir.is_absolute())
-                .map(|dir| dir.join(name));
-            Some(Self {
-                name,
-                path: paths.find(|path| crate::commands::dial_stdio::is_other_program(path))?,
-            })
-        };
-        ["docker", "podman", "buildah"]
+        let search_path = environment.variable("PATH").unwrap_or_default();
+        let requested = environment.variable("MUSTER_BUILDER").unwrap_or_default();
+        PROGRAMS
             .into_iter()
-            .filter(|name| chosen.is_empty() || chosen == *name)
-            .filter_map(find)
+            .filter(|name| requested.is_empty() || requested == *name)
+            .filter_map(|name| Self::find(name, &search_path))
             .collect()
+    }
+
+    /// Looks for the program in the absolute directories of the search path. A link to muster itself does not count.
+    fn find(name: &'static str, search_path: &str) -> Option<Self> {
+        let path = std::env::split_paths(search_path)
+            .filter(|directory| directory.is_absolute())
+            .map(|directory| directory.join(name))
+            .find(|path| is_other_program(path))?;
+        Some(Self { name, path })
     }
 
     fn command(&self, args: impl IntoIterator<Item = impl AsRef<OsStr>>) -> Command {
@@ -63,59 +80,53 @@ impl ImageBuilder {
         command
     }
 
-    async fn inspect(&self, image: &str, format: &str) -> Option<String> {
-        let output = timeout(
-            INSPECT_TIMEOUT,
-            self.command(["inspect", "--type=image", "--format", format, "--", image])
-                .output(),
-        )
-        .await
-        .ok()?
-        .ok()?;
-        output
-            .status
-            .success()
-            .then(|| String::from_utf8_lossy(&output.stdout).trim().to_owned())
+    /// Returns the output of the program's `inspect` with this Go template. Returns `None` after any failure, such as
+    /// an unknown image or a timeout.
+    async fn inspect(&self, image: &str, template: &str) -> Option<String> {
+        let mut command =
+            self.command(["inspect", "--type=image", "--format", template, "--", image]);
+        let output = timeout(INSPECT_TIMEOUT, command.output())
+            .await
+            .ok()?
+            .ok()?;
+        if !output.status.success() {
+            return None;
+        }
+        Some(String::from_utf8_lossy(&output.stdout).trim().to_owned())
     }
 
+    /// Returns the image's id as `sha256:…`, or `None` if the builder does not have the image.
     pub(crate) async fn id(&self, image: &str) -> Option<String> {
-        let id = self
-            .inspect(
-                image,
-                if self.name == "buildah" {
-                    "{{.FromImageID}}"
-                } else {
-                    "{{.Id}}"
-                },
-            )
-            .await?;
+        let template = match self.name {
+            "buildah" => "{{.FromImageID}}",
+            _ => "{{.Id}}",
+        };
+        let id = self.inspect(image, template).await?;
         Some(with_algorithm(&id))
     }
 
-    /// Returns when the image was built or got its name on this machine, in milliseconds since 1970. A build from the
-    /// cache keeps an older time of creation. Docker has one time for all names, so it counts only for the sole one.
+    /// Returns when the image was built or got its name on this machine, in milliseconds since the Unix epoch.
+    ///
+    /// A build from the cache keeps an older time of creation, so the time of the last tagging counts too. Docker
+    /// records one such time for all names of an image. It is therefore used only if the image has a single name.
     pub(crate) async fn built_at(&self, image: &str) -> Option<u64> {
-        let format = match self.name {
+        let template = match self.name {
             "docker" => {
                 "{{.Created}} {{if eq (len .RepoTags) 1}}{{json .Metadata.LastTagTime}}{{end}}"
             }
             "podman" => "{{.Created.UnixMilli}}",
             _ => "{{.OCIv1.Created.UnixMilli}}",
         };
-        let times = self.inspect(image, format).await?;
-        let millis = |time: &str| {
-            time.parse().ok().or_else(|| {
-                muster_types::rfc3339::UtcTime::parse(time.trim_matches('"'))?.unix_millis()
-            })
-        };
-        times.split(' ').filter_map(millis).max()
+        let times = self.inspect(image, template).await?;
+        times.split(' ').filter_map(parse_unix_millis).max()
     }
 
-    /// Returns what the builder says about the image with this name and id.
+    /// Returns the origin of the image with this name and id, as far as the builder knows it without an export.
     pub(crate) async fn origin(&self, image: &str, id: &str) -> ImageOrigin {
         if self.name != "docker" {
-            let local = format!("localhost/{}", image.trim_start_matches("localhost/"));
-            return match self.id(&local).await {
+            // Podman and buildah put the images that they build below `localhost/`.
+            let local_name = format!("localhost/{}", image.trim_start_matches("localhost/"));
+            return match self.id(&local_name).await {
                 Some(_) => ImageOrigin::Built,
                 None => ImageOrigin::Registry,
             };
@@ -127,7 +138,7 @@ impl ImageBuilder {
         }
     }
 
-    /// Shows the builder's output as progress.
+    /// Runs the command until it exits. Its output goes to standard error, where the user sees it as progress.
     async fn run(&self, mut command: Command) -> io::Result<()> {
         let status = command.stdout(io::stderr()).status().await?;
         if status.success() {
@@ -140,25 +151,15 @@ impl ImageBuilder {
         }
     }
 
-    pub(crate) async fn save(&self, name: &str, into: &mut LocalImage) -> Result<(), Error> {
-        let saved = async {
-            let dir = tempfile::tempdir()?;
-            let path = dir.path().join("image.tar").display().to_string();
-            self.run(if self.name == "buildah" {
-                self.command(["push", "--quiet", name, &format!("docker-archive:{path}")])
-            } else {
-                self.command(["save", "--output", &path, name])
-            })
-            .await?;
-            File::open(path)
-        };
-        let archive = saved.await.map_err(|error| {
+    /// Exports the image with this name from the builder, and adds it to `image`.
+    pub(crate) async fn save(&self, name: &str, image: &mut LocalImage) -> Result<(), Error> {
+        let archive = self.export_archive(name).await.map_err(|error| {
             Error::Failed(format!(
                 "cannot export image {name}: {error}; read its output above, and check that TMPDIR has \
                  room, or send the image's file with `muster image push --archive`"
             ))
         })?;
-        into.add(archive, name).map_err(|error| {
+        image.add(archive, name).map_err(|error| {
             Error::Failed(format!(
                 "cannot read {}'s export of image {name}: {error}; build or pull the image again",
                 self.name
@@ -166,16 +167,31 @@ impl ImageBuilder {
         })
     }
 
-    /// Returns whether `docker build` is buildx. Some of its builders keep the result in their cache by default.
-    async fn has_load_flag(&self, needs_buildkit: bool) -> bool {
-        let mut help = self.command(["build", "--help"]);
-        help.envs(needs_buildkit.then_some(BUILDKIT));
-        let help = timeout(INSPECT_TIMEOUT, help.output()).await;
-        let help = help.ok().and_then(Result::ok);
-        help.is_some_and(|help| String::from_utf8_lossy(&help.stdout).contains("--load"))
+    /// Exports the image to a temporary file. The file is deleted already, and lasts as long as it is open.
+    async fn export_archive(&self, name: &str) -> io::Result<File> {
+        let directory = tempfile::tempdir()?;
+        let path = directory.path().join("image.tar").display().to_string();
+        let command = if self.name == "buildah" {
+            self.command(["push", "--quiet", name, &format!("docker-archive:{path}")])
+        } else {
+            self.command(["save", "--output", &path, name])
+        };
+        self.run(command).await?;
+        File::open(path)
     }
 
-    /// Builds the image and returns one of its [`LocalImage::ids`]. `None` builds for this machine.
+    /// Returns whether `docker build` has the flag `--load`, which is the case if it is buildx. Without that flag, some
+    /// builders of buildx keep the result only in their cache.
+    async fn has_load_flag(&self, needs_buildkit: bool) -> bool {
+        let mut command = self.command(["build", "--help"]);
+        command.envs(needs_buildkit.then_some(ENABLE_BUILDKIT));
+        match timeout(INSPECT_TIMEOUT, command.output()).await {
+            Ok(Ok(output)) => String::from_utf8_lossy(&output.stdout).contains("--load"),
+            Ok(Err(_)) | Err(_) => false,
+        }
+    }
+
+    /// Builds the image and returns one of its [`LocalImage::ids`]. Without a `platform`, it builds for this machine.
     pub(crate) async fn build(
         &self,
         name: &str,
@@ -183,54 +199,76 @@ impl ImageBuilder {
         platform: Option<&str>,
     ) -> io::Result<String> {
         let mut command = self.command(["build", "--tag", name]);
-        let dir = tempfile::tempdir()?;
-        // An attestation has the time of its build.
-        command
-            .env("BUILDX_NO_DEFAULT_ATTESTATIONS", "1")
-            .args(&build.flags)
-            .args(platform.map(|platform| format!("--platform={platform}")));
-        for (number, (id, source)) in build.secrets.iter().enumerate() {
-            // The name of the project's variable could mean something to the builder.
-            let variable = format!("MUSTER_BUILD_SECRET_{number}");
-            match source {
-                ContentSource::Path(path) => {
-                    command.arg(format!("--secret=id={id},src={}", path.display()))
-                }
-                ContentSource::Bytes(bytes) => command
-                    .arg(format!("--secret=id={id},env={variable}"))
-                    .env(variable, OsStr::from_bytes(bytes)),
-                ContentSource::External | ContentSource::Deployed => continue,
-            };
+        let directory = tempfile::tempdir()?;
+        // An attestation contains the time of its build, so two builds of the same content would differ.
+        command.env("BUILDX_NO_DEFAULT_ATTESTATIONS", "1");
+        command.args(&build.flags);
+        if let Some(platform) = platform {
+            command.arg(format!("--platform={platform}"));
         }
+        add_secrets(&mut command, build);
         if self.name == "docker" {
-            let needs_buildkit = !build.secrets.is_empty()
-                || build.flags.iter().any(|flag| {
-                    ["--ssh", "--build-context"]
-                        .iter()
-                        .any(|name| flag.starts_with(name))
-                });
-            command.envs(needs_buildkit.then_some(BUILDKIT));
-            command.args(self.has_load_flag(needs_buildkit).await.then_some("--load"));
+            let needs_buildkit = needs_buildkit(build);
+            command.envs(needs_buildkit.then_some(ENABLE_BUILDKIT));
+            if self.has_load_flag(needs_buildkit).await {
+                command.arg("--load");
+            }
         } else {
-            // Without the cache each build differs, and the format of OCI has no health check.
+            // Without the cache of layers, each build would differ. The OCI format would drop the health check.
             command.args(["--layers", "--format=docker"]);
         }
-        if let Some(text) = &build.inline_dockerfile {
-            let file = dir.path().join("Dockerfile");
-            fs::write(&file, text)?;
-            command.arg("--file").arg(file);
+        if let Some(content) = &build.inline_dockerfile {
+            let dockerfile = directory.path().join("Dockerfile");
+            fs::write(&dockerfile, content)?;
+            command.arg("--file").arg(dockerfile);
         }
-        let id = dir.path().join("id");
-        command.arg("--iidfile").arg(&id);
+        let id_file = directory.path().join("id");
+        command.arg("--iidfile").arg(&id_file);
         command.arg("--").arg(&build.context);
         self.run(command).await?;
-        let id = fs::read_to_string(id)
+        let id = fs::read_to_string(id_file)
             .map_err(|_| io::Error::other(format!("{} has named no image", self.name)))?;
         Ok(with_algorithm(id.trim()))
     }
 }
 
-/// Podman and buildah print ids without it.
+/// Passes the secrets of a build to the builder, each as a file or in an environment variable.
+fn add_secrets(command: &mut Command, build: &BuildCommand) {
+    for (number, (id, source)) in build.secrets.iter().enumerate() {
+        match source {
+            ContentSource::Path(path) => {
+                command.arg(format!("--secret=id={id},src={}", path.display()));
+            }
+            ContentSource::Bytes(bytes) => {
+                // The name that the project uses for the variable could have a meaning for the builder.
+                let variable = format!("MUSTER_BUILD_SECRET_{number}");
+                command.arg(format!("--secret=id={id},env={variable}"));
+                command.env(variable, OsStr::from_bytes(bytes));
+            }
+            ContentSource::External | ContentSource::Deployed => {}
+        }
+    }
+}
+
+/// Returns whether the build uses a feature that Docker's classic builder lacks.
+fn needs_buildkit(build: &BuildCommand) -> bool {
+    let has_buildkit_flag = build
+        .flags
+        .iter()
+        .any(|flag| flag.starts_with("--ssh") || flag.starts_with("--build-context"));
+    has_buildkit_flag || !build.secrets.is_empty()
+}
+
+/// Parses a time from a builder's output. It is either a number of milliseconds, or in the format of RFC 3339 with or
+/// without quotes.
+fn parse_unix_millis(time: &str) -> Option<u64> {
+    if let Ok(millis) = time.parse() {
+        return Some(millis);
+    }
+    UtcTime::parse(time.trim_matches('"'))?.unix_millis()
+}
+
+/// Adds the prefix `sha256:` to an id that lacks it, as those of podman and buildah do.
 fn with_algorithm(id: &str) -> String {
     format!("sha256:{}", id.trim_start_matches("sha256:"))
 }

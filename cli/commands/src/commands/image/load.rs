@@ -1,4 +1,6 @@
-//! `muster image load`.
+//! `muster image load` streams an archive of images to the daemon, which loads it into this host's engine.
+//!
+//! No other node gets the images. This module does not parse the archive.
 
 use std::{
     io,
@@ -7,7 +9,7 @@ use std::{
 
 use muster_proto::v1::{self, load_images_response::Message};
 
-use super::pull::broken_off;
+use super::pull::daemon_stopped;
 use crate::{
     connect::Daemon,
     context::Context,
@@ -65,14 +67,14 @@ impl Daemon {
         source: InputFile,
         out: &mut Out,
     ) -> Result<Vec<String>, Error> {
-        let (mut sending, messages) =
+        let (mut file_upload, messages) =
             FileUpload::begin(source, |bytes| v1::LoadImagesRequest { bytes });
         let mut responses = self.images().load(messages).await?.into_inner();
         let mut progress = Progress::default();
         let mut progress_ticks = sending::progress_ticks();
         let outcome = loop {
             tokio::select! {
-                Ok((error, _queue)) = &mut sending.failed, if !sending.failed.is_terminated() => {
+                Ok((error, _queue)) = &mut file_upload.failed, if !file_upload.failed.is_terminated() => {
                     break Err(unreadable(file, &error));
                 }
                 response = responses.message() => match response {
@@ -81,10 +83,12 @@ impl Daemon {
                         Some(Message::Loaded(loaded)) => break Ok(loaded.names),
                         None => {}
                     },
-                    Ok(None) => break Err(broken_off()),
+                    Ok(None) => break Err(daemon_stopped()),
                     Err(status) => break Err(status.into()),
                 },
-                _ = progress_ticks.tick(), if !sending.is_complete() => sending.show(file, &mut progress, out),
+                _ = progress_ticks.tick(), if !file_upload.is_complete() => {
+                    file_upload.show(file, &mut progress, out);
+                }
             }
         };
         progress.end(out);
@@ -93,11 +97,14 @@ impl Daemon {
 }
 
 fn unreadable(file: &Path, error: &io::Error) -> Error {
-    let next = match error.kind() {
+    let next_step = match error.kind() {
         io::ErrorKind::NotFound => "write one with `docker save --output FILE NAME:TAG`",
         io::ErrorKind::IsADirectory => "name a file in it",
         io::ErrorKind::PermissionDenied => "run the command as a user who may read it",
         _ => "check the file and its disk",
     };
-    Error::Failed(format!("cannot read {}: {error}; {next}", file.display()))
+    Error::Failed(format!(
+        "cannot read {}: {error}; {next_step}",
+        file.display()
+    ))
 }

@@ -1,4 +1,6 @@
-//! `muster image ls`.
+//! `muster image ls` lists the images of this host's engine, or the cluster's images.
+//!
+//! The list of this host's images has the columns and the placeholders of `docker image ls`.
 
 use std::collections::BTreeSet;
 
@@ -6,6 +8,7 @@ use muster_proto::v1;
 use muster_types::{show, time::Timestamp};
 
 use crate::{
+    connect::Daemon,
     context::Context,
     error::Error,
     format::{
@@ -45,82 +48,108 @@ const COLUMNS: &[Column] = &[
 ];
 
 /// Docker's text for a name or a tag that an image does not have.
-const NONE: &str = "<none>";
-const DIGEST: &str = "sha256:";
+const NO_NAME: &str = "<none>";
+const DIGEST_PREFIX: &str = "sha256:";
 
 pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     let daemon = context.connect().await?;
     if args.cluster {
-        let images = daemon
-            .cluster_images()
-            .list_cluster_images(v1::ImageNames::default())
-            .await?
-            .into_inner()
-            .images;
-        let rows = images
-            .into_iter()
-            .map(|image| cluster_row(image, args.no_trunc, context.environment.now()));
-        return args
-            .shape
-            .print(&List::new(CLUSTER_COLUMNS, rows.collect()), context.out);
+        list_cluster_images(&args, &daemon, context).await
+    } else {
+        list_host_images(&args, &daemon, context).await
     }
-    let mut images = daemon.listed_images().await?;
-    images.sort_by(|a, b| (b.created_at, &a.id).cmp(&(a.created_at, &b.id)));
+}
+
+async fn list_cluster_images(
+    args: &Args,
+    daemon: &Daemon,
+    context: &mut Context<'_>,
+) -> Result<(), Error> {
+    let request = v1::ImageNames::default();
+    let response = daemon.cluster_images().list_cluster_images(request).await?;
     let now = context.environment.now();
-    let rows = images.iter().flat_map(|image| {
-        let names = names(image);
-        names
-            .into_iter()
-            .map(move |name| row(image, name, args.no_trunc, now))
+    let images = response.into_inner().images;
+    let rows = images
+        .into_iter()
+        .map(|image| cluster_row(image, args.no_trunc, now));
+    args.shape
+        .print(&List::new(CLUSTER_COLUMNS, rows.collect()), context.out)
+}
+
+async fn list_host_images(
+    args: &Args,
+    daemon: &Daemon,
+    context: &mut Context<'_>,
+) -> Result<(), Error> {
+    let mut images = daemon.host_images().await?;
+    // The newest image comes first.
+    images.sort_by(|left, right| {
+        let by_age = right.created_at.cmp(&left.created_at);
+        by_age.then_with(|| left.id.cmp(&right.id))
     });
-    let mut rows: Vec<Vec<String>> = rows.collect();
+    let now = context.environment.now();
+    let mut rows = Vec::new();
+    for image in &images {
+        for name in image_names(image) {
+            rows.push(host_row(image, name, args.no_trunc, now));
+        }
+    }
     if args.shape.quiet {
-        // Scripts pass the ids on to other commands.
-        let mut seen = BTreeSet::new();
-        rows.retain(|row| seen.insert(row[0].clone()));
+        // Scripts pass the ids on to other commands, so each id is printed once.
+        let mut printed_ids = BTreeSet::new();
+        rows.retain(|row| printed_ids.insert(row[0].clone()));
     }
     args.shape.print(&List::new(COLUMNS, rows), context.out)
 }
 
-/// Repository, tag and digest of one line.
+/// The repository, tag and digest in one row of the list.
 struct ImageName<'a> {
     repository: &'a str,
     tag: &'a str,
     digest: &'a str,
 }
 
-fn names(image: &v1::Image) -> Vec<ImageName<'_>> {
+/// Returns one name for each tag of the image. An image without tags gets a single name, from its first digest.
+fn image_names(image: &v1::Image) -> Vec<ImageName<'_>> {
+    // Each pair is a repository, and the image's digest in that repository.
     let digests: Vec<(&str, &str)> = image
         .digests
         .iter()
         .filter_map(|name| name.split_once('@'))
         .collect();
-    let digest_of = |repository| {
-        let found = digests.iter().find(|(name, _)| *name == repository);
-        found.map_or(NONE, |(_, digest)| digest)
-    };
-    let tagged = image.tags.iter().map(|name| {
-        let (repository, tag) = name.rsplit_once(':').unwrap_or((name, NONE));
-        ImageName {
+    if image.tags.is_empty() {
+        let (repository, digest) = digests.first().copied().unwrap_or((NO_NAME, NO_NAME));
+        return vec![ImageName {
+            repository,
+            tag: NO_NAME,
+            digest,
+        }];
+    }
+    let mut names = Vec::new();
+    for tagged_name in &image.tags {
+        let (repository, tag) = tagged_name
+            .rsplit_once(':')
+            .unwrap_or((tagged_name, NO_NAME));
+        let digest = digests
+            .iter()
+            .find(|(digest_repository, _)| *digest_repository == repository)
+            .map_or(NO_NAME, |(_, digest)| digest);
+        names.push(ImageName {
             repository,
             tag,
-            digest: digest_of(repository),
-        }
-    });
-    let tagged: Vec<ImageName<'_>> = tagged.collect();
-    if !tagged.is_empty() {
-        return tagged;
+            digest,
+        });
     }
-    let (repository, digest) = digests.first().copied().unwrap_or((NONE, NONE));
-    vec![ImageName {
-        repository,
-        tag: NONE,
-        digest,
-    }]
+    names
 }
 
-fn row(image: &v1::Image, name: ImageName<'_>, is_full: bool, now: Timestamp) -> Vec<String> {
-    let id = if is_full {
+fn host_row(
+    image: &v1::Image,
+    name: ImageName<'_>,
+    has_full_id: bool,
+    now: Timestamp,
+) -> Vec<String> {
+    let id = if has_full_id {
         image.id.clone()
     } else {
         short(&image.id)
@@ -138,9 +167,9 @@ fn row(image: &v1::Image, name: ImageName<'_>, is_full: bool, now: Timestamp) ->
     ]
 }
 
-/// Returns an id as tables show it.
+/// Returns the first digits of an id or a digest, as tables show it.
 pub(crate) fn short(id: &str) -> String {
-    let digits = id.strip_prefix(DIGEST).unwrap_or(id);
+    let digits = id.strip_prefix(DIGEST_PREFIX).unwrap_or(id);
     digits.chars().take(SHORT_ID_LEN).collect()
 }
 
@@ -154,27 +183,29 @@ const CLUSTER_COLUMNS: &[Column] = &[
     Column::new("Services", "SERVICES"),
 ];
 
-fn cluster_row(image: v1::ClusterImage, is_full: bool, now: Timestamp) -> Vec<String> {
-    let platforms = image
+fn cluster_row(image: v1::ClusterImage, has_full_digest: bool, now: Timestamp) -> Vec<String> {
+    let platforms: Vec<_> = image
         .variants
         .iter()
-        .map(|one| format!("{}/{}", one.os, one.architecture));
+        .map(|variant| format!("{}/{}", variant.os, variant.architecture))
+        .collect();
     let mut holders: Vec<_> = image
         .holders
         .into_iter()
         .map(|holder| holder.name)
         .collect();
     holders.sort();
+    let digest = if has_full_digest {
+        image.digest
+    } else {
+        short(&image.digest)
+    };
     vec![
         image.name,
-        if is_full {
-            image.digest
-        } else {
-            short(&image.digest)
-        },
+        digest,
         ago(Timestamp::from_millis(image.pushed_at), now),
         show::bytes(image.size_bytes),
-        platforms.into_iter().collect::<Vec<_>>().join(","),
+        platforms.join(","),
         holders.join(","),
         image.services.join(","),
     ]

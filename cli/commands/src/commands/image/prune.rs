@@ -1,4 +1,8 @@
-//! `muster image prune`.
+//! `muster image prune` removes the unused images of this host. With `--cluster`, `cluster` cleans up all nodes
+//! instead.
+//!
+//! The list in the confirmation is only a preview. The daemon decides again which images are unused when it removes
+//! them.
 
 mod cluster;
 
@@ -13,8 +17,8 @@ use crate::{
     format::text::{listed, one_line},
 };
 
-/// Maximum number of images that the question names.
-const NAMED_MAX: usize = 5;
+/// Maximum number of images that the confirmation names.
+const NAMES_MAX: usize = 5;
 
 /// Remove images without a name that no container uses
 ///
@@ -46,14 +50,14 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
         return cluster::run(&args, context).await;
     }
     let daemon = context.connect().await?;
-    let mut unused = daemon.listed_images().await?;
+    let mut unused = daemon.host_images().await?;
     unused.retain(|image| !image.used && (args.all || image.tags.is_empty()));
     if unused.is_empty() {
         context.out.note("there is no unused image to remove");
         return Ok(());
     }
     if !args.force {
-        confirm(&described(&unused), context.environment)?;
+        confirm(&describe_images(&unused), context.environment)?;
     }
     let request = v1::PruneImagesRequest { all: args.all };
     let mut responses = daemon.images().prune(request).await?.into_inner();
@@ -70,20 +74,25 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     Ok(())
 }
 
-fn described(unused: &[v1::Image]) -> String {
-    let named = |image: &v1::Image| match image.tags.first() {
-        Some(name) => one_line(name),
-        None => short(&image.id),
-    };
-    let names: Vec<String> = unused.iter().map(named).collect();
+fn describe_images(unused: &[v1::Image]) -> String {
+    let names: Vec<String> = unused.iter().map(display_name).collect();
     format!(
         "{} that no container uses: {}",
         counted(names.len(), "image"),
-        listed(&names, NAMED_MAX)
+        listed(&names, NAMES_MAX)
     )
 }
 
-fn confirm(removed: &str, environment: &dyn CommandEnvironment) -> Result<(), Error> {
-    let question = format!("This removes {removed}. Continue? [y/N] ");
+/// Returns the image's first tag, or its short id if it has none.
+fn display_name(image: &v1::Image) -> String {
+    match image.tags.first() {
+        Some(tag) => one_line(tag),
+        None => short(&image.id),
+    }
+}
+
+/// Fails unless the user confirms the removal. `description` says what would be removed.
+fn confirm(description: &str, environment: &dyn CommandEnvironment) -> Result<(), Error> {
+    let question = format!("This removes {description}. Continue? [y/N] ");
     terminal::confirm(&question, "the images", environment)
 }

@@ -1,4 +1,6 @@
-//! `muster image pull`.
+//! `muster image pull` makes this host's engine pull an image, shows the progress, and prints the image's id.
+//!
+//! Credentials from `--with-registry-auth` are sent with this one request, and the cluster does not store them.
 
 use muster_proto::v1::{self, pull_image_response::Message};
 use muster_types::{
@@ -29,20 +31,18 @@ pub struct Args {
     #[arg(long)]
     pub with_registry_auth: bool,
     /// Name of the image
-    #[arg(value_name = "IMAGE", value_parser = image)]
+    #[arg(value_name = "IMAGE", value_parser = parse_image)]
     pub image: String,
 }
 
-fn image(text: &str) -> Result<String, ParseError> {
+fn parse_image(text: &str) -> Result<String, ParseError> {
     parse::image(text).map(|image: ImageReference| image.to_string())
 }
 
 pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     let login = if args.with_registry_auth {
-        Some(docker_credentials(
-            &Registry::of_image(&args.image),
-            context,
-        )?)
+        let registry = Registry::of_image(&args.image);
+        Some(docker_credentials(&registry, context)?)
     } else {
         None
     };
@@ -60,7 +60,7 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
                 Some(Message::Id(id)) => break Ok(id),
                 None => {}
             },
-            Ok(None) => break Err(broken_off()),
+            Ok(None) => break Err(daemon_stopped()),
             Err(status) => break Err(status.into()),
         }
     };
@@ -69,7 +69,7 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
 }
 
 /// Returns the error for a stream that closed before its last response.
-pub(super) fn broken_off() -> Error {
+pub(super) fn daemon_stopped() -> Error {
     Error::Failed(
         "the daemon stopped before it finished; repeat the command once it runs again".to_owned(),
     )

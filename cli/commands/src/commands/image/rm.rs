@@ -1,12 +1,17 @@
-//! `muster image rm`.
+//! `muster image rm` removes images from this host's engine, or names from the cluster's images.
+//!
+//! This host's images are removed one by one, and a failure does not stop the others. The cluster's names are removed
+//! with a single request.
 
 use muster_proto::v1;
 use muster_types::show;
 
 use crate::{
+    connect::Daemon,
     context::{BatchOutcome, Context},
     error::Error,
     format::text::one_line,
+    out::Out,
 };
 
 /// Remove images from this host
@@ -29,41 +34,48 @@ pub struct Args {
 pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     let daemon = context.connect().await?;
     if args.cluster {
-        let request = v1::RemoveClusterImagesRequest {
-            names: args.images,
-            ..Default::default()
-        };
-        let removed = daemon
-            .cluster_images()
-            .remove_cluster_images(request)
-            .await?;
-        let removed = removed.into_inner();
-        removed
-            .names
-            .iter()
-            .try_for_each(|name| context.out.line(name))?;
-        context.out.note(freed(&removed));
-        return Ok(());
+        return remove_from_cluster(&daemon, args.images, context.out).await;
     }
-    let mut each = BatchOutcome::default();
+    let mut batch = BatchOutcome::default();
     for image in args.images {
-        let response = daemon
-            .images()
-            .remove(v1::RemoveImageRequest { image })
-            .await;
-        let outcome = match response {
-            Ok(response) => {
-                let mut removed = response.into_inner().removed.into_iter();
-                removed.try_for_each(|name| context.out.line(one_line(&name)))
-            }
-            Err(status) => Err(status.into()),
-        };
-        each.note(outcome, context.out)?;
+        let outcome = remove_from_host(&daemon, image, context.out).await;
+        batch.note(outcome, context.out)?;
     }
-    each.outcome()
+    batch.outcome()
 }
 
-pub(super) fn freed(removed: &v1::RemoveClusterImagesResponse) -> String {
+async fn remove_from_host(daemon: &Daemon, image: String, out: &mut Out) -> Result<(), Error> {
+    let request = v1::RemoveImageRequest { image };
+    let response = daemon.images().remove(request).await?;
+    for name in response.into_inner().removed {
+        out.line(one_line(&name))?;
+    }
+    Ok(())
+}
+
+async fn remove_from_cluster(
+    daemon: &Daemon,
+    names: Vec<String>,
+    out: &mut Out,
+) -> Result<(), Error> {
+    let request = v1::RemoveClusterImagesRequest {
+        names,
+        ..Default::default()
+    };
+    let response = daemon
+        .cluster_images()
+        .remove_cluster_images(request)
+        .await?;
+    let removed = response.into_inner();
+    for name in &removed.names {
+        out.line(name)?;
+    }
+    out.note(describe_freed_space(&removed));
+    Ok(())
+}
+
+/// Says how much space a removal of the cluster's images has freed, and whether more will follow.
+pub(super) fn describe_freed_space(removed: &v1::RemoveClusterImagesResponse) -> String {
     match (removed.freed_bytes, removed.is_delayed) {
         (Some(0), false) => "no space is freed, because the layers are still in use".to_owned(),
         (Some(bytes), false) => format!("{} free again", show::bytes(bytes)),

@@ -1,4 +1,9 @@
-//! `muster volume backups`, and the age of a backup in lists.
+//! `muster volume backups` lists the backups that a store has of a volume.
+//!
+//! This module also formats the age of the latest backup and of the latest verification. `volume ls`, `volume inspect`,
+//! `backup-store ls` and the dashboard show those.
+
+use std::time::Duration;
 
 use muster_proto::v1::{self, stored_backup::Reason};
 use muster_types::{show, time::Timestamp};
@@ -49,73 +54,89 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
         name: args.name,
         store: args.store.unwrap_or_default(),
     };
-    let listed = daemon.volumes().list_backups(request).await?.into_inner();
+    let response = daemon.volumes().list_backups(request).await?.into_inner();
     let now = context.environment.now();
-    context.out.warn(&listed.warnings);
-    let rows = listed.backups.iter().map(|backup| {
-        let created_at = Timestamp::from_millis(backup.created_at);
-        vec![
-            backup.short_id().to_owned(),
-            created_at.to_string(),
-            show::age(now.since(created_at)),
-            one_line(&backup.method),
-            show::bytes(backup.size_bytes),
-            show::bytes(backup.added_bytes),
-            match backup.reason() {
-                Reason::Schedule => "schedule",
-                Reason::Demand => "demand",
-                Reason::Default => "default",
-                Reason::Unspecified => "-",
-            }
-            .to_owned(),
-            // A backup that restic itself has made records no owner.
-            if backup.owner.is_empty() {
-                "-".to_owned()
-            } else {
-                backup.describe_origin()
-            },
-            listed
-                .former_repositories
-                .get(&backup.id)
-                .unwrap_or(&listed.repository)
-                .clone(),
-        ]
-    });
+    context.out.warn(&response.warnings);
+    let rows = response
+        .backups
+        .iter()
+        .map(|backup| row(backup, &response, now));
     args.shape
         .print(&List::new(COLUMNS, rows.collect()), context.out)
 }
 
-/// Returns the age of the last complete backup, and what is wrong since.
+fn row(
+    backup: &v1::StoredBackup,
+    response: &v1::ListBackupsResponse,
+    now: Timestamp,
+) -> Vec<String> {
+    let created_at = Timestamp::from_millis(backup.created_at);
+    let reason = match backup.reason() {
+        Reason::Schedule => "schedule",
+        Reason::Demand => "demand",
+        Reason::Default => "default",
+        Reason::Unspecified => "-",
+    };
+    // A backup that restic itself has made records no owner.
+    let origin = if backup.owner.is_empty() {
+        "-".to_owned()
+    } else {
+        backup.describe_origin()
+    };
+    let repository = response
+        .former_repositories
+        .get(&backup.id)
+        .unwrap_or(&response.repository);
+    vec![
+        backup.short_id().to_owned(),
+        created_at.to_string(),
+        show::age(now.since(created_at)),
+        one_line(&backup.method),
+        show::bytes(backup.size_bytes),
+        show::bytes(backup.added_bytes),
+        reason.to_owned(),
+        origin,
+        repository.clone(),
+    ]
+}
+
+/// Returns the age of the last complete backup, with a remark if a later one has failed or is overdue.
 pub fn age(status: Option<&v1::BackupStatus>, now: Timestamp) -> String {
     let Some(status) = status else {
         return "-".to_owned();
     };
-    let age = status
-        .succeeded_at
-        .map(|at| ago(Timestamp::from_millis(at), now))
-        .or(status.is_store_inherited.then(|| "unknown".to_owned()));
-    with_trouble(age, &status.error, status.is_overdue)
+    let age = match status.succeeded_at {
+        Some(succeeded_at) => ago(Timestamp::from_millis(succeeded_at), now),
+        // The store may have backups that this restored cluster does not know.
+        None if status.is_store_inherited => "unknown".to_owned(),
+        None => "never".to_owned(),
+    };
+    with_problem(age, &status.error, status.is_overdue)
 }
 
-/// Returns when a restore last worked and how long it took, and what is wrong since.
+/// Returns the age and the duration of the last successful verification, with a remark if a later one has failed or is
+/// overdue.
 pub fn verified(status: Option<&v1::BackupStatus>, now: Timestamp) -> String {
-    let Some(status) = status.and_then(|status| status.verification.as_ref()) else {
+    let Some(verification) = status.and_then(|status| status.verification.as_ref()) else {
         return "-".to_owned();
     };
-    let took = show::duration(std::time::Duration::from_secs(
-        status.duration_ms.div_ceil(1_000),
-    ));
-    let age = status
-        .succeeded_at
-        .map(|at| format!("{}, in {took}", ago(Timestamp::from_millis(at), now)));
-    with_trouble(age, &status.error, status.is_overdue)
+    let age = match verification.succeeded_at {
+        Some(succeeded_at) => {
+            let age = ago(Timestamp::from_millis(succeeded_at), now);
+            let duration = Duration::from_secs(verification.duration_ms.div_ceil(1_000));
+            format!("{age}, in {}", show::duration(duration))
+        }
+        None => "never".to_owned(),
+    };
+    with_problem(age, &verification.error, verification.is_overdue)
 }
 
-fn with_trouble(age: Option<String>, error: &str, is_overdue: bool) -> String {
-    let age = age.unwrap_or("never".to_owned());
-    match (error.is_empty(), is_overdue) {
-        (false, _) => format!("{age} (latest failed)"),
-        (true, true) => format!("{age} (overdue)"),
-        (true, false) => age,
+fn with_problem(age: String, error: &str, is_overdue: bool) -> String {
+    if !error.is_empty() {
+        format!("{age} (latest failed)")
+    } else if is_overdue {
+        format!("{age} (overdue)")
+    } else {
+        age
     }
 }

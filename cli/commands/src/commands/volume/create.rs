@@ -1,4 +1,4 @@
-//! `muster volume create`.
+//! `muster volume create` records a pinned volume in the cluster. It creates no data on any node.
 
 use muster_proto::v1;
 use muster_types::parse;
@@ -30,11 +30,7 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
         labels: args.label.into_iter().collect(),
         node: args.node.unwrap_or_default(),
     };
-    context
-        .connect()
-        .await?
-        .volumes()
-        .create_volume(request)
-        .await?;
+    let daemon = context.connect().await?;
+    daemon.volumes().create_volume(request).await?;
     context.out.line(args.name)
 }

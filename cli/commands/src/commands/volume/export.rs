@@ -1,4 +1,8 @@
-//! `muster volume export`.
+//! `muster volume export` receives a tar archive of a volume from the node that has the data, and writes it to a file
+//! or to standard output.
+//!
+//! A regular file is replaced atomically, so a failed export leaves an existing archive as it was. The archive is never
+//! written to a terminal.
 
 use std::{
     fs::{self, File},
@@ -10,8 +14,7 @@ use muster_proto::v1::{self, volume::State};
 use muster_types::show;
 use tonic::Streaming;
 
-use super::former;
-use super::is_pinned;
+use super::{former, is_pinned};
 use crate::{
     connect::Daemon,
     context::Context,
@@ -59,16 +62,16 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     }
     let daemon = context.connect().await?;
     let node = args.node.as_deref();
-    let (request, expected) = if args.former {
-        of_former_data(&daemon, &args.name, node, context.out).await?
+    let source = if args.former {
+        find_former_data(&daemon, &args.name, node, context.out).await?
     } else {
-        of_volume(&daemon, &args.name, node, context.out).await?
+        find_volume_data(&daemon, &args.name, node, context.out).await?
     };
-    let name = args.name.clone();
+    let response = daemon.volume_data().export(source.request).await?;
     let export = Export {
-        name: &name,
-        expected,
-        chunks: daemon.volume_data().export(request).await?.into_inner(),
+        name: &args.name,
+        expected_bytes: source.size_bytes,
+        chunks: response.into_inner(),
     };
     let Some(path) = file else {
         export
@@ -76,47 +79,61 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
             .await?;
         return context.out.flush();
     };
-    let unwritable = |error: io::Error| {
-        Error::Failed(format!(
-            "cannot write {}: {error}; choose another file, or make room",
-            path.display()
-        ))
-    };
-    // A device or a pipe is written directly.
-    if fs::metadata(&path).is_ok_and(|there| !there.is_file()) {
-        let mut file = File::create(&path).map_err(unwritable)?;
-        return export
-            .copy(context.out, |bytes, _| {
-                file.write_all(bytes).map_err(unwritable)
-            })
-            .await;
+    let is_device_or_pipe = fs::metadata(&path).is_ok_and(|metadata| !metadata.is_file());
+    if is_device_or_pipe {
+        write_directly(export, &path, context.out).await
+    } else {
+        write_atomically(export, &path, context.out).await
     }
-    // An earlier archive stays until the new one is complete.
-    let target = fs::canonicalize(&path)
-        .or_else(|_new| std::path::absolute(&path))
-        .map_err(unwritable)?;
+}
+
+async fn write_directly(export: Export<'_>, path: &Path, out: &mut Out) -> Result<(), Error> {
+    let to_error = |error| unwritable(path, &error);
+    let mut file = File::create(path).map_err(to_error)?;
+    export
+        .copy(out, |bytes, _| file.write_all(bytes).map_err(to_error))
+        .await
+}
+
+/// Writes a temporary file beside the target, and renames it once the archive is complete and on the disk.
+async fn write_atomically(export: Export<'_>, path: &Path, out: &mut Out) -> Result<(), Error> {
+    let to_error = |error| unwritable(path, &error);
+    // If the path is a symbolic link, the file behind it is replaced. A new file has no canonical path yet.
+    let target = fs::canonicalize(path)
+        .or_else(|_| std::path::absolute(path))
+        .map_err(to_error)?;
     let directory = target.parent().unwrap_or(&target);
     let mut file = tempfile::Builder::new()
         .prefix(".muster-export-")
         .tempfile_in(directory)
-        .map_err(unwritable)?;
+        .map_err(to_error)?;
     export
-        .copy(context.out, |bytes, _| {
-            file.write_all(bytes).map_err(unwritable)
-        })
+        .copy(out, |bytes, _| file.write_all(bytes).map_err(to_error))
         .await?;
-    file.as_file().sync_all().map_err(unwritable)?;
+    file.as_file().sync_all().map_err(to_error)?;
     file.persist(&target)
-        .map_err(|failed| unwritable(failed.error))?;
+        .map_err(|failure| to_error(failure.error))?;
     File::open(directory)
         .and_then(|directory| directory.sync_all())
-        .map_err(unwritable)
+        .map_err(to_error)
 }
 
-/// The request, and the expected size of the files.
-type ExportSource = (v1::ExportVolumeRequest, Option<u64>);
+fn unwritable(path: &Path, error: &io::Error) -> Error {
+    Error::Failed(format!(
+        "cannot write {}: {error}; choose another file, or make room",
+        path.display()
+    ))
+}
 
-async fn of_volume(
+/// The data to export.
+struct ExportSource {
+    request: v1::ExportVolumeRequest,
+    /// The size of the files, if the node has measured it.
+    size_bytes: Option<u64>,
+}
+
+/// Selects the volume's copy on `node`, or its current data if no node is named.
+async fn find_volume_data(
     daemon: &Daemon,
     name: &str,
     node: Option<&str>,
@@ -127,7 +144,7 @@ async fn of_volume(
         Some(node) => daemon.node(node).await?.id,
         None => node_with_data(&volume)?,
     };
-    let expected = volume
+    let size_bytes = volume
         .copies
         .iter()
         .find(|copy| copy.node_id == node_id)
@@ -144,17 +161,21 @@ async fn of_volume(
         node_id,
         ..v1::ExportVolumeRequest::default()
     };
-    Ok((request, expected))
+    Ok(ExportSource {
+        request,
+        size_bytes,
+    })
 }
 
-async fn of_former_data(
+/// Selects the item of former data that `name` refers to.
+async fn find_former_data(
     daemon: &Daemon,
     name: &str,
     node: Option<&str>,
     out: &mut Out,
 ) -> Result<ExportSource, Error> {
     let mut items = daemon.former_data_of(name, node, out).await?;
-    // `muster status` names this command for them.
+    // `muster status` recommends this command for data with missed writes, so that data is preferred.
     if items.iter().any(|item| item.has_missed_writes) {
         items.retain(|item| item.has_missed_writes);
     }
@@ -169,9 +190,13 @@ async fn of_former_data(
         request.former_of = item.volume;
         request.former_id = item.id;
     }
-    Ok((request, item.size_bytes))
+    Ok(ExportSource {
+        request,
+        size_bytes: item.size_bytes,
+    })
 }
 
+/// Returns the id of the node to export from if the user has named none.
 fn node_with_data(volume: &v1::Volume) -> Result<String, Error> {
     let name = &volume.name;
     match (volume.state(), volume.copies.as_slice()) {
@@ -182,7 +207,7 @@ fn node_with_data(volume: &v1::Volume) -> Result<String, Error> {
             "volume {name} has no data yet; start a task with it first"
         ))),
         _ if is_pinned(volume) && !volume.node_id.is_empty() => Ok(volume.node_id.clone()),
-        (_, [only]) => Ok(only.node_id.clone()),
+        (_, [only_copy]) => Ok(only_copy.node_id.clone()),
         (_, copies) => {
             let nodes: Vec<&str> = copies.iter().map(|copy| copy.node_name.as_str()).collect();
             Err(Error::Failed(format!(
@@ -193,14 +218,16 @@ fn node_with_data(volume: &v1::Volume) -> Result<String, Error> {
     }
 }
 
+/// An archive that a node is sending.
 struct Export<'a> {
     name: &'a str,
-    /// Size of the files.
-    expected: Option<u64>,
+    /// The size of the files, if it is known. The archive is slightly larger.
+    expected_bytes: Option<u64>,
     chunks: Streaming<v1::VolumeChunk>,
 }
 
 impl Export<'_> {
+    /// Passes each chunk of the archive to `write`, and shows the progress meanwhile.
     async fn copy(
         mut self,
         out: &mut Out,
@@ -222,19 +249,26 @@ impl Export<'_> {
                     Err(status) => break Err(status.into()),
                 },
                 _ = progress_ticks.tick() => {
-                    let done = match (
-                        self.expected.and_then(|expected| (received * 100).checked_div(expected)),
-                        out.screen
-                    ) {
-                        (Some(percent), _) => format!(" ({} %)", percent.min(99)),
-                        (None, Screen::Terminal) => format!(" ({})", show::bytes(received)),
-                        (None, Screen::Lines) => String::new(),
-                    };
-                    progress.show(&format!("exporting {}{done}", self.name), out);
+                    let line = self.progress_line(received, out.screen);
+                    progress.show(&line, out);
                 }
             }
         };
         progress.end(out);
         outcome
+    }
+
+    fn progress_line(&self, received_bytes: u64, screen: Screen) -> String {
+        let name = self.name;
+        let percent = self
+            .expected_bytes
+            .and_then(|expected_bytes| (received_bytes * 100).checked_div(expected_bytes));
+        match (percent, screen) {
+            (Some(percent), _) => format!("exporting {name} ({} %)", percent.min(99)),
+            (None, Screen::Terminal) => {
+                format!("exporting {name} ({})", show::bytes(received_bytes))
+            }
+            (None, Screen::Lines) => format!("exporting {name}"),
+        }
     }
 }

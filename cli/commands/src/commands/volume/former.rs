@@ -1,11 +1,17 @@
-//! Former data as users see it, for `volume ls --former`, `rm --former`, `export --former`, `recover` and `prune`.
+//! Finds, names and describes former data: the data of a removed volume, and data that other data has replaced.
+//!
+//! `volume ls --former`, `rm --former`, `export --former`, `recover` and `prune` use this module. Each piece of former
+//! data on one node is an *item*. Users refer to one item as `VOLUME@ID`, where any prefix of the id is accepted.
+//!
+//! Only nodes that respond report their items, so a list may be incomplete. The user is warned in that case. Managers
+//! of version 0.3 have no list of former data, and the requests in this module then fail.
 
 use std::time::Duration;
 
 use muster_proto::v1::{self, FormerOrigin};
 use muster_types::{show, time::Timestamp};
 
-use super::size;
+use super::format_size;
 use crate::{
     connect::Daemon,
     error::Error,
@@ -16,7 +22,7 @@ use crate::{
     out::Out,
 };
 
-/// Characters of an id that the table shows.
+/// Number of characters of an id that tables and messages show.
 const ID_CHARS: usize = 12;
 /// Maximum number of nodes or ids in a message. The others are counted.
 const NAMES_MAX: usize = 8;
@@ -34,7 +40,8 @@ const COLUMNS: &[Column] = &[
 ];
 
 impl Daemon {
-    /// No names stand for all volumes. Warns of the nodes that do not respond.
+    /// Returns the former data of the volumes with these names, or of all volumes if `names` is empty. Prints a warning
+    /// if some nodes do not respond.
     pub(super) async fn former_data(
         &self,
         names: Vec<String>,
@@ -59,7 +66,8 @@ impl Daemon {
         Ok(list.items)
     }
 
-    /// Fails if the leader would delete removed data at once. Only one that keeps it responds with a list.
+    /// Fails if the leader would delete the data of a removed volume at once, as version 0.3 does. Only a leader that
+    /// keeps such data responds with a list of former data.
     pub(super) async fn check_keeps_removed_data(&self) -> Result<(), Error> {
         let request = v1::ListClusterVolumesRequest {
             // No volume has this name, so no node has anything to measure.
@@ -68,24 +76,26 @@ impl Daemon {
             with_former: true,
         };
         let response = self.volumes().list_volumes(request).await?.into_inner();
-        response.former.map(drop).ok_or_else(|| {
-            Error::Failed(
+        if response.former.is_none() {
+            return Err(Error::Failed(
                 "nothing was changed: the leader runs a muster that keeps no removed data; upgrade the managers, \
                  or add --now to delete the data for good"
                     .to_owned(),
-            )
-        })
+            ));
+        }
+        Ok(())
     }
 
-    /// Returns the former data of the volume with this name, on one node or on all. `wanted` may be `VOLUME@ID` too.
+    /// Returns the items that `selector` refers to, which is a volume's name or `VOLUME@ID`. With a `node`, returns
+    /// only the items on that node.
     pub(super) async fn former_data_of(
         &self,
-        wanted: &str,
+        selector: &str,
         node: Option<&str>,
         out: &mut Out,
     ) -> Result<Vec<v1::FormerData>, Error> {
         let mut items = self.former_data(Vec::new(), out).await?;
-        items.retain(|item| item.volume == wanted || is_named_by(item, wanted));
+        items.retain(|item| item.volume == selector || is_named_by(item, selector));
         if let Some(node) = node {
             let node_id = self.node(node).await?.id;
             items.retain(|item| item.node_id == node_id);
@@ -94,7 +104,7 @@ impl Daemon {
     }
 }
 
-/// Returns the name by which commands take this item alone.
+/// Returns `VOLUME@ID`, with which a command selects this item alone.
 pub(super) fn reference(item: &v1::FormerData) -> String {
     format!("{}@{}", item.volume, short_id(item))
 }
@@ -103,21 +113,24 @@ fn short_id(item: &v1::FormerData) -> String {
     item.id.chars().take(ID_CHARS).collect()
 }
 
-fn is_named_by(item: &v1::FormerData, wanted: &str) -> bool {
-    wanted.rsplit_once('@').is_some_and(|(volume, id)| {
+fn is_named_by(item: &v1::FormerData, selector: &str) -> bool {
+    selector.rsplit_once('@').is_some_and(|(volume, id)| {
         volume == item.volume && !id.is_empty() && item.id.starts_with(id)
     })
 }
 
-pub(super) fn none_found(wanted: &str) -> Error {
+pub(super) fn none_found(selector: &str) -> Error {
     Error::Failed(format!(
-        "no node that is up has former data of {wanted}; `muster volume ls --former` lists it"
+        "no node that is up has former data of {selector}; `muster volume ls --former` lists it"
     ))
 }
 
-/// Returns the only item, or else the only one that was the current data when it was removed.
+/// Chooses the item for a command that works on a single one.
+///
+/// Among several items, it chooses the data that was current when its volume was removed. It fails if that does not
+/// leave exactly one item.
 pub(super) fn choose(
-    wanted: &str,
+    selector: &str,
     mut items: Vec<v1::FormerData>,
 ) -> Result<v1::FormerData, Error> {
     let references: Vec<String> = items.iter().map(reference).collect();
@@ -126,16 +139,17 @@ pub(super) fn choose(
     }
     match <[_; 1]>::try_from(items) {
         Ok([item]) => Ok(item),
-        Err(_) if references.is_empty() => Err(none_found(wanted)),
+        Err(_) if references.is_empty() => Err(none_found(selector)),
         Err(_) => Err(Error::Failed(format!(
-            "{wanted} has former data in several places; compare them with `muster volume ls --former`, and name \
+            "{selector} has former data in several places; compare them with `muster volume ls --former`, and name \
              one of {}",
             show::listed(&references, NAMES_MAX)
         ))),
     }
 }
 
-/// Returns whether the item is still in the volume's own directory on its node.
+/// Returns whether the item is a node's outdated copy of the volume. Such a copy is still in the volume's own
+/// directory, so requests name it by its node and not by its id.
 pub(super) fn is_copy_of_node(item: &v1::FormerData) -> bool {
     item.origin() == FormerOrigin::OtherNode && item.remaining_ms.is_none()
 }
@@ -145,30 +159,37 @@ pub(super) fn describe(item: &v1::FormerData) -> String {
         "former data {} on {} ({})",
         reference(item),
         item.node_name,
-        size(item.size_bytes)
+        format_size(item.size_bytes)
     )
 }
 
 pub(super) fn table(items: &[v1::FormerData], now: Timestamp) -> List {
-    let time = |millis: Option<u64>| {
-        millis.map_or_else(|| "-".to_owned(), |at| ago(Timestamp::from_millis(at), now))
-    };
-    let rows = items.iter().map(|item| {
-        vec![
-            reference(item),
-            item.volume.clone(),
-            item.node_name.clone(),
-            size(item.size_bytes),
-            time(item.modified_at),
-            origin(item).to_owned(),
-            kept(item),
-            time(item.since),
-            one_line(&item.path),
-        ]
-    });
+    let rows = items.iter().map(|item| row(item, now));
     List::new(COLUMNS, rows.collect())
 }
 
+fn row(item: &v1::FormerData, now: Timestamp) -> Vec<String> {
+    vec![
+        reference(item),
+        item.volume.clone(),
+        item.node_name.clone(),
+        format_size(item.size_bytes),
+        format_age(item.modified_at, now),
+        origin(item).to_owned(),
+        retention(item),
+        format_age(item.since, now),
+        one_line(&item.path),
+    ]
+}
+
+fn format_age(unix_millis: Option<u64>, now: Timestamp) -> String {
+    match unix_millis {
+        Some(millis) => ago(Timestamp::from_millis(millis), now),
+        None => "-".to_owned(),
+    }
+}
+
+/// Says how the item became former data.
 fn origin(item: &v1::FormerData) -> &'static str {
     match item.origin() {
         _ if item.has_missed_writes => "returned host",
@@ -181,7 +202,8 @@ fn origin(item: &v1::FormerData) -> &'static str {
     }
 }
 
-fn kept(item: &v1::FormerData) -> String {
+/// Says how long the item is kept.
+fn retention(item: &v1::FormerData) -> String {
     const DAY: Duration = Duration::from_hours(24);
     match item.remaining_ms.map(Duration::from_millis) {
         Some(remaining) if remaining < DAY => "less than a day".to_owned(),

@@ -1,4 +1,8 @@
-//! `muster volume import`.
+//! `muster volume import` fills a volume from a tar archive.
+//!
+//! The import has three steps. The leader checks the request and chooses a node. The archive is uploaded to that node,
+//! which keeps it apart from the volume. A second request then makes the upload the volume's data. An import that fails
+//! before this last request leaves the volume's data unchanged.
 
 use std::{
     io,
@@ -6,9 +10,9 @@ use std::{
 };
 
 use futures_util::{StreamExt, stream};
-use muster_proto::v1::{self, replace_volume_request::Source as Origin};
+use muster_proto::v1::{self, replace_volume_request::Source};
 
-use super::replace::{replace, request};
+use super::replace::{replace, replace_request};
 use crate::{
     connect::Daemon,
     context::Context,
@@ -58,24 +62,25 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
         ));
     }
     let daemon = context.connect().await?;
-    // The node knows the volume only by its name.
-    let known = daemon
+    // The argument may be an id, but the node knows the volume only by its name.
+    let existing_volume = daemon
         .list_volumes(vec![args.name.clone()], false)
         .await?
         .pop();
-    let name = known.map_or(args.name, |volume| volume.name);
+    let name = existing_volume.map_or(args.name, |volume| volume.name);
     let mut request = v1::ReplaceVolumeRequest {
         force: args.force,
         default_node: daemon.own_node_id().await?.unwrap_or_default(),
-        ..request(&name, args.node, Origin::Upload)
+        ..replace_request(&name, args.node, Source::Upload)
     };
+    // Without an upload id, the request only checks the import and chooses the node.
     request.node = replace(&daemon, &request, context.out).await?.node_id;
-    let first = v1::UploadVolumeRequest {
+    let first_message = v1::UploadVolumeRequest {
         name: name.clone(),
         node_id: request.node.clone(),
         bytes: Vec::new(),
     };
-    request.upload_id = upload(&daemon, first, &file, source, context.out).await?;
+    request.upload_id = upload(&daemon, first_message, &file, source, context.out).await?;
     let response = replace(&daemon, &request, context.out).await?;
     context.out.line(format_args!(
         "volume {name} is imported on node {}",
@@ -83,43 +88,43 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     ))
 }
 
-/// Returns the id of the upload.
+/// Sends `first_message`, which names the volume and the node, and then the archive. Returns the id of the upload.
 async fn upload(
     daemon: &Daemon,
-    first: v1::UploadVolumeRequest,
+    first_message: v1::UploadVolumeRequest,
     file: &Path,
     source: InputFile,
     out: &mut Out,
 ) -> Result<String, Error> {
-    let (mut sending, messages) = FileUpload::begin(source, |bytes| v1::UploadVolumeRequest {
+    let (mut file_upload, messages) = FileUpload::begin(source, |bytes| v1::UploadVolumeRequest {
         bytes,
         ..Default::default()
     });
     let mut responses = daemon
         .volume_data()
-        .upload(stream::iter([first]).chain(messages))
+        .upload(stream::iter([first_message]).chain(messages))
         .await?
         .into_inner();
     let mut progress = Progress::default();
     let mut progress_ticks = sending::progress_ticks();
     let outcome = loop {
         tokio::select! {
-            Ok((error, _queue)) = &mut sending.failed,
-                if !sending.failed.is_terminated() => break Err(unreadable(file, &error)),
+            Ok((error, _queue)) = &mut file_upload.failed,
+                if !file_upload.failed.is_terminated() => break Err(unreadable(file, &error)),
             response = responses.message() => break match response {
                 Ok(Some(response)) => Ok(response.upload_id),
-                Ok(None) => Err(
-                    Error::Failed(
-                        "the upload has broken off, and the volume is unchanged; try again".to_owned()
-                    )
-                ),
+                Ok(None) => Err(upload_interrupted()),
                 Err(status) => Err(status.into()),
             },
-            _ = progress_ticks.tick() => sending.show(file, &mut progress, out),
+            _ = progress_ticks.tick() => file_upload.show(file, &mut progress, out),
         }
     };
     progress.end(out);
     outcome
+}
+
+fn upload_interrupted() -> Error {
+    Error::Failed("the upload has broken off, and the volume is unchanged; try again".to_owned())
 }
 
 fn unreadable(file: &Path, error: &io::Error) -> Error {

@@ -1,9 +1,14 @@
-//! `muster volume ls`.
+//! `muster volume ls` lists the volumes of all nodes, or their former data.
+//!
+//! The leader returns all volumes, and the filters are applied here. Operations in progress and problems are printed
+//! only below the default table, so the output for scripts has nothing but the list.
 
 use muster_proto::v1;
 use muster_types::{service::STACK_LABEL, time::Timestamp};
 
-use super::{STATES, backups, former, is_pinned, progress, scope, size, size_bytes, state};
+use super::{
+    STATE_NAMES, backups, format_size, former, is_pinned, progress, scope, size_bytes, state,
+};
 use crate::{
     context::Context,
     error::Error,
@@ -12,6 +17,7 @@ use crate::{
         list::{Column, List, ListFlags},
         text::labels,
     },
+    out::Out,
 };
 
 /// List the named volumes of all nodes, and the pinned bind mounts
@@ -64,13 +70,27 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     if args.former {
         return list_former(args, context).await;
     }
-    let filters = Filters::new(
-        &args.filter,
-        &[
-            "name", "label", "node", "service", "scope", "state", "dangling",
-        ],
-    )?;
-    let states = STATES.map(|(_, name)| name);
+    let filters = parse_filters(&args.filter)?;
+    let daemon = context.connect().await?;
+    let with_sizes = !args.shape.quiet;
+    let mut volumes = daemon.list_volumes(Vec::new(), with_sizes).await?;
+    volumes.retain(|volume| matches_filters(volume, &filters));
+    let now = context.environment.now();
+    let rows = volumes.iter().map(|volume| row(volume, now));
+    args.shape
+        .print(&List::new(COLUMNS, rows.collect()), context.out)?;
+    if args.shape.is_default_table() {
+        print_operations_and_problems(volumes, context.out);
+    }
+    Ok(())
+}
+
+fn parse_filters(arguments: &[Filter]) -> Result<Filters, Error> {
+    let keys = [
+        "name", "label", "node", "service", "scope", "state", "dangling",
+    ];
+    let filters = Filters::new(arguments, &keys)?;
+    let states = STATE_NAMES.map(|(_, name)| name);
     filters.check("state", |state| states.contains(&state), &states.join(", "))?;
     filters.check(
         "scope",
@@ -79,43 +99,28 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     )?;
     filters.check(
         "dangling",
-        |truth| ["true", "false"].contains(&truth),
+        |value| ["true", "false"].contains(&value),
         "true, false",
     )?;
-    let daemon = context.connect().await?;
-    let mut volumes = daemon.list_volumes(Vec::new(), !args.shape.quiet).await?;
-    volumes.retain(|volume| passes(volume, &filters));
-    let now = context.environment.now();
-    args.shape.print(
-        &List::new(
-            COLUMNS,
-            volumes.iter().map(|volume| row(volume, now)).collect(),
-        ),
-        context.out,
-    )?;
-    if args.shape.is_default_table() {
-        for volume in &volumes {
-            if let Some(operation) = volume
-                .operation
-                .as_ref()
-                .filter(|one| progress::is_active(one))
-            {
-                context.out.note(format_args!(
-                    "{}: {}",
-                    volume.name,
-                    progress::describe(operation)
-                ));
-            }
+    Ok(filters)
+}
+
+fn print_operations_and_problems(volumes: Vec<v1::Volume>, out: &mut Out) {
+    for volume in &volumes {
+        if let Some(operation) = &volume.operation
+            && progress::is_active(operation)
+        {
+            let description = progress::describe(operation);
+            out.note(format_args!("{}: {description}", volume.name));
         }
-        let problems = volumes
-            .into_iter()
-            .map(|volume| volume.problem)
-            .filter(|problem| !problem.is_empty());
-        context
-            .out
-            .warn(&problems.take(PROBLEMS_MAX).collect::<Vec<_>>());
     }
-    Ok(())
+    let problems: Vec<String> = volumes
+        .into_iter()
+        .map(|volume| volume.problem)
+        .filter(|problem| !problem.is_empty())
+        .take(PROBLEMS_MAX)
+        .collect();
+    out.warn(&problems);
 }
 
 async fn list_former(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
@@ -132,59 +137,62 @@ async fn list_former(args: Args, context: &mut Context<'_>) -> Result<(), Error>
     args.shape.print(&table, context.out)
 }
 
-fn passes(volume: &v1::Volume, filters: &Filters) -> bool {
-    let nodes = || {
-        volume
-            .copies
-            .iter()
-            .flat_map(|copy| [&copy.node_name, &copy.node_id])
-            .chain([&volume.node_name, &volume.node_id])
-    };
-    filters.any("name", |name| volume.name.starts_with(name))
-        && filters.any("node", |wanted| nodes().any(|node| node == wanted))
-        && filters.any("service", |wanted| {
-            volume.services.iter().any(|service| service == wanted)
+fn matches_filters(volume: &v1::Volume, filters: &Filters) -> bool {
+    let is_dangling = volume.services.is_empty();
+    filters.any("name", |prefix| volume.name.starts_with(prefix))
+        && filters.any("node", |node| is_on_node(volume, node))
+        && filters.any("service", |name| {
+            volume.services.iter().any(|service| service == name)
         })
-        && filters.any("scope", |wanted| wanted == scope(volume))
-        && filters.any("state", |wanted| wanted == state(volume))
-        && filters.any("dangling", |wanted| {
-            (wanted == "true") == volume.services.is_empty()
-        })
-        && filters.all("label", |filter_value| {
-            filter::label(&volume.labels, filter_value)
-        })
+        && filters.any("scope", |value| value == scope(volume))
+        && filters.any("state", |value| value == state(volume))
+        && filters.any("dangling", |value| (value == "true") == is_dangling)
+        && filters.all("label", |label| filter::label(&volume.labels, label))
+}
+
+/// Returns whether the node with this name or id has a copy of the volume, or is the node that it is pinned to.
+fn is_on_node(volume: &v1::Volume, node: &str) -> bool {
+    let has_copy = volume
+        .copies
+        .iter()
+        .any(|copy| copy.node_name == node || copy.node_id == node);
+    has_copy || volume.node_name == node || volume.node_id == node
 }
 
 fn row(volume: &v1::Volume, now: Timestamp) -> Vec<String> {
-    let of_pinned = |text: String| {
-        if is_pinned(volume) {
-            text
-        } else {
-            String::new()
-        }
-    };
-    let nodes: Vec<&str> = volume
-        .copies
-        .iter()
-        .map(|copy| copy.node_name.as_str())
-        .collect();
+    // Only a pinned volume has a generation and a time of creation.
+    let mut generation = String::new();
+    let mut created_at = String::new();
+    if is_pinned(volume) {
+        generation = volume.generation.to_string();
+        created_at = Timestamp::from_millis(volume.created_at).to_string();
+    }
     vec![
         volume.name.clone(),
         scope(volume).to_owned(),
-        if is_pinned(volume) {
-            volume.node_name.clone()
-        } else {
-            nodes.join(",")
-        },
-        size(size_bytes(volume)),
+        node_names(volume),
+        format_size(size_bytes(volume)),
         volume.services.join(","),
         state(volume).to_owned(),
         backups::age(volume.backup.as_ref(), now),
         backups::verified(volume.backup.as_ref(), now),
         volume.id.clone(),
-        of_pinned(volume.generation.to_string()),
+        generation,
         volume.labels.get(STACK_LABEL).cloned().unwrap_or_default(),
         labels(&volume.labels),
-        of_pinned(Timestamp::from_millis(volume.created_at).to_string()),
+        created_at,
     ]
+}
+
+/// Returns the node of a pinned volume. For any other volume, returns all nodes that have a copy.
+fn node_names(volume: &v1::Volume) -> String {
+    if is_pinned(volume) {
+        return volume.node_name.clone();
+    }
+    let names: Vec<&str> = volume
+        .copies
+        .iter()
+        .map(|copy| copy.node_name.as_str())
+        .collect();
+    names.join(",")
 }

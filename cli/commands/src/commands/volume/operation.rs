@@ -1,10 +1,14 @@
 //! `muster volume move`, `backup`, `restore`, `verify` and `cancel`.
+//!
+//! Each of the first four asks the leader to begin an operation, and [`progress`] then follows it. The operation runs
+//! in the cluster. It continues if the command exits, and `cancel` stops it.
 
 use muster_proto::v1;
 use muster_types::parse;
 
 use super::progress::{self, WaitFlags};
 use crate::{
+    connect::Daemon,
     context::{BatchOutcome, Context},
     error::Error,
 };
@@ -161,15 +165,15 @@ pub struct CancelArgs {
     pub name: String,
 }
 
-pub async fn relocate(args: MoveArgs, context: &mut Context<'_>) -> Result<(), Error> {
+pub async fn move_volume(args: MoveArgs, context: &mut Context<'_>) -> Result<(), Error> {
     let daemon = context.connect().await?;
     let request = v1::MoveVolumeRequest {
         name: args.name,
         node: args.to.unwrap_or_default(),
         bytes_per_second: args.flags.limit_rate.unwrap_or_default(),
     };
-    let begun = daemon.volumes().move_volume(request).await?;
-    progress::follow(&daemon, begun.into_inner(), args.flags.wait, context).await
+    let response = daemon.volumes().move_volume(request).await?;
+    progress::follow(&daemon, response.into_inner(), args.flags.wait, context).await
 }
 
 pub async fn back_up(args: BackupArgs, context: &mut Context<'_>) -> Result<(), Error> {
@@ -186,20 +190,21 @@ pub async fn back_up(args: BackupArgs, context: &mut Context<'_>) -> Result<(), 
         service: args.service,
         bytes_per_second: args.flags.limit_rate.unwrap_or_default(),
     };
-    let begun = daemon.volumes().back_up_volume(request).await?;
-    progress::follow(&daemon, begun.into_inner(), args.flags.wait, context).await
+    let response = daemon.volumes().back_up_volume(request).await?;
+    progress::follow(&daemon, response.into_inner(), args.flags.wait, context).await
 }
 
 pub async fn restore(args: RestoreArgs, context: &mut Context<'_>) -> Result<(), Error> {
-    let backup_id = Some(args.from).filter(|from| from != "latest");
-    if args.names.len() > 1 && (backup_id.is_some() || args.new_name.is_some()) {
+    let is_single = args.names.len() == 1;
+    let backup_id = (args.from != "latest").then_some(args.from);
+    if !is_single && (backup_id.is_some() || args.new_name.is_some()) {
         return Err(Error::Failed(
             "--from and --as are for one volume; restore the others with a command of their own"
                 .to_owned(),
         ));
     }
     let daemon = context.connect().await?;
-    let request = v1::RestoreVolumeRequest {
+    let request_template = v1::RestoreVolumeRequest {
         name: String::new(),
         store: args.store.unwrap_or_default(),
         backup_id: backup_id.unwrap_or_default(),
@@ -208,59 +213,67 @@ pub async fn restore(args: RestoreArgs, context: &mut Context<'_>) -> Result<(),
         is_alone: args.only,
         bytes_per_second: args.flags.limit_rate.unwrap_or_default(),
     };
-    let mut restored = Vec::new();
-    let mut each = BatchOutcome::default();
-    let is_single = args.names.len() == 1;
-    let known = if is_single {
-        Vec::new()
+    let names = if is_single {
+        args.names
     } else {
-        daemon.list_volumes(args.names.clone(), false).await?
+        resolve_names(&daemon, args.names, &request_template.store).await?
     };
-    // A mistyped name replaces nothing.
-    let is_known = |wanted: &String| {
-        known
-            .iter()
-            .any(|volume| [&volume.name, &volume.id].contains(&wanted))
-    };
-    for name in args
-        .names
-        .iter()
-        .filter(|name| !is_single && !is_known(name))
-    {
-        let name = name.clone();
-        let store = request.store.clone();
-        daemon
-            .volumes()
-            .list_backups(v1::ListBackupsRequest { name, store })
-            .await?;
-    }
-    for wanted in args.names {
-        let name = known
-            .iter()
-            .find(|volume| volume.id == wanted)
-            .map_or(wanted, |volume| volume.name.clone());
-        if restored.contains(&name) {
+    // Volumes that were backed up together are restored together, so one operation may cover several of the names.
+    let mut restored_names = Vec::new();
+    let mut batch = BatchOutcome::default();
+    for name in names {
+        if restored_names.contains(&name) {
             continue;
         }
         let request = v1::RestoreVolumeRequest {
             name,
-            ..request.clone()
+            ..request_template.clone()
         };
-        match daemon.volumes().restore_volume(request).await {
-            Ok(begun) => {
-                restored.extend(begun.get_ref().volumes.clone());
-                // After Ctrl-C, no further volume may be replaced.
-                let watched =
-                    progress::watch(&daemon, begun.into_inner(), args.flags.wait, context);
-                if let Some(finished) = watched.await? {
-                    each.note(progress::conclude(&finished, context), context.out)?;
-                }
-            }
+        let operation = match daemon.volumes().restore_volume(request).await {
+            Ok(response) => response.into_inner(),
             Err(status) if is_single => return Err(status.into()),
-            Err(status) => each.note(Err(status.into()), context.out)?,
+            Err(status) => {
+                batch.note(Err(status.into()), context.out)?;
+                continue;
+            }
+        };
+        restored_names.extend_from_slice(&operation.volumes);
+        // An interrupted wait stops the whole command, so no further volume is replaced after Ctrl-C.
+        let finished = progress::watch(&daemon, operation, args.flags.wait, context).await?;
+        if let Some(finished) = finished {
+            let outcome = progress::report_result(&finished, context);
+            batch.note(outcome, context.out)?;
         }
     }
-    each.outcome()
+    batch.outcome()
+}
+
+/// Returns the name of the volume for each argument, which is a name or an id.
+///
+/// For an argument that matches no volume of the cluster, the store must be able to list backups. This is checked
+/// before the first restore begins, so a command with a mistyped name replaces no data.
+async fn resolve_names(
+    daemon: &Daemon,
+    arguments: Vec<String>,
+    store: &str,
+) -> Result<Vec<String>, Error> {
+    let volumes = daemon.list_volumes(arguments.clone(), false).await?;
+    let mut names = Vec::new();
+    for argument in arguments {
+        if let Some(volume) = volumes.iter().find(|volume| volume.id == argument) {
+            names.push(volume.name.clone());
+            continue;
+        }
+        if !volumes.iter().any(|volume| volume.name == argument) {
+            let request = v1::ListBackupsRequest {
+                name: argument.clone(),
+                store: store.to_owned(),
+            };
+            daemon.volumes().list_backups(request).await?;
+        }
+        names.push(argument);
+    }
+    Ok(names)
 }
 
 pub async fn verify(args: VerifyArgs, context: &mut Context<'_>) -> Result<(), Error> {
@@ -273,18 +286,14 @@ pub async fn verify(args: VerifyArgs, context: &mut Context<'_>) -> Result<(), E
         service: args.service,
         bytes_per_second: args.flags.limit_rate.unwrap_or_default(),
     };
-    let begun = daemon.volumes().verify_volume(request).await?;
-    progress::follow(&daemon, begun.into_inner(), args.flags.wait, context).await
+    let response = daemon.volumes().verify_volume(request).await?;
+    progress::follow(&daemon, response.into_inner(), args.flags.wait, context).await
 }
 
 pub async fn cancel(args: CancelArgs, context: &mut Context<'_>) -> Result<(), Error> {
     let daemon = context.connect().await?;
-    let cancelled = daemon
-        .volumes()
-        .cancel_volume_operation(v1::CancelVolumeOperationRequest { name: args.name })
-        .await?;
-    context.out.line(format_args!(
-        "{} is cancelled",
-        progress::title(cancelled.get_ref())
-    ))
+    let request = v1::CancelVolumeOperationRequest { name: args.name };
+    let response = daemon.volumes().cancel_volume_operation(request).await?;
+    let title = progress::title(response.get_ref());
+    context.out.line(format_args!("{title} is cancelled"))
 }

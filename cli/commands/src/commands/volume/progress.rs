@@ -1,4 +1,10 @@
-//! Follows a move, a backup or a restore, and describes it.
+//! Follows an operation on volumes, and puts its progress and its result into words.
+//!
+//! An operation is a move, a backup, a restore or a verification. The commands that begin one call `follow`, which
+//! polls the leader until the operation has finished. Lists and the dashboard call [`describe`].
+//!
+//! This module only reads. If the user interrupts the wait or the connection is lost, the operation continues, and the
+//! command fails with a message that says so.
 
 use std::time::Duration;
 
@@ -21,9 +27,9 @@ use crate::{
 };
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// Interval between two lines about the same step, without a terminal.
+/// Minimum interval between two lines about the same step if the output is not a terminal.
 const LINE_INTERVAL: Duration = Duration::from_secs(5);
-/// Maximum wait for the stopped tasks to be ready again.
+/// Maximum wait, after an operation is done, for the tasks that it has stopped to be ready again.
 const START_TIMEOUT: Duration = Duration::from_mins(2);
 
 #[derive(clap::Args, Clone, Copy, Debug)]
@@ -46,27 +52,47 @@ pub(super) fn kind(operation: &v1::VolumeOperation) -> &'static str {
     }
 }
 
-/// Returns the step's name for scripts, and its description.
-pub(super) fn step(operation: &v1::VolumeOperation) -> (&'static str, &'static str) {
+/// Returns the name of the operation's step for scripts.
+pub(super) fn step_name(operation: &v1::VolumeOperation) -> &'static str {
     match operation.step() {
-        Step::Prepare => ("prepare", "preparing"),
-        Step::Copy => ("copy", "copying"),
-        Step::Stop => ("stop", "stopping its tasks"),
-        Step::FinalCopy if operation.is_direct => {
-            ("final-copy", "uploading with its tasks stopped")
-        }
-        Step::FinalCopy => ("final-copy", "copying the last changes"),
-        Step::Upload => ("upload", "uploading"),
-        Step::Start => ("start", "waiting for its service"),
-        Step::Check => ("check", "checking"),
-        Step::Clean => ("clean", "cleaning up"),
-        Step::Done if !operation.starting_services.is_empty() => ("done", "starting its tasks"),
-        Step::Done => ("done", "done"),
-        Step::Failed => ("failed", "failed"),
-        Step::Unspecified => ("unknown", "in progress"),
+        Step::Prepare => "prepare",
+        Step::Copy => "copy",
+        Step::Stop => "stop",
+        Step::FinalCopy => "final-copy",
+        Step::Upload => "upload",
+        Step::Start => "start",
+        Step::Check => "check",
+        Step::Clean => "clean",
+        Step::Done => "done",
+        Step::Failed => "failed",
+        Step::Unspecified => "unknown",
     }
 }
 
+fn step_description(operation: &v1::VolumeOperation) -> &'static str {
+    match operation.step() {
+        Step::Prepare => "preparing",
+        Step::Copy => "copying",
+        Step::Stop => "stopping its tasks",
+        Step::FinalCopy if operation.is_direct => "uploading with its tasks stopped",
+        Step::FinalCopy => "copying the last changes",
+        Step::Upload => "uploading",
+        Step::Start => "waiting for its service",
+        Step::Check => "checking",
+        Step::Clean => "cleaning up",
+        Step::Done if is_starting_tasks(operation) => "starting its tasks",
+        Step::Done => "done",
+        Step::Failed => "failed",
+        Step::Unspecified => "in progress",
+    }
+}
+
+/// Returns whether the operation is done, but the services that it has stopped are not ready yet.
+fn is_starting_tasks(operation: &v1::VolumeOperation) -> bool {
+    operation.step() == Step::Done && !operation.starting_services.is_empty()
+}
+
+/// Returns whether the operation has neither completed nor failed.
 pub(crate) fn is_active(operation: &v1::VolumeOperation) -> bool {
     !matches!(operation.step(), Step::Done | Step::Failed)
 }
@@ -79,6 +105,7 @@ fn subject(operation: &v1::VolumeOperation) -> String {
     }
 }
 
+/// Returns a phrase such as `the move of volume db`.
 pub(super) fn title(operation: &v1::VolumeOperation) -> String {
     format!("the {} of {}", kind(operation), subject(operation))
 }
@@ -86,86 +113,98 @@ pub(super) fn title(operation: &v1::VolumeOperation) -> String {
 /// Returns a line such as `move to host2: copying, 1GiB of 2GiB`.
 #[must_use]
 pub fn describe(operation: &v1::VolumeOperation) -> String {
-    let to = if operation.kind() == Kind::Backup {
-        &operation.store
-    } else {
-        &operation.node_name
-    };
-    let detail = match (operation.done_bytes, operation.total_bytes) {
-        _ if !operation.error.is_empty() => format!(": {}", one_line(&operation.error)),
-        (done, _) if done == 0 || !is_active(operation) => String::new(),
-        (done, 0) => format!(", {}", show::bytes(done)),
-        (done, total) => format!(
-            ", {} of {}",
-            show::bytes(done),
-            show::bytes(total.max(done))
-        ),
-    };
-    let tasks = match (
-        operation.awaited_tasks.first(),
-        operation.killed_tasks.first(),
-    ) {
-        _ if !operation.awaited_budget.is_empty() => format!("; {}", operation.awaited_budget),
-        (Some(task), _) => format!("; task {task} has to finish first"),
-        (None, Some(task)) => format!("; task {task} was killed"),
-        (None, None) => String::new(),
+    let destination = match operation.kind() {
+        Kind::Backup => format!("to {}", operation.store),
+        Kind::Verification => format!("on {}", operation.node_name),
+        Kind::Move | Kind::Restore | Kind::Unspecified => format!("to {}", operation.node_name),
     };
     format!(
-        "{} {} {to}: {}{detail}{tasks}",
+        "{} {destination}: {}{}{}",
         kind(operation),
-        if operation.kind() == Kind::Verification {
-            "on"
-        } else {
-            "to"
-        },
-        step(operation).1
+        step_description(operation),
+        progress_suffix(operation),
+        tasks_suffix(operation)
     )
 }
 
-fn warnings(finished: &v1::VolumeOperation) -> Vec<String> {
-    let store = &finished.store;
-    let node = &finished.node_name;
-    let killed = finished.killed_tasks.iter().map(|task| {
-        format!(
-            "task {task} did not stop in time and was killed, so the data is as after a crash; \
-             give its service a longer --stop-grace-period"
-        )
-    });
-    let direct = finished.is_direct.then(|| {
-        format!(
-            "node {node} has no room for a copy, so the tasks were stopped for the whole upload; \
-             make room there"
-        )
-    });
-    let local = (finished.is_store_local && !finished.volumes.is_empty()).then(|| {
-        format!(
-            "store {store} is on a disk of node {node}, so the backup is lost with the volume; \
-             add a store elsewhere"
-        )
-    });
-    killed.chain(direct).chain(local).collect()
+/// Returns the part of a description that has the error, or else the number of copied bytes. It may be empty.
+fn progress_suffix(operation: &v1::VolumeOperation) -> String {
+    if !operation.error.is_empty() {
+        return format!(": {}", one_line(&operation.error));
+    }
+    if operation.done_bytes == 0 || !is_active(operation) {
+        return String::new();
+    }
+    let done = show::bytes(operation.done_bytes);
+    if operation.total_bytes == 0 {
+        return format!(", {done}");
+    }
+    let total = show::bytes(operation.total_bytes.max(operation.done_bytes));
+    format!(", {done} of {total}")
 }
 
+/// Returns the part of a description that says which tasks the operation waits for or has killed. It may be empty.
+fn tasks_suffix(operation: &v1::VolumeOperation) -> String {
+    if !operation.awaited_budget.is_empty() {
+        format!("; {}", operation.awaited_budget)
+    } else if let Some(task) = operation.awaited_tasks.first() {
+        format!("; task {task} has to finish first")
+    } else if let Some(task) = operation.killed_tasks.first() {
+        format!("; task {task} was killed")
+    } else {
+        String::new()
+    }
+}
+
+/// Returns the warnings about an operation that has succeeded.
+fn warnings(operation: &v1::VolumeOperation) -> Vec<String> {
+    let store = &operation.store;
+    let node = &operation.node_name;
+    let mut warnings = Vec::new();
+    for task in &operation.killed_tasks {
+        warnings.push(format!(
+            "task {task} did not stop in time and was killed, so the data is as after a crash; \
+             give its service a longer --stop-grace-period"
+        ));
+    }
+    if operation.is_direct {
+        warnings.push(format!(
+            "node {node} has no room for a copy, so the tasks were stopped for the whole upload; \
+             make room there"
+        ));
+    }
+    if operation.is_store_local && !operation.volumes.is_empty() {
+        warnings.push(format!(
+            "store {store} is on a disk of node {node}, so the backup is lost with the volume; \
+             add a store elsewhere"
+        ));
+    }
+    warnings
+}
+
+/// Waits for an operation that has just begun, and prints its result. With `--detach`, only says that it has begun.
 pub(crate) async fn follow(
     daemon: &Daemon,
-    begun: v1::VolumeOperation,
+    operation: v1::VolumeOperation,
     flags: WaitFlags,
     context: &mut Context<'_>,
 ) -> Result<(), Error> {
-    let finished = watch(daemon, begun, flags, context).await?;
-    finished.map_or(Ok(()), |finished| conclude(&finished, context))
+    match watch(daemon, operation, flags, context).await? {
+        Some(finished) => report_result(&finished, context),
+        None => Ok(()),
+    }
 }
 
 /// Returns the operation once it has finished, or `None` with `--detach`. Fails if the watch is interrupted.
 pub(super) async fn watch(
     daemon: &Daemon,
-    begun: v1::VolumeOperation,
+    operation: v1::VolumeOperation,
     flags: WaitFlags,
     context: &mut Context<'_>,
 ) -> Result<Option<v1::VolumeOperation>, Error> {
-    let title = title(&begun);
-    context.out.warn(&begun.warnings);
-    let next = match begun.volumes.first() {
+    let title = title(&operation);
+    context.out.warn(&operation.warnings);
+    let next_step = match operation.volumes.first() {
         Some(name) => format!(
             "watch it with `muster volume inspect --pretty {name}`, or stop it with \
              `muster volume cancel {name}`"
@@ -175,19 +214,21 @@ pub(super) async fn watch(
     if flags.detach {
         context
             .out
-            .line(format_args!("{title} has begun; {next}"))?;
+            .line(format_args!("{title} has begun; {next_step}"))?;
         return Ok(None);
     }
     let finished = tokio::select! {
-        finished = until_finished(daemon, begun, flags.quiet, context.out) => finished,
-        _ = tokio::signal::ctrl_c() => Err(Error::Failed(format!("{title} continues in the background; {next}"))),
+        finished = poll_until_finished(daemon, operation, flags.quiet, context.out) => finished,
+        _ = tokio::signal::ctrl_c() => {
+            Err(Error::Failed(format!("{title} continues in the background; {next_step}")))
+        }
     };
     context.out.leave_live(&[]);
     finished.map(Some)
 }
 
 /// Prints the result of a finished operation, or returns its failure.
-pub(super) fn conclude(
+pub(super) fn report_result(
     finished: &v1::VolumeOperation,
     context: &mut Context<'_>,
 ) -> Result<(), Error> {
@@ -206,7 +247,7 @@ pub(super) fn conclude(
     context.out.warn(&warnings(finished));
     context
         .out
-        .line(result(finished, context.environment.now()))?;
+        .line(result_line(finished, context.environment.now()))?;
     match finished.starting_services.first() {
         Some(service) => Err(Error::Failed(format!(
             "service {service} is not ready yet; `muster service ps {service}` shows why"
@@ -216,85 +257,115 @@ pub(super) fn conclude(
     }
 }
 
-async fn until_finished(
+/// Shows the progress until the operation has failed, or until it is done and its tasks are ready. The wait for the
+/// tasks lasts at most [`START_TIMEOUT`].
+async fn poll_until_finished(
     daemon: &Daemon,
     mut operation: v1::VolumeOperation,
     is_quiet: bool,
     out: &mut Out,
 ) -> Result<v1::VolumeOperation, Error> {
-    let mut printed = None::<(Step, Instant, String)>;
-    let mut active_at = Instant::now();
+    let mut last_line = None;
+    let mut last_active_at = Instant::now();
     while is_active(&operation)
-        || operation.step() == Step::Done
-            && !operation.starting_services.is_empty()
-            && active_at.elapsed() < START_TIMEOUT
+        || (is_starting_tasks(&operation) && last_active_at.elapsed() < START_TIMEOUT)
     {
-        let line = describe(&operation);
-        let is_news = |(step, at, last): &(Step, Instant, String)| {
-            *step != operation.step() || at.elapsed() >= LINE_INTERVAL && *last != line
-        };
-        match out.screen {
-            Screen::Terminal if !is_quiet => {
-                let percent = operation
-                    .done_bytes
-                    .saturating_mul(100)
-                    .checked_div(operation.total_bytes);
-                let percent =
-                    percent.map(|percent| usize::try_from(percent.min(100)).unwrap_or_default());
-                out.show_live(&[percent.map_or(line.clone(), |percent| {
-                    format!("{} {line}", bar(percent, 100, BAR_WIDTH))
-                })]);
+        if !is_quiet {
+            match out.screen {
+                Screen::Terminal => out.show_live(&[line_with_bar(&operation)]),
+                Screen::Lines => print_line_if_due(&operation, &mut last_line, out),
             }
-            Screen::Lines if !is_quiet && printed.as_ref().is_none_or(is_news) => {
-                out.note(&line);
-                printed = Some((operation.step(), Instant::now(), line));
-            }
-            Screen::Terminal | Screen::Lines => {}
         }
         if is_active(&operation) {
-            active_at = Instant::now();
+            last_active_at = Instant::now();
         }
         sleep(POLL_INTERVAL).await;
-        let request = v1::GetVolumeOperationRequest {
-            id: operation.id.clone(),
-        };
-        let response = daemon.volumes().get_volume_operation(request).await;
-        let lost = |status| {
-            Error::Failed(format!(
-                "{} may continue, but cannot be followed: {}",
-                title(&operation),
-                Error::from(status)
-            ))
-        };
-        operation = response.map_err(lost)?.into_inner();
+        operation = reload(daemon, &operation).await?;
     }
     Ok(operation)
 }
 
-fn result(operation: &v1::VolumeOperation, now: Timestamp) -> String {
+async fn reload(
+    daemon: &Daemon,
+    operation: &v1::VolumeOperation,
+) -> Result<v1::VolumeOperation, Error> {
+    let request = v1::GetVolumeOperationRequest {
+        id: operation.id.clone(),
+    };
+    match daemon.volumes().get_volume_operation(request).await {
+        Ok(response) => Ok(response.into_inner()),
+        Err(status) => Err(Error::Failed(format!(
+            "{} may continue, but cannot be followed: {}",
+            title(operation),
+            Error::from(status)
+        ))),
+    }
+}
+
+/// Returns the description for a terminal. It begins with a progress bar if the total size is known.
+fn line_with_bar(operation: &v1::VolumeOperation) -> String {
+    let description = describe(operation);
+    if operation.total_bytes == 0 {
+        return description;
+    }
+    let percent = operation.done_bytes.saturating_mul(100) / operation.total_bytes;
+    let percent = usize::try_from(percent.min(100)).unwrap_or_default();
+    format!("{} {description}", bar(percent, 100, BAR_WIDTH))
+}
+
+/// A line of progress that was printed to an output which is not a terminal.
+struct PrintedLine {
+    step: Step,
+    printed_at: Instant,
+    text: String,
+}
+
+/// Prints the description of each new step at once. Within a step, prints it only if it has changed and
+/// [`LINE_INTERVAL`] has passed.
+fn print_line_if_due(
+    operation: &v1::VolumeOperation,
+    last_line: &mut Option<PrintedLine>,
+    out: &mut Out,
+) {
+    let text = describe(operation);
+    if let Some(last_line) = last_line
+        && last_line.step == operation.step()
+        && (last_line.printed_at.elapsed() < LINE_INTERVAL || last_line.text == text)
+    {
+        return;
+    }
+    out.note(&text);
+    *last_line = Some(PrintedLine {
+        step: operation.step(),
+        printed_at: Instant::now(),
+        text,
+    });
+}
+
+/// Returns the sentence about an operation that has succeeded.
+fn result_line(operation: &v1::VolumeOperation, now: Timestamp) -> String {
     let subject = subject(operation);
     let node = &operation.node_name;
     let backup = operation.backup.clone().unwrap_or_default();
+    let backup_id = backup.short_id();
+    let backup_age = ago(Timestamp::from_millis(backup.created_at), now);
     match operation.kind() {
         Kind::Move | Kind::Unspecified => format!("{subject} moved to node {node}"),
-        Kind::Verification => format!(
-            "backup {} of {subject}, made {}, is verified in {}",
-            backup.short_id(),
-            ago(Timestamp::from_millis(backup.created_at), now),
-            show::duration(Duration::from_secs(
-                operation.verified_in_ms.div_ceil(1_000)
-            ))
-        ),
-        Kind::Restore => format!(
-            "{subject} {} restored on node {node} from backup {}, made {}",
-            if operation.volumes.len() == 1 {
+        Kind::Verification => {
+            let seconds = operation.verified_in_ms.div_ceil(1_000);
+            let duration = show::duration(Duration::from_secs(seconds));
+            format!("backup {backup_id} of {subject}, made {backup_age}, is verified in {duration}")
+        }
+        Kind::Restore => {
+            let verb = if operation.volumes.len() == 1 {
                 "is"
             } else {
                 "are"
-            },
-            backup.short_id(),
-            ago(Timestamp::from_millis(backup.created_at), now)
-        ),
+            };
+            format!(
+                "{subject} {verb} restored on node {node} from backup {backup_id}, made {backup_age}"
+            )
+        }
         Kind::Backup => {
             let frozen = match operation.frozen_ms {
                 0 => String::new(),
@@ -303,12 +374,11 @@ fn result(operation: &v1::VolumeOperation, now: Timestamp) -> String {
                     show::duration(Duration::from_millis(millis))
                 ),
             };
+            let store = &operation.store;
             let size = show::bytes(backup.size_bytes);
             let added = show::bytes(backup.added_bytes);
             format!(
-                "backup {} of {subject} is in store {}: {size}, {added} added{frozen}",
-                backup.short_id(),
-                operation.store
+                "backup {backup_id} of {subject} is in store {store}: {size}, {added} added{frozen}"
             )
         }
     }

@@ -1,14 +1,18 @@
-//! `muster volume prune`.
+//! `muster volume prune` deletes the copies that moves have left on their source nodes.
+//!
+//! It never deletes current data, or former data that may have writes which exist nowhere else. The list that the user
+//! confirms may be out of date, so each request has `only_unchanged`, and the cluster checks the copy again.
 
 use std::collections::BTreeSet;
 
 use muster_proto::v1::{self, volume::State};
 use muster_types::show;
 
-use super::{former, is_pinned, rm::remove};
+use super::{former, is_pinned, rm::send_removal};
 use crate::{
+    connect::Daemon,
     context::{BatchOutcome, Context},
-    environment::terminal,
+    environment::{CommandEnvironment, terminal},
     error::Error,
     filter::{self, Filter, Filters},
     out::Out,
@@ -49,9 +53,10 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     let filters = Filters::new(&args.filter, &["label"])?;
     let daemon = context.connect().await?;
     let mut volumes = daemon.list_volumes(Vec::new(), false).await?;
-    volumes.retain(|volume| filters.all("label", |wanted| filter::label(&volume.labels, wanted)));
+    volumes.retain(|volume| filters.all("label", |label| filter::label(&volume.labels, label)));
     let names: BTreeSet<&str> = volumes.iter().map(|volume| volume.name.as_str()).collect();
     let mut items = daemon.former_data(Vec::new(), context.out).await?;
+    // An item with a remaining time was removed already, and expires by itself.
     items.retain(|item| item.remaining_ms.is_none() && names.contains(item.volume.as_str()));
     let (prunable, kept): (Vec<_>, Vec<_>) = items.into_iter().partition(|item| item.is_prunable);
     note_what_stays(&volumes, &kept, context.out);
@@ -60,45 +65,55 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
         return Ok(());
     }
     if !args.force {
-        let lines: Vec<String> = prunable.iter().map(former::describe).collect();
-        let question = format!(
-            "This deletes for good:\n  {}\nContinue? [y/N] ",
-            lines.join("\n  ")
-        );
-        terminal::confirm(
-            &question,
-            "the former data that exists elsewhere too",
-            context.environment,
-        )?;
+        confirm(&prunable, context.environment)?;
     }
-    let mut each = BatchOutcome::default();
-    let mut done = BTreeSet::new();
-    for item in &prunable {
-        let request = v1::DeleteVolumeRequest {
-            name: item.volume.clone(),
-            node: item.node_id.clone(),
-            only_unchanged: true,
-            ..v1::DeleteVolumeRequest::default()
-        };
-        // One request takes all items of the volume on the node.
-        let kind = (&item.volume, &item.node_id);
-        let mut outcome = Ok(());
-        if !done.contains(&kind) {
-            outcome = remove(&daemon, &request, context.out).await;
-        }
-        if outcome.is_ok() {
-            done.insert(kind);
-        }
-        let outcome = outcome.and_then(|()| {
-            context
-                .out
-                .line(format_args!("{} is deleted", former::describe(item)))
-        });
-        each.note(outcome, context.out)?;
-    }
-    each.outcome()
+    delete_items(&daemon, &prunable, context.out).await
 }
 
+fn confirm(items: &[v1::FormerData], environment: &dyn CommandEnvironment) -> Result<(), Error> {
+    let lines: Vec<String> = items.iter().map(former::describe).collect();
+    let question = format!(
+        "This deletes for good:\n  {}\nContinue? [y/N] ",
+        lines.join("\n  ")
+    );
+    terminal::confirm(
+        &question,
+        "the former data that exists elsewhere too",
+        environment,
+    )
+}
+
+/// Deletes the items and prints a line for each. A failure does not stop the deletion of the remaining items.
+async fn delete_items(
+    daemon: &Daemon,
+    items: &[v1::FormerData],
+    out: &mut Out,
+) -> Result<(), Error> {
+    let mut batch = BatchOutcome::default();
+    // One request deletes all prunable items of a volume on a node.
+    let mut pruned_locations = BTreeSet::new();
+    for item in items {
+        let location = (&item.volume, &item.node_id);
+        if !pruned_locations.contains(&location) {
+            let request = v1::DeleteVolumeRequest {
+                name: item.volume.clone(),
+                node: item.node_id.clone(),
+                only_unchanged: true,
+                ..v1::DeleteVolumeRequest::default()
+            };
+            if let Err(error) = send_removal(daemon, &request, out).await {
+                batch.note(Err(error), out)?;
+                continue;
+            }
+            pruned_locations.insert(location);
+        }
+        let printed = out.line(format_args!("{} is deleted", former::describe(item)));
+        batch.note(printed, out)?;
+    }
+    batch.outcome()
+}
+
+/// Names the unused volumes and the former data that this command keeps, and says how to remove them.
 fn note_what_stays(volumes: &[v1::Volume], kept: &[v1::FormerData], out: &mut Out) {
     let unused = volumes
         .iter()

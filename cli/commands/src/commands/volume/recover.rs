@@ -1,10 +1,13 @@
-//! `muster volume recover`.
+//! `muster volume recover` makes an item of former data the current data of its volume.
+//!
+//! The data stays on the node that has it. Existing data is only replaced with `--force`. The command succeeds only if
+//! the node has put the data in place.
 
 use muster_proto::v1::{self, FormerOrigin, replace_volume_request::Source};
 
 use super::{
-    former,
-    replace::{replace, request},
+    former, is_pinned,
+    replace::{replace, replace_request},
 };
 use crate::{context::Context, error::Error};
 
@@ -37,32 +40,30 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
              `muster stack rollback`, or write them to an archive with `muster volume export --former {reference}`"
         )));
     }
-    let present = daemon.list_volumes(vec![name.clone()], false).await?.pop();
-    let has_data = present.is_some_and(|volume| {
-        let mut copies = volume.copies.iter();
-        copies.any(|copy| copy.is_current || volume.id.is_empty())
-    });
-    if has_data && !args.force {
+    let existing_volume = daemon.list_volumes(vec![name.clone()], false).await?.pop();
+    if existing_volume.as_ref().is_some_and(has_data) && !args.force {
         return Err(Error::Failed(format!(
             "nothing was changed: volume {name} has data; add --force to make that former data"
         )));
     }
     let node = Some(item.node_id.clone());
     let replacement = if former::is_copy_of_node(&item) {
-        request(name, node, Source::Copy)
+        replace_request(name, node, Source::Copy)
     } else {
+        // The node treats data that was set aside like a finished upload.
         v1::ReplaceVolumeRequest {
             upload_id: item.id.clone(),
             force: true,
-            ..request(name, node, Source::Upload)
+            ..replace_request(name, node, Source::Upload)
         }
     };
     let node_name = replace(&daemon, &replacement, context.out).await?.node_name;
-    let remaining = daemon.former_data(vec![name.clone()], context.out).await?;
-    let recovered = daemon.list_volumes(vec![name.clone()], false).await?.pop();
-    let is_in_place =
-        recovered.is_some_and(|volume| volume.copies.iter().any(|copy| copy.is_current));
-    if !is_in_place || remaining.iter().any(|other| other.id == item.id) {
+    let remaining_items = daemon.former_data(vec![name.clone()], context.out).await?;
+    let is_still_former = remaining_items
+        .iter()
+        .any(|remaining| remaining.id == item.id);
+    let recovered_volume = daemon.list_volumes(vec![name.clone()], false).await?.pop();
+    if is_still_former || !recovered_volume.as_ref().is_some_and(has_current_copy) {
         return Err(Error::Failed(format!(
             "node {node_name} has not put the data in place yet, and keeps trying; \
              `muster volume inspect --pretty {name}` shows its state"
@@ -71,4 +72,17 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     context.out.line(format_args!(
         "volume {name} is recovered on node {node_name}"
     ))
+}
+
+/// Returns whether the volume has data that a recovery would replace.
+fn has_data(volume: &v1::Volume) -> bool {
+    if is_pinned(volume) {
+        has_current_copy(volume)
+    } else {
+        !volume.copies.is_empty()
+    }
+}
+
+fn has_current_copy(volume: &v1::Volume) -> bool {
+    volume.copies.iter().any(|copy| copy.is_current)
 }

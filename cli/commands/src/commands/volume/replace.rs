@@ -1,4 +1,7 @@
-//! `muster volume adopt` and `muster volume reset`.
+//! `muster volume adopt` and `muster volume reset`, and the request that they share with `import` and `recover`.
+//!
+//! All four commands replace a volume's current data: by a node's copy, by an empty directory, or by an upload. The
+//! data that is replaced becomes former data.
 
 use muster_proto::v1::{self, replace_volume_request::Source};
 
@@ -45,12 +48,8 @@ pub struct ResetArgs {
 
 pub async fn adopt(args: AdoptArgs, context: &mut Context<'_>) -> Result<(), Error> {
     let daemon = context.connect().await?;
-    let response = replace(
-        &daemon,
-        &request(&args.name, args.node, Source::Copy),
-        context.out,
-    )
-    .await?;
+    let request = replace_request(&args.name, args.node, Source::Copy);
+    let response = replace(&daemon, &request, context.out).await?;
     context.out.line(format_args!(
         "volume {} is pinned to node {}",
         args.name, response.node_name
@@ -59,19 +58,15 @@ pub async fn adopt(args: AdoptArgs, context: &mut Context<'_>) -> Result<(), Err
 
 pub async fn reset(args: ResetArgs, context: &mut Context<'_>) -> Result<(), Error> {
     let daemon = context.connect().await?;
-    let response = replace(
-        &daemon,
-        &request(&args.name, args.node, Source::Empty),
-        context.out,
-    )
-    .await?;
+    let request = replace_request(&args.name, args.node, Source::Empty);
+    let response = replace(&daemon, &request, context.out).await?;
     context.out.line(format_args!(
         "volume {} starts empty with generation {}",
         args.name, response.generation
     ))
 }
 
-pub(super) fn request(
+pub(super) fn replace_request(
     name: &str,
     node: Option<String>,
     source: Source,
@@ -84,6 +79,7 @@ pub(super) fn request(
     }
 }
 
+/// Sends the request and prints its warnings. Repeats it while the volume's last tasks are still stopping.
 pub(super) async fn replace(
     daemon: &Daemon,
     request: &v1::ReplaceVolumeRequest,
@@ -94,7 +90,9 @@ pub(super) async fn replace(
         daemon.volumes().replace_volume(request.clone()).await
     });
     let response = replaced.await?.into_inner();
-    if request.source() != Source::Upload || !request.upload_id.is_empty() {
+    // An import sends its request twice, and the first one only checks it. The warnings are printed once.
+    let is_check_before_upload = request.source() == Source::Upload && request.upload_id.is_empty();
+    if !is_check_before_upload {
         out.warn(&response.warnings);
     }
     Ok(response)

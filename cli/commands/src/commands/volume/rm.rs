@@ -1,4 +1,7 @@
-//! `muster volume rm`.
+//! `muster volume rm` removes volumes, single copies of them, or their former data.
+//!
+//! Without `--now`, the removed data stays on its node for seven days. The command changes nothing if the leader would
+//! not keep it. With `--former`, it never removes an item that the arguments do not select.
 
 use muster_proto::v1;
 use tonic::Code;
@@ -44,16 +47,16 @@ pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
     if !args.now {
         daemon.check_keeps_removed_data().await?;
     }
-    let mut each = BatchOutcome::default();
+    let mut batch = BatchOutcome::default();
     for name in &args.volumes {
         let outcome = if args.former {
             remove_former(&daemon, &args, name, context.out).await
         } else {
             remove_volume(&daemon, &args, name, context.out).await
         };
-        each.note(outcome, context.out)?;
+        batch.note(outcome, context.out)?;
     }
-    each.outcome()
+    batch.outcome()
 }
 
 async fn remove_volume(
@@ -69,7 +72,7 @@ async fn remove_volume(
         now: args.now,
         ..v1::DeleteVolumeRequest::default()
     };
-    match remove(daemon, &request, out).await {
+    match send_removal(daemon, &request, out).await {
         Ok(()) => {
             if !args.now {
                 out.note(format_args!(
@@ -95,8 +98,8 @@ async fn remove_former(
     if items.is_empty() && !args.force {
         return Err(former::none_found(name));
     }
-    check_takes_no_other_item(daemon, &items, out).await?;
-    // The copy of a node takes the former data beside it along.
+    check_removes_only_selected_items(daemon, &items, out).await?;
+    // The removal of a node's copy also removes the volume's other former data on that node, so copies come last.
     items.sort_by_key(former::is_copy_of_node);
     for item in &items {
         if item.remaining_ms.is_some() && !args.now {
@@ -120,36 +123,36 @@ async fn remove_former(
             now: args.now,
             only_unchanged: false,
         };
-        remove(daemon, &request, out).await?;
-        let fate = if args.now {
+        send_removal(daemon, &request, out).await?;
+        let result = if args.now {
             "is deleted"
         } else {
             "stays for seven more days"
         };
-        out.line(format_args!("{} {fate}", former::describe(item)))?;
+        out.line(format_args!("{} {result}", former::describe(item)))?;
     }
     Ok(())
 }
 
-/// Fails if the copy of a node would take former data along that is not among the items.
-async fn check_takes_no_other_item(
+/// Fails if one of the items is a node's copy whose removal would also remove former data that is not among the items.
+async fn check_removes_only_selected_items(
     daemon: &Daemon,
     items: &[v1::FormerData],
     out: &mut Out,
 ) -> Result<(), Error> {
     for copy in items.iter().filter(|item| former::is_copy_of_node(item)) {
-        let all = daemon.former_data(vec![copy.volume.clone()], out).await?;
-        let unnamed = all.iter().find(|other| {
-            other.node_id == copy.node_id
-                && other.remaining_ms.is_none()
-                && items.iter().all(|item| item.id != other.id)
+        let volume_items = daemon.former_data(vec![copy.volume.clone()], out).await?;
+        let unselected = volume_items.iter().find(|candidate| {
+            candidate.node_id == copy.node_id
+                && candidate.remaining_ms.is_none()
+                && items.iter().all(|item| item.id != candidate.id)
         });
-        if let Some(other) = unnamed {
+        if let Some(unselected) = unselected {
             return Err(Error::Failed(format!(
                 "nothing was changed: {} would take {} along; remove that first, or remove all former data \
                  there with `muster volume rm --former --node {} {}`",
                 former::reference(copy),
-                former::reference(other),
+                former::reference(unselected),
                 copy.node_id,
                 copy.volume
             )));
@@ -158,7 +161,8 @@ async fn check_takes_no_other_item(
     Ok(())
 }
 
-pub(super) async fn remove(
+/// Sends the request and prints its warnings. Repeats it while the volume's last tasks are still stopping.
+pub(super) async fn send_removal(
     daemon: &Daemon,
     request: &v1::DeleteVolumeRequest,
     out: &mut Out,

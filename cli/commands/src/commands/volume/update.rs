@@ -1,4 +1,6 @@
-//! `muster volume update`.
+//! `muster volume update` changes or removes the backup settings of volumes.
+//!
+//! The flags are sent as the user wrote them, and the leader validates them. A flag that is left out changes nothing.
 
 use muster_proto::v1;
 
@@ -56,14 +58,12 @@ pub struct BackupFlags {
     pub verify_command: Option<String>,
 }
 
-pub async fn run(
-    Args {
+pub async fn run(args: Args, context: &mut Context<'_>) -> Result<(), Error> {
+    let Args {
         backup,
         backup_rm,
         names,
-    }: Args,
-    context: &mut Context<'_>,
-) -> Result<(), Error> {
+    } = args;
     let change = v1::BackupSettingsChange {
         store: backup.backup_store,
         schedule: backup.backup_schedule,
@@ -75,7 +75,9 @@ pub async fn run(
         verify_command: backup.verify_command,
         service: backup.backup_service,
     };
-    if backup_rm != (change == v1::BackupSettingsChange::default()) {
+    let has_settings = change != v1::BackupSettingsChange::default();
+    // The command needs either settings or --backup-rm, and not both.
+    if has_settings == backup_rm {
         return Err(Error::Failed(
             "the flags change nothing, or contradict each other; give settings such as \
              --backup-schedule, or --backup-rm alone"
@@ -85,7 +87,7 @@ pub async fn run(
     let daemon = context.connect().await?;
     let request = v1::UpdateVolumesRequest {
         names: names.clone(),
-        backup: (!backup_rm).then_some(change),
+        backup: has_settings.then_some(change),
     };
     let response = daemon.volumes().update_volumes(request).await?;
     context.out.warn(&response.into_inner().warnings);

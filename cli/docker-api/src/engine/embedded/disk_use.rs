@@ -34,16 +34,19 @@ pub(super) async fn show(api: &Api, call: &Call) -> Outcome {
             bytes: container.size_bytes.unwrap_or_default(),
             is_used: container.process.is_some(),
         });
-    let volumes = volumes::all(api, true).await?.into_iter().map(|volume| {
-        let mut shown = volumes::shown(&volume);
-        let bytes = volume.size_bytes.unwrap_or_default();
-        shown["UsageData"] = json!({"Size": bytes, "RefCount": i32::from(volume.used)});
-        UsageItem {
-            shown,
-            bytes,
-            is_used: volume.used,
-        }
-    });
+    let volumes = volumes::host_volumes(api, true)
+        .await?
+        .into_iter()
+        .map(|volume| {
+            let mut shown = volumes::to_json(&volume);
+            let bytes = volume.size_bytes.unwrap_or_default();
+            shown["UsageData"] = json!({"Size": bytes, "RefCount": i32::from(volume.used)});
+            UsageItem {
+                shown,
+                bytes,
+                is_used: volume.used,
+            }
+        });
     let kinds: [(&str, &str, Vec<UsageItem>); 4] = [
         ("Images", "ImageUsage", images.collect()),
         ("Containers", "ContainerUsage", containers.collect()),

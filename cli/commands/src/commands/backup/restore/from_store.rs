@@ -1,4 +1,7 @@
-//! `muster restore --store`. The daemon reads the store itself.
+//! `muster restore --store` restores the cluster's state from a backup store.
+//!
+//! This module collects the store's credentials and password, and sends them to the daemon in one request. The daemon
+//! reads the backup from the store itself.
 
 use std::path::PathBuf;
 
@@ -12,7 +15,7 @@ use crate::{
     commands::backup::store::{read_password, read_small_file},
     connect::Daemon,
     context::Context,
-    environment::terminal::Echo,
+    environment::{CommandEnvironment, terminal::Echo},
     error::Error,
 };
 
@@ -32,6 +35,7 @@ pub struct FromStoreFlags {
     pub from: Option<String>,
 }
 
+/// Restores the cluster. `settings` has the fields of the request that do not depend on the source of the backup.
 pub(super) async fn restore(
     flags: &FromStoreFlags,
     settings: v1::RestoreRequest,
@@ -40,14 +44,9 @@ pub(super) async fn restore(
 ) -> Result<v1::RestoreResponse, Error> {
     let environment = context.environment;
     let url = flags.store.clone().unwrap_or_default();
-    let variable = |name: &str| Some(format!("{name}={}\n", environment.variable(name)?));
     let credentials = match &flags.credentials_file {
         Some(path) => read_small_file(path, environment)?,
-        None => S3Credentials::VARIABLES
-            .into_iter()
-            .filter_map(variable)
-            .collect::<String>()
-            .into_bytes(),
+        None => credentials_from_variables(environment),
     };
     if let StoreLocation::S3 { .. } = StoreLocation::parse(&url).map_err(Error::Usage)? {
         S3Credentials::parse(&credentials)
@@ -55,26 +54,18 @@ pub(super) async fn restore(
     }
     let password = match &flags.password_file {
         Some(path) => read_password(path, environment)?,
-        None => {
-            let typed = environment
-                .prompt("password of the store: ", Echo::Hidden)
-                .ok()
-                .flatten();
-            typed
-                .ok_or_else(|| {
-                    Error::Failed(
-                        "the store needs its password; give it with --password-file".to_owned(),
-                    )
-                })?
-                .trim()
-                .to_owned()
-        }
+        None => prompt_for_password(environment)?,
     };
     let secrets = Some(v1::StoreSecrets {
         credentials,
         password,
         key: Vec::new(),
     });
+    // An empty id selects the latest backup.
+    let backup_id = match flags.from.as_deref() {
+        None | Some("latest") => String::new(),
+        Some(id) => id.to_owned(),
+    };
     let request = v1::RestoreRequest {
         repository: Some(v1::BackupRepository {
             url,
@@ -82,11 +73,7 @@ pub(super) async fn restore(
             secrets,
             ..Default::default()
         }),
-        backup_id: flags
-            .from
-            .clone()
-            .filter(|from| from != "latest")
-            .unwrap_or_default(),
+        backup_id,
         ..settings
     };
     let response = daemon
@@ -102,4 +89,24 @@ pub(super) async fn restore(
         ));
     }
     Ok(response)
+}
+
+/// Returns the variables for S3 that are set, in the format of a credentials file.
+fn credentials_from_variables(environment: &dyn CommandEnvironment) -> Vec<u8> {
+    let mut content = Vec::new();
+    for name in S3Credentials::VARIABLES {
+        if let Some(value) = environment.variable(name) {
+            content.extend_from_slice(format!("{name}={value}\n").as_bytes());
+        }
+    }
+    content
+}
+
+fn prompt_for_password(environment: &dyn CommandEnvironment) -> Result<String, Error> {
+    match environment.prompt("password of the store: ", Echo::Hidden) {
+        Ok(Some(password)) => Ok(password.trim().to_owned()),
+        Ok(None) | Err(_) => Err(Error::Failed(
+            "the store needs its password; give it with --password-file".to_owned(),
+        )),
+    }
 }

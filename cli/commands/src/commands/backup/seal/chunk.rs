@@ -1,5 +1,8 @@
-//! The chunks after the header. Each consists of a byte that indicates whether more chunks follow, the
-//! length, and the encrypted bytes with their tag.
+//! Writes and reads the chunks that follow the header of a sealed file.
+//!
+//! Each chunk consists of one byte that says whether more chunks follow, a big-endian length of four bytes, and the
+//! encrypted content with its authentication tag. Every chunk but the last has [`CHUNK_BYTES`] of content. A file
+//! always has a last chunk, and nothing may follow it.
 
 use std::io::{self, Read, Write};
 
@@ -14,9 +17,10 @@ use super::{
     key::Secret,
 };
 
-/// Length of every chunk except the last.
+/// Length of the content of every chunk except the last.
 pub(super) const CHUNK_BYTES: usize = 64 << 10;
-const HEAD_LEN: usize = 5;
+/// Length of the position byte and the length field before the encrypted content.
+const CHUNK_PREFIX_LEN: usize = 5;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ChunkPosition {
@@ -31,53 +35,62 @@ impl ChunkPosition {
             ChunkPosition::Last => 1,
         }
     }
+
+    fn from_byte(byte: u8) -> Option<Self> {
+        [Self::MoreFollow, Self::Last]
+            .into_iter()
+            .find(|position| position.byte() == byte)
+    }
 }
 
 /// Returns a nonce that is unique within the file. The key is unique to the file, so a counter is
 /// enough.
-fn nonce(number: u64, place: ChunkPosition) -> Nonce {
+fn nonce(number: u64, position: ChunkPosition) -> Nonce {
     let mut bytes = [0; NONCE_LEN];
     bytes[..8].copy_from_slice(&number.to_be_bytes());
-    bytes[NONCE_LEN - 1] = place.byte();
+    bytes[NONCE_LEN - 1] = position.byte();
     Nonce::assume_unique_for_key(bytes)
 }
 
 /// Encrypts the content piece by piece and writes the sealed file.
 pub(in crate::commands::backup) struct Sealer<W> {
-    to: W,
+    writer: W,
     key: aead::LessSafeKey,
-    bound: [u8; 32],
-    number: u64,
-    held: Vec<u8>,
+    /// The associated data of each chunk, which binds the chunk to this file's header.
+    header_digest: [u8; 32],
+    /// The number of the next chunk, counted from zero.
+    chunk_number: u64,
+    /// Content that is not sealed yet. It is at most one chunk.
+    buffer: Vec<u8>,
 }
 
 impl<W: Write> Sealer<W> {
-    pub(in crate::commands::backup) fn new(secret: &Secret, mut to: W) -> io::Result<Self> {
+    pub(in crate::commands::backup) fn new(secret: &Secret, mut writer: W) -> io::Result<Self> {
         let mut salt = [0; 16];
         SystemRandom::new()
             .fill(&mut salt)
             .map_err(|_| io::Error::other("the system gives no random bytes"))?;
         let header = Header::new(secret.kind(), salt);
-        let keys = secret.keys(&header);
-        header.write(&keys.prover, &mut to)?;
+        let keys = secret.derive_keys(&header);
+        header.write(&keys.proof_key, &mut writer)?;
         Ok(Self {
-            to,
-            key: keys.sealing,
-            bound: header.digest(),
-            number: 0,
-            held: Vec::new(),
+            writer,
+            key: keys.encryption_key,
+            header_digest: header.digest(),
+            chunk_number: 0,
+            buffer: Vec::new(),
         })
     }
 
     pub(in crate::commands::backup) fn write(&mut self, mut bytes: &[u8]) -> io::Result<()> {
         while !bytes.is_empty() {
             // Keep a full chunk back until more content arrives, because it may be the last.
-            if self.held.len() == CHUNK_BYTES {
+            if self.buffer.len() == CHUNK_BYTES {
                 self.seal(ChunkPosition::MoreFollow)?;
             }
-            let taken = bytes.len().min(CHUNK_BYTES - self.held.len());
-            self.held.extend_from_slice(&bytes[..taken]);
-            bytes = &bytes[taken..];
+            let count = bytes.len().min(CHUNK_BYTES - self.buffer.len());
+            self.buffer.extend_from_slice(&bytes[..count]);
+            bytes = &bytes[count..];
         }
         Ok(())
     }
@@ -85,22 +98,23 @@ impl<W: Write> Sealer<W> {
     /// Writes the last chunk. A file without it counts as truncated.
     pub(in crate::commands::backup) fn finish(mut self) -> io::Result<W> {
         self.seal(ChunkPosition::Last)?;
-        Ok(self.to)
+        Ok(self.writer)
     }
 
-    fn seal(&mut self, place: ChunkPosition) -> io::Result<()> {
-        let mut chunk = std::mem::take(&mut self.held);
-        let nonce = nonce(self.number, place);
+    /// Encrypts the buffer as one chunk, and writes it.
+    fn seal(&mut self, position: ChunkPosition) -> io::Result<()> {
+        let mut chunk = std::mem::take(&mut self.buffer);
+        let nonce = nonce(self.chunk_number, position);
         self.key
-            .seal_in_place_append_tag(nonce, Aad::from(self.bound), &mut chunk)
+            .seal_in_place_append_tag(nonce, Aad::from(self.header_digest), &mut chunk)
             .map_err(|_| io::Error::other("a chunk cannot be sealed"))?;
         let length = u32::try_from(chunk.len()).map_err(io::Error::other)?;
-        self.to.write_all(&[place.byte()])?;
-        self.to.write_all(&length.to_be_bytes())?;
-        self.to.write_all(&chunk)?;
-        self.number += 1;
+        self.writer.write_all(&[position.byte()])?;
+        self.writer.write_all(&length.to_be_bytes())?;
+        self.writer.write_all(&chunk)?;
+        self.chunk_number += 1;
         chunk.clear();
-        self.held = chunk;
+        self.buffer = chunk;
         Ok(())
     }
 }
@@ -108,81 +122,81 @@ impl<W: Write> Sealer<W> {
 /// Decrypts a sealed file piece by piece. The file is known to be complete only after the last
 /// piece.
 pub(in crate::commands::backup) struct Opener<R> {
-    from: R,
+    reader: R,
     key: aead::LessSafeKey,
-    bound: [u8; 32],
-    number: u64,
+    /// The associated data of each chunk, which binds the chunk to this file's header.
+    header_digest: [u8; 32],
+    /// The number of the next chunk, counted from zero.
+    chunk_number: u64,
     /// Offset in the file, in bytes.
-    at: u64,
-    is_over: bool,
+    offset: u64,
+    is_finished: bool,
 }
 
 impl<R: Read> Opener<R> {
-    /// Expects `from` to be positioned after the header.
+    /// Expects `reader` to be positioned after the header.
     pub(in crate::commands::backup) fn new(
         secret: &Secret,
         header: &Header,
-        from: R,
+        reader: R,
     ) -> Result<Self, OpenError> {
-        let keys = secret.keys_of(header)?;
+        let keys = secret.verified_keys(header)?;
         Ok(Self {
-            from,
-            key: keys.sealing,
-            bound: header.digest(),
-            number: 0,
-            at: HEADER_LEN as u64,
-            is_over: false,
+            reader,
+            key: keys.encryption_key,
+            header_digest: header.digest(),
+            chunk_number: 0,
+            offset: HEADER_LEN as u64,
+            is_finished: false,
         })
     }
 
     /// Returns the next piece, or `None` after the last one.
     pub(in crate::commands::backup) fn next(&mut self) -> Result<Option<Vec<u8>>, OpenError> {
-        if self.is_over {
+        if self.is_finished {
             return Ok(None);
         }
-        let begin = self.at;
-        let damaged = || OpenError::Damaged(begin);
-        let mut head = [0; HEAD_LEN];
-        self.fill(&mut head)?;
-        let [place, length @ ..] = head;
-        let place = [ChunkPosition::MoreFollow, ChunkPosition::Last]
-            .into_iter()
-            .find(|known| known.byte() == place)
-            .ok_or_else(damaged)?;
+        let chunk_offset = self.offset;
+        let damaged = || OpenError::Damaged(chunk_offset);
+        let mut prefix = [0; CHUNK_PREFIX_LEN];
+        self.read_exact(&mut prefix)?;
+        let [position, length @ ..] = prefix;
+        let position = ChunkPosition::from_byte(position).ok_or_else(damaged)?;
         let length = u32::from_be_bytes(length) as usize;
-        let longest = CHUNK_BYTES + CHACHA20_POLY1305.tag_len();
-        let is_possible = match place {
-            ChunkPosition::MoreFollow => length == longest,
-            ChunkPosition::Last => (CHACHA20_POLY1305.tag_len()..=longest).contains(&length),
+        let length_max = CHUNK_BYTES + CHACHA20_POLY1305.tag_len();
+        let is_valid_length = match position {
+            ChunkPosition::MoreFollow => length == length_max,
+            ChunkPosition::Last => (CHACHA20_POLY1305.tag_len()..=length_max).contains(&length),
         };
-        if !is_possible {
+        if !is_valid_length {
             return Err(damaged());
         }
         let mut chunk = vec![0; length];
-        self.fill(&mut chunk)?;
-        let nonce = nonce(self.number, place);
-        let opened = self
+        self.read_exact(&mut chunk)?;
+        let nonce = nonce(self.chunk_number, position);
+        let content_length = self
             .key
-            .open_in_place(nonce, Aad::from(self.bound), &mut chunk)
+            .open_in_place(nonce, Aad::from(self.header_digest), &mut chunk)
             .map_err(|_| damaged())?
             .len();
-        chunk.truncate(opened);
-        self.number += 1;
-        if place == ChunkPosition::Last {
-            self.is_over = true;
-            self.nothing_follows()?;
+        chunk.truncate(content_length);
+        self.chunk_number += 1;
+        if position == ChunkPosition::Last {
+            self.is_finished = true;
+            self.check_end_of_file()?;
         }
         Ok(Some(chunk))
     }
 
-    fn fill(&mut self, buffer: &mut [u8]) -> Result<(), OpenError> {
+    /// Fills the buffer, and counts the bytes in `offset`, so an error can say where the file ends.
+    fn read_exact(&mut self, buffer: &mut [u8]) -> Result<(), OpenError> {
         let mut filled = 0;
         while filled < buffer.len() {
-            match self.from.read(&mut buffer[filled..]) {
-                Ok(0) => return Err(OpenError::Truncated(self.at)),
-                Ok(read) => {
-                    filled += read;
-                    self.at += read as u64;
+            match self.reader.read(&mut buffer[filled..]) {
+                Ok(0) => return Err(OpenError::Truncated(self.offset)),
+                Ok(count) => {
+                    filled += count;
+                    self.offset += count as u64;
                 }
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) => return Err(error.into()),
@@ -191,10 +205,10 @@ impl<R: Read> Opener<R> {
         Ok(())
     }
 
-    fn nothing_follows(&mut self) -> Result<(), OpenError> {
-        match self.fill(&mut [0]) {
+    fn check_end_of_file(&mut self) -> Result<(), OpenError> {
+        match self.read_exact(&mut [0]) {
             Err(OpenError::Truncated(_)) => Ok(()),
-            Ok(()) => Err(OpenError::Damaged(self.at - 1)),
+            Ok(()) => Err(OpenError::Damaged(self.offset - 1)),
             Err(error) => Err(error),
         }
     }

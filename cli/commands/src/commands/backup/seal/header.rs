@@ -1,8 +1,10 @@
-//! The header of a sealed file: magic bytes, format, key derivation, and a proof that shows whether
-//! a secret is the right one.
+//! Writes and reads the header of a sealed file.
 //!
-//! The checksum covers the header without any secret, and the proof covers it with the secret. This
-//! distinguishes damage from a wrong secret.
+//! The header has three parts. The *parameters* are the magic bytes, the format, and the inputs of the key derivation.
+//! The *proof* is an HMAC of the parameters, with a key that is derived from the secret. The *checksum* covers the
+//! parameters and the proof, and needs no secret.
+//!
+//! A wrong checksum therefore means that the file is damaged, and a wrong proof means that the secret is wrong.
 
 use std::io::{self, Read, Write};
 
@@ -15,9 +17,9 @@ pub(super) const FORMAT: u16 = 1;
 const SALT_LEN: usize = 16;
 const PROOF_LEN: usize = 32;
 const CHECKSUM_LEN: usize = 8;
-/// Length of the part that is readable without a secret: magic, format, kind, rounds, salt.
-const OPEN_LEN: usize = MAGIC.len() + 2 + 1 + 4 + SALT_LEN;
-pub(super) const HEADER_LEN: usize = OPEN_LEN + PROOF_LEN + CHECKSUM_LEN;
+/// Length of the parameters: the magic bytes, the format, the kind of secret, the number of rounds, and the salt.
+const PARAMETERS_LEN: usize = MAGIC.len() + 2 + 1 + 4 + SALT_LEN;
+pub(super) const HEADER_LEN: usize = PARAMETERS_LEN + PROOF_LEN + CHECKSUM_LEN;
 /// Number of rounds that OWASP recommends for PBKDF2-HMAC-SHA256 (2023). They take about a quarter
 /// of a second. Tests use fewer, because nobody attacks their files.
 const ROUNDS: u32 = if cfg!(test) { 1_000 } else { 600_000 };
@@ -40,7 +42,7 @@ impl SecretKind {
         }
     }
 
-    fn of(byte: u8) -> Option<Self> {
+    fn from_byte(byte: u8) -> Option<Self> {
         [SecretKind::Passphrase, SecretKind::KeyFile]
             .into_iter()
             .find(|kind| kind.byte() == byte)
@@ -71,8 +73,8 @@ impl Header {
         }
     }
 
-    fn open_part(&self) -> [u8; OPEN_LEN] {
-        let mut bytes = [0; OPEN_LEN];
+    fn parameters(&self) -> [u8; PARAMETERS_LEN] {
+        let mut bytes = [0; PARAMETERS_LEN];
         let parts: [&[u8]; 5] = [
             MAGIC,
             &FORMAT.to_be_bytes(),
@@ -86,49 +88,48 @@ impl Header {
 
     /// Returns the digest that every chunk is bound to.
     pub(super) fn digest(&self) -> [u8; 32] {
-        let mut bound = [0; 32];
-        bound.copy_from_slice(digest::digest(&digest::SHA256, &self.open_part()).as_ref());
-        bound
+        let mut bytes = [0; 32];
+        bytes.copy_from_slice(digest::digest(&digest::SHA256, &self.parameters()).as_ref());
+        bytes
     }
 
-    pub(super) fn write(&self, prover: &hmac::Key, to: &mut impl Write) -> io::Result<()> {
-        let mut bytes = self.open_part().to_vec();
-        bytes.extend_from_slice(hmac::sign(prover, &self.open_part()).as_ref());
+    pub(super) fn write(&self, proof_key: &hmac::Key, writer: &mut impl Write) -> io::Result<()> {
+        let mut bytes = self.parameters().to_vec();
+        bytes.extend_from_slice(hmac::sign(proof_key, &self.parameters()).as_ref());
         let checksum = checksum(&bytes);
         bytes.extend_from_slice(&checksum);
-        to.write_all(&bytes)
+        writer.write_all(&bytes)
     }
 
     /// Reads the header from the start of a file.
-    pub(in crate::commands::backup) fn read(from: &mut impl Read) -> Result<Self, OpenError> {
+    pub(in crate::commands::backup) fn read(reader: &mut impl Read) -> Result<Self, OpenError> {
         let mut bytes = Vec::with_capacity(HEADER_LEN);
-        from.take(HEADER_LEN as u64).read_to_end(&mut bytes)?;
+        reader.take(HEADER_LEN as u64).read_to_end(&mut bytes)?;
         let Some(rest) = bytes.strip_prefix(MAGIC) else {
             // A file that contains only the beginning of the magic bytes is a truncated backup.
-            let is_begun = !bytes.is_empty() && MAGIC.starts_with(&bytes);
-            return Err(if is_begun {
+            let is_truncated = !bytes.is_empty() && MAGIC.starts_with(&bytes);
+            return Err(if is_truncated {
                 OpenError::Truncated(bytes.len() as u64)
             } else {
                 OpenError::NoBackup
             });
         };
-        if let Some(found) = rest.first_chunk().map(|bytes| u16::from_be_bytes(*bytes))
-            && found != FORMAT
+        if let Some(format) = rest.first_chunk().map(|bytes| u16::from_be_bytes(*bytes))
+            && format != FORMAT
         {
-            return Err(OpenError::Format { found });
+            return Err(OpenError::Format { format });
         }
         if bytes.len() < HEADER_LEN {
             return Err(OpenError::Truncated(bytes.len() as u64));
         }
         let damaged = || OpenError::Damaged(0);
-        let (said, found) = bytes
+        let (covered_bytes, stored_checksum) = bytes
             .split_last_chunk::<CHECKSUM_LEN>()
-            .map(|(said, sum)| (said, *sum))
             .ok_or_else(damaged)?;
-        if checksum(said) != found {
+        if checksum(covered_bytes) != *stored_checksum {
             return Err(damaged());
         }
-        let (_, rest) = rest.split_first_chunk::<2>().ok_or_else(damaged)?;
+        let (_format, rest) = rest.split_first_chunk::<2>().ok_or_else(damaged)?;
         let (&kind, rest) = rest.split_first().ok_or_else(damaged)?;
         let (rounds, rest) = rest.split_first_chunk::<4>().ok_or_else(damaged)?;
         let (salt, rest) = rest.split_first_chunk::<SALT_LEN>().ok_or_else(damaged)?;
@@ -138,17 +139,17 @@ impl Header {
             return Err(damaged());
         }
         Ok(Self {
-            kind: SecretKind::of(kind).ok_or_else(damaged)?,
+            kind: SecretKind::from_byte(kind).ok_or_else(damaged)?,
             rounds,
             salt: *salt,
             proof: Some(*proof),
         })
     }
 
-    /// Returns true if the secret of this key is the one that the file was sealed with.
-    pub(super) fn is_proven(&self, prover: &hmac::Key) -> bool {
+    /// Returns true if this key was derived from the secret that the file was sealed with.
+    pub(super) fn has_valid_proof(&self, proof_key: &hmac::Key) -> bool {
         self.proof
-            .is_some_and(|proof| hmac::verify(prover, &self.open_part(), &proof).is_ok())
+            .is_some_and(|proof| hmac::verify(proof_key, &self.parameters(), &proof).is_ok())
     }
 }
 
@@ -165,7 +166,7 @@ mod tests {
     #[test]
     fn fuzz_sealed_headers() {
         let mut sample = Header::new(SecretKind::Passphrase, [7; SALT_LEN])
-            .open_part()
+            .parameters()
             .to_vec();
         sample.extend([9; PROOF_LEN]);
         muster_fuzz::bytes(&[sample], |input| {
@@ -173,7 +174,7 @@ mod tests {
             let Ok(header) = Header::read(&mut file.as_slice()) else {
                 return false;
             };
-            assert!(header.rounds <= ROUNDS_MAX && file.starts_with(&header.open_part()));
+            assert!(header.rounds <= ROUNDS_MAX && file.starts_with(&header.parameters()));
             true
         });
     }

@@ -1,4 +1,8 @@
-//! `muster image prune --cluster`: the clean-up of all nodes, with a row for each.
+//! `muster image prune --cluster` makes every node remove its old containers and images, and then removes the cluster's
+//! unused images.
+//!
+//! The command prints a row for each node. A node that fails does not stop the others, but the command then exits with
+//! an error.
 
 use muster_proto::v1::{self, node_cleanup::Outcome, remove_cluster_images_request::Unused};
 use muster_types::show::{self, counted};
@@ -24,10 +28,10 @@ pub(super) async fn run(args: &Args, context: &mut Context<'_>) -> Result<(), Er
         } else {
             "the pulled images and the earlier pushes of a name that no present or previous spec needs"
         };
-        let removed = format!(
+        let description = format!(
             "on all nodes the containers of replaced tasks, with their logs and anonymous volumes, and {images}"
         );
-        confirm(&removed, context.environment)?;
+        confirm(&description, context.environment)?;
     }
     let request = v1::CleanUpRequest { all: args.all };
     let mut responses = daemon.containers().clean_up(request).await?.into_inner();
@@ -35,11 +39,11 @@ pub(super) async fn run(args: &Args, context: &mut Context<'_>) -> Result<(), Er
     while let Some(node) = responses.message().await? {
         nodes.push(node);
     }
-    nodes.sort_by(|one, other| one.node_name.cmp(&other.node_name));
+    nodes.sort_by(|left, right| left.node_name.cmp(&right.node_name));
     let mut rows = vec![TITLES.map(str::to_owned).to_vec()];
     rows.extend(nodes.iter().map(row));
     context.out.bytes(table::lay_out(&rows).as_bytes())?;
-    prune_pushed(args, &daemon, context).await?;
+    prune_cluster_images(args, &daemon, context).await?;
     match nodes.iter().filter_map(problem).count() {
         0 => Ok(()),
         count => Err(Error::Failed(format!(
@@ -49,41 +53,41 @@ pub(super) async fn run(args: &Args, context: &mut Context<'_>) -> Result<(), Er
     }
 }
 
-/// Removes unused images from those that the cluster keeps itself.
-async fn prune_pushed(
+/// Removes the unused images among those that were pushed to the cluster.
+async fn prune_cluster_images(
     args: &Args,
     daemon: &Daemon,
     context: &mut Context<'_>,
 ) -> Result<(), Error> {
+    let unused = if args.all {
+        Unused::All
+    } else {
+        Unused::Unnamed
+    };
     let request = v1::RemoveClusterImagesRequest {
         names: Vec::new(),
-        unused: if args.all {
-            Unused::All
-        } else {
-            Unused::Unnamed
-        }
-        .into(),
+        unused: unused.into(),
     };
     let removed = match daemon.cluster_images().remove_cluster_images(request).await {
         Err(status) if status.code() == Code::FailedPrecondition => {
-            let why = status.message();
+            let reason = status.message();
             context
                 .out
-                .warn(&[format!("pushed images are kept: {why}")]);
+                .warn(&[format!("pushed images are kept: {reason}")]);
             return Ok(());
         }
-        removed => removed?.into_inner(),
+        response => response?.into_inner(),
     };
     if !removed.names.is_empty() {
         let count = counted(removed.names.len(), "pushed image");
-        let freed = rm::freed(&removed);
+        let freed = rm::describe_freed_space(&removed);
         context.out.note(format_args!("{count} removed, {freed}"));
     }
     Ok(())
 }
 
 fn row(node: &v1::NodeCleanup) -> Vec<String> {
-    let counts = match &node.removed {
+    let [containers, images, size] = match &node.removed {
         Some(removed) => [
             removed.containers.to_string(),
             removed.images.len().to_string(),
@@ -92,23 +96,31 @@ fn row(node: &v1::NodeCleanup) -> Vec<String> {
         None => ["-"; 3].map(str::to_owned),
     };
     let result = problem(node).unwrap_or_else(|| "done".to_owned());
-    let cells = [one_line(&node.node_name)].into_iter().chain(counts);
-    cells.chain([one_line(&result)]).collect()
+    vec![
+        one_line(&node.node_name),
+        containers,
+        images,
+        size,
+        one_line(&result),
+    ]
 }
 
+/// Returns why the clean-up of a node is incomplete, or `None` if it is complete.
 fn problem(node: &v1::NodeCleanup) -> Option<String> {
     let problem = match node.outcome() {
-        Outcome::Done => {
-            return match node.removed.as_ref()?.errors.as_slice() {
-                [] => None,
-                [only] => Some(only.clone()),
-                [first, rest @ ..] => Some(format!("{first} (and {} more)", rest.len())),
-            };
-        }
+        Outcome::Done => return summarize_errors(&node.removed.as_ref()?.errors),
         Outcome::Unreachable => "unreachable; it cleans up by itself once it is back",
         Outcome::TooOld => "its muster is too old for this; upgrade it",
         Outcome::TimedOut => "timed out; check its engine",
         Outcome::Failed | Outcome::Unspecified => &node.error,
     };
     Some(problem.to_owned())
+}
+
+fn summarize_errors(errors: &[String]) -> Option<String> {
+    match errors {
+        [] => None,
+        [error] => Some(error.clone()),
+        [first, rest @ ..] => Some(format!("{first} (and {} more)", rest.len())),
+    }
 }
