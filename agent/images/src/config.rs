@@ -1,4 +1,7 @@
-//! The configuration of an image, as its builder wrote it.
+//! Parses the configuration file of an image, which holds the settings for its containers and lists its layers.
+//!
+//! Builders write missing values in several ways, so `null`, an absent field and an empty value all mean the same. A
+//! parsed file has at least one layer, and the digests of its layers are valid SHA-256 digests.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -7,7 +10,7 @@ use serde::{Deserialize, Deserializer};
 
 use crate::{digest, error::ContentError};
 
-/// Docker's limit.
+/// Maximum number of layers in an image. Docker has the same limit.
 const LAYERS_MAX: usize = 127;
 
 /// Settings of an image for its containers. Missing settings are empty.
@@ -15,13 +18,13 @@ const LAYERS_MAX: usize = 127;
 pub struct Config {
     /// User name or id, and optionally a group after a colon.
     pub user: String,
-    /// `NAME=value`
+    /// Environment variables, each as `NAME=value`.
     pub env: Vec<String>,
     pub entrypoint: Vec<String>,
     pub cmd: Vec<String>,
     pub workdir: String,
     pub stop_signal: Option<String>,
-    /// `80/tcp`
+    /// Ports such as `80/tcp`.
     pub exposed_ports: Vec<String>,
     /// Directories of the container that get a volume of their own.
     pub volumes: Vec<String>,
@@ -59,28 +62,28 @@ pub struct Healthcheck {
 pub(crate) struct ConfigFile {
     pub(crate) config: Config,
     pub(crate) created_ms: Option<u64>,
-    /// Digests of the layers without compression, lowest first.
+    /// Digests of the uncompressed layers, base layer first.
     pub(crate) diff_ids: Vec<String>,
 }
 
 impl ConfigFile {
     pub(crate) fn parse(bytes: &[u8]) -> Result<Self, ContentError> {
-        let file: File = serde_json::from_slice(bytes).map_err(|error| {
+        let file: RawConfigFile = serde_json::from_slice(bytes).map_err(|error| {
             ContentError::Damaged(format!("its configuration cannot be read: {error}"))
         })?;
         let diff_ids = file.rootfs.diff_ids;
         if diff_ids.is_empty() {
-            let wrong = "it has no layers, so it is not the image of a container";
-            return Err(ContentError::Damaged(wrong.to_owned()));
+            let reason = "it has no layers, so it is not the image of a container";
+            return Err(ContentError::Damaged(reason.to_owned()));
         }
         if diff_ids.len() > LAYERS_MAX {
             let count = diff_ids.len();
-            let wrong = format!("it has {count} layers, and {LAYERS_MAX} are possible");
-            return Err(ContentError::Damaged(wrong));
+            let reason = format!("it has {count} layers, and {LAYERS_MAX} are possible");
+            return Err(ContentError::Damaged(reason));
         }
         if let Some(id) = diff_ids.iter().find(|id| digest::digits(id).is_none()) {
-            let wrong = format!("the digest {id:?} of a layer is not a SHA-256 digest");
-            return Err(ContentError::Damaged(wrong));
+            let reason = format!("the digest {id:?} of a layer is not a SHA-256 digest");
+            return Err(ContentError::Damaged(reason));
         }
         let created = file
             .created
@@ -95,14 +98,14 @@ impl ConfigFile {
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct File {
+struct RawConfigFile {
     #[serde(deserialize_with = "or_default")]
     architecture: String,
     #[serde(deserialize_with = "or_default")]
     os: String,
     created: Option<String>,
     #[serde(deserialize_with = "or_default")]
-    config: Settings,
+    config: RawSettings,
     #[serde(deserialize_with = "or_default")]
     rootfs: RootFs,
 }
@@ -119,7 +122,7 @@ type Set = BTreeMap<String, serde::de::IgnoredAny>;
 
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
-struct Settings {
+struct RawSettings {
     #[serde(deserialize_with = "or_default")]
     user: String,
     #[serde(deserialize_with = "or_default")]
@@ -140,7 +143,7 @@ struct Settings {
     healthcheck: Option<RawHealthcheck>,
 }
 
-impl Settings {
+impl RawSettings {
     fn into_config(self, architecture: String, os: String) -> Config {
         Config {
             user: self.user,
@@ -159,7 +162,7 @@ impl Settings {
     }
 }
 
-/// Times are in nanoseconds.
+/// A health check as the file has it. Durations are in nanoseconds, and values that are not positive count as missing.
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 struct RawHealthcheck {
@@ -174,20 +177,21 @@ struct RawHealthcheck {
 
 impl RawHealthcheck {
     fn into_healthcheck(self) -> Healthcheck {
-        let time = |nanoseconds: Option<i64>| {
-            let nanoseconds = u64::try_from(nanoseconds?).ok()?;
-            (nanoseconds > 0).then(|| Duration::from_nanos(nanoseconds))
-        };
         let retries = self.retries.and_then(|count| u32::try_from(count).ok());
         Healthcheck {
             test: self.test,
-            interval: time(self.interval),
-            timeout: time(self.timeout),
-            start_period: time(self.start_period),
-            start_interval: time(self.start_interval),
+            interval: self.interval.and_then(positive_duration),
+            timeout: self.timeout.and_then(positive_duration),
+            start_period: self.start_period.and_then(positive_duration),
+            start_interval: self.start_interval.and_then(positive_duration),
             retries: retries.filter(|count| *count > 0),
         }
     }
+}
+
+fn positive_duration(nanoseconds: i64) -> Option<Duration> {
+    let nanoseconds = u64::try_from(nanoseconds).ok()?;
+    (nanoseconds > 0).then(|| Duration::from_nanos(nanoseconds))
 }
 
 /// Reads `null`, which Go writes for empty values, as the default.

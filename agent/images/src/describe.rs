@@ -1,4 +1,6 @@
-//! Responses of a registry about an image that is not pulled.
+//! Describes an image from its registry: its digest, its media type and its platforms.
+//!
+//! This reads only the manifest or index, and the configuration of an image without an index. It stores no image.
 
 use serde::Deserialize;
 
@@ -7,7 +9,7 @@ use crate::{
     error::{ContentError, PullError},
     manifest::{Document, Platform},
     name::{Name, Version},
-    registry::{Credentials, OCI_INDEX, OCI_MANIFEST, Repository, Sources, compare},
+    registry::{Credentials, OCI_INDEX, OCI_MANIFEST, Repository, Sources, verify_digest},
     store::Store,
 };
 
@@ -21,7 +23,8 @@ pub struct Description {
     pub platforms: Vec<Platform>,
 }
 
-/// Only documents of the OCI may leave it out.
+/// The media type that a manifest or index states. Docker's formats require it, so a document without it is in an OCI
+/// format.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct DocumentKind {
@@ -36,12 +39,12 @@ impl Store {
     pub async fn describe(
         &self,
         reference: &str,
-        access: Option<&Credentials>,
+        credentials: Option<&Credentials>,
     ) -> Result<Description, PullError> {
         let name = Name::parse(reference).map_err(|error| PullError::Name(error.to_string()))?;
-        let sources = Sources::of(self, &name, access);
+        let sources = Sources::of(self, &name, credentials);
         sources
-            .first(|repository| Description::read(repository, &name.version))
+            .first_success(|repository| Description::read(repository, &name.version))
             .await
     }
 }
@@ -50,36 +53,36 @@ impl Description {
     async fn read(repository: Repository, version: &Version) -> Result<Self, PullError> {
         let bytes = repository.manifest(version).await?;
         let digest = digest::of(&bytes);
-        if let Version::Digest(promised) = version {
-            compare(promised, &digest, "manifest")?;
+        if let Version::Digest(expected) = version {
+            verify_digest(expected, &digest, "manifest")?;
         }
-        let (usual, platforms) = match Document::parse(&bytes)? {
+        let (default_media_type, platforms) = match Document::parse(&bytes)? {
             Document::Index(index) => {
-                let members = index.manifests.into_iter();
-                // A member without a platform may be for any.
-                (
-                    OCI_INDEX,
-                    members
-                        .map(|member| member.platform.unwrap_or_default())
-                        .collect(),
-                )
+                // An entry without a platform may be for any.
+                let platforms = index
+                    .manifests
+                    .into_iter()
+                    .map(|entry| entry.platform.unwrap_or_default());
+                (OCI_INDEX, platforms.collect())
             }
             Document::Image(manifest) => {
-                let config = repository.document(&manifest.config.digest).await?;
-                (OCI_MANIFEST, vec![read(&config)?])
+                let config = repository.config(&manifest.config.digest).await?;
+                (OCI_MANIFEST, vec![parse_json(&config)?])
             }
         };
-        let kind: DocumentKind = read(&bytes)?;
+        let kind: DocumentKind = parse_json(&bytes)?;
         Ok(Description {
             digest,
-            media_type: kind.media_type.unwrap_or_else(|| usual.to_owned()),
+            media_type: kind
+                .media_type
+                .unwrap_or_else(|| default_media_type.to_owned()),
             size_bytes: bytes.len() as u64,
             platforms,
         })
     }
 }
 
-fn read<'a, T: Deserialize<'a>>(document: &'a [u8]) -> Result<T, ContentError> {
+fn parse_json<'a, T: Deserialize<'a>>(document: &'a [u8]) -> Result<T, ContentError> {
     serde_json::from_slice(document)
         .map_err(|error| ContentError::Damaged(format!("a document of it cannot be read: {error}")))
 }

@@ -1,4 +1,7 @@
-//! SHA-256 digests as registries write them: `sha256:` and 64 digits.
+//! Computes and validates SHA-256 digests, which are written as `sha256:` and 64 hexadecimal digits in lower case.
+//!
+//! Digests come from registries and archives, and become the names of files. [`digits`] is the check that makes this
+//! safe.
 
 use std::{fmt::Write, io};
 
@@ -64,7 +67,7 @@ pub(crate) fn of(bytes: &[u8]) -> String {
 /// any other text.
 pub(crate) fn digits(digest: &str) -> Option<&str> {
     let digits = digest.strip_prefix(PREFIX)?;
-    let is_digit = |b: u8| b.is_ascii_digit() || (b'a'..=b'f').contains(&b);
+    let is_digit = |byte: u8| matches!(byte, b'0'..=b'9' | b'a'..=b'f');
     (digits.len() == 64 && digits.bytes().all(is_digit)).then_some(digits)
 }
 

@@ -1,5 +1,6 @@
-//! A directory as a tar archive, with owners, modes, times, links and extended attributes. Volumes are exported
-//! and imported in this form. Unlike in a layer, no name has a special meaning.
+//! Converts between a directory and a tar archive, and keeps owners, modes, times, links and extended attributes.
+//!
+//! Volumes are exported and imported in this form. Unlike in a layer, no file name has a special meaning.
 
 mod export;
 mod import;

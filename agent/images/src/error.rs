@@ -1,5 +1,7 @@
-//! Reasons why an image is not here. Each text says what happened and what to do next, and begins
-//! after a colon: "image web:1 cannot be pulled: …".
+//! The errors of the image store.
+//!
+//! Users see these messages, so each says what happened and what to do next. Callers put a message after a colon, as
+//! in "image web:1 cannot be pulled: …", and "it" in the message is that image.
 
 use muster_archive::ArchiveError;
 use thiserror::Error;
@@ -76,7 +78,7 @@ impl From<ArchiveError> for LoadError {
     fn from(error: ArchiveError) -> Self {
         match error {
             ArchiveError::CutOff => Self::CutOff,
-            ArchiveError::Invalid(why) => Self::Archive(why),
+            ArchiveError::Invalid(reason) => Self::Archive(reason),
         }
     }
 }

@@ -1,4 +1,8 @@
-//! Layers on their way into the store.
+//! Names layers, runs the process that unpacks one, and moves the result into the store.
+//!
+//! Pulls and loads unpack a layer in a scratch directory with an [`UnpackProcess`], verify its digest, and then call
+//! [`UnpackedLayer::commit`]. A layer appears in the store by one rename, after it was synced to the disk, so the
+//! store never has a partial layer.
 
 mod below;
 
@@ -25,26 +29,27 @@ use crate::{
 /// Length of a layer's name. The names of all layers of an image must fit into the 4 KiB that mount
 /// options may have.
 const NAME_LENGTH: usize = 24;
-/// Signal of a Rust process that runs out of memory.
-const ABORTED: i32 = 6;
+/// The signal that stops a Rust process when an allocation fails.
+const SIGABRT: i32 = 6;
 
-/// Returns the names of an image's layers, lowest first.
+/// Returns the names of an image's layers, base layer first. A name is the beginning of the layer's OCI chain id.
 ///
 /// A name stands for the layer and everything below it, because directories that the layer does not list
 /// take their owner and mode from below. It also gives a layer that occurs twice two names, as
 /// overlayfs requires.
 pub(crate) fn names(diff_ids: &[String]) -> Vec<String> {
-    let mut chain = String::new();
-    let name = |id: &String| {
-        chain = if chain.is_empty() {
-            id.clone()
+    let mut names = Vec::new();
+    let mut chain_id = String::new();
+    for diff_id in diff_ids {
+        chain_id = if chain_id.is_empty() {
+            diff_id.clone()
         } else {
-            digest::of(format!("{chain} {id}").as_bytes())
+            digest::of(format!("{chain_id} {diff_id}").as_bytes())
         };
-        let digits = digest::digits(&chain).unwrap_or_default();
-        digits.chars().take(NAME_LENGTH).collect()
-    };
-    diff_ids.iter().map(name).collect()
+        let digits = digest::digits(&chain_id).unwrap_or_default();
+        names.push(digits.chars().take(NAME_LENGTH).collect());
+    }
+    names
 }
 
 /// A process that unpacks a layer. Dropping this value stops it.
@@ -54,7 +59,7 @@ pub(crate) struct UnpackProcess {
     dir: PathBuf,
 }
 
-/// An unpacked layer without a name.
+/// A layer that was unpacked, and is not in the store yet.
 #[derive(Debug)]
 pub(crate) struct UnpackedLayer {
     dir: PathBuf,
@@ -73,9 +78,9 @@ impl UnpackProcess {
     ) -> io::Result<Self> {
         fs::create_dir(&dir)?;
         fs::create_dir(dir.join(ROOT))?;
-        let program = &store.shared.child;
-        let child = Command::new(&program.program)
-            .args(&program.args)
+        let command = &store.shared.unpack_command;
+        let child = Command::new(&command.program)
+            .args(&command.args)
             .arg(&dir)
             .args(size.map(|size| size.to_string()))
             .stdin(input)
@@ -99,7 +104,7 @@ impl UnpackProcess {
     pub(crate) async fn finish(&mut self, store: &Store) -> Result<UnpackedLayer, ContentError> {
         drop(self.child.stdin.take());
         let status = self.child.wait().await;
-        let status = status.map_err(|error| store.failure(error))?;
+        let status = status.map_err(|error| store.content_error(error))?;
         let outcome = fs::read(self.dir.join(OUTCOME)).unwrap_or_default();
         match serde_json::from_slice(&outcome) {
             Ok(UnpackOutcome::Unpacked { diff_id, bytes }) => Ok(UnpackedLayer {
@@ -107,20 +112,21 @@ impl UnpackProcess {
                 diff_id,
                 bytes,
             }),
-            Ok(UnpackOutcome::Damaged(why)) => Err(ContentError::Damaged(format!(
-                "one of its layers is damaged: {why}"
+            Ok(UnpackOutcome::Damaged(reason)) => Err(ContentError::Damaged(format!(
+                "one of its layers is damaged: {reason}"
             ))),
             Ok(UnpackOutcome::DiskFull) => Err(store.disk_full()),
-            Ok(UnpackOutcome::Failed(why)) => Err(ContentError::Host(why)),
-            Err(_) => Err(without_outcome(store, status)),
+            Ok(UnpackOutcome::Failed(reason)) => Err(ContentError::Host(reason)),
+            Err(_) => Err(explain_missing_outcome(store, status)),
         }
     }
 }
 
-fn without_outcome(store: &Store, status: ExitStatus) -> ContentError {
-    if status.signal() == Some(ABORTED) {
-        let wrong = "one of its layers needs too much memory to unpack";
-        return ContentError::Damaged(wrong.to_owned());
+/// Returns the error for a process that has exited without writing its outcome.
+fn explain_missing_outcome(store: &Store, status: ExitStatus) -> ContentError {
+    if status.signal() == Some(SIGABRT) {
+        let reason = "one of its layers needs too much memory to unpack";
+        return ContentError::Damaged(reason.to_owned());
     }
     let disk = rustix::fs::statvfs(store.layers());
     if disk.is_ok_and(|disk| disk.f_bavail == 0) {
@@ -130,12 +136,17 @@ fn without_outcome(store: &Store, status: ExitStatus) -> ContentError {
 }
 
 impl UnpackedLayer {
-    /// Gives the layer its name, after everything that belongs to it is on the disk. `below` are the
-    /// names of the lower layers, lowest first. Blocks.
-    pub(crate) fn keep(&self, store: &Store, name: &str, below: &[String]) -> io::Result<()> {
+    /// Moves the layer into the store under `name`, after all of its content is on the disk. `lower_names` are the
+    /// names of the layers below it, base layer first, which must be in the store. Blocks.
+    pub(crate) fn commit(
+        &self,
+        store: &Store,
+        name: &str,
+        lower_names: &[String],
+    ) -> io::Result<()> {
         let layers = store.layers();
         let root = self.dir.join(ROOT);
-        below::complete(&self.dir, &layers, below)?;
+        below::complete(&self.dir, &layers, lower_names)?;
         rustix::fs::syncfs(File::open(&root)?)?;
         fs::write(size_file(&layers, name), self.bytes.to_string())?;
         match fs::rename(&root, layers.join(name)) {

@@ -1,4 +1,8 @@
-//! Manifests, and indexes of manifests for several platforms.
+//! Parses manifests and indexes, and chooses the image for this host's platform.
+//!
+//! A manifest lists the configuration and the layers of one image. An index lists manifests, or further indexes, for
+//! several platforms. Pulls and loads both use this module. The two kinds of documents are told apart by their
+//! fields, because a document need not state its media type.
 
 use std::cmp::Reverse;
 
@@ -6,7 +10,7 @@ use serde::Deserialize;
 
 use crate::{config::or_default, error::ContentError};
 
-/// Go's names of this host's platform, which images use.
+/// This host's platform, with the names that Go and images use.
 const OS: &str = "linux";
 const ARCHITECTURE: &str = match std::env::consts::ARCH.as_bytes() {
     b"x86_64" => "amd64",
@@ -17,7 +21,10 @@ const ARCHITECTURE: &str = match std::env::consts::ARCH.as_bytes() {
     _ => std::env::consts::ARCH,
 };
 
-/// A document about an image, or about several.
+/// Maximum number of an index's platforms that an error names.
+const PLATFORMS_SHOWN_MAX: usize = 20;
+
+/// What a tag or digest in a registry refers to.
 #[derive(Debug)]
 pub(crate) enum Document {
     Image(Manifest),
@@ -27,7 +34,7 @@ pub(crate) enum Document {
 #[derive(Debug, Deserialize)]
 pub(crate) struct Manifest {
     pub(crate) config: Descriptor,
-    /// Lowest first.
+    /// The layers, base layer first.
     #[serde(deserialize_with = "or_default")]
     pub(crate) layers: Vec<Descriptor>,
 }
@@ -74,11 +81,11 @@ impl Document {
             ContentError::Damaged(format!("its manifest cannot be read: {error}"))
         };
         let kind: DocumentKind = serde_json::from_slice(bytes).map_err(damaged)?;
-        match kind.manifests {
+        let document = match kind.manifests {
             Some(_) => serde_json::from_slice(bytes).map(Document::Index),
             None => serde_json::from_slice(bytes).map(Document::Image),
-        }
-        .map_err(damaged)
+        };
+        document.map_err(damaged)
     }
 }
 
@@ -86,91 +93,104 @@ impl Index {
     /// Maximum number of documents that are read on the way from a name to its image.
     pub(crate) const DOCUMENTS_MAX: usize = 16;
 
-    /// Returns the members that may be for this host, the best one first.
+    /// Returns the entries that may run on this host, the best one first.
     pub(crate) fn candidates(&self) -> Vec<&IndexEntry> {
-        let mut members: Vec<&IndexEntry> = self
+        let cpu_level = host_cpu_level();
+        let mut entries: Vec<&IndexEntry> = self
             .manifests
             .iter()
-            .filter(|member| member.is_own())
+            .filter(|entry| entry.rank(cpu_level).is_some())
             .collect();
-        members.sort_by_key(|member| Reverse(member.rank(host_level())));
-        members
+        entries.sort_by_key(|entry| Reverse(entry.rank(cpu_level)));
+        entries
     }
 
-    /// Returns the best member for this host, or else one for another architecture.
-    pub(crate) fn nearest(&self) -> Result<&IndexEntry, ContentError> {
-        let has_own_os =
-            |member: &&IndexEntry| member.platform.as_ref().is_some_and(|one| one.os == OS);
-        self.own()
-            .or_else(|error| self.manifests.iter().find(has_own_os).ok_or(error))
-    }
-
-    /// Returns the best image for this host's platform.
-    pub(crate) fn own(&self) -> Result<&IndexEntry, ContentError> {
-        let platforms = || {
+    /// Returns the best entry for this host. If there is none, returns a Linux image for another architecture.
+    pub(crate) fn nearest_to_host(&self) -> Result<&IndexEntry, ContentError> {
+        self.best_for_host().or_else(|error| {
             self.manifests
                 .iter()
-                .filter_map(|member| member.platform.as_ref())
-        };
-        self.candidates().first().copied().ok_or_else(|| {
-            // Builders add documents for an unknown platform.
-            let real = platforms().filter(|platform| platform.os != "unknown");
-            let names: Vec<String> = real
-                .take(20)
-                .map(|platform| {
-                    format!(
-                        "{}/{}/{}",
-                        platform.os, platform.architecture, platform.variant
-                    )
-                })
-                .map(|name| name.trim_end_matches('/').to_owned())
-                .collect();
-            other_platform(if names.is_empty() {
-                "no platform".to_owned()
-            } else {
-                names.join(", ")
-            })
+                .find(|entry| entry.has_host_os())
+                .ok_or(error)
         })
+    }
+
+    /// Returns the best entry for this host. The error names the platforms that the index has instead.
+    pub(crate) fn best_for_host(&self) -> Result<&IndexEntry, ContentError> {
+        match self.candidates().first() {
+            Some(entry) => Ok(entry),
+            None => Err(platform_mismatch(self.describe_platforms())),
+        }
+    }
+
+    fn describe_platforms(&self) -> String {
+        let names: Vec<String> = self
+            .manifests
+            .iter()
+            .filter_map(|entry| entry.platform.as_ref())
+            // Builders list attestations under the platform `unknown/unknown`.
+            .filter(|platform| platform.os != "unknown")
+            .take(PLATFORMS_SHOWN_MAX)
+            .map(platform_name)
+            .collect();
+        if names.is_empty() {
+            "no platform".to_owned()
+        } else {
+            names.join(", ")
+        }
     }
 }
 
+/// Returns a name such as `linux/arm64/v8` or `linux/amd64`.
+fn platform_name(platform: &Platform) -> String {
+    let Platform {
+        architecture,
+        os,
+        variant,
+    } = platform;
+    let name = format!("{os}/{architecture}/{variant}");
+    name.trim_end_matches('/').to_owned()
+}
+
 impl IndexEntry {
-    /// Returns whether the image is for this host's platform, or names no platform.
-    pub(crate) fn is_own(&self) -> bool {
-        self.rank(host_level()).is_some()
+    fn has_host_os(&self) -> bool {
+        self.platform
+            .as_ref()
+            .is_some_and(|platform| platform.os == OS)
     }
 
-    /// Returns how well the image fits a CPU of this level. `None` if it cannot run there.
-    fn rank(&self, level: u32) -> Option<u32> {
+    /// Returns how well the image fits this host, or `None` if it cannot run here. A higher rank is better.
+    ///
+    /// An entry that names no architecture ranks lowest. An x86-64 image ranks higher the more of the CPU's features
+    /// it uses, up to the microarchitecture level `cpu_level`.
+    fn rank(&self, cpu_level: u32) -> Option<u32> {
         let Some(platform) = &self.platform else {
             return Some(0);
         };
-        if !is_own(&platform.os, &platform.architecture) {
+        if !fits_host(&platform.os, &platform.architecture) {
             return None;
         }
-        match (
-            platform.architecture.as_str(),
-            platform.variant.trim_start_matches('v'),
-        ) {
+        let variant = platform.variant.trim_start_matches('v');
+        match (platform.architecture.as_str(), variant) {
             ("", _) => Some(0),
             ("amd64", "") | ("arm64", "" | "8" | "8.0") => Some(2),
-            ("amd64", variant) => variant
-                .parse::<u32>()
-                .ok()
-                .filter(|needed| *needed <= level)
-                .map(|needed| needed + 1),
+            ("amd64", _) => {
+                let required_level: u32 = variant.parse().ok()?;
+                (required_level <= cpu_level).then(|| required_level + 1)
+            }
             _ => Some(1),
         }
     }
 }
 
-/// Returns the microarchitecture level of an x86-64 CPU, 1 to 4.
-fn host_level() -> u32 {
+/// Returns the microarchitecture level of this host's CPU, from 1 to 4. It is 1 unless the CPU is an x86-64.
+fn host_cpu_level() -> u32 {
     #[cfg(target_arch = "x86_64")]
     {
         macro_rules! has {
             ($($feature:tt),*) => { $(std::arch::is_x86_feature_detected!($feature))&&* };
         }
+        // The features that the levels 2, 3 and 4 add.
         let levels = [
             has!("cmpxchg16b", "popcnt", "sse3", "ssse3", "sse4.1", "sse4.2"),
             has!(
@@ -180,7 +200,7 @@ fn host_level() -> u32 {
         ];
         levels
             .into_iter()
-            .take_while(|has| *has)
+            .take_while(|is_supported| *is_supported)
             .fold(1, |level, _| level + 1)
     }
     #[cfg(not(target_arch = "x86_64"))]
@@ -189,19 +209,19 @@ fn host_level() -> u32 {
 
 /// Rejects the configuration of an image for another platform.
 pub(crate) fn check_platform(os: &str, architecture: &str) -> Result<(), ContentError> {
-    if is_own(os, architecture) {
+    if fits_host(os, architecture) {
         Ok(())
     } else {
-        Err(other_platform(format!("{os}/{architecture}")))
+        Err(platform_mismatch(format!("{os}/{architecture}")))
     }
 }
 
-/// Empty names fit every platform.
-fn is_own(os: &str, architecture: &str) -> bool {
+/// Returns whether an image of this platform runs on this host. An empty name fits every host.
+fn fits_host(os: &str, architecture: &str) -> bool {
     matches!(os, "" | OS) && (architecture.is_empty() || architecture == ARCHITECTURE)
 }
 
-fn other_platform(image: String) -> ContentError {
+fn platform_mismatch(image: String) -> ContentError {
     ContentError::Platform {
         image,
         host: format!("{OS}/{ARCHITECTURE}"),
@@ -231,13 +251,16 @@ mod tests {
     fn the_platform_of_this_host_is_chosen() {
         let own = format!("{OS}/{ARCHITECTURE}");
         let index = index(&["windows/amd64", "linux/mips", &own, "unknown/unknown"]);
-        assert_eq!(index.own().expect("an image").digest, own);
+        assert_eq!(index.best_for_host().expect("an image").digest, own);
     }
 
     #[test]
     fn another_platform_is_named() {
         let index = index(&["linux/mips", "unknown/unknown"]);
-        let error = index.own().expect_err("another platform").to_string();
+        let error = index
+            .best_for_host()
+            .expect_err("another platform")
+            .to_string();
         assert!(
             error.starts_with("it is for linux/mips, and this host is linux/"),
             "{error}"
@@ -290,7 +313,7 @@ mod tests {
             json!({"manifests": [{"digest": "sha256:a", "platform": platform}]}).to_string(),
         ];
         muster_fuzz::bytes(&samples, |input| match Document::parse(input) {
-            Ok(Document::Index(index)) => index.own().is_ok(),
+            Ok(Document::Index(index)) => index.best_for_host().is_ok(),
             Ok(Document::Image(_)) => true,
             Err(_) => false,
         });

@@ -1,5 +1,8 @@
-//! Names of images. Names that mean the same image are equal here, so `docker.io/library/web` is
-//! `web`.
+//! Parses the names of images into a normal form.
+//!
+//! Two spellings of one name are equal as a [`Name`] and are displayed alike. For example, both `web` and
+//! `docker.io/library/web` are displayed as `web:latest`. The store files an image under that string, so the way in
+//! which a name is displayed is a stored format.
 
 use std::fmt;
 
@@ -10,7 +13,7 @@ use muster_types::{
 
 const DEFAULT_TAG: &str = "latest";
 /// Names of Docker Hub. Short names omit them.
-const HUB: [&str; 2] = ["docker.io", "index.docker.io"];
+const HUB_HOSTS: [&str; 2] = ["docker.io", "index.docker.io"];
 /// Namespace of Docker Hub's official images. Short names omit it.
 const HUB_NAMESPACE: &str = "library/";
 
@@ -22,7 +25,7 @@ pub(crate) struct Name {
     pub(crate) path: String,
     pub(crate) version: Version,
     /// The name began with `http://`, for a registry without TLS.
-    pub(crate) is_plain: bool,
+    pub(crate) is_plain_http: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -34,15 +37,15 @@ pub(crate) enum Version {
 impl Name {
     /// Parses `name[:tag]` or `name@digest`. A digest takes precedence over a tag.
     pub(crate) fn parse(text: &str) -> Result<Self, ParseError> {
-        let plain = text.strip_prefix("http://");
-        let parsed = parse::image(plain.unwrap_or(text))?;
+        let after_http_scheme = text.strip_prefix("http://");
+        let parsed = parse::image(after_http_scheme.unwrap_or(text))?;
         let registry = Registry::of_image(&parsed.name);
-        let names_host = |host: &str| {
+        let is_registry_host = |host: &str| {
             let host = host.to_ascii_lowercase();
-            host == registry.as_str() || HUB.contains(&host.as_str())
+            host == registry.as_str() || HUB_HOSTS.contains(&host.as_str())
         };
         let path = match parsed.name.split_once('/') {
-            Some((host, path)) if names_host(host) => path,
+            Some((host, path)) if is_registry_host(host) => path,
             Some(_) | None => &parsed.name,
         };
         let path = if registry == Registry::docker_hub() && !path.contains('/') {
@@ -59,12 +62,12 @@ impl Name {
             registry,
             path,
             version,
-            is_plain: plain.is_some(),
+            is_plain_http: after_http_scheme.is_some(),
         })
     }
 
-    /// Returns the same repository with the version of this digest.
-    pub(crate) fn at(&self, digest: &str) -> Self {
+    /// Returns the name of the image with this digest in the same repository.
+    pub(crate) fn with_digest(&self, digest: &str) -> Self {
         Self {
             version: Version::Digest(digest.to_owned()),
             ..self.clone()

@@ -34,18 +34,21 @@ pub const PROCESS: &str = "layer-process";
 /// Files in the directory of an unpacked layer.
 pub(crate) const ROOT: &str = "root";
 pub(crate) const OUTCOME: &str = "outcome.json";
-/// Paths of the directories that the layer uses but does not list, separated by zeros.
+/// Paths of the directories that the layer uses but has no entries for. Each path ends with a NUL byte.
 pub(crate) const UNLISTED: &str = "unlisted";
 /// Paths of hard links whose targets the layer lacks, each followed by its target, in the same form.
 pub(crate) const LINKS: &str = "links";
 
-/// Address space. The process itself needs some 50 MB, and a Zstandard window up to 128 MB.
-const MEMORY_MAX: u64 = 384 << 20;
-/// A removal of directories in each other opens all of them.
-const FILES_MAX: u64 = 1024;
+/// Limit of the address space. The process itself needs some 50 MB, and a Zstandard window up to 128 MB.
+const MEMORY_BYTES_MAX: u64 = 384 << 20;
+/// Limit of open files. Removing nested directories needs one for each level.
+const OPEN_FILES_MAX: u64 = 1024;
 /// Maximum number of directories that a layer may use without listing them. The store searches for each of
 /// them in the layers below.
 const UNLISTED_MAX: usize = 100_000;
+
+/// Maximum length of an entry's path in an error message.
+const PATH_CHARS_SHOWN_MAX: usize = 200;
 
 /// The result of the process.
 #[derive(Debug, Serialize, Deserialize)]
@@ -79,22 +82,22 @@ pub fn main(mut args: impl Iterator<Item = OsString>) -> ExitCode {
 }
 
 fn run(dir: &Path, size: u64) -> io::Result<()> {
-    let outcome = File::create(dir.join(OUTCOME))?;
+    // The files for the results are opened first, because they are outside of the chroot.
+    let outcome_file = File::create(dir.join(OUTCOME))?;
     let mut unlisted = File::create(dir.join(UNLISTED))?;
     let mut links = File::create(dir.join(LINKS))?;
-    let result = enter(&dir.join(ROOT)).and_then(|()| {
+    let result = confine(&dir.join(ROOT)).and_then(|()| {
         let input = BufReader::with_capacity(256 << 10, io::stdin().lock().take(size));
         unpack(input, &mut unlisted, &mut links)
     });
-    Ok(serde_json::to_writer(
-        outcome,
-        &result.unwrap_or_else(judged),
-    )?)
+    let outcome = result.unwrap_or_else(outcome_of_error);
+    Ok(serde_json::to_writer(outcome_file, &outcome)?)
 }
 
-fn enter(root: &Path) -> io::Result<()> {
-    setrlimit(Resource::RLIMIT_AS, MEMORY_MAX, MEMORY_MAX)?;
-    setrlimit(Resource::RLIMIT_NOFILE, FILES_MAX, FILES_MAX)?;
+/// Limits the resources of this process, and chroots it into the directory of the layer.
+fn confine(root: &Path) -> io::Result<()> {
+    setrlimit(Resource::RLIMIT_AS, MEMORY_BYTES_MAX, MEMORY_BYTES_MAX)?;
+    setrlimit(Resource::RLIMIT_NOFILE, OPEN_FILES_MAX, OPEN_FILES_MAX)?;
     setrlimit(Resource::RLIMIT_CORE, 0, 0)?;
     umask(Mode::empty());
     chroot(root)?;
@@ -111,21 +114,21 @@ fn unpack(
     let mut entries = TarEntries::new(DigestReader::new(plain(input)?));
     let mut tree = Tree::new();
     while let Some(entry) = entries.next_entry()? {
-        tree.put(&entry, &mut entries)
-            .map_err(|error| at(&entry.path, error))?;
+        tree.add_entry(&entry, &mut entries)
+            .map_err(|error| with_path(&entry.path, error))?;
         if tree.unlisted.len() + tree.links.len() > UNLISTED_MAX {
-            let wrong = "it uses too many directories and files without listing them";
-            return Ok(UnpackOutcome::Damaged(wrong.to_owned()));
+            let reason = "it uses too many directories and files without listing them";
+            return Ok(UnpackOutcome::Damaged(reason.to_owned()));
         }
     }
-    tree.close();
+    tree.set_directory_times();
     // The padding after the last entry belongs to the digest.
-    let mut digested = entries.into_inner();
-    io::copy(&mut digested, &mut io::sink())?;
+    let mut digest_reader = entries.into_inner();
+    io::copy(&mut digest_reader, &mut io::sink())?;
     write_paths(unlisted, &tree.unlisted)?;
     write_paths(links, tree.links.iter().flatten())?;
     Ok(UnpackOutcome::Unpacked {
-        diff_id: digested.finish(),
+        diff_id: digest_reader.finish(),
         bytes: tree.bytes,
     })
 }
@@ -142,24 +145,25 @@ fn write_paths<'a>(
     file.write_all(&list)
 }
 
-/// Adds the path to an error, but keeps the system's error code for [`judged`].
-fn at(path: &Path, error: io::Error) -> io::Error {
-    match error.raw_os_error() {
-        Some(code) if !is_about_layer(code) => error,
-        _ => {
-            let path = path
-                .display()
-                .to_string()
-                .chars()
-                .take(200)
-                .collect::<String>();
-            io::Error::new(ErrorKind::InvalidData, format!("{path:?}: {error}"))
-        }
+/// Adds the path of an entry to an error that the layer has caused. An error of the host stays as it is, because
+/// [`outcome_of_error`] recognizes it by its error code.
+fn with_path(path: &Path, error: io::Error) -> io::Error {
+    if let Some(code) = error.raw_os_error()
+        && !is_caused_by_layer(code)
+    {
+        return error;
     }
+    let path: String = path
+        .display()
+        .to_string()
+        .chars()
+        .take(PATH_CHARS_SHOWN_MAX)
+        .collect();
+    io::Error::new(ErrorKind::InvalidData, format!("{path:?}: {error}"))
 }
 
-/// Errors that another layer would not have at the same place.
-fn is_about_layer(code: i32) -> bool {
+/// Returns whether an error code comes from the entries of the layer, and not from the state of the host.
+fn is_caused_by_layer(code: i32) -> bool {
     let codes = [
         Errno::EXIST,
         Errno::NOTDIR,
@@ -177,7 +181,7 @@ fn is_about_layer(code: i32) -> bool {
     codes.iter().any(|errno| errno.raw_os_error() == code)
 }
 
-fn judged(error: io::Error) -> UnpackOutcome {
+fn outcome_of_error(error: io::Error) -> UnpackOutcome {
     match Errno::from_io_error(&error) {
         Some(Errno::NOSPC | Errno::DQUOT) => UnpackOutcome::DiskFull,
         Some(_) => UnpackOutcome::Failed(error.to_string()),

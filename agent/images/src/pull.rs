@@ -1,5 +1,8 @@
-//! Pulls images. Callers that want the same image with the same credentials share one pull, which stops when
-//! the last of them loses interest.
+//! Pulls images from registries into the store.
+//!
+//! Callers that want the same name with the same credentials share one pull. The pull runs in a task of its own, and
+//! stops when the last of its callers has dropped its future. A pull leaves the list of active pulls before it
+//! publishes its result, so a later caller starts a new pull and never receives an old result.
 
 mod download;
 mod image;
@@ -19,7 +22,7 @@ use crate::{
     store::{Image, Store},
 };
 
-/// Time that pulls give a registry.
+/// Timeouts and delays of requests to registries.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RetryPolicy {
     pub(crate) timeouts: Timeouts,
@@ -46,6 +49,19 @@ enum PullState {
     Finished(Box<Result<Image, PullError>>),
 }
 
+impl PullState {
+    /// Raises the progress of a running pull. Returns whether it has changed.
+    fn advance_to(&mut self, new_percent: u64) -> bool {
+        match self {
+            Self::Running { percent } if *percent < new_percent => {
+                *percent = new_percent;
+                true
+            }
+            Self::Running { .. } | Self::Finished(_) => false,
+        }
+    }
+}
+
 /// Pulls in progress.
 #[derive(Debug, Default)]
 pub(crate) struct ActivePulls(Mutex<Vec<ActivePull>>);
@@ -53,7 +69,7 @@ pub(crate) struct ActivePulls(Mutex<Vec<ActivePull>>);
 #[derive(Debug)]
 struct ActivePull {
     name: Name,
-    access: Option<Credentials>,
+    credentials: Option<Credentials>,
     state: Weak<watch::Sender<PullState>>,
 }
 
@@ -65,14 +81,14 @@ impl Store {
     pub async fn resolve(
         &self,
         reference: &str,
-        access: Option<&Credentials>,
+        credentials: Option<&Credentials>,
     ) -> Result<String, RegistryError> {
         let name =
             Name::parse(reference).map_err(|error| RegistryError::Missing(error.to_string()))?;
         let version = &name.version;
-        let sources = Sources::of(self, &name, access);
+        let sources = Sources::of(self, &name, credentials);
         sources
-            .first(|repository| async move { repository.digest(version).await })
+            .first_success(|repository| async move { repository.digest(version).await })
             .await
     }
 
@@ -83,9 +99,9 @@ impl Store {
     pub async fn check_credentials(
         &self,
         registry: &str,
-        access: &Credentials,
+        credentials: &Credentials,
     ) -> Result<(), RegistryError> {
-        registry::check_credentials(registry, access, self.shared.retry_policy.timeouts).await
+        registry::check_credentials(registry, credentials, self.shared.retry_policy.timeouts).await
     }
 
     /// Pulls `name[:tag]` or `name@digest`. `progress` gets messages such as `pulling web:1 (35 %)`. Needs
@@ -96,17 +112,17 @@ impl Store {
     pub async fn pull(
         &self,
         reference: &str,
-        access: Option<&Credentials>,
+        credentials: Option<&Credentials>,
         progress: &(dyn Fn(String) + Send + Sync),
     ) -> Result<Image, PullError> {
         let name = Name::parse(reference).map_err(|error| PullError::Name(error.to_string()))?;
-        let mut state = self.board(&name, access);
-        let mut shown = None;
+        let mut state = self.join_or_start(&name, credentials);
+        let mut reported_percent = None;
         loop {
             match &*state.borrow_and_update() {
                 PullState::Finished(result) => return Result::clone(result),
-                PullState::Running { percent } if shown != Some(*percent) => {
-                    shown = Some(*percent);
+                PullState::Running { percent } if reported_percent != Some(*percent) => {
+                    reported_percent = Some(*percent);
                     progress(match percent {
                         0 => format!("pulling {reference}"),
                         _ => format!("pulling {reference} ({percent} %)"),
@@ -115,75 +131,75 @@ impl Store {
                 PullState::Running { .. } => {}
             }
             if state.changed().await.is_err() {
-                let stopped = ContentError::Host("the pull was interrupted".to_owned());
-                return Err(stopped.into());
+                let interrupted = ContentError::Host("the pull was interrupted".to_owned());
+                return Err(interrupted.into());
             }
         }
     }
 
     /// Joins the pull of this image, or begins it.
-    fn board(&self, name: &Name, access: Option<&Credentials>) -> watch::Receiver<PullState> {
+    fn join_or_start(
+        &self,
+        name: &Name,
+        credentials: Option<&Credentials>,
+    ) -> watch::Receiver<PullState> {
         let mut active_pulls = self.shared.active_pulls.0.locked();
-        let same = |active_pull: &&ActivePull| {
-            active_pull.name == *name && active_pull.access.as_ref() == access
-        };
-        let found = active_pulls.iter().filter(same);
-        if let Some(state) = found
-            .filter_map(|active_pull| active_pull.state.upgrade())
-            .next()
-        {
-            return state.subscribe();
+        for active_pull in active_pulls.iter() {
+            if active_pull.name == *name
+                && active_pull.credentials.as_ref() == credentials
+                && let Some(state) = active_pull.state.upgrade()
+            {
+                return state.subscribe();
+            }
         }
-        // Entries of pulls that panicked.
+        // A pull that panicked has left its entry behind.
         active_pulls.retain(|active_pull| active_pull.state.strong_count() > 0);
         let (state, receiver) = watch::channel(PullState::Running { percent: 0 });
         let state = Arc::new(state);
         active_pulls.push(ActivePull {
             name: name.clone(),
-            access: access.cloned(),
+            credentials: credentials.cloned(),
             state: Arc::downgrade(&state),
         });
-        tokio::spawn(self.clone().fly(name.clone(), access.cloned(), state));
+        tokio::spawn(
+            self.clone()
+                .run_pull(name.clone(), credentials.cloned(), state),
+        );
         receiver
     }
 
-    async fn fly(
+    async fn run_pull(
         self,
         name: Name,
-        access: Option<Credentials>,
+        credentials: Option<Credentials>,
         state: Arc<watch::Sender<PullState>>,
     ) {
         let progress = |percent| {
-            state.send_if_modified(|state| match state {
-                PullState::Running { percent: old } if *old < percent => {
-                    *old = percent;
-                    true
-                }
-                PullState::Running { .. } | PullState::Finished(_) => false,
-            });
+            state.send_if_modified(|state| state.advance_to(percent));
         };
         tokio::select! {
-            result = image::pull(&self, &name, access.as_ref(), &progress) => {
-                self.land(&state, true);
+            result = image::pull(&self, &name, credentials.as_ref(), &progress) => {
+                self.unregister(&state, true);
                 state.send_replace(PullState::Finished(Box::new(result)));
             }
-            () = self.abandoned(&state) => {}
+            () = self.wait_until_abandoned(&state) => {}
         }
     }
 
-    /// Waits until nobody waits for the pull.
-    async fn abandoned(&self, state: &Arc<watch::Sender<PullState>>) {
+    /// Waits until the pull has no callers left, and removes it from the list of active pulls.
+    async fn wait_until_abandoned(&self, state: &Arc<watch::Sender<PullState>>) {
         loop {
             state.closed().await;
-            if self.land(state, false) {
+            // A new caller may have joined since the last one left.
+            if self.unregister(state, false) {
                 return;
             }
         }
     }
 
-    /// Takes a pull off the list so that nobody can join it any more. Keeps one that somebody waits
-    /// for, unless it has finished.
-    fn land(&self, state: &Arc<watch::Sender<PullState>>, is_finished: bool) -> bool {
+    /// Removes a pull from the list of active pulls, so no caller can join it any more. An unfinished pull that still
+    /// has a caller stays in the list. Returns whether the pull was removed.
+    fn unregister(&self, state: &Arc<watch::Sender<PullState>>, is_finished: bool) -> bool {
         let mut active_pulls = self.shared.active_pulls.0.locked();
         if !is_finished && state.receiver_count() > 0 {
             return false;

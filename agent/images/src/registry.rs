@@ -1,4 +1,12 @@
-//! Requests to one repository of a registry.
+//! The client for registries. Pulls use it to read manifests, configurations and layers.
+//!
+//! [`Sources`] tries the mirrors of a registry and then the registry itself, and a [`Repository`] sends the requests
+//! to one of these servers. A mirror never receives credentials. Manifests and configurations are read into memory,
+//! so their size is limited.
+//!
+//! The crate `oci-client` (0.18) cannot replace this module. It has no identity tokens and no client certificates,
+//! and it responds only to the challenge of `/v2/`, not to that of a later request or of a redirect's target. It also
+//! reads manifests of any size, and its errors drop the header `Retry-After` and the status of a token server.
 
 mod access;
 mod cache;
@@ -31,19 +39,19 @@ use crate::{
 };
 
 /// Maximum size of manifests and configurations. Registries accept manifests of up to 4 MiB.
-pub(crate) const DOCUMENT_MAX: usize = 8 << 20;
+pub(crate) const DOCUMENT_BYTES_MAX: usize = 8 << 20;
 pub(crate) const OCI_INDEX: &str = "application/vnd.oci.image.index.v1+json";
 pub(crate) const OCI_MANIFEST: &str = "application/vnd.oci.image.manifest.v1+json";
-const ACCEPTED: HeaderValue = HeaderValue::from_static(
+const ACCEPTED_MEDIA_TYPES: HeaderValue = HeaderValue::from_static(
     "application/vnd.oci.image.index.v1+json, application/vnd.docker.distribution.manifest.list.v2+json, \
      application/vnd.oci.image.manifest.v1+json, application/vnd.docker.distribution.manifest.v2+json",
 );
-const DIGEST: &str = "docker-content-digest";
+const DIGEST_HEADER: &str = "docker-content-digest";
 /// Configuration of Docker Engine.
 const DAEMON_JSON: &str = "/etc/docker/daemon.json";
 
 /// A part of a blob.
-pub(crate) type Piece = bytes::Bytes;
+pub(crate) type Chunk = bytes::Bytes;
 
 /// A repository at one server, with the rights of one set of credentials.
 pub(crate) struct Repository {
@@ -56,63 +64,78 @@ pub(crate) struct Repository {
 pub(crate) struct Sources<'a> {
     store: &'a Store,
     name: &'a Name,
-    access: Option<&'a Credentials>,
+    credentials: Option<&'a Credentials>,
     settings: DaemonJson,
 }
 
 impl<'a> Sources<'a> {
-    pub(crate) fn of(store: &'a Store, name: &'a Name, access: Option<&'a Credentials>) -> Self {
+    pub(crate) fn of(
+        store: &'a Store,
+        name: &'a Name,
+        credentials: Option<&'a Credentials>,
+    ) -> Self {
         Self {
             store,
             name,
-            access,
+            credentials,
             settings: DaemonJson::read(Path::new(DAEMON_JSON)),
         }
     }
 
-    /// Does the work with each source, until it succeeds. Returns the error of the registry itself.
-    pub(crate) async fn first<T, E, F>(&self, work: impl Fn(Repository) -> F) -> Result<T, E>
+    /// Runs `operation` with each source in turn, and returns the first success. If all sources fail, the error is
+    /// that of the registry itself. The errors of mirrors are only logged.
+    pub(crate) async fn first_success<T, E, F>(
+        &self,
+        operation: impl Fn(Repository) -> F,
+    ) -> Result<T, E>
     where
         E: From<RegistryError> + std::fmt::Display,
         F: Future<Output = Result<T, E>>,
     {
         let name = self.name;
-        let timeouts = self.store.shared.retry_policy.timeouts;
-        let repository = |server: Server| Repository {
-            server: server.for_repository(&name.path),
-            path: name.path.clone(),
-            cache: self.store.shared.cache.clone(),
-        };
         for mirror in self.settings.mirrors_of(&name.registry) {
             // The credentials are Docker Hub's, so a mirror gets none.
-            let result = match Server::connect(mirror, None, timeouts, &self.settings).await {
-                Ok(server) => work(repository(server)).await,
+            let result = match self.connect(mirror, None).await {
+                Ok(repository) => operation(repository).await,
                 Err(error) => Err(error.into()),
             };
             match result {
-                Ok(done) => return Ok(done),
+                Ok(value) => return Ok(value),
                 Err(error) => {
                     tracing::info!(mirror, %name, %error, "a mirror does not give the image")
                 }
             }
         }
-        let scheme = if name.is_plain { "http://" } else { "" };
+        let scheme = if name.is_plain_http { "http://" } else { "" };
         let registry = format!("{scheme}{}", name.registry);
-        work(repository(
-            Server::connect(&registry, self.access, timeouts, &self.settings).await?,
-        ))
-        .await
+        let repository = self.connect(&registry, self.credentials).await?;
+        operation(repository).await
+    }
+
+    /// Returns the image's repository at one server.
+    async fn connect(
+        &self,
+        address: &str,
+        credentials: Option<&Credentials>,
+    ) -> Result<Repository, RegistryError> {
+        let timeouts = self.store.shared.retry_policy.timeouts;
+        let server = Server::connect(address, credentials, timeouts, &self.settings).await?;
+        Ok(Repository {
+            server: server.for_repository(&self.name.path),
+            path: self.name.path.clone(),
+            cache: self.store.shared.cache.clone(),
+        })
     }
 }
 
 /// Checks whether a registry, `[http://]host[:port]`, accepts the credentials.
 pub(crate) async fn check_credentials(
     registry: &str,
-    access: &Credentials,
+    credentials: &Credentials,
     timeouts: Timeouts,
 ) -> Result<(), RegistryError> {
     let settings = DaemonJson::read(Path::new(DAEMON_JSON));
-    Server::connect(registry, Some(access), timeouts, &settings)
+    Server::connect(registry, Some(credentials), timeouts, &settings)
         .await?
         .check()
         .await
@@ -126,40 +149,41 @@ impl Repository {
 
     /// Returns the digest of the manifest or index that a tag stands for now.
     pub(crate) async fn digest(&self, version: &Version) -> Result<String, RegistryError> {
+        // Docker Hub does not count HEAD requests, but some registries do not support them.
         let response = self.manifest_request(Method::HEAD, version).await?;
         let lacks_head = matches!(response.status().as_u16(), 400 | 405 | 501);
         if !lacks_head {
-            let response = server::success(response).await?;
-            let digest = response
-                .headers()
-                .get(DIGEST)
-                .and_then(|digest| digest.to_str().ok());
-            if let Some(digest) = digest.filter(|digest| digest::digits(digest).is_some()) {
+            let response = server::error_for_status(response).await?;
+            if let Some(header) = response.headers().get(DIGEST_HEADER)
+                && let Ok(digest) = header.to_str()
+                && digest::digits(digest).is_some()
+            {
                 return Ok(digest.to_owned());
             }
         }
         Ok(digest::of(&self.manifest(version).await?))
     }
 
-    /// Returns a manifest or index. The caller compares the digest.
+    /// Returns a manifest or index. The caller must verify its digest.
     pub(crate) async fn manifest(&self, version: &Version) -> Result<Arc<[u8]>, RegistryError> {
         if let Version::Digest(digest) = version
-            && let Some(known) = self.cache.document(&self.key(), digest)
+            && let Some(cached) = self.cache.document(&self.cache_key(), digest)
         {
-            return Ok(known);
+            return Ok(cached);
         }
-        let response = server::success(self.manifest_request(Method::GET, version).await?).await?;
-        Ok(self
-            .cache
-            .keep(self.key(), server::whole(response, DOCUMENT_MAX).await?))
+        let response = self.manifest_request(Method::GET, version).await?;
+        let response = server::error_for_status(response).await?;
+        let manifest = server::read_body(response, DOCUMENT_BYTES_MAX).await?;
+        Ok(self.cache.insert(self.cache_key(), manifest))
     }
 
     /// Identifies the repository in the cache.
-    fn key(&self) -> String {
+    fn cache_key(&self) -> String {
         format!("{} {}", self.server.account(), self.path)
     }
 
-    /// Waits for no registry that has requested a delay, but fails at once.
+    /// Sends a request for a manifest. While a delay that the registry has requested lasts, this fails at once and
+    /// sends nothing.
     async fn manifest_request(
         &self,
         method: Method,
@@ -171,54 +195,55 @@ impl Repository {
         let request = Request {
             method,
             path: &path,
-            header: Some((ACCEPT, ACCEPTED)),
+            header: Some((ACCEPT, ACCEPTED_MEDIA_TYPES)),
             is_blob: false,
         };
         let response = self.server.send(request).await?;
         if response.status() == StatusCode::TOO_MANY_REQUESTS {
             return Err(self
                 .cache
-                .note_limit(self.server.account(), response.headers()));
+                .record_limit(self.server.account(), response.headers()));
         }
         Ok(response)
     }
 
-    /// Returns a small blob after it was compared with its digest.
-    pub(crate) async fn document(&self, digest: &str) -> Result<Arc<[u8]>, PullError> {
-        if let Some(known) = self.cache.document(&self.key(), digest) {
-            return Ok(known);
+    /// Returns the configuration of an image, after its digest was verified.
+    pub(crate) async fn config(&self, digest: &str) -> Result<Arc<[u8]>, PullError> {
+        if let Some(cached) = self.cache.document(&self.cache_key(), digest) {
+            return Ok(cached);
         }
         let mut document = Vec::new();
-        let mut pieces = self.blob(digest, 0).await?;
-        while let Some(piece) = pieces.next().await {
-            document.extend_from_slice(&piece?);
-            if document.len() > DOCUMENT_MAX {
-                let wrong = format!(
+        let mut chunks = self.blob(digest, 0).await?;
+        while let Some(chunk) = chunks.next().await {
+            document.extend_from_slice(&chunk?);
+            if document.len() > DOCUMENT_BYTES_MAX {
+                let reason = format!(
                     "its configuration is larger than {} MiB",
-                    DOCUMENT_MAX >> 20
+                    DOCUMENT_BYTES_MAX >> 20
                 );
-                return Err(ContentError::Damaged(wrong).into());
+                return Err(ContentError::Damaged(reason).into());
             }
         }
-        compare(digest, &digest::of(&document), "configuration")?;
-        Ok(self.cache.keep(self.key(), document))
+        verify_digest(digest, &digest::of(&document), "configuration")?;
+        Ok(self.cache.insert(self.cache_key(), document))
     }
 
-    /// Reads a blob from an offset. Does not compare the digest.
+    /// Reads a blob from an offset to its end. The caller must verify the digest.
     pub(crate) async fn blob(
         &self,
         digest: &str,
         offset: u64,
-    ) -> Result<impl Stream<Item = Result<Piece, RegistryError>> + Unpin + use<>, RegistryError>
+    ) -> Result<impl Stream<Item = Result<Chunk, RegistryError>> + Unpin + use<>, RegistryError>
     {
         if digest::digits(digest).is_none() {
             return Err(RegistryError::Unknown(
                 "its manifest has a digest that is not SHA-256".to_owned(),
             ));
         }
-        let range = HeaderValue::try_from(format!("bytes={offset}-"))
-            .ok()
-            .filter(|_| offset > 0);
+        let range = match offset {
+            0 => None,
+            _ => HeaderValue::try_from(format!("bytes={offset}-")).ok(),
+        };
         let path = format!("{}/blobs/{digest}", self.path);
         let request = Request {
             method: Method::GET,
@@ -232,35 +257,48 @@ impl Repository {
         {
             return Err(self
                 .cache
-                .note_limit(self.server.account(), response.headers()));
+                .record_limit(self.server.account(), response.headers()));
         }
-        let response = server::success(response).await?;
-        // Some registries cannot begin in the middle.
-        let skipped = if response.status() == StatusCode::PARTIAL_CONTENT {
+        let response = server::error_for_status(response).await?;
+        // Some registries ignore the range, and send the blob from its beginning.
+        let bytes_to_skip = if response.status() == StatusCode::PARTIAL_CONTENT {
             0
         } else {
             offset
         };
-        let pieces =
-            stream::try_unfold((response, skipped), |(mut response, skipped)| async move {
-                let piece = response.chunk().await.map_err(failure::of_request)?;
-                Ok(piece.map(|mut piece| {
-                    let known = skipped.min(piece.len() as u64);
-                    (
-                        piece.split_off(usize::try_from(known).unwrap_or_default()),
-                        (response, skipped - known),
-                    )
-                }))
-            });
-        Ok(pieces.boxed())
+        let body = BlobBody {
+            response,
+            bytes_to_skip,
+        };
+        Ok(stream::try_unfold(body, BlobBody::next_chunk).boxed())
     }
 }
 
-/// Compares a digest that was promised with the real one.
-pub(crate) fn compare(promised: &str, real: &str, what: &str) -> Result<(), ContentError> {
-    if promised == real {
+/// The rest of a response with a blob.
+struct BlobBody {
+    response: Response,
+    /// Number of bytes at the start of the rest that the caller has received in an earlier attempt.
+    bytes_to_skip: u64,
+}
+
+impl BlobBody {
+    /// Returns the next chunk and the rest after it. The chunk is empty if all of its bytes were skipped.
+    async fn next_chunk(mut self) -> Result<Option<(Chunk, Self)>, RegistryError> {
+        let Some(mut chunk) = self.response.chunk().await.map_err(failure::of_request)? else {
+            return Ok(None);
+        };
+        let skipped = self.bytes_to_skip.min(chunk.len() as u64);
+        self.bytes_to_skip -= skipped;
+        let new_bytes = chunk.split_off(usize::try_from(skipped).unwrap_or_default());
+        Ok(Some((new_bytes, self)))
+    }
+}
+
+/// Fails if content does not have the expected digest. `what` names the content in the error, for example "layer".
+pub(crate) fn verify_digest(expected: &str, actual: &str, what: &str) -> Result<(), ContentError> {
+    if expected == actual {
         return Ok(());
     }
-    let wrong = format!("its {what} has the digest {real} instead of {promised}");
-    Err(ContentError::Damaged(wrong))
+    let reason = format!("its {what} has the digest {actual} instead of {expected}");
+    Err(ContentError::Damaged(reason))
 }

@@ -1,4 +1,8 @@
-//! Removes directories of any depth.
+//! Removes directory trees of any depth.
+//!
+//! A layer may nest directories too deeply for [`fs::remove_dir_all`], which needs a file descriptor and a stack frame
+//! for each level. This module moves each directory that it meets into one flat directory next to the tree, and
+//! empties it there. No path gets long, and nothing is recursive.
 
 use std::{
     fs,
@@ -13,23 +17,21 @@ use std::{
 const PASSES_MAX: u32 = 250;
 const RETRY_DELAY: Duration = Duration::from_millis(20);
 
-/// Removes a directory. A layer may have directories in each other that are too deep for
-/// [`fs::remove_dir_all`], which needs a file descriptor and a piece of the stack for each of them.
-/// This function moves every directory into one next to `dir` so that no path gets long.
+/// Removes a directory with everything in it. A missing directory is no error.
 pub(crate) fn tree(dir: &Path) -> io::Result<()> {
     let mut flat = FlatDir {
         dir: dir.with_extension("removed"),
         moved: 0,
     };
-    // An interrupted removal leaves the second directory.
+    // An interrupted removal leaves the flat directory behind, so `dir` may itself be one.
     while dir != flat.dir && dir.exists() {
         // A disk may be too full for another directory.
         if fs::create_dir_all(&flat.dir).is_err() {
             return fs::remove_dir_all(dir);
         }
-        match flat.take(dir) {
+        match flat.move_in(dir) {
             Ok(()) => break,
-            // Another removal or a sweep has removed the second directory.
+            // Another removal or a sweep has removed the flat directory.
             Err(error) if error.kind() == ErrorKind::NotFound => {}
             Err(error) => return Err(error),
         }
@@ -38,14 +40,14 @@ pub(crate) fn tree(dir: &Path) -> io::Result<()> {
         let result = flat.clear().and_then(|()| fs::remove_dir(&flat.dir));
         match result {
             Err(error) if error.kind() == ErrorKind::NotFound && !flat.dir.exists() => break,
-            Err(error) if is_passing(&error) && pass < PASSES_MAX => thread::sleep(RETRY_DELAY),
+            Err(error) if is_transient(&error) && pass < PASSES_MAX => thread::sleep(RETRY_DELAY),
             result => return result,
         }
     }
     Ok(())
 }
 
-fn is_passing(error: &io::Error) -> bool {
+fn is_transient(error: &io::Error) -> bool {
     matches!(
         error.kind(),
         ErrorKind::DirectoryNotEmpty | ErrorKind::NotFound
@@ -59,7 +61,7 @@ struct FlatDir {
 }
 
 impl FlatDir {
-    fn take(&mut self, dir: &Path) -> io::Result<()> {
+    fn move_in(&mut self, dir: &Path) -> io::Result<()> {
         loop {
             self.moved += 1;
             match fs::rename(dir, self.dir.join(self.moved.to_string())) {
@@ -79,7 +81,7 @@ impl FlatDir {
                 for entry in fs::read_dir(&numbered)? {
                     let entry = entry?;
                     if entry.file_type()?.is_dir() {
-                        self.take(&entry.path())?
+                        self.move_in(&entry.path())?
                     } else {
                         fs::remove_file(entry.path())?
                     }

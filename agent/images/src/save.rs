@@ -15,17 +15,21 @@ use crate::{Image, Store, digest::Digester, directory::export_layer};
 
 const BUFFER_BYTES: usize = 256 << 10;
 
-struct DigestWriter<W>(W, Digester);
+/// Computes the digest of everything that is written.
+struct DigestWriter<W> {
+    inner: W,
+    digester: Digester,
+}
 
 impl<W: Write> Write for DigestWriter<W> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let written = self.0.write(bytes)?;
-        self.1.update(&bytes[..written]);
+        let written = self.inner.write(bytes)?;
+        self.digester.update(&bytes[..written]);
         Ok(written)
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        self.0.flush()
+        self.inner.flush()
     }
 }
 
@@ -37,7 +41,7 @@ fn header(size: usize) -> Header {
 }
 
 impl Store {
-    /// Writes the image without a name. Blocks.
+    /// Writes the image as an archive that gives it no name. Blocks.
     ///
     /// # Errors
     /// If a file cannot be read or written, or if the image is removed meanwhile.
@@ -49,14 +53,17 @@ impl Store {
         for layer in image.layers.iter().rev() {
             let path = format!("{layer}.tar");
             let mut header = header(0);
-            let mut entry =
-                DigestWriter(archive.append_writer(&mut header, &path)?, Digester::new());
+            let mut entry = DigestWriter {
+                inner: archive.append_writer(&mut header, &path)?,
+                digester: Digester::new(),
+            };
             export_layer(&self.layers().join(layer), &mut entry)?;
-            entry.0.finish()?;
+            entry.inner.finish()?;
             paths.push(path);
-            diff_ids.push(entry.1.finish());
+            diff_ids.push(entry.digester.finish());
         }
-        // A layer loses its name before its files.
+        // A removal renames a layer's directory before it deletes the files. If the image is still in the store, no
+        // file was missing during the export.
         self.find(&image.id).ok_or(ErrorKind::NotFound)?;
         config["rootfs"] = json!({"type": "layers", "diff_ids": diff_ids});
         let manifest = json!([{"Config": "config.json", "Layers": paths}]);

@@ -1,4 +1,7 @@
-//! Free space on the disk of the store. The daemon's own data may be on the same disk.
+//! Keeps layers and imported volumes from filling a disk.
+//!
+//! The daemon's own data may be on the same disk, and a small compressed archive can hold any amount of content. So
+//! writes fail with `ENOSPC` while a reserve is still free.
 
 use std::{
     fs::File,
@@ -8,13 +11,13 @@ use std::{
 
 use rustix::{fs::statvfs, io::Errno};
 
-/// Space that images leave free for everything else on the disk, and its maximum share.
-const RESERVE_MAX: u64 = 256 << 20;
+/// The reserve is this share of the disk, but at most `RESERVE_BYTES_MAX`.
 const RESERVE_PERCENT: u64 = 2;
-/// Maximum number of bytes that are written between two checks of the disk. Others write, too.
-const STEP_MAX: u64 = 16 << 20;
-/// Fewer system calls than with the buffer of [`io::copy`].
-const BUFFER: usize = 256 << 10;
+const RESERVE_BYTES_MAX: u64 = 256 << 20;
+/// Maximum number of bytes that are written between two checks of the disk, which other processes also write to.
+const UNCHECKED_BYTES_MAX: u64 = 16 << 20;
+/// This buffer is larger than that of [`io::copy`], which saves system calls.
+const BUFFER_BYTES: usize = 256 << 10;
 
 /// Writes files, and fails before the disk is full.
 pub(crate) struct DiskSpaceGuard {
@@ -30,7 +33,7 @@ impl DiskSpaceGuard {
         Self {
             dir,
             granted: 0,
-            buffer: vec![0; BUFFER],
+            buffer: vec![0; BUFFER_BYTES],
         }
     }
 
@@ -42,19 +45,21 @@ impl DiskSpaceGuard {
             if length == 0 {
                 return Ok(copied);
             }
-            self.take(length as u64)?;
+            self.claim(length as u64)?;
             file.write_all(&self.buffer[..length])?;
             copied += length as u64;
         }
     }
 
-    /// Fails if so many more bytes would use the reserve.
-    pub(crate) fn take(&mut self, bytes: u64) -> io::Result<()> {
+    /// Accounts for bytes that the caller is about to write. Fails if they would use the reserve.
+    pub(crate) fn claim(&mut self, bytes: u64) -> io::Result<()> {
         if self.granted < bytes {
             let disk = statvfs(&self.dir)?;
             let reserve = disk.f_blocks * disk.f_frsize / 100 * RESERVE_PERCENT;
             let free = disk.f_bavail * disk.f_frsize;
-            self.granted = free.saturating_sub(reserve.min(RESERVE_MAX)).min(STEP_MAX);
+            self.granted = free
+                .saturating_sub(reserve.min(RESERVE_BYTES_MAX))
+                .min(UNCHECKED_BYTES_MAX);
         }
         self.granted = self.granted.checked_sub(bytes).ok_or(Errno::NOSPC)?;
         Ok(())

@@ -1,4 +1,8 @@
-//! The directory of images, and what several processes may do in it at the same time.
+//! Opens the directory of images, and provides the locks for working in it. The crate's documentation has the layout.
+//!
+//! Several processes may use one directory at the same time. Configurations and names are changed, and layers are
+//! removed, only under a file lock on the whole store. Readers take no lock, because configurations, names and layers
+//! appear by an atomic rename.
 
 mod collect;
 mod index;
@@ -31,7 +35,7 @@ const LAYERS: &str = "layers";
 const TMP: &str = "tmp";
 const LOCK: &str = "lock";
 /// Extension of files that are not complete yet.
-const NEW: &str = "new";
+const INCOMPLETE_EXTENSION: &str = "new";
 
 /// The command that runs [`main`](crate::main). The store adds its own arguments.
 #[derive(Clone, Debug)]
@@ -49,12 +53,12 @@ pub struct Store {
 #[derive(Debug)]
 pub(crate) struct StoreState {
     dir: PathBuf,
-    pub(crate) child: UnpackCommand,
+    pub(crate) unpack_command: UnpackCommand,
     pub(crate) retry_policy: RetryPolicy,
     pub(crate) active_pulls: ActivePulls,
     pub(crate) cache: Arc<Cache>,
-    /// Layers that somebody is fetching now.
-    fetched: Mutex<HashMap<String, Weak<tokio::sync::Mutex<()>>>>,
+    /// A lock for each layer that a pull or load of this process is working on, by the layer's name.
+    layer_locks: Mutex<HashMap<String, Weak<tokio::sync::Mutex<()>>>>,
 }
 
 impl Store {
@@ -62,28 +66,31 @@ impl Store {
     ///
     /// # Errors
     /// If the directory cannot be created or read.
-    pub fn open(dir: PathBuf, child: UnpackCommand) -> io::Result<Self> {
-        Self::with_retry_policy(dir, child, RetryPolicy::default())
+    pub fn open(dir: PathBuf, unpack_command: UnpackCommand) -> io::Result<Self> {
+        Self::with_retry_policy(dir, unpack_command, RetryPolicy::default())
     }
 
     pub(crate) fn with_retry_policy(
         dir: PathBuf,
-        child: UnpackCommand,
+        unpack_command: UnpackCommand,
         retry_policy: RetryPolicy,
     ) -> io::Result<Self> {
-        for part in ["", CONFIGS, NAMES, LAYERS, TMP] {
-            // Other users must not reach the executables in layers that run as their owner.
+        for subdir in ["", CONFIGS, NAMES, LAYERS, TMP] {
+            // Layers may hold set-user-ID executables, which the other users of this host must not reach.
             let mut builder = DirBuilder::new();
-            builder.recursive(true).mode(0o700).create(dir.join(part))?;
+            builder
+                .recursive(true)
+                .mode(0o700)
+                .create(dir.join(subdir))?;
         }
         let store = Self {
             shared: Arc::new(StoreState {
                 dir,
-                child,
+                unpack_command,
                 retry_policy,
                 active_pulls: ActivePulls::default(),
                 cache: Arc::default(),
-                fetched: Mutex::default(),
+                layer_locks: Mutex::default(),
             }),
         };
         store.sweep()?;
@@ -100,7 +107,7 @@ impl Store {
         self.shared.dir.join(name)
     }
 
-    /// Waits until no other process or thread changes the index. The lock is released with the file.
+    /// Takes the lock on the whole store, which excludes other processes and threads. Dropping the file releases it.
     fn lock(&self) -> io::Result<File> {
         let file = File::create(self.path(LOCK))?;
         file.lock()?;
@@ -111,20 +118,20 @@ impl Store {
         self.path(LAYERS).join(name).is_dir()
     }
 
-    /// Returns a lock for fetching this layer, which all pulls of this process share.
-    pub(crate) fn fetching(&self, layer: &str) -> Arc<tokio::sync::Mutex<()>> {
-        let mut fetched = self.shared.fetched.locked();
-        fetched.retain(|_, lock| lock.strong_count() > 0);
-        if let Some(lock) = fetched.get(layer).and_then(Weak::upgrade) {
+    /// Returns the lock that keeps the pulls and loads of this process from unpacking the same layer twice.
+    pub(crate) fn layer_lock(&self, layer: &str) -> Arc<tokio::sync::Mutex<()>> {
+        let mut layer_locks = self.shared.layer_locks.locked();
+        layer_locks.retain(|_, lock| lock.strong_count() > 0);
+        if let Some(lock) = layer_locks.get(layer).and_then(Weak::upgrade) {
             return lock;
         }
         let lock = Arc::default();
-        fetched.insert(layer.to_owned(), Arc::downgrade(&lock));
+        layer_locks.insert(layer.to_owned(), Arc::downgrade(&lock));
         lock
     }
 
-    /// Converts an error of the disk.
-    pub(crate) fn failure(&self, error: io::Error) -> ContentError {
+    /// Converts an I/O error. If it wraps a [`ContentError`], returns that.
+    pub(crate) fn content_error(&self, error: io::Error) -> ContentError {
         let error = match error.downcast() {
             Ok(content) => return content,
             Err(error) => error,
@@ -136,28 +143,32 @@ impl Store {
     }
 
     pub(crate) fn disk_full(&self) -> ContentError {
-        let free = rustix::fs::statvfs(&self.shared.dir);
+        let disk = rustix::fs::statvfs(&self.shared.dir);
         ContentError::Full {
             dir: self.shared.dir.display().to_string(),
-            free_mb: free.map_or(0, |disk| disk.f_bavail * disk.f_frsize / 1_000_000),
+            free_mb: disk.map_or(0, |disk| disk.f_bavail * disk.f_frsize / 1_000_000),
         }
     }
 }
 
-/// The caller holds the lock.
+/// Writes a configuration or a name atomically. The caller must hold the store's lock.
 fn write_record(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    write_atomically(path, NEW, 0o666, Durability::Content, |file| {
-        file.write_all(bytes)
-    })
+    write_atomically(
+        path,
+        INCOMPLETE_EXTENSION,
+        0o666,
+        Durability::Content,
+        |file| file.write_all(bytes),
+    )
 }
 
-/// Runs a function that waits for the disk.
+/// Runs blocking work on the store in Tokio's pool of blocking threads.
 pub(crate) async fn blocking<T: Send + 'static>(
     store: &Store,
     work: impl FnOnce(&Store) -> io::Result<T> + Send + 'static,
 ) -> Result<T, ContentError> {
-    let own = store.clone();
-    let result = tokio::task::spawn_blocking(move || work(&own)).await;
+    let thread_store = store.clone();
+    let result = tokio::task::spawn_blocking(move || work(&thread_store)).await;
     let result = result.map_err(io::Error::other).flatten();
-    result.map_err(|error| store.failure(error))
+    result.map_err(|error| store.content_error(error))
 }

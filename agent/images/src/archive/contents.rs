@@ -1,4 +1,8 @@
-//! The images in an archive, for this host's platform.
+//! Lists the images in an uncompressed archive, with their names, their configurations and the positions of their
+//! layers. It does not read the layers.
+//!
+//! An archive may have the formats of both `docker save` and the OCI, and then Docker's list is used. From an OCI
+//! archive, only the images that may run on this host are listed.
 
 use std::{
     io::{Read, Seek},
@@ -19,86 +23,102 @@ use crate::{
 pub(crate) struct ArchivedImage {
     pub(crate) names: Vec<Name>,
     pub(crate) config: Vec<u8>,
-    /// Lowest first.
-    /// An archive may lack the layers that the store has. The error is for the case that it does not.
+    /// The position of each layer in the archive, base layer first. An archive may omit layers that the store has
+    /// already. Such a layer is an `Err` with the message to report if the store lacks it too.
     pub(crate) layers: Vec<Result<Extent, String>>,
 }
 
 pub(crate) fn images(archive: impl Read + Seek) -> Result<Vec<ArchivedImage>, LoadError> {
     let mut files = ArchiveFiles::read(archive)?;
     let images = if files.has("manifest.json") {
-        docker(&mut files)?
+        docker_images(&mut files)?
     } else if files.has("index.json") {
-        oci(&mut files)?
+        oci_images(&mut files)?
     } else {
         Vec::new()
     };
-    match (images.is_empty(), files.has_end_marker()) {
-        (false, _) => Ok(images),
-        (true, true) => Err(LoadError::Archive("the archive has no images".to_owned())),
-        (true, false) => Err(LoadError::CutOff),
+    if !images.is_empty() {
+        Ok(images)
+    } else if files.has_end_marker() {
+        Err(LoadError::Archive("the archive has no images".to_owned()))
+    } else {
+        Err(LoadError::CutOff)
     }
 }
 
 /// Reads the format of `docker save`.
-fn docker(files: &mut ArchiveFiles<impl Read + Seek>) -> Result<Vec<ArchivedImage>, LoadError> {
-    let rows: Vec<DockerImage> = files.list("manifest.json")?;
-    let image = |row: DockerImage| {
-        let names = row.repo_tags.iter().flatten();
-        let layers = row
-            .layers
-            .iter()
-            .flatten()
-            .map(|layer| match files.place(layer) {
-                Err(ArchiveError::Invalid(missing)) => Ok(Err(missing)),
-                found => found.map(Ok),
-            });
-        let layers = layers.collect::<Result<_, _>>()?;
-        Ok(ArchivedImage {
-            names: names.filter_map(|name| Name::parse(name).ok()).collect(),
-            config: files.document(&row.config)?,
-            layers,
-        })
-    };
-    rows.into_iter().map(image).collect()
+fn docker_images(
+    files: &mut ArchiveFiles<impl Read + Seek>,
+) -> Result<Vec<ArchivedImage>, LoadError> {
+    let entries: Vec<DockerImage> = files.list("manifest.json")?;
+    entries
+        .iter()
+        .map(|entry| docker_image(files, entry))
+        .collect()
+}
+
+fn docker_image(
+    files: &mut ArchiveFiles<impl Read + Seek>,
+    entry: &DockerImage,
+) -> Result<ArchivedImage, LoadError> {
+    let mut layers = Vec::new();
+    for path in entry.layers.iter().flatten() {
+        match files.place(path) {
+            Ok(extent) => layers.push(Ok(extent)),
+            Err(ArchiveError::Invalid(reason)) => layers.push(Err(reason)),
+            Err(error @ ArchiveError::CutOff) => return Err(error.into()),
+        }
+    }
+    let tags = entry.repo_tags.iter().flatten();
+    Ok(ArchivedImage {
+        names: tags.filter_map(|tag| Name::parse(tag).ok()).collect(),
+        config: files.document(&entry.config)?,
+        layers,
+    })
 }
 
 /// Reads the OCI format. Its index lists images, and each may be an index of platforms again.
-fn oci(files: &mut ArchiveFiles<impl Read + Seek>) -> Result<Vec<ArchivedImage>, LoadError> {
+fn oci_images(files: &mut ArchiveFiles<impl Read + Seek>) -> Result<Vec<ArchivedImage>, LoadError> {
     let index: Index = files.list("index.json")?;
     let mut images: Vec<ArchivedImage> = Vec::new();
-    for member in index.candidates() {
-        // A better variant has this name.
-        if name(member).is_some_and(|name| images.iter().any(|image| image.names.contains(&name))) {
+    for entry in index.candidates() {
+        let name = annotated_name(entry);
+        // The best variants come first, so a later one with the same name is left out.
+        if let Some(name) = &name
+            && images.iter().any(|image| image.names.contains(name))
+        {
             continue;
         }
-        let manifest = manifest(files, member)?;
-        let blobs = manifest
-            .layers
-            .iter()
-            .map(|layer| Ok(Ok(files.place(blob(&layer.digest)?)?)));
-        let layers = blobs.collect::<Result<_, LoadError>>()?;
+        let manifest = find_manifest(files, entry)?;
+        let mut layers = Vec::new();
+        for layer in &manifest.layers {
+            let extent = files.place(blob_path(&layer.digest)?)?;
+            layers.push(Ok(extent));
+        }
         images.push(ArchivedImage {
-            names: name(member).into_iter().collect(),
-            config: files.document(blob(&manifest.config.digest)?)?,
+            names: name.into_iter().collect(),
+            config: files.document(blob_path(&manifest.config.digest)?)?,
             layers,
         });
     }
     if images.is_empty() && !index.manifests.is_empty() {
-        index.own()?;
+        // All images are for other platforms, which this error names.
+        index.best_for_host()?;
     }
     Ok(images)
 }
 
-fn manifest(
+/// Follows an entry through nested indexes to the manifest for this host.
+fn find_manifest(
     files: &mut ArchiveFiles<impl Read + Seek>,
-    member: &IndexEntry,
+    entry: &IndexEntry,
 ) -> Result<Manifest, LoadError> {
-    let mut digest = member.digest.clone();
+    let mut digest = entry.digest.clone();
     for _ in 0..Index::DOCUMENTS_MAX {
-        match Document::parse(&files.document(blob(&digest)?)?)? {
+        let bytes = files.document(blob_path(&digest)?)?;
+        match Document::parse(&bytes)? {
             Document::Image(manifest) => return Ok(manifest),
-            Document::Index(index) => digest.clone_from(&index.own()?.digest),
+            Document::Index(index) => digest.clone_from(&index.best_for_host()?.digest),
         }
     }
     Err(LoadError::Archive(
@@ -106,13 +126,19 @@ fn manifest(
     ))
 }
 
-fn blob(digest: &str) -> Result<PathBuf, LoadError> {
-    let wrong = || LoadError::Archive(format!("{digest:?} is not a SHA-256 digest"));
-    Ok(Path::new("blobs/sha256").join(digest::digits(digest).ok_or_else(wrong)?))
+fn blob_path(digest: &str) -> Result<PathBuf, LoadError> {
+    let digits = digest::digits(digest)
+        .ok_or_else(|| LoadError::Archive(format!("{digest:?} is not a SHA-256 digest")))?;
+    Ok(Path::new("blobs/sha256").join(digits))
 }
 
 /// Returns the name of an image in an OCI archive. Some archives have only the tag, or none.
-fn name(member: &IndexEntry) -> Option<Name> {
-    let [full, short] = NAME_ANNOTATIONS.map(|key| member.annotations.get(key));
-    Name::parse(full.or(short.filter(|name| name.contains([':', '/'])))?).ok()
+fn annotated_name(entry: &IndexEntry) -> Option<Name> {
+    let [full_name, name_or_tag] = NAME_ANNOTATIONS.map(|key| entry.annotations.get(key));
+    let name = match (full_name, name_or_tag) {
+        (Some(name), _) => name,
+        (None, Some(name)) if name.contains([':', '/']) => name,
+        (None, _) => return None,
+    };
+    Name::parse(name).ok()
 }

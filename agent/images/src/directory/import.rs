@@ -1,5 +1,7 @@
-//! Unpacks a tar archive into a new directory that nobody else changes. An entry is written only below real
-//! directories, so no link of the archive leads it outside.
+//! Unpacks a tar archive into a new directory, for the import of a volume.
+//!
+//! The archive is not trusted. An entry is written only if every part of its path is a real directory, so no symbolic
+//! link in the archive can lead it outside. This relies on no other process changing the directory meanwhile.
 
 use std::{
     collections::BTreeMap,
@@ -28,11 +30,12 @@ use crate::space::DiskSpaceGuard;
 /// Space that an entry takes besides its content.
 const ENTRY_BYTES: u64 = 4 << 10;
 
-/// The kernel's limit for a path. Those of all directories are kept in memory.
+/// Maximum length of a path, which is also the kernel's. It bounds memory, because the paths of all directories are
+/// kept until the end.
 const PATH_BYTES_MAX: usize = 4 << 10;
 
 /// Size of one read.
-const PART_BYTES: usize = 64 << 10;
+const CHUNK_BYTES: usize = 64 << 10;
 
 /// Mode of directories that the archive does not list, whatever the umask is.
 const UNLISTED_MODE: u32 = 0o755;
@@ -44,20 +47,20 @@ pub fn import(input: impl BufRead, directory: &Path) -> io::Result<()> {
     fs::set_permissions(directory, Permissions::from_mode(UNLISTED_MODE))?;
     let mut tree = Tree {
         destination: Destination::new(directory)?,
-        checked: PathBuf::new(),
+        checked_parent: PathBuf::new(),
         directories: BTreeMap::new(),
         space: DiskSpaceGuard::new(directory.to_owned()),
     };
-    let mut entries = TarEntries::new(plain(input).map_err(of_archive)?);
-    while let Some(entry) = entries.next_entry().map_err(of_archive)? {
-        tree.put(&entry, &mut entries)
-            .map_err(|error| at(&entry.path, &error))?;
+    let mut entries = TarEntries::new(plain(input).map_err(archive_error)?);
+    while let Some(entry) = entries.next_entry().map_err(archive_error)? {
+        tree.add_entry(&entry, &mut entries)
+            .map_err(|error| with_path(&entry.path, &error))?;
     }
     if !entries.has_end_marker() {
         return Err(ErrorKind::UnexpectedEof.into());
     }
     // The checksum of a compressed archive comes last.
-    io::copy(&mut entries.into_inner(), &mut io::sink()).map_err(of_archive)?;
+    io::copy(&mut entries.into_inner(), &mut io::sink()).map_err(archive_error)?;
     for (path, metadata) in &tree.directories {
         tree.destination
             .change(path, EntryChange::SetMetadata(metadata))?;
@@ -67,20 +70,22 @@ pub fn import(input: impl BufRead, directory: &Path) -> io::Result<()> {
 
 struct Tree {
     destination: Destination,
-    /// The last parent that was found to consist of real directories. No entry replaces a directory.
-    checked: PathBuf,
-    /// They get their metadata last, because their entries would change times and inherit ACLs.
+    /// The last parent whose parts were all found to be real directories. This stays true, because no entry may
+    /// replace a directory.
+    checked_parent: PathBuf,
+    /// The directories of the archive. They get their metadata last, because new entries in them would change their
+    /// times and inherit their ACLs.
     directories: BTreeMap<PathBuf, FileMetadata>,
     space: DiskSpaceGuard,
 }
 
 impl Tree {
-    fn put(&mut self, entry: &TarEntry, content: &mut impl Read) -> io::Result<()> {
-        self.space.take(ENTRY_BYTES)?;
+    fn add_entry(&mut self, entry: &TarEntry, content: &mut impl Read) -> io::Result<()> {
+        self.space.claim(ENTRY_BYTES)?;
         let path = self.resolve(&entry.path)?;
         let metadata = metadata(entry)?;
-        let there = self.destination.kind(&path)?;
-        match (there, entry.kind) {
+        let existing_kind = self.destination.kind(&path)?;
+        match (existing_kind, entry.kind) {
             (None, _) | (Some(FileType::Directory), EntryType::Directory) => {}
             (Some(FileType::Directory), _) => return Err(damaged("it is a directory and a file")),
             (Some(_), _) => self.destination.change(&path, EntryChange::Remove)?,
@@ -94,7 +99,7 @@ impl Tree {
                 Some(_) => self.destination.change(&path, EntryChange::Link(&target)),
             };
         }
-        if there != Some(FileType::Directory) {
+        if existing_kind != Some(FileType::Directory) {
             self.destination
                 .change(&path, EntryChange::Create(&metadata))?;
         }
@@ -111,8 +116,10 @@ impl Tree {
 
     /// Returns the path below the root, and creates the directories above it that the archive has not listed.
     fn resolve(&mut self, path: &Path) -> io::Result<PathBuf> {
-        let parts = path.components().filter(|part| *part != Component::CurDir);
-        let path: PathBuf = parts.into_iter().collect();
+        let path: PathBuf = path
+            .components()
+            .filter(|part| *part != Component::CurDir)
+            .collect();
         if !path
             .components()
             .all(|part| matches!(part, Component::Normal(_)))
@@ -129,69 +136,71 @@ impl Tree {
                 "it has more than {DEPTH_MAX} levels of directories"
             )));
         }
-        let Some(parent) = path.parent().filter(|parent| *parent != self.checked) else {
-            return Ok(path);
-        };
-        let mut above = PathBuf::new();
-        for name in parent {
-            above.push(name);
-            match self.destination.kind(&above)? {
-                Some(FileType::Directory) => {}
-                Some(_) => return Err(damaged("its path leads through a link or a file")),
-                None => {
-                    self.space.take(ENTRY_BYTES)?;
-                    let metadata = FileMetadata {
-                        mode: FileType::Directory.as_raw_mode() | UNLISTED_MODE,
-                        uid: nix::unistd::geteuid().as_raw(),
-                        gid: nix::unistd::getegid().as_raw(),
-                        mtime: (
-                            SystemTime::UNIX_EPOCH
-                                .elapsed()
-                                .unwrap_or_default()
-                                .as_secs()
-                                .cast_signed(),
-                            0,
-                        ),
-                        ..FileMetadata::default()
-                    };
-                    self.destination
-                        .change(&above, EntryChange::Create(&metadata))?;
-                    self.destination
-                        .change(&above, EntryChange::SetMetadata(&metadata))?;
-                }
-            }
+        if let Some(parent) = path.parent()
+            && parent != self.checked_parent
+        {
+            self.ensure_directories(parent)?;
         }
-        self.checked = above;
         Ok(path)
     }
 
+    /// Checks that every part of `path` is a real directory, and creates those that are missing.
+    fn ensure_directories(&mut self, path: &Path) -> io::Result<()> {
+        let mut ancestor = PathBuf::new();
+        for name in path {
+            ancestor.push(name);
+            match self.destination.kind(&ancestor)? {
+                Some(FileType::Directory) => {}
+                Some(_) => return Err(damaged("its path leads through a link or a file")),
+                None => self.create_unlisted_directory(&ancestor)?,
+            }
+        }
+        self.checked_parent = ancestor;
+        Ok(())
+    }
+
+    fn create_unlisted_directory(&mut self, path: &Path) -> io::Result<()> {
+        self.space.claim(ENTRY_BYTES)?;
+        let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+        let metadata = FileMetadata {
+            mode: FileType::Directory.as_raw_mode() | UNLISTED_MODE,
+            uid: nix::unistd::geteuid().as_raw(),
+            gid: nix::unistd::getegid().as_raw(),
+            mtime: (now.as_secs().cast_signed(), 0),
+            ..FileMetadata::default()
+        };
+        self.destination
+            .change(path, EntryChange::Create(&metadata))?;
+        self.destination
+            .change(path, EntryChange::SetMetadata(&metadata))
+    }
+
+    /// Writes the content of a regular file. Runs of zeros become holes.
     fn write(&mut self, path: &Path, entry: &TarEntry, content: &mut impl Read) -> io::Result<()> {
         let file = self.destination.open(path)?;
-        let whole = [(0, entry.size)];
-        let (size, extents) = entry
-            .sparse
-            .as_ref()
-            .map_or((entry.size, &whole[..]), |sparse| {
-                (sparse.size, &sparse.extents)
-            });
-        let mut part = Vec::new();
+        let whole_file = [(0, entry.size)];
+        let (size, extents) = match &entry.sparse {
+            Some(sparse) => (sparse.size, &sparse.extents[..]),
+            None => (entry.size, &whole_file[..]),
+        };
+        let mut chunk = Vec::new();
         for (offset, length) in extents {
             let mut position = *offset;
             let mut extent = content.take(*length);
             loop {
-                part.clear();
-                let read = (&mut extent)
-                    .take(PART_BYTES as u64)
-                    .read_to_end(&mut part)
-                    .map_err(of_archive)?;
-                if read == 0 {
+                chunk.clear();
+                let chunk_length = (&mut extent)
+                    .take(CHUNK_BYTES as u64)
+                    .read_to_end(&mut chunk)
+                    .map_err(archive_error)?;
+                if chunk_length == 0 {
                     break;
                 }
-                write_sparse(&part, position, |offset, bytes| {
-                    self.space.take(bytes.len() as u64)?;
+                write_sparse(&chunk, position, |offset, bytes| {
+                    self.space.claim(bytes.len() as u64)?;
                     file.write_all_at(bytes, offset)
                 })?;
-                position += read as u64;
+                position += chunk_length as u64;
             }
         }
         file.set_len(size)
@@ -232,15 +241,16 @@ fn damaged(text: &str) -> io::Error {
     io::Error::new(ErrorKind::InvalidData, text)
 }
 
-/// The decoders have error kinds of their own, and their messages can quote bytes of the input.
-fn of_archive(error: io::Error) -> io::Error {
+/// Converts an error of reading the archive to the kind `InvalidData` or `UnexpectedEof`. The decoders also use other
+/// kinds, and those errors get a fixed message, because theirs can quote bytes of the input.
+fn archive_error(error: io::Error) -> io::Error {
     match error.kind() {
         ErrorKind::UnexpectedEof | ErrorKind::InvalidData => error,
         _ => damaged("it is not a tar archive, or it is damaged"),
     }
 }
 
-fn at(path: &Path, error: &io::Error) -> io::Error {
+fn with_path(path: &Path, error: &io::Error) -> io::Error {
     let path: String = path.to_string_lossy().chars().take(200).collect();
     io::Error::new(error.kind(), format!("entry {path:?}: {error}"))
 }

@@ -1,4 +1,7 @@
-//! One layer: from the registry into the process that unpacks it.
+//! Downloads one layer, and streams it into the process that unpacks it.
+//!
+//! After a failure the download continues at the first missing byte, so the process receives each byte once. A
+//! layer is returned only if both its compressed and its uncompressed content have the expected digests.
 
 use std::{path::PathBuf, process::Stdio};
 
@@ -10,7 +13,7 @@ use crate::{
     error::{ContentError, PullError, RegistryError},
     layer::{UnpackProcess, UnpackedLayer},
     manifest::Descriptor,
-    registry::{Piece, Repository, compare},
+    registry::{Chunk, Repository, verify_digest},
     store::Store,
 };
 
@@ -18,15 +21,16 @@ use crate::{
 const ATTEMPTS_MAX: u32 = 5;
 /// Minimum number of bytes that count as progress. A registry that breaks each connection after a few
 /// bytes must not keep a pull busy for ever.
-const PROGRESS_MIN: u64 = 1 << 20;
+const PROGRESS_BYTES_MIN: u64 = 1 << 20;
 
 pub(super) struct Download<'a> {
     store: &'a Store,
     repository: &'a Repository,
     layer: &'a Descriptor,
-    count: &'a (dyn Fn(u64) + Send + Sync),
-    unpacking: UnpackProcess,
-    /// Reason why the process that unpacks the layer has exited.
+    on_bytes: &'a (dyn Fn(u64) + Send + Sync),
+    unpack_process: UnpackProcess,
+    /// The damage that made the process exit early. The download goes on after it, because only the digest shows
+    /// whether the layer itself is damaged or the registry has sent other content.
     damage: Option<ContentError>,
     digester: Digester,
     received: u64,
@@ -35,21 +39,22 @@ pub(super) struct Download<'a> {
 }
 
 impl<'a> Download<'a> {
-    /// `dir` does not exist yet. `count` gets the number of bytes in each piece.
+    /// Starts the process that unpacks the layer into `dir`, which must not exist yet. `on_bytes` is called with the
+    /// size of each chunk that arrives.
     pub(super) fn start(
         store: &'a Store,
         repository: &'a Repository,
         layer: &'a Descriptor,
         dir: PathBuf,
-        count: &'a (dyn Fn(u64) + Send + Sync),
+        on_bytes: &'a (dyn Fn(u64) + Send + Sync),
     ) -> Result<Self, ContentError> {
-        let unpacking = UnpackProcess::start(store, dir, Stdio::piped(), None);
+        let unpack_process = UnpackProcess::start(store, dir, Stdio::piped(), None);
         Ok(Self {
             store,
             repository,
             layer,
-            count,
-            unpacking: unpacking.map_err(|error| store.failure(error))?,
+            on_bytes,
+            unpack_process: unpack_process.map_err(|error| store.content_error(error))?,
             damage: None,
             digester: Digester::new(),
             received: 0,
@@ -60,15 +65,15 @@ impl<'a> Download<'a> {
     /// Reads the layer to its end, in several attempts if necessary.
     pub(super) async fn finish(mut self, diff_id: &str) -> Result<UnpackedLayer, PullError> {
         while self.received < self.layer.size {
-            let before = self.received;
-            let Err(error) = self.read_on().await else {
+            let received_before = self.received;
+            let Err(error) = self.read_rest().await else {
                 break;
             };
-            if self.received - before >= PROGRESS_MIN {
+            if self.received - received_before >= PROGRESS_BYTES_MIN {
                 self.failures = 0;
             }
             self.failures += 1;
-            if self.failures >= ATTEMPTS_MAX || !self.may_pass(&error) {
+            if self.failures >= ATTEMPTS_MAX || !self.is_retryable(&error) {
                 return Err(error);
             }
             let layer = &self.layer.digest;
@@ -76,59 +81,62 @@ impl<'a> Download<'a> {
             tracing::debug!(layer, at, %error, "reading a layer again");
             sleep(self.store.shared.retry_policy.delay * 2_u32.pow(self.failures - 1)).await;
         }
-        // A damaged layer with the wrong digest is the fault of the registry.
-        compare(&self.layer.digest, &self.digester.finish(), "layer")?;
+        // If the digest differs, the registry is at fault, so that error takes precedence over the damage.
+        verify_digest(&self.layer.digest, &self.digester.finish(), "layer")?;
         if let Some(damage) = self.damage {
             return Err(damage.into());
         }
-        let unpacked = self.unpacking.finish(self.store).await?;
-        compare(diff_id, &unpacked.diff_id, "unpacked layer")?;
+        let unpacked = self.unpack_process.finish(self.store).await?;
+        verify_digest(diff_id, &unpacked.diff_id, "unpacked layer")?;
         Ok(unpacked)
     }
 
     /// Reads from the first missing byte to the end.
-    async fn read_on(&mut self) -> Result<(), PullError> {
+    async fn read_rest(&mut self) -> Result<(), PullError> {
         if self.failures > 0 {
             // The token may have expired.
             self.repository.forget_tokens();
         }
         let digest = &self.layer.digest;
-        let mut pieces = self.repository.blob(digest, self.received).await?;
-        while let Some(piece) = pieces.next().await {
-            self.take(piece?).await?;
+        let mut chunks = self.repository.blob(digest, self.received).await?;
+        while let Some(chunk) = chunks.next().await {
+            self.consume(chunk?).await?;
         }
         if self.received < self.layer.size {
-            let here = self.received;
+            let received = self.received;
             let size = self.layer.size;
-            let wrong = format!("it sent {here} of {size} bytes of a layer");
-            return Err(RegistryError::Unreachable(wrong).into());
+            let reason = format!("it sent {received} of {size} bytes of a layer");
+            return Err(RegistryError::Unreachable(reason).into());
         }
         Ok(())
     }
 
-    async fn take(&mut self, piece: Piece) -> Result<(), PullError> {
-        let length = piece.len() as u64;
+    async fn consume(&mut self, chunk: Chunk) -> Result<(), PullError> {
+        let length = chunk.len() as u64;
         self.received += length;
         if self.received > self.layer.size {
-            let wrong = "a layer is larger than its manifest says";
-            return Err(ContentError::Damaged(wrong.to_owned()).into());
+            let reason = "a layer is larger than its manifest says";
+            return Err(ContentError::Damaged(reason.to_owned()).into());
         }
-        self.digester.update(&piece);
-        (self.count)(length);
-        if self.damage.is_none() && self.unpacking.write(&piece).await.is_err() {
-            self.damage = Some(match self.unpacking.finish(self.store).await {
+        self.digester.update(&chunk);
+        (self.on_bytes)(length);
+        if self.damage.is_none() && self.unpack_process.write(&chunk).await.is_err() {
+            let damage = match self.unpack_process.finish(self.store).await {
                 Err(damage @ ContentError::Damaged(_)) => damage,
                 Err(error) => return Err(error.into()),
                 Ok(_) => ContentError::Damaged("a layer has trailing data".to_owned()),
-            });
+            };
+            self.damage = Some(damage);
         }
         Ok(())
     }
+
     /// Returns whether another attempt may help.
-    fn may_pass(&self, error: &PullError) -> bool {
+    fn is_retryable(&self, error: &PullError) -> bool {
         match error {
             PullError::Registry(error) => match error {
                 RegistryError::Unreachable(_) | RegistryError::Unknown(_) => true,
+                // The token may have expired, so one attempt with a new token is worthwhile.
                 RegistryError::Denied(_) => self.failures == 1,
                 RegistryError::Missing(_)
                 | RegistryError::Tls(_)

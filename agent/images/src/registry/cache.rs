@@ -1,5 +1,8 @@
-//! Spares registries repeated requests. Docker Hub counts each request for a manifest, and a service whose
-//! pulls fail would use up the allowance of all hosts behind the same address.
+//! Remembers manifests, configurations and rate limits, so registries do not receive repeated requests.
+//!
+//! Docker Hub counts each request for a manifest. Without this cache, a service whose pulls keep failing would use up
+//! the allowance of all hosts behind the same address. A document is found only by its digest, and only by the
+//! account and repository that it was read with. Nothing is kept on the disk.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -15,10 +18,11 @@ use crate::{RegistryError, digest};
 /// Limits of the kept documents. A manifest or configuration usually has a few KiB.
 const DOCUMENTS_MAX: usize = 256;
 const BYTES_MAX: usize = 16 << 20;
-/// Delay after status 429 if the registry names none, and the longest one. Docker Hub counts in six hours.
+/// Delay after status 429 if the registry names none.
 const DELAY_DEFAULT: Duration = Duration::from_secs(60);
+/// Longest delay that is observed. Docker Hub counts requests in windows of six hours.
 const DELAY_MAX: Duration = Duration::from_secs(6 * 60 * 60);
-/// The attempts to read a layer cover delays up to this one.
+/// Longest delay that the retries of a layer's download wait out. A longer one stops the pull.
 const DELAY_SHORT_MAX: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Default)]
@@ -39,13 +43,14 @@ struct Document {
 impl Cache {
     pub(super) fn document(&self, repository: &str, digest: &str) -> Option<Arc<[u8]>> {
         let documents = self.documents.locked();
-        let found = documents
+        let document = documents
             .iter()
-            .find(|one| one.digest == digest && one.repository == repository);
-        found.map(|found| found.bytes.clone())
+            .find(|document| document.digest == digest && document.repository == repository)?;
+        Some(document.bytes.clone())
     }
 
-    pub(super) fn keep(&self, repository: String, bytes: Vec<u8>) -> Arc<[u8]> {
+    /// Adds a document, and evicts the oldest ones until the cache is within its limits.
+    pub(super) fn insert(&self, repository: String, bytes: Vec<u8>) -> Arc<[u8]> {
         let digest = digest::of(&bytes);
         let bytes = Arc::<[u8]>::from(bytes);
         let mut documents = self.documents.locked();
@@ -55,27 +60,33 @@ impl Cache {
             bytes: bytes.clone(),
         });
         while documents.len() > DOCUMENTS_MAX
-            || documents.iter().map(|one| one.bytes.len()).sum::<usize>() > BYTES_MAX
+            || documents
+                .iter()
+                .map(|document| document.bytes.len())
+                .sum::<usize>()
+                > BYTES_MAX
         {
             documents.pop_front();
         }
         bytes
     }
 
+    /// Fails if a delay that the registry has requested from this account has not passed yet.
     pub(super) fn check_limit(&self, account: &str) -> Result<(), RegistryError> {
         let mut limits = self.limits.locked();
         let now = Instant::now();
         limits.retain(|_, until| *until > now);
-        limits
-            .get(account)
-            .map_or(Ok(()), |until| Err(limited(*until - now)))
+        match limits.get(account) {
+            Some(until) => Err(rate_limited(*until - now)),
+            None => Ok(()),
+        }
     }
 
-    /// `headers` are those of a response with status 429.
-    pub(super) fn note_limit(&self, account: String, headers: &HeaderMap) -> RegistryError {
+    /// Records the delay that a response with status 429 requests, and returns the error for that response.
+    pub(super) fn record_limit(&self, account: String, headers: &HeaderMap) -> RegistryError {
         let delay = retry_after(headers).unwrap_or(DELAY_DEFAULT).min(DELAY_MAX);
         self.limits.locked().insert(account, Instant::now() + delay);
-        limited(delay)
+        rate_limited(delay)
     }
 }
 
@@ -83,16 +94,22 @@ pub(super) fn requests_long_delay(headers: &HeaderMap) -> bool {
     retry_after(headers).is_some_and(|delay| delay > DELAY_SHORT_MAX)
 }
 
-/// The header has seconds or a date.
+/// Returns the delay in the header `Retry-After`, which holds either seconds or a date.
 fn retry_after(headers: &HeaderMap) -> Option<Duration> {
     let text = headers.get(RETRY_AFTER)?.to_str().ok()?.trim();
-    text.parse().ok().map(Duration::from_secs).or_else(|| {
-        let at = SystemTime::try_from(jiff::fmt::rfc2822::parse(text).ok()?.timestamp()).ok()?;
-        Some(at.duration_since(SystemTime::now()).unwrap_or_default())
-    })
+    if let Ok(seconds) = text.parse() {
+        return Some(Duration::from_secs(seconds));
+    }
+    let date = jiff::fmt::rfc2822::parse(text).ok()?;
+    let retry_at = SystemTime::try_from(date.timestamp()).ok()?;
+    Some(
+        retry_at
+            .duration_since(SystemTime::now())
+            .unwrap_or_default(),
+    )
 }
 
-fn limited(delay: Duration) -> RegistryError {
+fn rate_limited(delay: Duration) -> RegistryError {
     let delay = show::duration(Duration::from_secs(delay.as_secs().max(1)));
     RegistryError::Limited(format!("status 429, next attempt in {delay}"))
 }

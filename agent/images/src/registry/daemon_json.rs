@@ -1,5 +1,8 @@
-//! The settings for registries in Docker Engine's `daemon.json`: mirrors, proxies, and registries without TLS
-//! or without a trusted certificate. Users have written them down there already.
+//! Reads the settings for registries from Docker Engine's `daemon.json`: mirrors, proxies, and registries without TLS
+//! or without a trusted certificate.
+//!
+//! The embedded engine uses the same file, because many users have these settings there already. A missing or
+//! damaged file counts as empty, so it never stops a pull.
 
 use std::{
     fs,
@@ -19,7 +22,7 @@ pub(crate) struct DaemonJson {
     pub(super) proxies: Proxies,
 }
 
-/// They have priority over the variables of the same names.
+/// Proxy settings. They take precedence over the environment variables of the same names.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, rename_all = "kebab-case")]
 pub(super) struct Proxies {
@@ -33,26 +36,24 @@ pub(super) struct Proxies {
 pub(super) struct InsecureRegistries {
     /// `host` or `host:port`, in lower case.
     hosts: Vec<String>,
-    ranges: Vec<Range>,
+    ranges: Vec<Subnet>,
 }
 
-/// Addresses that begin with the same bits.
+/// A range of addresses in CIDR notation, such as `10.1.0.0/16`.
 #[derive(Debug, PartialEq, Eq)]
-struct Range {
-    first: IpAddr,
-    prefix: u32,
+struct Subnet {
+    address: IpAddr,
+    prefix_bits: u32,
 }
 
 impl DaemonJson {
     /// Reads Docker Engine's `daemon.json`. Most hosts without Docker Engine have none.
     pub(crate) fn read(file: &Path) -> Self {
-        let text = match fs::read(file) {
+        let parsed: Result<Self, String> = match fs::read(file) {
+            Ok(bytes) => serde_json::from_slice(&bytes).map_err(|error| error.to_string()),
             Err(error) if error.kind() == ErrorKind::NotFound => return Self::default(),
-            text => text,
+            Err(error) => Err(error.to_string()),
         };
-        let parsed = text
-            .map_err(|error| error.to_string())
-            .and_then(|text| serde_json::from_slice(&text).map_err(|error| error.to_string()));
         parsed.unwrap_or_else(|error| {
             tracing::warn!(
                 "the settings for registries in {} cannot be read: {error}",
@@ -62,7 +63,7 @@ impl DaemonJson {
         })
     }
 
-    /// Returns URLs. As in Docker Engine, only Docker Hub has mirrors.
+    /// Returns the URLs of a registry's mirrors. As in Docker Engine, only Docker Hub has mirrors.
     pub(super) fn mirrors_of(&self, registry: &Registry) -> &[String] {
         if *registry == Registry::docker_hub() {
             &self.registry_mirrors
@@ -85,7 +86,7 @@ impl InsecureRegistries {
             let name = registry
                 .split_once("://")
                 .map_or(&*registry, |(_, name)| name);
-            match Range::parse(name) {
+            match Subnet::parse(name) {
                 Some(range) => insecure.ranges.push(range),
                 None => insecure.hosts.push(name.trim_end_matches('/').to_owned()),
             }
@@ -93,7 +94,8 @@ impl InsecureRegistries {
         insecure
     }
 
-    /// `registry` is a host with an optional port, and `host` the same without the port.
+    /// Returns whether a registry is listed, by its name or by one of its addresses. `registry` is a host with an
+    /// optional port, and `host` is the same without the port.
     pub(crate) async fn contains(&self, registry: &str, host: &str) -> bool {
         if self.hosts.iter().any(|name| name == registry) {
             return true;
@@ -112,30 +114,31 @@ impl InsecureRegistries {
     }
 }
 
-impl Range {
+impl Subnet {
     fn parse(text: &str) -> Option<Self> {
-        let (first, prefix) = text.split_once('/')?;
-        let first = first.parse().ok()?;
-        let prefix = prefix.parse().ok()?;
-        let range = Self { first, prefix };
-        (prefix <= range.bits()).then_some(range)
+        let (address, prefix_bits) = text.split_once('/')?;
+        let subnet = Self {
+            address: address.parse().ok()?,
+            prefix_bits: prefix_bits.parse().ok()?,
+        };
+        (subnet.prefix_bits <= subnet.address_bits()).then_some(subnet)
     }
 
-    fn bits(&self) -> u32 {
-        match self.first {
+    fn address_bits(&self) -> u32 {
+        match self.address {
             IpAddr::V4(_) => 32,
             IpAddr::V6(_) => Ipv6Addr::BITS,
         }
     }
 
     fn contains(&self, ip: IpAddr) -> bool {
-        let different = match (self.first, ip) {
-            (IpAddr::V4(first), IpAddr::V4(ip)) => u128::from(first.to_bits() ^ ip.to_bits()),
-            (IpAddr::V6(first), IpAddr::V6(ip)) => first.to_bits() ^ ip.to_bits(),
+        let differing_bits = match (self.address, ip) {
+            (IpAddr::V4(address), IpAddr::V4(ip)) => u128::from(address.to_bits() ^ ip.to_bits()),
+            (IpAddr::V6(address), IpAddr::V6(ip)) => address.to_bits() ^ ip.to_bits(),
             (IpAddr::V4(_), IpAddr::V6(_)) | (IpAddr::V6(_), IpAddr::V4(_)) => return false,
         };
-        let rest = self.bits() - self.prefix;
-        different.checked_shr(rest).unwrap_or_default() == 0
+        let host_bits = self.address_bits() - self.prefix_bits;
+        differing_bits.checked_shr(host_bits).unwrap_or_default() == 0
     }
 }
 
@@ -192,7 +195,8 @@ mod tests {
 
     #[test]
     fn mirrors_are_for_docker_hub_alone() {
-        let text = r#"{"registry-mirrors": ["https://mirror.test"], "proxies": {"https-proxy": "http://proxy.test:3128"}}"#;
+        let text = r#"{"registry-mirrors": ["https://mirror.test"],
+            "proxies": {"https-proxy": "http://proxy.test:3128"}}"#;
         let settings: DaemonJson = serde_json::from_str(text).expect("settings");
         assert_eq!(
             settings.mirrors_of(&Registry::docker_hub()),

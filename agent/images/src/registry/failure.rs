@@ -1,4 +1,7 @@
-//! The meaning of a registry's errors.
+//! Converts failed requests and error responses into a [`RegistryError`].
+//!
+//! An error code in the body takes precedence over the HTTP status. Users see the registry's own message, so it is
+//! shortened to one line without control characters.
 
 use std::error::Error;
 
@@ -7,8 +10,8 @@ use serde::Deserialize;
 use super::tls::NoHostRoots;
 use crate::error::RegistryError;
 
-/// Maximum length of a message that came from outside.
-const TEXT_MAX: usize = 300;
+/// Maximum number of characters that are shown of a message from a server or a library.
+const MESSAGE_CHARS_MAX: usize = 300;
 
 /// The body of an error, as the distribution specification has it.
 #[derive(Deserialize)]
@@ -51,10 +54,11 @@ fn of_envelope(status: u16, envelope: &Envelope) -> RegistryError {
 }
 
 fn of_status(status: u16, body: &str) -> RegistryError {
-    let text = match one_line(body) {
-        text if text.is_empty() || text.starts_with('<') => format!("status {status}"),
-        text => text,
-    };
+    let mut text = one_line(body);
+    // The HTML page of a proxy is of no use in a message.
+    if text.is_empty() || text.starts_with('<') {
+        text = format!("status {status}");
+    }
     match status {
         401 | 403 => RegistryError::Denied(text),
         404 => RegistryError::Missing(text),
@@ -64,7 +68,7 @@ fn of_status(status: u16, body: &str) -> RegistryError {
 
 /// Converts an error without a response.
 pub(super) fn of_request(error: reqwest::Error) -> RegistryError {
-    let text = cause(&error);
+    let text = root_cause(&error);
     match tls_error(&error) {
         // The server does not speak TLS at all.
         Some(rustls::Error::InvalidMessage(_)) => RegistryError::Unreachable(format!(
@@ -78,23 +82,26 @@ pub(super) fn of_request(error: reqwest::Error) -> RegistryError {
 
 pub(super) fn of_tls(error: &rustls::Error) -> RegistryError {
     match error {
-        rustls::Error::Other(other) if other.0.is::<NoHostRoots>() => RegistryError::NoHostRoots,
-        other => RegistryError::Tls(describe(other)),
+        rustls::Error::Other(inner) if inner.0.is::<NoHostRoots>() => RegistryError::NoHostRoots,
+        _ => RegistryError::Tls(describe_tls(error)),
     }
 }
 
+/// Finds the error of `rustls` in a chain of causes.
 fn tls_error<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a rustls::Error> {
-    // `source` skips the content of an `io::Error`.
-    let wrapped = error
-        .downcast_ref::<std::io::Error>()
-        .and_then(std::io::Error::get_ref);
-    let inner = wrapped
-        .map(|inner| inner as &(dyn Error + 'static))
-        .or(error.source());
-    error.downcast_ref().or_else(|| tls_error(inner?))
+    if let Some(tls) = error.downcast_ref::<rustls::Error>() {
+        return Some(tls);
+    }
+    // `source` skips the error that an `io::Error` wraps.
+    if let Some(io_error) = error.downcast_ref::<std::io::Error>()
+        && let Some(wrapped) = io_error.get_ref()
+    {
+        return tls_error(wrapped);
+    }
+    tls_error(error.source()?)
 }
 
-fn describe(error: &rustls::Error) -> String {
+fn describe_tls(error: &rustls::Error) -> String {
     use rustls::{AlertDescription, CertificateError, Error};
     match error {
         Error::InvalidCertificate(CertificateError::UnknownIssuer | CertificateError::Other(_)) => {
@@ -107,12 +114,12 @@ fn describe(error: &rustls::Error) -> String {
             "it requires a client certificate, or its key is not RSA, P-256, P-384 or Ed25519"
                 .to_owned()
         }
-        other => one_line(&other.to_string()),
+        _ => one_line(&error.to_string()),
     }
 }
 
 /// Returns the innermost cause. The outer ones only repeat the address.
-fn cause(error: &dyn Error) -> String {
+fn root_cause(error: &dyn Error) -> String {
     let mut cause = error;
     while let Some(inner) = cause.source() {
         cause = inner;
@@ -125,7 +132,7 @@ fn one_line(text: &str) -> String {
     let printable = text.replace(char::is_control, " ");
     let words: Vec<&str> = printable.split_whitespace().collect();
     let line = words.join(" ").trim_end_matches('.').to_owned();
-    match line.char_indices().nth(TEXT_MAX) {
+    match line.char_indices().nth(MESSAGE_CHARS_MAX) {
         Some((end, _)) => format!("{}…", &line[..end]),
         None => line,
     }
@@ -163,6 +170,6 @@ mod tests {
         else {
             panic!("rejected credentials")
         };
-        assert!(!text.contains(char::is_control) && text.chars().count() == TEXT_MAX + 1);
+        assert!(!text.contains(char::is_control) && text.chars().count() == MESSAGE_CHARS_MAX + 1);
     }
 }

@@ -1,4 +1,8 @@
-//! TLS to a registry, with the files that Docker Engine reads from `/etc/docker/certs.d/HOST:PORT`.
+//! Builds the TLS configuration for a registry, with the files that Docker Engine reads from
+//! `/etc/docker/certs.d/HOST:PORT`.
+//!
+//! The certificates in that directory are trusted in addition to the host's CA certificates. The directory is read
+//! each time a client is created, so a change needs no restart.
 
 use std::{
     fs,
@@ -9,7 +13,10 @@ use std::{
 use muster_dial::tls::{self, ServerChain, host_roots};
 use rustls::{
     CertificateError, ClientConfig, Error, RootCertStore,
-    pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
+    pki_types::{
+        CertificateDer, PrivateKeyDer,
+        pem::{self, PemObject},
+    },
 };
 
 use crate::RegistryError;
@@ -33,9 +40,9 @@ pub fn check_host_roots() -> Result<usize, String> {
 /// The certificates and keys for one registry.
 #[derive(Debug, Default)]
 pub(super) struct TlsFiles {
-    /// From `*.crt`.
+    /// The certificates of all `*.crt` files.
     trusted: Vec<CertificateDer<'static>>,
-    /// From the first `*.cert` and its `*.key`.
+    /// The client's certificate chain and key, from the first `*.cert` file and the `*.key` file of the same name.
     client: Option<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>)>,
 }
 
@@ -53,21 +60,13 @@ impl TlsFiles {
         paths.sort();
         let mut files = Self::default();
         for path in paths {
-            let unreadable = |path: &Path, error| {
-                RegistryError::Tls(format!("{} cannot be read: {error}", path.display()))
-            };
-            let chain = || {
-                let chain = CertificateDer::pem_file_iter(&path)
-                    .and_then(Iterator::collect::<Result<Vec<_>, _>>);
-                chain.map_err(|error| unreadable(&path, error))
-            };
             match path.extension().and_then(|suffix| suffix.to_str()) {
-                Some("crt") => files.trusted.extend(chain()?),
+                Some("crt") => files.trusted.extend(read_certificates(&path)?),
                 Some("cert") if files.client.is_none() => {
-                    let key = path.with_extension("key");
-                    let key = PrivateKeyDer::from_pem_file(&key)
-                        .map_err(|error| unreadable(&key, error))?;
-                    files.client = Some((chain()?, key));
+                    let key_path = path.with_extension("key");
+                    let key = PrivateKeyDer::from_pem_file(&key_path)
+                        .map_err(|error| unreadable(&key_path, &error))?;
+                    files.client = Some((read_certificates(&path)?, key));
                 }
                 Some(_) | None => {}
             }
@@ -80,16 +79,22 @@ impl TlsFiles {
     }
 
     pub(super) fn config(self, trust: TrustPolicy) -> Result<ClientConfig, RegistryError> {
-        self.config_with((trust == TrustPolicy::HostRoots).then(host_roots))
+        match trust {
+            TrustPolicy::HostRoots => self.config_with(Some(host_roots())),
+            TrustPolicy::Any => self.config_with(None),
+        }
     }
 
     /// Without `host_roots`, every certificate is accepted.
     fn config_with(self, host_roots: Option<RootCertStore>) -> Result<ClientConfig, RegistryError> {
-        let verifier = host_roots.map_or_else(tls::no_verifier, |mut roots| {
-            let has_host_roots = !roots.is_empty();
-            roots.add_parsable_certificates(self.trusted.iter().cloned());
-            tls::verifier(move |server| verify(server, &roots, &self.trusted, has_host_roots))
-        });
+        let verifier = match host_roots {
+            None => tls::no_verifier(),
+            Some(mut roots) => {
+                let has_host_roots = !roots.is_empty();
+                roots.add_parsable_certificates(self.trusted.iter().cloned());
+                tls::verifier(move |server| verify(server, &roots, &self.trusted, has_host_roots))
+            }
+        };
         let builder = tls::client()
             .dangerous()
             .with_custom_certificate_verifier(verifier);
@@ -102,8 +107,22 @@ impl TlsFiles {
     }
 }
 
-/// Also accepts a certificate that equals a trusted one, as Go does. The usual self-signed certificate of a
-/// registry calls itself a CA, which no server's certificate may do otherwise.
+fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, RegistryError> {
+    let certificates =
+        CertificateDer::pem_file_iter(path).map_err(|error| unreadable(path, &error))?;
+    certificates
+        .collect::<Result<_, _>>()
+        .map_err(|error| unreadable(path, &error))
+}
+
+fn unreadable(path: &Path, error: &pem::Error) -> RegistryError {
+    RegistryError::Tls(format!("{} cannot be read: {error}", path.display()))
+}
+
+/// Verifies a server's chain against `roots`.
+///
+/// Like Go, this also accepts a server certificate that equals one of `trusted`. The usual self-signed certificate of
+/// a registry is marked as a CA, and `rustls` rejects such a certificate for a server.
 fn verify(
     server: ServerChain<'_>,
     roots: &RootCertStore,
@@ -119,7 +138,7 @@ fn verify(
         Err(Error::InvalidCertificate(CertificateError::UnknownIssuer)) if !has_host_roots => {
             Err(Error::Other(rustls::OtherError(Arc::new(NoHostRoots))))
         }
-        verified => verified,
+        result => result,
     }
 }
 

@@ -1,4 +1,7 @@
-//! Removes images, and layers that no image needs any more.
+//! Removes images, and then the layers that no image needs any more.
+//!
+//! A layer stays as long as a configuration in the store lists it, or a running pull or load has reserved it. The
+//! store knows nothing about containers, so the caller says which images are in use.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -6,7 +9,10 @@ use std::{
     io::{self, ErrorKind},
 };
 
-use super::{Scratch, Store};
+use super::{
+    Scratch, Store,
+    index::{is_tag, names_of},
+};
 use crate::{config::ConfigFile, digest, error::RemoveError, layer, name::Name};
 
 /// Content that was removed.
@@ -46,57 +52,64 @@ impl Store {
             if !self.ids()?.contains(&id) {
                 return Err(RemoveError::Missing);
             }
-            let is_other_tag = |(other, of): (&String, &String)| {
-                *of == id && !other.contains('@') && Some(other) != name.as_ref()
-            };
-            if let Some(name) = name.as_ref().filter(|_| names.iter().any(is_other_tag)) {
+            if let Some(name) = &name
+                && names_of(&names, &id).any(|image_name| is_tag(image_name) && image_name != name)
+            {
                 fs::remove_file(self.name_file(name))?;
                 return Ok(vec![name.clone()]);
             }
             if used.contains(&id) {
                 return Err(RemoveError::Used);
             }
-            self.forget(&id, &names)?
+            self.remove_records(&id, &names)?
         };
-        self.remove_layers()?;
+        self.remove_unused_layers()?;
         Ok(removed)
     }
 
     /// Removes images that no container uses, and layers that no image needs. Images with a tag remain
-    /// unless `all` is true. `used` are the ids of images that containers use. Blocks.
+    /// unless `includes_tagged` is true. `used` are the ids of images that containers use. Blocks.
     ///
     /// # Errors
     /// If something cannot be removed.
-    pub fn prune(&self, all: bool, used: &BTreeSet<String>) -> io::Result<PruneResult> {
-        self.prune_if(|id, has_tag| !used.contains(id) && (all || !has_tag))
+    pub fn prune(&self, includes_tagged: bool, used: &BTreeSet<String>) -> io::Result<PruneResult> {
+        self.prune_if(|id, has_tag| !used.contains(id) && (includes_tagged || !has_tag))
     }
 
     /// Removes the images for which `is_unwanted` returns true. It gets the id, and whether the image has a tag.
+    /// A tag from [`Store::note_tag`] does not count.
     pub fn prune_if(&self, is_unwanted: impl Fn(&str, bool) -> bool) -> io::Result<PruneResult> {
         let mut images = Vec::new();
         {
             let _lock = self.lock()?;
             let names = self.names()?;
             for id in self.ids()? {
-                let has_tag = names
-                    .iter()
-                    .filter(|(name, of)| **of == id && !name.contains('@'))
-                    .any(|(name, _)| self.named(name).is_none_or(|named| !named.is_of_task));
+                let has_tag =
+                    names_of(&names, &id).any(|name| is_tag(name) && !self.is_tag_of_task(name));
                 if is_unwanted(&id, has_tag) {
-                    self.forget(&id, &names)?;
+                    self.remove_records(&id, &names)?;
                     images.push(id);
                 }
             }
         }
-        let bytes = self.remove_layers()?;
+        let bytes = self.remove_unused_layers()?;
         Ok(PruneResult { images, bytes })
     }
 
-    /// Removes the configuration and the names of an image, and returns them. The caller holds the
-    /// lock.
-    fn forget(&self, id: &str, names: &BTreeMap<String, String>) -> io::Result<Vec<String>> {
+    fn is_tag_of_task(&self, name: &str) -> bool {
+        self.name_record(name)
+            .is_some_and(|record| record.is_of_task)
+    }
+
+    /// Removes the configuration and the names of an image. Returns the names, followed by the id. The caller must
+    /// hold the store's lock.
+    fn remove_records(
+        &self,
+        id: &str,
+        names: &BTreeMap<String, String>,
+    ) -> io::Result<Vec<String>> {
         let mut removed = Vec::new();
-        for (name, _) in names.iter().filter(|(_, of)| *of == id) {
+        for name in names_of(names, id) {
             fs::remove_file(self.name_file(name))?;
             removed.push(name.clone());
         }
@@ -107,12 +120,12 @@ impl Store {
     }
 
     /// Removes the layers that no image needs, and returns the size of their files.
-    fn remove_layers(&self) -> io::Result<u64> {
+    fn remove_unused_layers(&self) -> io::Result<u64> {
         let scratch = Scratch::new(self)?;
         let mut bytes = 0;
         {
             let _lock = self.lock()?;
-            let mut needed: BTreeSet<String> = self.wanted_layers()?.into_iter().collect();
+            let mut needed: BTreeSet<String> = self.reserved_layers()?.into_iter().collect();
             for id in self.ids()? {
                 let file = self.config_file(&id).ok_or(ErrorKind::InvalidInput)?;
                 match ConfigFile::parse(&fs::read(file)?) {
@@ -122,13 +135,13 @@ impl Store {
             }
             for entry in fs::read_dir(self.layers())? {
                 let path = entry?.path();
-                // The size of a layer is in a file next to it.
+                // The directory of a layer and the file with its size have the same stem.
                 let layer = path.file_stem().map(|name| name.to_string_lossy());
                 if layer.is_some_and(|layer| needed.contains(&*layer)) {
                     continue;
                 }
                 if path.is_dir() {
-                    // The removal of many files takes time, and others must not wait for it.
+                    // Deleting many files takes time, so that happens after the lock is released.
                     let name = path.file_name().unwrap_or_default();
                     fs::rename(&path, scratch.path().join(name))?;
                 } else {

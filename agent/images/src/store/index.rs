@@ -1,4 +1,7 @@
-//! The images in the store and their names.
+//! Lists, finds and records the images in the store and their names.
+//!
+//! Each call reads the directories again, because another process may have changed them. An image is visible only if
+//! its configuration and all of its layers are there. A name refers to one image, and a later pull or load moves it.
 
 use std::{
     collections::BTreeMap,
@@ -10,7 +13,7 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-use super::{CONFIGS, LAYERS, NAMES, NEW, Store, write_record};
+use super::{CONFIGS, INCOMPLETE_EXTENSION, LAYERS, NAMES, Store, write_record};
 use crate::{
     config::{Config, ConfigFile},
     digest, layer,
@@ -40,7 +43,8 @@ pub struct Image {
 pub(super) struct NameRecord {
     pub(super) name: String,
     pub(super) id: String,
-    /// A task's image had this tag when it was pulled by its digest. Such a tag keeps no image from being pruned.
+    /// Whether the tag comes from [`Store::note_tag`], and not from a pull or load of that tag. Such a tag does not
+    /// protect its image from pruning.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) is_of_task: bool,
 }
@@ -62,15 +66,15 @@ impl Store {
     /// If the directory cannot be read.
     pub fn recent(&self, span: Duration) -> io::Result<Vec<String>> {
         let mut ids = self.ids()?;
-        ids.retain(|id| {
-            let file = self
-                .config_file(id)
-                .and_then(|file| fs::metadata(file).ok());
-            let written = file.and_then(|file| file.modified().ok());
-            // A time in the future has no age.
-            written.is_some_and(|written| written.elapsed().is_ok_and(|age| age < span))
-        });
+        ids.retain(|id| self.age(id).is_some_and(|age| age < span));
         Ok(ids)
+    }
+
+    /// Returns the time since the image was last pulled or loaded. Returns `None` if the clock has been set back to
+    /// before that.
+    fn age(&self, id: &str) -> Option<Duration> {
+        let metadata = fs::metadata(self.config_file(id)?).ok()?;
+        metadata.modified().ok()?.elapsed().ok()
     }
 
     /// Finds an image by `name[:tag]`, `name@sha256:…`, or its id `sha256:…`.
@@ -79,9 +83,10 @@ impl Store {
         let names = self.names().ok()?;
         let id = match digest::digits(reference) {
             Some(_) => reference.to_owned(),
-            None => names
-                .get(&Name::parse(reference).ok()?.to_string())?
-                .clone(),
+            None => {
+                let name = Name::parse(reference).ok()?;
+                names.get(&name.to_string())?.clone()
+            }
         };
         self.image(&id, &names)
     }
@@ -101,18 +106,9 @@ impl Store {
         if !layers.iter().all(|layer| self.has_layer(layer)) {
             return None;
         }
-        let size = |layer: &String| -> u64 {
-            let text = fs::read_to_string(layer::size_file(&self.layers(), layer));
-            text.ok()
-                .and_then(|text| text.parse().ok())
-                .unwrap_or_default()
-        };
-        let size_bytes = layers.iter().map(size).sum();
+        let size_bytes = layers.iter().map(|layer| self.layer_size(layer)).sum();
         layers.reverse();
-        let own = names.iter().filter(|(_, of)| *of == id);
-        let (digests, tags) = own
-            .map(|(name, _)| name.clone())
-            .partition(|name| name.contains('@'));
+        let (tags, digests) = names_of(names, id).cloned().partition(|name| is_tag(name));
         Some(Image {
             id: id.to_owned(),
             tags,
@@ -124,54 +120,58 @@ impl Store {
         })
     }
 
+    /// Returns the size of a layer's files, or zero if it is not recorded.
+    fn layer_size(&self, layer: &str) -> u64 {
+        let text = fs::read_to_string(layer::size_file(&self.layers(), layer)).unwrap_or_default();
+        text.parse().unwrap_or_default()
+    }
+
     /// Adds an image whose layers are here, and moves the names to it.
     pub(crate) fn record(&self, id: &str, config: &[u8], names: &[Name]) -> io::Result<Image> {
         let _lock = self.lock()?;
         let file = self.config_file(id).ok_or(ErrorKind::InvalidInput)?;
         write_record(&file, config)?;
         for name in names {
-            let named = NameRecord {
+            let record = NameRecord {
                 name: name.to_string(),
                 id: id.to_owned(),
                 is_of_task: false,
             };
-            write_record(&self.name_file(&named.name), &serde_json::to_vec(&named)?)?;
+            write_record(&self.name_file(&record.name), &serde_json::to_vec(&record)?)?;
         }
-        for part in [LAYERS, CONFIGS, NAMES] {
-            File::open(self.path(part))?.sync_all()?;
+        for subdir in [LAYERS, CONFIGS, NAMES] {
+            File::open(self.path(subdir))?.sync_all()?;
         }
         let image = self.image(id, &self.names()?);
         image.ok_or_else(|| io::Error::other("a layer of the image was removed meanwhile"))
     }
 
-    /// Notes the tag by which a task names an image, for the time when its registry is away. A tag that a user
-    /// has given to another image by a pull or a load stays with that image. Blocks.
+    /// Gives an image that was pulled by its digest the tag that a task names it by. The image can then be found by
+    /// that tag while its registry is unreachable. If a user has given the tag to another image by a pull or a load,
+    /// it stays with that image. Blocks.
     ///
     /// # Errors
     /// If the tag cannot be written.
     pub fn note_tag(&self, reference: &str, id: &str) -> io::Result<()> {
-        let name = Name::parse(reference)
-            .ok()
-            .filter(|name| matches!(name.version, Version::Tag(_)));
-        let Some(name) = name.map(|name| name.to_string()) else {
-            return Ok(());
+        let name = match Name::parse(reference) {
+            Ok(name) if matches!(name.version, Version::Tag(_)) => name.to_string(),
+            Ok(_) | Err(_) => return Ok(()),
         };
         let _lock = self.lock()?;
-        if self
-            .named(&name)
-            .is_some_and(|known| known.id == id || !known.is_of_task)
+        if let Some(existing) = self.name_record(&name)
+            && (existing.id == id || !existing.is_of_task)
         {
             return Ok(());
         }
-        let named = NameRecord {
+        let record = NameRecord {
             name,
             id: id.to_owned(),
             is_of_task: true,
         };
-        write_record(&self.name_file(&named.name), &serde_json::to_vec(&named)?)
+        write_record(&self.name_file(&record.name), &serde_json::to_vec(&record)?)
     }
 
-    pub(super) fn named(&self, name: &str) -> Option<NameRecord> {
+    pub(super) fn name_record(&self, name: &str) -> Option<NameRecord> {
         serde_json::from_slice(&fs::read(self.name_file(name)).ok()?).ok()
     }
 
@@ -179,8 +179,15 @@ impl Store {
     pub(super) fn ids(&self) -> io::Result<Vec<String>> {
         let mut ids = Vec::new();
         for entry in fs::read_dir(self.path(CONFIGS))? {
-            let id = entry?.file_name().to_str().map(digest::from_digits);
-            ids.extend(id.filter(|id| digest::digits(id).is_some()));
+            let file_name = entry?.file_name();
+            let Some(digits) = file_name.to_str() else {
+                continue;
+            };
+            let id = digest::from_digits(digits);
+            // This leaves out the files that are still being written.
+            if digest::digits(&id).is_some() {
+                ids.push(id);
+            }
         }
         ids.sort_unstable();
         Ok(ids)
@@ -191,13 +198,18 @@ impl Store {
         let mut names = BTreeMap::new();
         for entry in fs::read_dir(self.path(NAMES))? {
             let path = entry?.path();
-            if path.extension().is_some_and(|suffix| suffix == NEW) {
+            if path
+                .extension()
+                .is_some_and(|suffix| suffix == INCOMPLETE_EXTENSION)
+            {
                 continue;
             }
             // Another process may have removed the file meanwhile.
-            let named = fs::read(path).ok();
-            let named = named.and_then(|bytes| serde_json::from_slice::<NameRecord>(&bytes).ok());
-            names.extend(named.map(|named| (named.name, named.id)));
+            if let Ok(bytes) = fs::read(path)
+                && let Ok(record) = serde_json::from_slice::<NameRecord>(&bytes)
+            {
+                names.insert(record.name, record.id);
+            }
         }
         Ok(names)
     }
@@ -206,9 +218,27 @@ impl Store {
         Some(self.path(CONFIGS).join(digest::digits(id)?))
     }
 
+    /// Returns the path of a name's record. An image name may be long and have slashes, so the file is named by its
+    /// digest.
     pub(super) fn name_file(&self, name: &str) -> PathBuf {
         let digest = digest::of(name.as_bytes());
         self.path(NAMES)
             .join(digest::digits(&digest).unwrap_or_default())
     }
+}
+
+/// Returns the names of one image, out of the result of [`Store::names`].
+pub(super) fn names_of<'a>(
+    names: &'a BTreeMap<String, String>,
+    id: &'a str,
+) -> impl Iterator<Item = &'a String> {
+    names
+        .iter()
+        .filter(move |(_, image_id)| *image_id == id)
+        .map(|(name, _)| name)
+}
+
+/// Returns whether a stored name has a tag, and not a digest.
+pub(super) fn is_tag(name: &str) -> bool {
+    !name.contains('@')
 }

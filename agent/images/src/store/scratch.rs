@@ -1,7 +1,8 @@
 //! Directories for work in progress.
 //!
 //! The process that works in such a directory holds a lock on it, which the kernel releases when the
-//! process exits in any way. A directory without a lock is rubbish.
+//! process exits in any way. A directory without a lock is therefore abandoned, and the next process that opens the
+//! store removes it.
 
 use std::{
     fs::{self, File, TryLockError},
@@ -10,13 +11,13 @@ use std::{
     process, thread,
 };
 
-use super::{CONFIGS, LAYERS, NAMES, NEW, Store, TMP};
+use super::{CONFIGS, INCOMPLETE_EXTENSION, LAYERS, NAMES, Store, TMP};
 use crate::{config::ConfigFile, digest, layer, remove};
 
-/// Prefix of the configurations of images whose layers are being fetched.
-const WANTED: &str = "wanted-";
+/// A file with this prefix in a scratch directory is the configuration of an image whose layers are being fetched.
+const RESERVATION_PREFIX: &str = "wanted-";
 
-/// A directory that disappears with this value.
+/// A locked directory for work in progress. Dropping this value removes it in the background.
 #[derive(Debug)]
 pub(crate) struct Scratch {
     dir: PathBuf,
@@ -28,7 +29,7 @@ impl Scratch {
         let _lock = store.lock()?;
         let parent = store.path(TMP);
         let process = process::id();
-        // Numbers may be taken by other threads, and by a dead process of the same id.
+        // A number may be taken by another thread, or by an earlier process that had the same id.
         for number in 0_u64.. {
             let dir = parent.join(format!("{process}-{number}"));
             match fs::create_dir(&dir) {
@@ -52,9 +53,12 @@ impl Scratch {
     }
 
     /// Protects the layers of an image from [`Store::prune`] until this directory is removed.
-    pub(crate) fn want(&self, store: &Store, id: &str, config: &[u8]) -> io::Result<()> {
+    pub(crate) fn reserve_layers(&self, store: &Store, id: &str, config: &[u8]) -> io::Result<()> {
         let _lock = store.lock()?;
-        let name = format!("{WANTED}{}", digest::digits(id).unwrap_or_default());
+        let name = format!(
+            "{RESERVATION_PREFIX}{}",
+            digest::digits(id).unwrap_or_default()
+        );
         fs::write(self.dir.join(name), config)
     }
 
@@ -83,7 +87,7 @@ impl Drop for Scratch {
 impl Store {
     /// Removes the unfinished work of processes that have exited.
     pub(super) fn sweep(&self) -> io::Result<()> {
-        let mut dead = Vec::new();
+        let mut abandoned = Vec::new();
         {
             let _lock = self.lock()?;
             for entry in fs::read_dir(self.path(TMP))? {
@@ -95,22 +99,25 @@ impl Store {
                     Err(error) => return Err(error),
                 };
                 match file.try_lock() {
-                    Ok(()) => dead.push((dir, file)),
+                    Ok(()) => abandoned.push((dir, file)),
                     Err(TryLockError::WouldBlock) => {}
                     Err(TryLockError::Error(error)) => return Err(error),
                 }
             }
-            for part in [CONFIGS, NAMES, LAYERS] {
-                for entry in fs::read_dir(self.path(part))? {
+            for subdir in [CONFIGS, NAMES, LAYERS] {
+                for entry in fs::read_dir(self.path(subdir))? {
                     let path = entry?.path();
-                    if path.extension().is_some_and(|suffix| suffix == NEW) {
+                    if path
+                        .extension()
+                        .is_some_and(|suffix| suffix == INCOMPLETE_EXTENSION)
+                    {
                         fs::remove_file(path)?;
                     }
                 }
             }
         }
-        // The locks prevent that another process removes the directories too.
-        for (dir, _lock) in dead {
+        // The locks keep other processes from removing the same directories.
+        for (dir, _lock) in abandoned {
             remove::tree(&dir)?;
         }
         Ok(())
@@ -118,7 +125,7 @@ impl Store {
 
     /// Returns the layers that pulls and loads of any process are about to use. The caller holds the
     /// store's lock.
-    pub(super) fn wanted_layers(&self) -> io::Result<Vec<String>> {
+    pub(super) fn reserved_layers(&self) -> io::Result<Vec<String>> {
         let mut layers = Vec::new();
         for dir in fs::read_dir(self.path(TMP))? {
             let Ok(entries) = fs::read_dir(dir?.path()) else {
@@ -126,7 +133,11 @@ impl Store {
             };
             for entry in entries {
                 let entry = entry?;
-                if !entry.file_name().to_string_lossy().starts_with(WANTED) {
+                if !entry
+                    .file_name()
+                    .to_string_lossy()
+                    .starts_with(RESERVATION_PREFIX)
+                {
                     continue;
                 }
                 let bytes = fs::read(entry.path()).unwrap_or_default();

@@ -92,7 +92,8 @@ async fn layers_of_a_running_pull_are_not_pruned() {
     let (one, _) = two(&store).await;
     let config = fs::read(home.path().join("store/configs").join(&one.id[7..])).expect("a file");
     let pull = Scratch::new(&store).expect("a directory");
-    pull.want(&store, &one.id, &config).expect("written");
+    pull.reserve_layers(&store, &one.id, &config)
+        .expect("written");
     store.prune(true, &set(&[])).expect("pruned");
     assert_eq!(layers(&store), one.layers.iter().cloned().collect());
     pull.remove().expect("removed");
