@@ -155,4 +155,6 @@ pub(crate) fn dir(data_dir: &Path) -> PathBuf {
 }
 
 #[cfg(test)]
+mod replay_tests;
+#[cfg(test)]
 mod tests;
