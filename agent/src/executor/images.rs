@@ -1,4 +1,7 @@
-//! Images of a container engine, for users who load, list and remove them on one host.
+//! The interface to the images of this host's container engine.
+//!
+//! The Docker executor and the embedded executor implement [`ImageStore`]. It serves the commands that load, list and
+//! remove images, the agent's clean-up, and the copies between an engine and the cluster's images.
 
 use std::{
     collections::BTreeSet,
@@ -27,7 +30,7 @@ pub struct ImageSummary {
     pub size_bytes: u64,
     /// Milliseconds since the Unix epoch. `None` if the image does not say when it was built.
     pub created_ms: Option<u64>,
-    /// A container uses the image, running or not.
+    /// Whether a container uses the image. The container of a task that has finished does not count.
     pub is_used: bool,
 }
 
@@ -42,7 +45,9 @@ pub struct PruneResult {
 /// Result of [`ImageStore::export`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ImageExport {
+    /// This host does not have the image.
     Absent,
+    /// A registry has the image, so nothing was written.
     InRegistry,
     Written,
 }
@@ -76,25 +81,39 @@ pub struct ImagePlatform {
     pub variant: String,
 }
 
-/// Maximum wait for the platforms of an image. A service runs without them, too.
-pub(super) const PLATFORMS_MAX: Duration = Duration::from_secs(3);
+/// Maximum time to wait for a registry to list the platforms of an image. A service also runs without that list.
+pub(super) const PLATFORMS_TIMEOUT: Duration = Duration::from_secs(3);
+/// Maximum number of an image's platforms, and maximum length of the name of an operating system or architecture.
+const PLATFORMS_MAX: usize = 64;
+const PLATFORM_NAME_BYTES_MAX: usize = 32;
 
-/// Returns the distinct platforms among pairs of an operating system and an architecture. Returns none if the
-/// image may be for any.
-pub(super) fn platforms(listed: impl Iterator<Item = (String, String)>) -> Vec<Platform> {
-    // Builders list attestations for the platform `unknown`.
-    let real = listed.filter(|(os, _)| os != "unknown");
-    let all: BTreeSet<_> = real
+/// Returns the distinct platforms among the pairs of an operating system and an architecture that a registry lists.
+///
+/// An empty result means that the image may run on any platform. That is also the result if the list is too long, or
+/// if a name in it is empty or invalid.
+pub(super) fn distinct_platforms(listed: impl Iterator<Item = (String, String)>) -> Vec<Platform> {
+    let platforms: BTreeSet<Platform> = listed
+        // Builders list attestations under the platform `unknown/unknown`.
+        .filter(|(os, _)| os != "unknown")
         .map(|(os, architecture)| Platform { os, architecture })
         .collect();
-    let is_name = |name: &str| {
-        !name.is_empty() && name.len() <= 32 && name.bytes().all(|b| b.is_ascii_alphanumeric())
-    };
-    let is_known = all.len() <= 64
-        && all
-            .iter()
-            .all(|one| is_name(&one.os) && is_name(&one.architecture));
-    all.into_iter().filter(|_| is_known).collect()
+    let has_valid_names = platforms
+        .iter()
+        .all(|platform| is_platform_name(&platform.os) && is_platform_name(&platform.architecture));
+    if platforms.len() > PLATFORMS_MAX || !has_valid_names {
+        return Vec::new();
+    }
+    platforms.into_iter().collect()
+}
+
+fn is_platform_name(name: &str) -> bool {
+    (1..=PLATFORM_NAME_BYTES_MAX).contains(&name.len())
+        && name.bytes().all(|byte| byte.is_ascii_alphanumeric())
+}
+
+/// Returns the names under which an image is reported to a user: its tags, or its id if it has none.
+pub(super) fn tags_or_id(tags: Vec<String>, id: String) -> Vec<String> {
+    if tags.is_empty() { vec![id] } else { tags }
 }
 
 /// A disk with less free space is nearly full.
@@ -130,8 +149,8 @@ pub trait ImageStore: Send + Sync {
     /// their names.
     async fn load(&self, archive: tokio::fs::File, progress: Progress<'_>) -> Result<Vec<String>>;
 
-    /// Writes the spec's image as `docker save` does, unless the engine knows that it came from a registry. The disk
-    /// has `room` bytes for it.
+    /// Writes the spec's image as `docker save` does, unless the engine knows that it came from a registry. Fails
+    /// if the image is larger than `room` bytes.
     async fn export(
         &self,
         spec: &ContainerSpec,
@@ -139,7 +158,7 @@ pub trait ImageStore: Send + Sync {
         room: u64,
     ) -> Result<ImageExport>;
 
-    /// Pulls an image, also if this host has one of the same name. Returns its id.
+    /// Pulls an image, even if this host has one of the same name. Returns its id.
     async fn pull(
         &self,
         image: &str,
@@ -154,7 +173,7 @@ pub trait ImageStore: Send + Sync {
         login: Option<&RegistryCredentials>,
     ) -> std::result::Result<RemoteImage, ResolveError>;
 
-    /// Removes a name, or all names of an id. The image goes with its last name. Returns what was
+    /// Removes a name, or all names of an id. The image is removed with its last name. Returns what was
     /// removed. Fails if a container uses the image.
     async fn remove(&self, image: &str) -> Result<Vec<String>>;
 

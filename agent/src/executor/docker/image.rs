@@ -1,5 +1,8 @@
-//! Resolves tags, and makes sure that this host has the right image before a container is created
-//! from it.
+//! Resolves tags to pins with Docker Engine, and makes sure that this host has the right image before a container is
+//! created from it.
+//!
+//! The image of a pinned spec is looked up by its pin and never by its tag, so all tasks of a revision run the same
+//! image. The requests to registries go through the engine.
 
 use std::{collections::HashMap, time::Duration};
 
@@ -24,7 +27,7 @@ use super::{
 };
 use crate::executor::{
     ExecutorError, Result,
-    images::{PLATFORMS_MAX, platforms},
+    images::{PLATFORMS_TIMEOUT, distinct_platforms},
 };
 
 /// Maximum time for a registry to return a digest. A slower registry is treated as unreachable,
@@ -43,6 +46,10 @@ pub(super) struct LocalImage {
     pub(super) inspected: ImageInspect,
 }
 
+/// Returns the pin for the image that a name stands for now.
+///
+/// The registry decides, unless the name has a digest or the image was built or loaded on this host. If the registry
+/// fails, an image of that name on this host is used.
 pub(super) async fn resolve(
     client: &Client,
     image: &str,
@@ -50,67 +57,80 @@ pub(super) async fn resolve(
 ) -> std::result::Result<Resolution, ResolveError> {
     let reference = ImageReference::parse(image);
     if let Some(digest) = reference.digest {
-        let at = reference.at(digest);
-        let query = timeout(
-            PLATFORMS_MAX,
-            query_registry(client, &reference, &at, login),
-        )
-        .await;
-        let found = query.ok().and_then(std::result::Result::ok);
-        let platforms = found.map(|found| found.platforms).unwrap_or_default();
+        let pinned_name = reference.at(digest);
+        let query = query_registry(client, &reference, &pinned_name, login);
+        let platforms = match timeout(PLATFORMS_TIMEOUT, query).await {
+            Ok(Ok(resolution)) => resolution.platforms,
+            Ok(Err(_)) | Err(_) => Vec::new(),
+        };
         return Ok(Resolution {
             platforms,
             ..ImagePin::Digest(digest.to_owned()).into()
         });
     }
-    let held = inspect(client, image)
+    let local_image = inspect(client, image)
         .await
         .map_err(|error| ResolveError::Unknown(error.to_string()))?;
-    let held = held.and_then(|found| origin(&reference, found, client.client_version()));
+    let local_origin =
+        local_image.and_then(|inspected| origin(&reference, inspected, client.client_version()));
     // No registry can know more about an image that was built or loaded on this host.
-    if let Some(ImageOrigin::Host(id)) = held {
+    if let Some(ImageOrigin::Host(id)) = local_origin {
         return Ok(ImagePin::LocalId(id).into());
     }
-    match (
-        query_registry(client, &reference, &reference.tagged(), login).await,
-        held,
-    ) {
-        (Ok(there), Some(ImageOrigin::Unclear(here)))
-            if there.pin.to_string() != here && !reference.names_registry() =>
-        {
-            Ok(newer_or_foreign(client, &reference, there, here, login).await)
-        }
-        (Ok(there), _) => Ok(there),
-        (Err(ResolveError::Missing(_)), Some(ImageOrigin::Unclear(id))) => {
+    let remote = match query_registry(client, &reference, &reference.tagged(), login).await {
+        Ok(remote) => remote,
+        Err(error) => return fall_back_to_local_image(error, local_origin),
+    };
+    if let Some(ImageOrigin::Unclear(local_digest)) = local_origin
+        && remote.pin.to_string() != local_digest
+        && !reference.names_registry()
+    {
+        return Ok(choose_remote_or_local(client, &reference, remote, local_digest, login).await);
+    }
+    Ok(remote)
+}
+
+/// Returns the pin of this host's image after its registry has failed with `error`. Returns that error if this host
+/// has no image of the name.
+fn fall_back_to_local_image(
+    error: ResolveError,
+    local_origin: Option<ImageOrigin>,
+) -> std::result::Result<Resolution, ResolveError> {
+    match local_origin {
+        None => Err(error),
+        Some(ImageOrigin::Unclear(id)) if matches!(error, ResolveError::Missing(_)) => {
             Ok(ImagePin::LocalId(id).into())
         }
-        // An image that was built here can have such an origin too, so it gets no warning.
-        (Err(_), Some(ImageOrigin::Host(digest) | ImageOrigin::Unclear(digest))) => {
+        // The image may have been built on this host, so the result is not marked as stale.
+        Some(ImageOrigin::Host(digest) | ImageOrigin::Unclear(digest)) => {
             Ok(ImagePin::Digest(digest).into())
         }
-        (Err(why), Some(ImageOrigin::Registry(digest))) => Ok(Resolution {
-            stale: Some(why),
+        Some(ImageOrigin::Registry(digest)) => Ok(Resolution {
+            stale: Some(error),
             ..ImagePin::Digest(digest).into()
         }),
-        (Err(why), None) => Err(why),
     }
 }
 
-/// Chooses between two images of the same name: `there` in the registry and `here` on this host,
-/// whose origin is unclear. If the registry also knows `here`, then `there` is the newer version.
-/// If not, `there` is an unrelated image of somebody else.
-async fn newer_or_foreign(
+/// Chooses between two images of the same name: `remote` in the registry, and one on this host whose origin is
+/// unclear.
+///
+/// If the registry also has `local_digest`, the local image came from there and `remote` is its newer version. If it
+/// does not, the local image was built here and `remote` is an unrelated image of somebody else.
+async fn choose_remote_or_local(
     client: &Client,
     reference: &ImageReference<'_>,
-    there: Resolution,
-    here: String,
+    remote: Resolution,
+    local_digest: String,
     login: Option<&RegistryCredentials>,
 ) -> Resolution {
-    match query_registry(client, reference, &reference.at(&here), login).await {
-        Ok(_) => there,
-        Err(ResolveError::Missing(_) | ResolveError::Denied(_)) => ImagePin::LocalId(here).into(),
+    match query_registry(client, reference, &reference.at(&local_digest), login).await {
+        Ok(_) => remote,
+        Err(ResolveError::Missing(_) | ResolveError::Denied(_)) => {
+            ImagePin::LocalId(local_digest).into()
+        }
         Err(ResolveError::Unreachable(_) | ResolveError::Unknown(_)) => {
-            ImagePin::Digest(here).into()
+            ImagePin::Digest(local_digest).into()
         }
     }
 }
@@ -122,40 +142,30 @@ async fn query_registry(
     image: &str,
     login: Option<&RegistryCredentials>,
 ) -> std::result::Result<Resolution, ResolveError> {
-    match timeout(
-        REGISTRY_TIMEOUT,
-        client.inspect_registry_image(image, login.map(auth::credentials)),
-    )
-    .await
-    {
-        Err(_) => Err(ResolveError::Unreachable(format!(
+    let query = client.inspect_registry_image(image, login.map(auth::credentials));
+    let Ok(response) = timeout(REGISTRY_TIMEOUT, query).await else {
+        return Err(ResolveError::Unreachable(format!(
             "no response in {} s",
             REGISTRY_TIMEOUT.as_secs()
-        ))),
-        Ok(Err(error)) => Err(failure::of_registry(reference.name, error)),
-        Ok(Ok(found)) => {
-            let digest = found
-                .descriptor
-                .digest
-                .ok_or_else(|| ResolveError::Unknown("it named no digest".to_owned()))?;
-            let listed = found.platforms.into_iter();
-            let listed = listed.map(|one| {
-                (
-                    one.os.unwrap_or_default(),
-                    one.architecture.unwrap_or_default(),
-                )
-            });
-            Ok(Resolution {
-                platforms: platforms(listed),
-                ..ImagePin::Digest(digest).into()
-            })
-        }
-    }
+        )));
+    };
+    let description = response.map_err(|error| failure::of_registry(reference.name, error))?;
+    let Some(digest) = description.descriptor.digest else {
+        return Err(ResolveError::Unknown("it named no digest".to_owned()));
+    };
+    let listed = description.platforms.into_iter().map(|platform| {
+        let os = platform.os.unwrap_or_default();
+        (os, platform.architecture.unwrap_or_default())
+    });
+    Ok(Resolution {
+        platforms: distinct_platforms(listed),
+        ..ImagePin::Digest(digest).into()
+    })
 }
 
 async fn inspect(client: &Client, image: &str) -> Result<Option<ImageInspect>> {
     match client.inspect_image(image).await {
-        Ok(found) => Ok(Some(found)),
+        Ok(inspected) => Ok(Some(inspected)),
         Err(error) if failure::is_not_found(&error) => Ok(None),
         Err(error) => Err(failure::of_engine(error)),
     }
@@ -204,10 +214,12 @@ pub(super) async fn is_in_registry(
         (Some(ImagePin::LocalId(_) | ImagePin::Cluster(_)), _) | (None, None) => return false,
     };
     let origin = origin(&reference, held.inspected.clone(), client.client_version());
-    matches!(origin, Some(ImageOrigin::Registry(_)))
-        || query_registry(client, &reference, &reference.at(digest), None)
-            .await
-            .is_ok()
+    if matches!(origin, Some(ImageOrigin::Registry(_))) {
+        return true;
+    }
+    query_registry(client, &reference, &reference.at(digest), None)
+        .await
+        .is_ok()
 }
 
 /// Returns the image that the spec is pinned to. Pulls it if necessary and possible.
@@ -249,75 +261,97 @@ pub(super) async fn ensure(
     })
 }
 
-/// Pulls an image. `source` is its name and its tag or digest, in the engine's format. Makes one attempt after
-/// the other, as long as the registry denies the image.
+/// Pulls an image. `source` is its name and its tag or digest, in the engine's format. `display_name` is its name in
+/// messages.
+///
+/// Tries the credentials in `attempts` in order, for as long as the registry denies access. If the pull fails, the
+/// error is that of the first attempt.
 pub(super) async fn pull(
     client: &Client,
-    shown: &str,
+    display_name: &str,
     source: (&str, &str),
     attempts: &[RegistryAccess<'_>],
     progress: Progress<'_>,
 ) -> Result<()> {
-    progress(format!("pulling {shown}"));
-    let mut denied = None;
+    progress(format!("pulling {display_name}"));
+    let (name, version) = source;
+    let mut first_error = None;
     for access in attempts {
         let options = CreateImageOptions {
-            from_image: Some(source.0.to_owned()),
-            tag: Some(source.1.to_owned()),
+            from_image: Some(name.to_owned()),
+            tag: Some(version.to_owned()),
             ..CreateImageOptions::default()
         };
         let mut layers = PullProgress::default();
         let steps = client.create_image(Some(options), None, access.login().map(auth::credentials));
         let pulled = steps.try_for_each(|step| {
-            if let Some(percent) = layers.take(&step) {
-                progress(format!("pulling {shown} ({percent} %)"));
+            if let Some(percent) = layers.update(&step) {
+                progress(format!("pulling {display_name} ({percent} %)"));
             }
             std::future::ready(Ok(()))
         });
         let Err(error) = pulled.await else {
             return Ok(());
         };
-        let is_denied = failure::is_denied(shown, &error);
-        denied.get_or_insert(failure::of_pull(shown, *access, error));
+        let is_denied = failure::is_denied(display_name, &error);
+        first_error.get_or_insert(failure::of_pull(display_name, *access, error));
         if !is_denied {
             break;
         }
     }
-    denied.map_or(Ok(()), Err)
+    first_error.map_or(Ok(()), Err)
 }
 
-/// Progress of a pull: downloaded and total bytes of the layers reported so far.
+/// Progress of a pull.
 #[derive(Debug, Default)]
 struct PullProgress {
-    downloads: HashMap<String, (i64, i64)>,
-    shown_percent: i64,
+    /// The layers that the engine has reported so far, by their ids.
+    layers: HashMap<String, LayerProgress>,
+    reported_percent: i64,
+}
+
+#[derive(Debug)]
+struct LayerProgress {
+    downloaded_bytes: i64,
+    total_bytes: i64,
 }
 
 impl PullProgress {
     /// Maximum number of tracked layers. More would not make the percentage more useful.
-    const MAX: usize = 256;
+    const LAYERS_MAX: usize = 256;
 
-    /// Returns the new percentage if it has grown.
-    fn take(&mut self, step: &CreateImageInfo) -> Option<i64> {
+    /// Records a status message of the engine. Returns the new percentage if it has grown.
+    fn update(&mut self, step: &CreateImageInfo) -> Option<i64> {
         let id = step.id.as_ref()?;
         let detail = step.progress_detail.as_ref()?;
-        let current = detail.current?;
-        let total = detail.total?;
+        let layer = LayerProgress {
+            downloaded_bytes: detail.current?,
+            total_bytes: detail.total?,
+        };
         // Extraction counts the same bytes again.
-        let downloading = step.status.as_deref() == Some("Downloading");
-        if !downloading || (self.downloads.len() >= Self::MAX && !self.downloads.contains_key(id)) {
+        if step.status.as_deref() != Some("Downloading") {
             return None;
         }
-        self.downloads.insert(id.clone(), (current, total));
-        let (done, all) = self
-            .downloads
+        if self.layers.len() >= Self::LAYERS_MAX && !self.layers.contains_key(id) {
+            return None;
+        }
+        self.layers.insert(id.clone(), layer);
+        let downloaded: i64 = self
+            .layers
             .values()
-            .fold((0, 0), |sum, layer| (sum.0 + layer.0, sum.1 + layer.1));
-        let percent = if all > 0 { done * 100 / all } else { 0 };
-        (percent > self.shown_percent).then(|| {
-            self.shown_percent = percent;
-            percent
-        })
+            .map(|layer| layer.downloaded_bytes)
+            .sum();
+        let total: i64 = self.layers.values().map(|layer| layer.total_bytes).sum();
+        let percent = if total > 0 {
+            downloaded * 100 / total
+        } else {
+            0
+        };
+        if percent <= self.reported_percent {
+            return None;
+        }
+        self.reported_percent = percent;
+        Some(percent)
     }
 }
 
@@ -339,18 +373,18 @@ mod tests {
             ..CreateImageInfo::default()
         };
         let mut layers = PullProgress::default();
-        assert_eq!(layers.take(&step("a", 50, 100)), Some(50));
+        assert_eq!(layers.update(&step("a", 50, 100)), Some(50));
         assert_eq!(
-            layers.take(&step("b", 0, 100)),
+            layers.update(&step("b", 0, 100)),
             None,
             "a new layer makes the share smaller"
         );
-        assert_eq!(layers.take(&step("b", 50, 100)), None);
-        assert_eq!(layers.take(&step("b", 100, 100)), Some(75));
+        assert_eq!(layers.update(&step("b", 50, 100)), None);
+        assert_eq!(layers.update(&step("b", 100, 100)), Some(75));
         let unpacking = CreateImageInfo {
             status: Some("Extracting".to_owned()),
             ..step("a", 100, 100)
         };
-        assert_eq!(layers.take(&unpacking), None);
+        assert_eq!(layers.update(&unpacking), None);
     }
 }

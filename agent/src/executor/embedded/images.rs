@@ -1,4 +1,8 @@
-//! Images of tasks: their versions, and their way onto this host.
+//! The embedded executor's use of the image store: it resolves tags to pins, pulls the images of tasks, and implements
+//! [`ImageStore`].
+//!
+//! The image of a pinned spec is looked up by its pin and never by its tag, so all tasks of a revision run the same
+//! image. The store knows nothing about containers, so this module tells it which images are in use.
 
 use std::{collections::BTreeSet, path::PathBuf, time::Duration};
 
@@ -22,8 +26,8 @@ use crate::{
     executor::{
         ExecutorError, RegistryAccess, Result,
         images::{
-            ImageExport, ImagePlatform, ImageStore, ImageSummary, PLATFORMS_MAX, Progress,
-            PruneResult, RemoteImage, check_room, is_nearly_full, platforms,
+            ImageExport, ImagePlatform, ImageStore, ImageSummary, PLATFORMS_TIMEOUT, Progress,
+            PruneResult, RemoteImage, check_room, distinct_platforms, is_nearly_full, tags_or_id,
         },
     },
     health::{DOCKER_INTERVAL, DOCKER_RETRIES, DOCKER_TIMEOUT},
@@ -32,8 +36,8 @@ use crate::{
 /// Maximum time for a registry to respond to a user's query.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Time after which an image without a container counts as unused.
-const UNUSED_MIN: Duration = Duration::from_secs(60 * 60);
+/// Time after its pull or load during which an image is not removed to make space.
+const PRUNE_AGE_MIN: Duration = Duration::from_secs(60 * 60);
 
 fn credentials(login: &RegistryCredentials) -> Credentials {
     Credentials {
@@ -45,12 +49,16 @@ fn credentials(login: &RegistryCredentials) -> Credentials {
     }
 }
 
-fn unresolved(error: RegistryError) -> ResolveError {
+fn timeout_reason() -> String {
+    format!("no response in {} s", RESPONSE_TIMEOUT.as_secs())
+}
+
+fn resolve_error(error: RegistryError) -> ResolveError {
     match error {
-        RegistryError::Missing(why) => ResolveError::Missing(why),
-        RegistryError::Denied(why) => ResolveError::Denied(why),
-        RegistryError::Unreachable(why) => ResolveError::Unreachable(why),
-        RegistryError::Unknown(why) => ResolveError::Unknown(why),
+        RegistryError::Missing(reason) => ResolveError::Missing(reason),
+        RegistryError::Denied(reason) => ResolveError::Denied(reason),
+        RegistryError::Unreachable(reason) => ResolveError::Unreachable(reason),
+        RegistryError::Unknown(reason) => ResolveError::Unknown(reason),
         error
         @ (RegistryError::Tls(_) | RegistryError::NoHostRoots | RegistryError::Limited(_)) => {
             ResolveError::Unknown(error.to_string())
@@ -59,74 +67,87 @@ fn unresolved(error: RegistryError) -> ResolveError {
 }
 
 /// Splits `name[:tag][@digest]` into the name without a version, and the digest.
-fn parts(image: &str) -> (&str, Option<&str>) {
+fn split_name_and_digest(image: &str) -> (&str, Option<&str>) {
     let (rest, digest) = match image.split_once('@') {
         Some((rest, digest)) => (rest, Some(digest)),
         None => (image, None),
     };
     // A colon before the last slash belongs to a registry's port.
-    let path = rest.rfind('/').map_or(0, |slash| slash + 1);
-    let end = rest[path..]
-        .find(':')
-        .map_or(rest.len(), |colon| path + colon);
-    (&rest[..end], digest)
+    let last_part_start = rest.rfind('/').map_or(0, |slash| slash + 1);
+    let name_end = match rest[last_part_start..].find(':') {
+        Some(colon) => last_part_start + colon,
+        None => rest.len(),
+    };
+    (&rest[..name_end], digest)
 }
 
+/// Returns the pin for the image that a name stands for now.
+///
+/// The registry decides, unless the name has a digest or the image was loaded on this host. If the registry fails and
+/// this host has pulled the image before, the result is the digest of that pull, marked as stale.
 pub(super) async fn resolve(
     images: &Store,
     image: &str,
     login: Option<&RegistryCredentials>,
 ) -> std::result::Result<Resolution, ResolveError> {
-    let (name, digest) = parts(image);
+    let (name, digest) = split_name_and_digest(image);
     let login = login.map(credentials);
-    let pinned = async |digest: String| {
-        let at = format!("{name}@{digest}");
-        let described = timeout(PLATFORMS_MAX, images.describe(&at, login.as_ref())).await;
-        let listed = described
-            .ok()
-            .and_then(std::result::Result::ok)
-            .map(|found| found.platforms);
-        let listed = listed
-            .into_iter()
-            .flatten()
-            .map(|one| (one.os, one.architecture));
-        Resolution {
-            platforms: platforms(listed),
-            ..ImagePin::Digest(digest).into()
-        }
-    };
     if let Some(digest) = digest {
-        return Ok(pinned(digest.to_owned()).await);
+        return Ok(pin_to_digest(images, name, digest.to_owned(), login.as_ref()).await);
     }
-    let held = images.find(image);
-    let from_registry = held.as_ref().and_then(|held| {
-        let digests = held
-            .digests
-            .iter()
-            .filter_map(|known| known.split_once('@'));
-        // An image may also have digests of other repositories.
-        let mut own = digests.filter(|(known, _)| name.ends_with(known));
-        own.next().map(|(_, digest)| digest.to_owned())
-    });
-    // No registry can know more about an image that was loaded on this host.
-    if let (Some(held), None) = (&held, &from_registry) {
-        return Ok(ImagePin::LocalId(held.id.clone()).into());
+    let mut pulled_digest = None;
+    if let Some(local_image) = images.find(image) {
+        pulled_digest = digest_in_repository(&local_image, name);
+        // No registry can know more about an image that was loaded on this host.
+        if pulled_digest.is_none() {
+            return Ok(ImagePin::LocalId(local_image.id).into());
+        }
     }
-    let query = timeout(RESPONSE_TIMEOUT, images.resolve(image, login.as_ref())).await;
-    let response = query.unwrap_or_else(|_| {
-        Err(RegistryError::Unreachable(format!(
-            "no response in {} s",
-            RESPONSE_TIMEOUT.as_secs()
-        )))
-    });
-    match (response, from_registry) {
-        (Ok(digest), _) => Ok(pinned(digest).await),
-        (Err(error), Some(known)) => Ok(Resolution {
-            stale: Some(unresolved(error)),
-            ..ImagePin::Digest(known).into()
+    let error = match timeout(RESPONSE_TIMEOUT, images.resolve(image, login.as_ref())).await {
+        Ok(Ok(digest)) => return Ok(pin_to_digest(images, name, digest, login.as_ref()).await),
+        Ok(Err(error)) => resolve_error(error),
+        Err(_elapsed) => ResolveError::Unreachable(timeout_reason()),
+    };
+    match pulled_digest {
+        Some(digest) => Ok(Resolution {
+            stale: Some(error),
+            ..ImagePin::Digest(digest).into()
         }),
-        (Err(error), None) => Err(unresolved(error)),
+        None => Err(error),
     }
+}
+
+/// Returns the pin for a digest, with the image's platforms if the registry lists them in time.
+async fn pin_to_digest(
+    images: &Store,
+    name: &str,
+    digest: String,
+    credentials: Option<&Credentials>,
+) -> Resolution {
+    let reference = format!("{name}@{digest}");
+    let listed = match timeout(PLATFORMS_TIMEOUT, images.describe(&reference, credentials)).await {
+        Ok(Ok(description)) => description.platforms,
+        Ok(Err(_)) | Err(_) => Vec::new(),
+    };
+    let listed = listed
+        .into_iter()
+        .map(|platform| (platform.os, platform.architecture));
+    Resolution {
+        platforms: distinct_platforms(listed),
+        ..ImagePin::Digest(digest).into()
+    }
+}
+
+/// Returns the digest with which an image was pulled from the repository `name`. An image may also have digests of
+/// other repositories.
+fn digest_in_repository(image: &Image, name: &str) -> Option<String> {
+    let mut references = image
+        .digests
+        .iter()
+        .filter_map(|reference| reference.split_once('@'));
+    // The store has the shortest form of a name, which the longer forms end with.
+    let (_, digest) = references.find(|(repository, _)| name.ends_with(*repository))?;
+    Some(digest.to_owned())
 }
 
 pub(super) async fn check_login(
@@ -136,17 +157,14 @@ pub(super) async fn check_login(
     let credentials = credentials(login);
     let query = images.check_credentials(login.registry.as_str(), &credentials);
     match timeout(RESPONSE_TIMEOUT, query).await {
-        Err(_) => Err(CredentialsError::Unknown(format!(
-            "no response in {} s",
-            RESPONSE_TIMEOUT.as_secs()
-        ))),
+        Err(_elapsed) => Err(CredentialsError::Unknown(timeout_reason())),
         Ok(Ok(())) => Ok(None),
-        Ok(Err(RegistryError::Denied(why))) => Err(CredentialsError::Rejected(why)),
+        Ok(Err(RegistryError::Denied(reason))) => Err(CredentialsError::Rejected(reason)),
         Ok(Err(
-            RegistryError::Missing(why)
-            | RegistryError::Unreachable(why)
-            | RegistryError::Unknown(why),
-        )) => Err(CredentialsError::Unknown(why)),
+            RegistryError::Missing(reason)
+            | RegistryError::Unreachable(reason)
+            | RegistryError::Unknown(reason),
+        )) => Err(CredentialsError::Unknown(reason)),
         Ok(Err(
             error
             @ (RegistryError::Tls(_) | RegistryError::NoHostRoots | RegistryError::Limited(_)),
@@ -155,8 +173,8 @@ pub(super) async fn check_login(
 }
 
 /// Returns the name under which a spec's image is pulled and found.
-fn wanted(spec: &ContainerSpec) -> String {
-    let (name, digest) = parts(&spec.image);
+fn store_reference(spec: &ContainerSpec) -> String {
+    let (name, digest) = split_name_and_digest(&spec.image);
     match (&spec.pin, digest) {
         (Some(ImagePin::LocalId(id)), _) => id.clone(),
         (Some(ImagePin::Cluster(digest)), _) => engine_tag(digest),
@@ -168,10 +186,15 @@ fn wanted(spec: &ContainerSpec) -> String {
 
 /// Returns the image that the spec is pinned to, if this host has it.
 pub(super) fn held(images: &Store, spec: &ContainerSpec) -> Option<Image> {
-    let copy = || images.find(&engine_tag(&spec.pin.as_ref()?.to_string()));
-    images.find(&wanted(spec)).or_else(copy)
+    if let Some(image) = images.find(&store_reference(spec)) {
+        return Some(image);
+    }
+    // This host may have the cluster's copy of the image instead.
+    let pin = spec.pin.as_ref()?;
+    images.find(&engine_tag(&pin.to_string()))
 }
 
+/// Returns the volumes that an image's configuration declares, and whether it has a health check.
 #[must_use]
 pub fn declarations(config: super::ImageConfig) -> ImageDeclarations {
     ImageDeclarations {
@@ -191,7 +214,7 @@ pub(in crate::executor) async fn remote_declarations(
             "the leader does not have it".to_owned(),
         ));
     }
-    let image = wanted(spec);
+    let image = store_reference(spec);
     let login = login.map(credentials);
     let config = images.remote_config(&image, login.as_ref()).await;
     config
@@ -199,6 +222,7 @@ pub(in crate::executor) async fn remote_declarations(
         .map_err(|error| ExecutorError::Failed(error.to_string()))
 }
 
+/// Returns the error for an image that was removed between its pull and its use.
 pub(super) fn vanished(spec: &ContainerSpec) -> ExecutorError {
     ExecutorError::Failed(format!(
         "image {} was removed right after it was pulled; keep it on this host",
@@ -206,7 +230,8 @@ pub(super) fn vanished(spec: &ContainerSpec) -> ExecutorError {
     ))
 }
 
-/// Makes one attempt after the other, as long as the registry denies the image.
+/// Pulls the spec's image. Tries the credentials in `attempts` in order, for as long as the registry denies access.
+/// If the pull fails after a denial, the error is that of the first denial.
 pub(super) async fn pull(
     images: &Store,
     spec: &ContainerSpec,
@@ -223,30 +248,27 @@ pub(super) async fn pull(
     if let Some(ImagePin::Cluster(_)) = spec.pin {
         return Err(vanished(spec));
     }
-    // People know the image by the name that they wrote.
-    let named = |text: String| progress(text.replace(&wanted(spec), image));
-    let mut denied = None;
+    let reference = store_reference(spec);
+    // Users know the image by the name that they wrote, not by its digest.
+    let report_progress = |message: String| progress(message.replace(&reference, image));
+    let mut first_denial = None;
     for access in attempts {
+        let login = access.login().map(credentials);
         match images
-            .pull(
-                &wanted(spec),
-                access.login().map(credentials).as_ref(),
-                &named,
-            )
+            .pull(&reference, login.as_ref(), &report_progress)
             .await
         {
             Ok(_) => return Ok(()),
-            Err(PullError::Registry(RegistryError::Denied(why))) => {
-                _ = denied.get_or_insert(access.denied(image, &why))
+            Err(PullError::Registry(RegistryError::Denied(reason))) => {
+                first_denial.get_or_insert(access.denied(image, &reason));
             }
-            Err(error) => return Err(denied.unwrap_or_else(|| of_pull(image, &error))),
+            Err(error) => return Err(first_denial.unwrap_or_else(|| pull_error(image, &error))),
         }
     }
-    denied.map_or(Ok(()), Err)
+    first_denial.map_or(Ok(()), Err)
 }
 
-fn of_pull(image: &str, error: &PullError) -> ExecutorError {
-    let rejected = || ExecutorError::Rejected(format!("image {image} cannot be pulled: {error}"));
+fn pull_error(image: &str, error: &PullError) -> ExecutorError {
     match error {
         PullError::Name(_)
         | PullError::Registry(
@@ -257,7 +279,7 @@ fn of_pull(image: &str, error: &PullError) -> ExecutorError {
             | RegistryError::Limited(_),
         )
         | PullError::Content(ContentError::Platform { .. } | ContentError::Damaged(_)) => {
-            rejected()
+            ExecutorError::Rejected(format!("image {image} cannot be pulled: {error}"))
         }
         PullError::Registry(RegistryError::Unreachable(_) | RegistryError::Unknown(_))
         | PullError::Content(_) => {
@@ -278,19 +300,45 @@ pub(super) fn health(check: &Healthcheck) -> Option<HealthCheck> {
 }
 
 impl Inner {
-    /// Returns the ids of images that containers use. One that has exited never runs again.
+    /// Returns the ids of images that containers use. A container that has exited never runs again, so it does not
+    /// count.
     pub(super) fn used_images(&self) -> Result<BTreeSet<String>> {
         let mut used = BTreeSet::new();
         for id in self.containers.ids().map_err(of_disk)? {
             if let Ok(State::Exited(_)) = self.containers.state(&id) {
                 continue;
             }
-            let definition = self.containers.definition(&id).map_err(of_disk)?;
-            used.extend(
-                definition.and_then(|mut definition| definition.labels.remove(define::IMAGE)),
-            );
+            if let Some(mut definition) = self.containers.definition(&id).map_err(of_disk)?
+                && let Some(image_id) = definition.labels.remove(define::IMAGE)
+            {
+                used.insert(image_id);
+            }
         }
         Ok(used)
+    }
+
+    fn image_summaries(&self) -> Result<Vec<ImageSummary>> {
+        let used = self.used_images()?;
+        let images = self.images.images().map_err(of_disk)?;
+        let summaries = images.into_iter().map(|image| ImageSummary {
+            is_used: used.contains(&image.id),
+            id: image.id,
+            tags: image.tags,
+            digests: image.digests,
+            size_bytes: image.size_bytes,
+            created_ms: image.created_ms,
+        });
+        Ok(summaries.collect())
+    }
+
+    fn prune_images_if_disk_is_nearly_full(&self) -> Result<muster_images::PruneResult> {
+        if !is_nearly_full(&self.images.layers()).map_err(of_disk)? {
+            return Ok(muster_images::PruneResult::default());
+        }
+        let mut used = self.used_images()?;
+        // A task may be about to use an image that has just arrived.
+        used.extend(self.images.recent(PRUNE_AGE_MIN).map_err(of_disk)?);
+        self.images.prune(false, &used).map_err(of_disk)
     }
 }
 
@@ -298,16 +346,9 @@ impl EmbeddedExecutor {
     /// Removes images that no container uses before a pull, if the disk is nearly full. Images with a name
     /// stay, because somebody has loaded them, or pulled them by hand.
     pub(super) async fn make_space(&self) -> Result<()> {
-        let pruned = self.blocking(|inner| {
-            if !is_nearly_full(&inner.images.layers()).map_err(of_disk)? {
-                return Ok(Default::default());
-            }
-            let mut used = inner.used_images()?;
-            // A task may be about to use them.
-            used.extend(inner.images.recent(UNUSED_MIN).map_err(of_disk)?);
-            inner.images.prune(false, &used).map_err(of_disk)
-        });
-        let pruned = pruned.await??;
+        let pruned = self
+            .blocking(|inner| inner.prune_images_if_disk_is_nearly_full())
+            .await??;
         if !pruned.images.is_empty() {
             tracing::info!(
                 images = pruned.images.len(),
@@ -322,20 +363,7 @@ impl EmbeddedExecutor {
 #[async_trait]
 impl ImageStore for EmbeddedExecutor {
     async fn images(&self) -> Result<Vec<ImageSummary>> {
-        let listed = self.blocking(|inner| {
-            let used = inner.used_images()?;
-            let images = inner.images.images().map_err(of_disk)?;
-            let summaries = images.into_iter().map(|image| ImageSummary {
-                is_used: used.contains(&image.id),
-                id: image.id,
-                tags: image.tags,
-                digests: image.digests,
-                size_bytes: image.size_bytes,
-                created_ms: image.created_ms,
-            });
-            Ok(summaries.collect())
-        });
-        listed.await?
+        self.blocking(|inner| inner.image_summaries()).await?
     }
 
     async fn held(&self, spec: &ContainerSpec) -> Result<Option<String>> {
@@ -363,13 +391,9 @@ impl ImageStore for EmbeddedExecutor {
         let images = loaded.map_err(|error| {
             ExecutorError::Rejected(format!("the archive cannot be loaded: {error}"))
         })?;
-        let names = images.into_iter().flat_map(|image| {
-            if image.tags.is_empty() {
-                vec![image.id]
-            } else {
-                image.tags
-            }
-        });
+        let names = images
+            .into_iter()
+            .flat_map(|image| tags_or_id(image.tags, image.id));
         Ok(names.collect())
     }
 
@@ -401,10 +425,10 @@ impl ImageStore for EmbeddedExecutor {
         let pulled = self.0.images.pull(image, credentials.as_ref(), progress);
         match pulled.await {
             Ok(pulled) => Ok(pulled.id),
-            Err(PullError::Registry(RegistryError::Denied(why))) => Err(login
+            Err(PullError::Registry(RegistryError::Denied(reason))) => Err(login
                 .map_or(RegistryAccess::Anonymous, RegistryAccess::As)
-                .denied(image, &why)),
-            Err(error) => Err(of_pull(image, &error)),
+                .denied(image, &reason)),
+            Err(error) => Err(pull_error(image, &error)),
         }
     }
 
@@ -415,22 +439,25 @@ impl ImageStore for EmbeddedExecutor {
     ) -> std::result::Result<RemoteImage, ResolveError> {
         let credentials = login.map(credentials);
         let query = self.0.images.describe(image, credentials.as_ref());
-        let found = timeout(RESPONSE_TIMEOUT, query).await.map_err(|_elapsed| {
-            ResolveError::Unreachable(format!("no response in {} s", RESPONSE_TIMEOUT.as_secs()))
-        })?;
-        let found = found.map_err(|error| match error {
-            PullError::Registry(error) => unresolved(error),
+        let response = timeout(RESPONSE_TIMEOUT, query)
+            .await
+            .map_err(|_elapsed| ResolveError::Unreachable(timeout_reason()))?;
+        let description = response.map_err(|error| match error {
+            PullError::Registry(error) => resolve_error(error),
             PullError::Name(_) | PullError::Content(_) => ResolveError::Unknown(error.to_string()),
         })?;
-        let platforms = found.platforms.into_iter().map(|platform| ImagePlatform {
-            os: platform.os,
-            architecture: platform.architecture,
-            variant: platform.variant,
-        });
+        let platforms = description
+            .platforms
+            .into_iter()
+            .map(|platform| ImagePlatform {
+                os: platform.os,
+                architecture: platform.architecture,
+                variant: platform.variant,
+            });
         Ok(RemoteImage {
-            digest: found.digest,
-            media_type: found.media_type,
-            size_bytes: found.size_bytes,
+            digest: description.digest,
+            media_type: description.media_type,
+            size_bytes: description.size_bytes,
             platforms: platforms.collect(),
         })
     }
@@ -447,17 +474,15 @@ impl ImageStore for EmbeddedExecutor {
     }
 
     async fn prune(&self, all: bool) -> Result<PruneResult> {
-        let pruned = self.blocking(move |inner| {
-            let pruned = inner
-                .images
-                .prune(all, &inner.used_images()?)
-                .map_err(of_disk)?;
-            Ok(PruneResult {
-                images: pruned.images,
-                bytes: pruned.bytes,
-            })
+        let pruning = self.blocking(move |inner| {
+            let used = inner.used_images()?;
+            inner.images.prune(all, &used).map_err(of_disk)
         });
-        pruned.await?
+        let pruned = pruning.await??;
+        Ok(PruneResult {
+            images: pruned.images,
+            bytes: pruned.bytes,
+        })
     }
 }
 
@@ -467,17 +492,20 @@ mod tests {
 
     #[test]
     fn a_spec_names_one_image() {
-        let wanted = |image: &str, pin: Option<ImagePin>| {
-            super::wanted(&ContainerSpec {
+        let store_reference = |image: &str, pin: Option<ImagePin>| {
+            super::store_reference(&ContainerSpec {
                 pin,
                 ..ContainerSpec::new(image)
             })
         };
         let digest = || Some(ImagePin::Digest("sha256:ab".to_owned()));
-        assert_eq!(wanted("h:5000/web:1", None), "h:5000/web:1");
-        assert_eq!(wanted("h:5000/web:1", digest()), "h:5000/web@sha256:ab");
-        assert_eq!(wanted("web:1@sha256:cd", None), "web@sha256:cd");
+        assert_eq!(store_reference("h:5000/web:1", None), "h:5000/web:1");
+        assert_eq!(
+            store_reference("h:5000/web:1", digest()),
+            "h:5000/web@sha256:ab"
+        );
+        assert_eq!(store_reference("web:1@sha256:cd", None), "web@sha256:cd");
         let local = Some(ImagePin::LocalId("sha256:ef".to_owned()));
-        assert_eq!(wanted("web", local), "sha256:ef");
+        assert_eq!(store_reference("web", local), "sha256:ef");
     }
 }

@@ -1,11 +1,13 @@
-//! The Images service: images of this host's engine. It also works on a host that is in no cluster.
+//! The gRPC service `Images`, through which the command line and Docker's API work with the images of this host's
+//! engine. It also works on a host that is in no cluster.
 //!
-//! Work stops when its caller disconnects.
+//! Loading, pulling and pruning respond with a stream, whose last message is the result. The work is cancelled when
+//! its caller disconnects.
 
 mod archive;
 mod name;
 
-use std::{path::Path, pin::Pin, sync::Arc};
+use std::{fmt::Display, path::Path, pin::Pin, sync::Arc};
 
 use futures_util::Stream;
 use muster_agent::executor::{
@@ -27,14 +29,14 @@ pub(crate) use self::name::resolve;
 use crate::{engine::EngineKind, host::Host};
 
 /// Maximum number of status messages that wait for a slow caller. Later ones are dropped.
-const PROGRESS_MAX: usize = 16;
+const PROGRESS_MESSAGES_MAX: usize = 16;
 
 #[derive(Debug)]
 pub(crate) struct Service {
     host: Arc<Host>,
 }
 
-/// The engine, which is known to have images.
+/// This host's engine. [`Service::engine`] has checked that it has images, which a simulated engine does not.
 struct Engine {
     kind: EngineKind,
     executor: Arc<dyn Executor>,
@@ -57,14 +59,11 @@ impl Service {
     }
 
     async fn engine(&self) -> Result<Engine, Status> {
-        let view = self.host.engine().await;
-        let engine = view.and_then(|view| {
-            Ok(Engine {
-                kind: view.kind,
-                executor: view.executor?,
-            })
-        });
-        let engine = engine.map_err(|error| Status::failed_precondition(format!("{error:#}")))?;
+        let view = self.host.engine().await.map_err(engine_status)?;
+        let engine = Engine {
+            kind: view.kind,
+            executor: view.executor.map_err(engine_status)?,
+        };
         engine.images()?;
         Ok(engine)
     }
@@ -73,15 +72,12 @@ impl Service {
     fn credentials(
         &self,
         image: &str,
-        given: Option<v1::Login>,
+        from_request: Option<v1::Login>,
     ) -> Result<Option<RegistryCredentials>, Status> {
-        match given {
-            Some(credentials) => {
-                let credentials = RegistryCredentials::try_from(credentials);
-                credentials
-                    .map(Some)
-                    .map_err(|error| Status::invalid_argument(error.to_string()))
-            }
+        match from_request {
+            Some(credentials) => RegistryCredentials::try_from(credentials)
+                .map(Some)
+                .map_err(invalid_argument),
             None => {
                 let credentials = self.host.credentials_for(image);
                 credentials.map_err(|error| Status::internal(format!("{error:#}")))
@@ -90,8 +86,17 @@ impl Service {
     }
 }
 
-/// Converts an error about the image `name`.
-fn rejected(name: &str, error: ExecutorError) -> Status {
+/// Converts the reason why this host has no usable engine.
+fn engine_status(error: impl Display) -> Status {
+    Status::failed_precondition(format!("{error:#}"))
+}
+
+fn invalid_argument(error: impl Display) -> Status {
+    Status::invalid_argument(error.to_string())
+}
+
+/// Converts an error of the engine. `name` is the image that the request was about, or empty if there is none.
+fn image_status(name: &str, error: ExecutorError) -> Status {
     match error {
         ExecutorError::Gone => Status::not_found(format!(
             "this host has no image {name}; `muster image ls` lists them"
@@ -102,22 +107,37 @@ fn rejected(name: &str, error: ExecutorError) -> Status {
     }
 }
 
-/// Converts the rejection of a registry to describe `image`.
-fn undescribed(image: &str, why: ResolveError) -> Status {
+/// Converts the error of a pull. `lacks_credentials` means that this node is a worker, which does not have the
+/// cluster's credentials, and that the request had none either.
+fn pull_status(image: &str, error: ExecutorError, lacks_credentials: bool) -> Status {
+    match error {
+        ExecutorError::Rejected(reason) if lacks_credentials => {
+            Status::failed_precondition(format!(
+                "{reason}; this node is a worker and pulls here without the cluster's credentials, so add \
+                 --with-registry-auth if the image is private"
+            ))
+        }
+        error => image_status(image, error),
+    }
+}
+
+/// Converts the reason why a registry has not described `image`.
+fn describe_status(image: &str, error: ResolveError) -> Status {
     let registry = Registry::of_image(image);
-    match why {
-        ResolveError::Missing(said) => Status::not_found(format!(
-            "{registry} has no image {image} ({said}); check the name, or push the image"
+    match error {
+        ResolveError::Missing(reason) => Status::not_found(format!(
+            "{registry} has no image {image} ({reason}); check the name, or push the image"
         )),
-        ResolveError::Denied(said) => Status::permission_denied(format!(
-            "{registry} denies access to {image} ({said}); log in there, and check the name"
+        ResolveError::Denied(reason) => Status::permission_denied(format!(
+            "{registry} denies access to {image} ({reason}); log in there, and check the name"
         )),
-        ResolveError::Unreachable(said) | ResolveError::Unknown(said) => {
-            Status::unavailable(format!("{registry} does not describe {image}: {said}"))
+        ResolveError::Unreachable(reason) | ResolveError::Unknown(reason) => {
+            Status::unavailable(format!("{registry} does not describe {image}: {reason}"))
         }
     }
 }
 
+/// Converts an image to its message.
 pub(crate) fn shown(image: ImageSummary) -> v1::Image {
     v1::Image {
         id: image.id,
@@ -132,7 +152,8 @@ pub(crate) fn shown(image: ImageSummary) -> v1::Image {
 type ResponseStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 type RpcResult<T> = Result<Response<T>, Status>;
 
-/// Runs `work` to completion, or until the caller disconnects. Its result is the last response.
+/// Runs `work` to completion, or until the caller disconnects. `work` gets the sender for its progress messages, and
+/// its result is the last response.
 fn response_stream<T, W>(
     work: impl FnOnce(mpsc::Sender<Result<T, Status>>) -> W,
 ) -> ResponseStream<T>
@@ -140,12 +161,12 @@ where
     T: Send + 'static,
     W: Future<Output = Result<T, Status>> + Send + 'static,
 {
-    let (sender, receiver) = mpsc::channel(PROGRESS_MAX);
+    let (sender, receiver) = mpsc::channel(PROGRESS_MESSAGES_MAX);
     let work = work(sender.clone());
     tokio::spawn(async move {
         tokio::select! {
             () = sender.closed() => {}
-            done = work => drop(sender.send(done).await),
+            result = work => drop(sender.send(result).await),
         }
     });
     Box::pin(ReceiverStream::new(receiver))
@@ -160,7 +181,7 @@ impl Images for Service {
     async fn list(&self, _: Request<v1::ListImagesRequest>) -> RpcResult<v1::ListImagesResponse> {
         let engine = self.engine().await?;
         let images = engine.images()?.images().await;
-        let images = images.map_err(|error| rejected("", error))?;
+        let images = images.map_err(|error| image_status("", error))?;
         Ok(Response::new(v1::ListImagesResponse {
             images: images.into_iter().map(shown).collect(),
         }))
@@ -181,7 +202,7 @@ impl Images for Service {
             let archive = archive::receive(messages, Path::new(&dir), engine.kind).await?;
             let progress = |text| drop(sender.try_send(Ok(response(Message::Progress(text)))));
             let names = engine.images()?.load(archive, &progress).await;
-            let names = names.map_err(|error| rejected("", error))?;
+            let names = names.map_err(|error| image_status("", error))?;
             Ok(response(Message::Loaded(v1::LoadedImages { names })))
         })))
     }
@@ -192,8 +213,7 @@ impl Images for Service {
             message: Some(message),
         };
         let request = request.into_inner();
-        parse::image(&request.image)
-            .map_err(|error| Status::invalid_argument(error.to_string()))?;
+        parse::image(&request.image).map_err(invalid_argument)?;
         let engine = self.engine().await?;
         let credentials = self.credentials(&request.image, request.login.clone())?;
         let lacks_credentials = credentials.is_none() && self.host.is_worker();
@@ -203,15 +223,7 @@ impl Images for Service {
                 .images()?
                 .pull(&request.image, credentials.as_ref(), &progress)
                 .await;
-            let id = id.map_err(|error| match error {
-                ExecutorError::Rejected(why) if lacks_credentials => {
-                    Status::failed_precondition(format!(
-                        "{why}; this node is a worker and pulls here without the cluster's \
-                         credentials, so add --with-registry-auth if the image is private"
-                    ))
-                }
-                error => rejected(&request.image, error),
-            })?;
+            let id = id.map_err(|error| pull_status(&request.image, error, lacks_credentials))?;
             Ok(response(Message::Id(id)))
         })))
     }
@@ -224,7 +236,7 @@ impl Images for Service {
         let engine = self.engine().await?;
         let name = name::resolve(engine.images()?, &image).await?;
         let removed = engine.images()?.remove(&name).await;
-        let removed = removed.map_err(|error| rejected(&image, error))?;
+        let removed = removed.map_err(|error| image_status(&image, error))?;
         Ok(Response::new(v1::RemoveImageResponse { removed }))
     }
 
@@ -236,7 +248,7 @@ impl Images for Service {
         let engine = self.engine().await?;
         Ok(Response::new(response_stream(move |_sender| async move {
             let pruned = engine.images()?.prune(all).await;
-            let pruned = pruned.map_err(|error| rejected("", error))?;
+            let pruned = pruned.map_err(|error| image_status("", error))?;
             Ok(v1::PruneImagesResponse {
                 images: pruned.images,
                 bytes: pruned.bytes,
@@ -252,24 +264,24 @@ impl Images for Service {
             image,
             login: credentials,
         } = request.into_inner();
-        parse::image(&image).map_err(|error| Status::invalid_argument(error.to_string()))?;
+        parse::image(&image).map_err(invalid_argument)?;
         let engine = self.engine().await?;
         let credentials = self.credentials(&image, credentials)?;
-        let found = engine
+        let description = engine
             .images()?
             .describe(&image, credentials.as_ref())
             .await;
-        let found = found.map_err(|why| undescribed(&image, why))?;
-        let platforms = found.platforms.into_iter();
+        let description = description.map_err(|error| describe_status(&image, error))?;
+        let platforms = description.platforms.into_iter();
         let platforms = platforms.map(|platform| v1::ImagePlatform {
             os: platform.os,
             architecture: platform.architecture,
             variant: platform.variant,
         });
         Ok(Response::new(v1::DescribeImageResponse {
-            digest: found.digest,
-            media_type: found.media_type,
-            size_bytes: found.size_bytes,
+            digest: description.digest,
+            media_type: description.media_type,
+            size_bytes: description.size_bytes,
             platforms: platforms.collect(),
         }))
     }
@@ -278,17 +290,16 @@ impl Images for Service {
         &self,
         request: Request<v1::CheckLoginRequest>,
     ) -> RpcResult<v1::CheckLoginResponse> {
-        let invalid = |error: &dyn std::fmt::Display| Status::invalid_argument(error.to_string());
-        let credentials = request.into_inner().login;
-        let credentials =
-            credentials.ok_or_else(|| invalid(&"the request has no credentials; send them"))?;
-        let credentials =
-            RegistryCredentials::try_from(credentials).map_err(|error| invalid(&error))?;
-        validate::credentials(&credentials).map_err(|error| invalid(&error))?;
-        let view = self.host.engine().await;
-        let executor = view.and_then(|view| view.executor);
-        let executor =
-            executor.map_err(|error| Status::failed_precondition(format!("{error:#}")))?;
+        let Some(login) = request.into_inner().login else {
+            return Err(invalid_argument(
+                "the request has no credentials; send them",
+            ));
+        };
+        let credentials = RegistryCredentials::try_from(login).map_err(invalid_argument)?;
+        validate::credentials(&credentials).map_err(invalid_argument)?;
+        // This needs no images, so it does not use `Self::engine`.
+        let view = self.host.engine().await.map_err(engine_status)?;
+        let executor = view.executor.map_err(engine_status)?;
         match executor.check_login(&credentials).await {
             Ok(issued) => {
                 let issued = issued.map(RegistrySecret::IdentityToken);
@@ -296,9 +307,9 @@ impl Images for Service {
                     issued: issued.as_ref().map(Into::into),
                 }))
             }
-            Err(CredentialsError::Rejected(said)) => Err(Status::unauthenticated(said)),
-            Err(CredentialsError::Unknown(said)) => Err(Status::unavailable(format!(
-                "{} cannot be queried about the credentials: {said}",
+            Err(CredentialsError::Rejected(reason)) => Err(Status::unauthenticated(reason)),
+            Err(CredentialsError::Unknown(reason)) => Err(Status::unavailable(format!(
+                "{} cannot be queried about the credentials: {reason}",
                 credentials.registry
             ))),
         }

@@ -1,4 +1,10 @@
-//! This node's part of the cluster's images: it stores blobs, serves them, and fetches them from other nodes.
+//! This node's part in the images that the cluster stores itself, without a registry.
+//!
+//! An image consists of blobs, which are its layers and configurations. The nodes that keep them are the image's
+//! holders. This module serves the gRPC service `NodeImages`, through which the leader and other nodes store, fetch
+//! and remove blobs here. The leader decides which node keeps which blob.
+//!
+//! Each blob is verified against its digest before it is stored, wherever it came from.
 
 mod backups;
 mod blobs;
@@ -7,7 +13,7 @@ mod load;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    io,
+    io, iter,
     sync::{Arc, Mutex, Weak},
     time::Duration,
 };
@@ -36,8 +42,10 @@ use crate::{
     transport::manager_addresses::ManagerAddresses,
 };
 
-/// Maximum time for which a sender may be silent.
-const SILENCE_MAX: Duration = Duration::from_secs(60);
+/// Maximum number of received chunks that wait to be written to the disk.
+const CHUNKS_QUEUED_MAX: usize = 4;
+/// Maximum time to wait for the next message of a blob's sender.
+const RECEIVE_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Debug)]
 pub(crate) struct NodeImageStore {
@@ -45,20 +53,22 @@ pub(crate) struct NodeImageStore {
     keeper: IdentityKeeper,
     managers: ManagerAddresses,
     executor: Arc<dyn Executor>,
-    /// The blobs and images that are being fetched.
-    turns: Arc<Mutex<BTreeMap<String, Weak<tokio::sync::Mutex<()>>>>>,
-    /// The blobs that the latest backup to each store has, by its URL.
+    /// The locks of [`Self::lock`] that are held or waited for, by their keys.
+    locks: Arc<Mutex<BTreeMap<String, Weak<tokio::sync::Mutex<()>>>>>,
+    /// For the URL of each backup store, the digests of the blobs in this node's latest backup to it.
     backed_up: Arc<Mutex<BTreeMap<String, BTreeSet<String>>>>,
     /// The ids of images that are in a registry. Some engines show that only in an export.
     in_registry: Arc<Mutex<BTreeSet<String>>>,
 }
 
-fn failed(error: io::Error) -> Status {
+/// Converts an error for the caller of an RPC, and names this node in it.
+fn node_error(error: io::Error) -> Status {
     Status::failed_precondition(format!("on node {}, {error}", hostname()))
 }
 
 impl NodeImageStore {
-    /// Also gives the agent what only the daemon has.
+    /// Creates the store, and registers it with the agent as the loader of the cluster's images. The agent also
+    /// receives the idle program from the daemon's settings here.
     pub(crate) fn attach(
         environment: &MemberEnvironment,
         record: &Record,
@@ -70,7 +80,7 @@ impl NodeImageStore {
             keeper: keeper.clone(),
             managers: ManagerAddresses::of(agent, record),
             executor: Arc::clone(&environment.executor),
-            turns: Arc::default(),
+            locks: Arc::default(),
             backed_up: Arc::default(),
             in_registry: Arc::default(),
         };
@@ -78,6 +88,8 @@ impl NodeImageStore {
         store
     }
 
+    /// Runs blocking work on the blob directory in another thread. The work starts at once, before the returned future
+    /// is polled.
     fn on_disk<T: Send + 'static, F: FnOnce(BlobDirectory) -> io::Result<T> + Send + 'static>(
         &self,
         work: F,
@@ -87,33 +99,40 @@ impl NodeImageStore {
         async { task.await? }
     }
 
-    async fn turn(&self, key: String) -> OwnedMutexGuard<()> {
+    /// Waits until no other task holds the lock with this key. A key is the digest of a blob, the tag of an image, or
+    /// the name of an operation that must not run twice at the same time.
+    async fn lock(&self, key: String) -> OwnedMutexGuard<()> {
         let lock = {
-            let mut turns = self.turns.locked();
-            turns.retain(|_, lock| lock.strong_count() > 0);
-            let lock = turns.get(&key).and_then(Weak::upgrade).unwrap_or_default();
-            turns.insert(key, Arc::downgrade(&lock));
+            let mut locks = self.locks.locked();
+            locks.retain(|_, lock| lock.strong_count() > 0);
+            let lock = locks.get(&key).and_then(Weak::upgrade).unwrap_or_default();
+            locks.insert(key, Arc::downgrade(&lock));
             lock
         };
         lock.lock_owned().await
     }
 
+    /// Stores a blob that arrives as a stream of chunks.
+    ///
+    /// If the stream fails or stalls, the blob is incomplete and fails its verification. So every such failure is
+    /// reported as a damaged blob.
     async fn receive(
         &self,
         digest: String,
-        first: Vec<u8>,
-        mut rest: Streaming<v1::BlobChunk>,
+        first_chunk: Vec<u8>,
+        mut messages: Streaming<v1::BlobChunk>,
     ) -> io::Result<()> {
-        let (sender, mut chunks) = mpsc::channel(4);
+        let (sender, mut receiver) = mpsc::channel(CHUNKS_QUEUED_MAX);
         let stored = self.on_disk(move |blobs| {
-            blobs.store(
-                &digest,
-                std::iter::successors(Some(first), |_| chunks.blocking_recv()),
-            )
+            let later_chunks = iter::from_fn(|| receiver.blocking_recv());
+            blobs.store(&digest, iter::once(first_chunk).chain(later_chunks))
         });
-        while let Ok(Ok(Some(chunk))) = timeout(SILENCE_MAX, rest.message()).await
-            && sender.send(chunk.bytes).await.is_ok()
-        {}
+        while let Ok(Ok(Some(message))) = timeout(RECEIVE_TIMEOUT, messages.message()).await {
+            if sender.send(message.bytes).await.is_err() {
+                // Writing has failed, and `stored` has the error.
+                break;
+            }
+        }
         drop(sender);
         stored.await
     }
@@ -124,6 +143,7 @@ impl NodeImageStore {
         channel.map(NodeImagesClient::new).map_err(io::Error::other)
     }
 
+    /// Downloads a blob from one holder. With `verify`, the holder first checks its copy, and removes a damaged one.
     async fn download(
         &self,
         digest: &str,
@@ -131,42 +151,67 @@ impl NodeImageStore {
         verify: bool,
     ) -> io::Result<()> {
         let mut client = self.client(source)?;
-        let chunks = timeout(
-            SILENCE_MAX,
-            client.get_blob(v1::BlobRequest {
-                digest: digest.to_owned(),
-                verify,
-            }),
-        )
-        .await?;
-        self.receive(
-            digest.to_owned(),
-            Vec::new(),
-            chunks.map_err(io::Error::other)?.into_inner(),
-        )
-        .await
+        let request = v1::BlobRequest {
+            digest: digest.to_owned(),
+            verify,
+        };
+        let response = timeout(RECEIVE_TIMEOUT, client.get_blob(request)).await?;
+        let messages = response.map_err(io::Error::other)?.into_inner();
+        self.receive(digest.to_owned(), Vec::new(), messages).await
     }
 
-    /// Fetches the blob unless this node has it, and returns its size. A source that fails goes to the end of the list.
+    /// Returns the size of a blob on this node. Fails if the node does not have it.
+    async fn blob_size(&self, digest: &str) -> io::Result<u64> {
+        let digest = digest.to_owned();
+        self.on_disk(move |blobs| blobs.size(&digest)).await
+    }
+
+    /// Removes this node's copy of a blob if it is damaged, so the next fetch replaces it.
+    async fn discard_if_damaged(&self, digest: &str) {
+        let digest = digest.to_owned();
+        drop(self.on_disk(move |blobs| blobs.verify(&digest)).await);
+    }
+
+    /// Fetches all blobs that this node lacks. A blob that cannot be fetched is listed in the result, and does not stop
+    /// the others.
+    async fn fetch_all(
+        self,
+        digests: Vec<String>,
+        mut sources: Vec<v1::ImageHolder>,
+    ) -> v1::BlobStatus {
+        let mut status = v1::BlobStatus::default();
+        for digest in digests {
+            match self.fetch(&digest, &mut sources).await {
+                Ok(size) => status.size_bytes += size,
+                Err(error) => {
+                    status.error = node_error(error).message().to_owned();
+                    status.missing.push(digest);
+                }
+            }
+        }
+        status.free_bytes = self.on_disk(|blobs| blobs.free_bytes()).await.unwrap_or(0);
+        status
+    }
+
+    /// Fetches a blob unless this node has it, and returns its size.
+    ///
+    /// A source that fails moves to the end of `sources`, so the next blob is requested from a working one first.
     async fn fetch(&self, digest: &str, sources: &mut [v1::ImageHolder]) -> io::Result<u64> {
-        let _turn = self.turn(digest.to_owned()).await;
-        let size = || {
-            let digest = digest.to_owned();
-            self.on_disk(move |blobs| Ok(blobs.open(&digest)?.metadata()?.len()))
-        };
-        if let Ok(size) = size().await {
+        let _guard = self.lock(digest.to_owned()).await;
+        if let Ok(size) = self.blob_size(digest).await {
             return Ok(size);
         }
         for _ in 0..sources.len() {
             let mut result = self.download(digest, &sources[0], false).await;
-            if result
+            // The damage may be in the source's own copy, so the source verifies that before it sends it again.
+            let is_damaged = result
                 .as_ref()
-                .is_err_and(|error| error.kind() == io::ErrorKind::InvalidData)
-            {
+                .is_err_and(|error| error.kind() == io::ErrorKind::InvalidData);
+            if is_damaged {
                 result = self.download(digest, &sources[0], true).await;
             }
             match result {
-                Ok(()) => return size().await,
+                Ok(()) => return self.blob_size(digest).await,
                 Err(error) if error.kind() == io::ErrorKind::StorageFull => return Err(error),
                 Err(error) => {
                     tracing::debug!(digest, source = sources[0].name, %error, "cannot fetch a blob")
@@ -181,6 +226,21 @@ impl NodeImageStore {
     }
 }
 
+/// Returns the next chunk of a blob together with its file, or `None` at the end of the file.
+async fn read_chunk(
+    mut file: tokio::fs::File,
+) -> Result<Option<(v1::BlobChunk, tokio::fs::File)>, Status> {
+    let mut bytes = Vec::with_capacity(CHUNK_BYTES);
+    if file.read_buf(&mut bytes).await.map_err(node_error)? == 0 {
+        return Ok(None);
+    }
+    let chunk = v1::BlobChunk {
+        bytes,
+        ..v1::BlobChunk::default()
+    };
+    Ok(Some((chunk, file)))
+}
+
 #[tonic::async_trait]
 impl NodeImages for NodeImageStore {
     type GetBlobStream = BoxStream<'static, Result<v1::BlobChunk, Status>>;
@@ -193,7 +253,7 @@ impl NodeImages for NodeImageStore {
         let first = chunks.message().await?.unwrap_or_default();
         self.receive(first.digest, first.bytes, chunks)
             .await
-            .map_err(failed)?;
+            .map_err(node_error)?;
         Ok(Response::new(v1::BlobStatus::default()))
     }
 
@@ -210,20 +270,8 @@ impl NodeImages for NodeImageStore {
                 blobs.open(&digest)
             })
             .await
-            .map_err(failed)?;
-        let chunks = stream::try_unfold(tokio::fs::File::from(file), |mut file| async move {
-            let mut bytes = Vec::with_capacity(CHUNK_BYTES);
-            let count = file.read_buf(&mut bytes).await.map_err(failed)?;
-            Ok((count > 0).then(|| {
-                (
-                    v1::BlobChunk {
-                        bytes,
-                        ..Default::default()
-                    },
-                    file,
-                )
-            }))
-        });
+            .map_err(node_error)?;
+        let chunks = stream::try_unfold(tokio::fs::File::from(file), read_chunk);
         Ok(Response::new(chunks.boxed()))
     }
 
@@ -233,29 +281,13 @@ impl NodeImages for NodeImageStore {
     ) -> Result<Response<v1::BlobStatus>, Status> {
         let v1::BlobList {
             digests,
-            mut sources,
+            sources,
             removed: _,
         } = request.into_inner();
-        let this = self.clone();
-        // A large layer arrives even if the caller gives up, so a repeated push gets further.
-        let copied = tokio::spawn(async move {
-            let mut status = v1::BlobStatus::default();
-            for digest in digests {
-                match this.fetch(&digest, &mut sources).await {
-                    Ok(size) => status.size_bytes += size,
-                    Err(error) => {
-                        failed(error).message().clone_into(&mut status.error);
-                        status.missing.push(digest);
-                    }
-                }
-            }
-            status.free_bytes = this.on_disk(|blobs| blobs.free_bytes()).await.unwrap_or(0);
-            status
-        });
-        copied
-            .await
-            .map(Response::new)
-            .map_err(|error| failed(error.into()))
+        // The task goes on if the caller gives up. A large layer then still arrives, and a repeated push gets further.
+        let task = tokio::spawn(self.clone().fetch_all(digests, sources));
+        let status = task.await.map_err(|error| node_error(error.into()))?;
+        Ok(Response::new(status))
     }
 
     async fn retain_blobs(
@@ -265,7 +297,7 @@ impl NodeImages for NodeImageStore {
         let list = request.into_inner();
         let freed = self.on_disk(move |blobs| blobs.retain(&list.digests, &list.removed));
         Ok(Response::new(v1::BlobStatus {
-            freed_bytes: Some(freed.await.map_err(failed)?),
+            freed_bytes: Some(freed.await.map_err(node_error)?),
             ..v1::BlobStatus::default()
         }))
     }
@@ -286,15 +318,14 @@ impl NodeImages for NodeImageStore {
             .executor
             .images()
             .ok_or_else(|| Status::unimplemented("this node simulates its containers"))?;
-        let mut names = request.into_inner().names;
-        for name in &mut names {
-            parse::image(name).map_err(|error| Status::invalid_argument(error.to_string()))?;
-            *name = store
-                .held(&ContainerSpec::new(&*name))
-                .await
-                .map_err(|error| Status::unavailable(error.to_string()))?
-                .unwrap_or_default();
+        // The response has the id for each name, or an empty string if the engine has no such image.
+        let mut ids = Vec::new();
+        for name in request.into_inner().names {
+            parse::image(&name).map_err(|error| Status::invalid_argument(error.to_string()))?;
+            let id = store.held(&ContainerSpec::new(&*name)).await;
+            let id = id.map_err(|error| Status::unavailable(error.to_string()))?;
+            ids.push(id.unwrap_or_default());
         }
-        Ok(Response::new(v1::ImageNames { names }))
+        Ok(Response::new(v1::ImageNames { names: ids }))
     }
 }

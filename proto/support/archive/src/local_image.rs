@@ -1,4 +1,8 @@
 //! Finds the blobs of an image, for all its platforms, in an archive of `docker save` or in an OCI archive.
+//!
+//! The command line uses this to push an image to the cluster, and the daemon to copy one from its engine. Only
+//! manifests and configurations are read here. A layer is listed under the digest that the configuration states, and
+//! the node that stores it verifies that digest.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -21,11 +25,12 @@ use crate::{
     compression::{is_compressed, plain},
 };
 
+/// Maximum number of indexes and manifests that are read in one archive.
 const DOCUMENTS_MAX: usize = 256;
 /// Containerd notes under this prefix the registries that an image was pulled from or pushed to.
 const SOURCE_ANNOTATION: &str = "containerd.io/distribution.source.";
 
-/// A file of an archive. All of them share one offset, so only one is read at a time.
+/// A file in an archive. The files of one archive share a file offset, so only one of them may be read at a time.
 #[derive(Clone, Debug)]
 pub struct ArchivedFile {
     archive: Arc<File>,
@@ -33,9 +38,12 @@ pub struct ArchivedFile {
     pub size: u64,
 }
 
+/// One image, collected from one or more archives.
 #[derive(Debug, Default)]
 pub struct LocalImage {
+    /// One variant for each platform.
     pub variants: Vec<ImageVariant>,
+    /// The layers and configurations of all variants, by the digests of their uncompressed content.
     pub blobs: BTreeMap<String, ArchivedFile>,
     /// The digests of its configurations, manifests and indexes. Image stores differ in which of them is the id.
     pub ids: BTreeSet<String>,
@@ -43,17 +51,17 @@ pub struct LocalImage {
     pub is_in_registry: bool,
 }
 
-/// What the indexes of an archive say about an image.
+/// What the indexes on the way to a manifest say about its image, added up from the outermost index inwards.
 #[derive(Clone, Default)]
-struct IndexEntry {
+struct IndexInfo {
     names: Vec<String>,
     digests: Vec<String>,
     is_in_registry: bool,
 }
 
-/// The paths of one platform's files.
+/// The image for one platform, with the paths of its files in the archive.
 struct ListedImage {
-    entry: IndexEntry,
+    info: IndexInfo,
     config: PathBuf,
     layers: Vec<PathBuf>,
 }
@@ -70,7 +78,7 @@ fn decompressed<'a>(input: impl Read + 'a) -> io::Result<Box<dyn Read + 'a>> {
     plain(BufReader::with_capacity(CHUNK_BYTES, input))
 }
 
-/// Returns a plain file, which is a temporary copy if the input is compressed or a pipe.
+/// Returns a seekable, uncompressed file. If the input is compressed or a pipe, that is a temporary copy.
 fn seekable(mut file: File) -> io::Result<File> {
     let mut start = [0; 4];
     if file.read_at(&mut start, 0).is_err() || is_compressed(&start) {
@@ -78,167 +86,203 @@ fn seekable(mut file: File) -> io::Result<File> {
         io::copy(&mut decompressed(file)?, &mut copy)?;
         file = copy;
     }
-    file.rewind().map(|()| file)
+    file.rewind()?;
+    Ok(file)
 }
 
+/// Returns a JSON string, or an empty one for any other value.
 fn string(value: &Value) -> String {
     value.as_str().unwrap_or_default().to_owned()
 }
 
+/// Returns the elements of a JSON array, or none for any other value.
 fn items(value: &Value) -> std::slice::Iter<'_, Value> {
     value.as_array().map_or(&[][..], Vec::as_slice).iter()
 }
 
-impl IndexEntry {
-    /// Returns the entry of an index's member.
-    fn with(&self, member: &Value) -> Self {
-        let mut entry = self.clone();
-        let annotations = &member["annotations"];
-        entry
-            .names
+impl IndexInfo {
+    /// Returns this information together with that of one more entry of an index.
+    fn with_entry(&self, entry: &Value) -> Self {
+        let mut info = self.clone();
+        let annotations = &entry["annotations"];
+        info.names
             .extend(NAME_ANNOTATIONS.map(|key| string(&annotations[key])));
-        entry.digests.push(string(&member["digest"]));
-        let mut keys = annotations.as_object().into_iter().flatten();
-        entry.is_in_registry |= keys.any(|(key, _)| key.starts_with(SOURCE_ANNOTATION));
-        entry
+        info.digests.push(string(&entry["digest"]));
+        if let Some(annotations) = annotations.as_object() {
+            info.is_in_registry |= annotations
+                .keys()
+                .any(|key| key.starts_with(SOURCE_ANNOTATION));
+        }
+        info
     }
 }
 
-fn listed(files: &mut ArchiveFiles<Arc<File>>) -> Result<Vec<ListedImage>, ArchiveError> {
-    // Docker's list has only one platform.
-    if !files.has("index.json") {
-        let rows: Vec<DockerImage> = files.list("manifest.json")?;
-        let image = |row: DockerImage| ListedImage {
-            entry: IndexEntry {
-                names: row.repo_tags.unwrap_or_default(),
-                ..IndexEntry::default()
-            },
-            config: row.config,
-            layers: row.layers.unwrap_or_default(),
-        };
-        return Ok(rows.into_iter().map(image).collect());
+impl ListedImage {
+    fn has_name(&self, name: &str) -> bool {
+        self.info
+            .names
+            .iter()
+            .any(|listed_name| full_tag(listed_name) == full_tag(name))
     }
-    let path = |descriptor: &Value| {
-        PathBuf::from(format!(
-            "blobs/{}",
-            string(&descriptor["digest"]).replace(':', "/")
-        ))
-    };
-    let mut open = vec![(PathBuf::from("index.json"), IndexEntry::default())];
+}
+
+fn list_images(files: &mut ArchiveFiles<Arc<File>>) -> Result<Vec<ListedImage>, ArchiveError> {
+    // An archive may have both lists. Docker's has only one platform of an image, so the OCI index is preferred.
+    if files.has("index.json") {
+        list_oci_images(files)
+    } else {
+        list_docker_images(files)
+    }
+}
+
+fn list_docker_images(
+    files: &mut ArchiveFiles<Arc<File>>,
+) -> Result<Vec<ListedImage>, ArchiveError> {
+    let entries: Vec<DockerImage> = files.list("manifest.json")?;
     let mut images = Vec::new();
-    let mut read = 0;
-    while let Some((file, entry)) = open.pop() {
-        read += 1;
-        let document: Value = files.list(file)?;
-        let members = items(&document["manifests"])
-            .filter(|member| member["platform"]["os"] != "unknown" && files.has(path(member)));
-        for member in members {
-            if read + open.len() >= DOCUMENTS_MAX {
-                let wrong =
-                    format!("it has more than {DOCUMENTS_MAX} manifests; save only this image");
-                return Err(ArchiveError::Invalid(wrong));
+    for entry in entries {
+        images.push(ListedImage {
+            info: IndexInfo {
+                names: entry.repo_tags.unwrap_or_default(),
+                ..IndexInfo::default()
+            },
+            config: entry.config,
+            layers: entry.layers.unwrap_or_default(),
+        });
+    }
+    Ok(images)
+}
+
+/// Walks the nested indexes of an OCI archive, and returns the images whose files are all in the archive. An index also
+/// lists the platforms that were never pulled.
+fn list_oci_images(files: &mut ArchiveFiles<Arc<File>>) -> Result<Vec<ListedImage>, ArchiveError> {
+    let mut pending = vec![(PathBuf::from("index.json"), IndexInfo::default())];
+    let mut images = Vec::new();
+    let mut documents_read = 0;
+    while let Some((path, info)) = pending.pop() {
+        documents_read += 1;
+        let document: Value = files.list(path)?;
+        for entry in items(&document["manifests"]) {
+            // Builders list attestations under the platform `unknown/unknown`.
+            if entry["platform"]["os"] == "unknown" || !files.has(blob_path(entry)) {
+                continue;
             }
-            open.push((path(member), entry.with(member)));
+            if documents_read + pending.len() >= DOCUMENTS_MAX {
+                let reason =
+                    format!("it has more than {DOCUMENTS_MAX} manifests; save only this image");
+                return Err(ArchiveError::Invalid(reason));
+            }
+            pending.push((blob_path(entry), info.with_entry(entry)));
         }
         // An index has no configuration.
         if document["config"].is_null() {
             continue;
         }
-        let image = ListedImage {
-            entry,
-            config: path(&document["config"]),
-            layers: items(&document["layers"]).map(path).collect(),
-        };
-        // An index also lists the platforms that were never pulled.
-        if image
-            .layers
-            .iter()
-            .chain([&image.config])
-            .all(|file| files.has(file))
-        {
-            images.push(image);
+        let config = blob_path(&document["config"]);
+        let layers: Vec<PathBuf> = items(&document["layers"]).map(blob_path).collect();
+        if files.has(&config) && layers.iter().all(|layer| files.has(layer)) {
+            images.push(ListedImage {
+                info,
+                config,
+                layers,
+            });
         }
     }
     Ok(images)
 }
 
+/// Returns the path in an OCI archive of the blob that a descriptor refers to.
+fn blob_path(descriptor: &Value) -> PathBuf {
+    let digest = string(&descriptor["digest"]);
+    PathBuf::from(format!("blobs/{}", digest.replace(':', "/")))
+}
+
+fn invalid(reason: &str) -> ArchiveError {
+    ArchiveError::Invalid(reason.to_owned())
+}
+
 fn digest_of(bytes: &[u8]) -> String {
     let digest = ring::digest::digest(&ring::digest::SHA256, bytes);
     let digits = digest.as_ref().iter().map(|byte| format!("{byte:02x}"));
-    format!("sha256:{}", digits.into_iter().collect::<String>())
+    format!("sha256:{}", digits.collect::<String>())
 }
 
 impl LocalImage {
     /// Returns the digests of its configurations, by which the cluster knows an image.
     #[must_use]
     pub fn configs(&self) -> Vec<String> {
-        self.variants.iter().map(|one| one.config.clone()).collect()
+        self.variants
+            .iter()
+            .map(|variant| variant.config.clone())
+            .collect()
     }
 
     /// Adds the platforms of the archive's only image, or of the one with this name.
     pub fn add(&mut self, archive: File, name: &str) -> Result<(), ArchiveError> {
-        let invalid = |why: &str| ArchiveError::Invalid(why.to_owned());
         let archive = Arc::new(seekable(archive)?);
         if archive.metadata()?.len() < size_of::<tar::Header>() as u64 {
             return Err(invalid("it is empty, or no tar file"));
         }
         let mut files = ArchiveFiles::read(Arc::clone(&archive))?;
-        let is_named = |image: &ListedImage| {
-            image
-                .entry
-                .names
-                .iter()
-                .any(|own| full_tag(own) == full_tag(name))
-        };
-        let (named, others): (Vec<_>, _) = listed(&mut files)?.into_iter().partition(is_named);
-        let images = if named.is_empty() { others } else { named };
+        let mut images = list_images(&mut files)?;
+        if images.iter().any(|image| image.has_name(name)) {
+            images.retain(|image| image.has_name(name));
+        }
         if images.is_empty() {
             return Err(invalid("it has no complete image"));
         }
         for image in images {
-            let config = files.document(&image.config)?;
-            let digest = digest_of(&config);
-            let config: Value = serde_json::from_slice(&config)
-                .map_err(|_| invalid("its configuration is no JSON"))?;
-            self.ids
-                .extend(image.entry.digests.into_iter().chain([digest.clone()]));
-            self.is_in_registry |= image.entry.is_in_registry;
-            let variant = ImageVariant {
-                platform: Platform {
-                    os: string(&config["os"]),
-                    architecture: string(&config["architecture"]),
-                },
-                config: digest,
-                layers: items(&config["rootfs"]["diff_ids"]).map(string).collect(),
-            };
-            if self.variants.contains(&variant) {
-                continue;
-            }
-            if variant.layers.len() != image.layers.len() {
-                return Err(invalid("its layers differ from those of its configuration"));
-            }
-            if self
-                .variants
-                .iter()
-                .any(|other| other.platform == variant.platform)
-            {
-                return Err(invalid("there are several images for one platform"));
-            }
-            let layers = variant.layers.iter().zip(&image.layers);
-            for (digest, path) in layers.chain([(&variant.config, &image.config)]) {
-                let Extent { position, size } = files.place(path)?;
-                let archive = Arc::clone(&archive);
-                self.blobs.insert(
-                    digest.clone(),
-                    ArchivedFile {
-                        archive,
-                        position,
-                        size,
-                    },
-                );
-            }
-            self.variants.push(variant);
+            self.add_variant(&archive, &mut files, image)?;
         }
+        Ok(())
+    }
+
+    /// Adds the image for one platform. An archive may list the same image several times, which is no error.
+    fn add_variant(
+        &mut self,
+        archive: &Arc<File>,
+        files: &mut ArchiveFiles<Arc<File>>,
+        image: ListedImage,
+    ) -> Result<(), ArchiveError> {
+        let config_bytes = files.document(&image.config)?;
+        let config_digest = digest_of(&config_bytes);
+        let config: Value = serde_json::from_slice(&config_bytes)
+            .map_err(|_| invalid("its configuration is no JSON"))?;
+        self.ids.extend(image.info.digests);
+        self.ids.insert(config_digest.clone());
+        self.is_in_registry |= image.info.is_in_registry;
+        let variant = ImageVariant {
+            platform: Platform {
+                os: string(&config["os"]),
+                architecture: string(&config["architecture"]),
+            },
+            config: config_digest,
+            layers: items(&config["rootfs"]["diff_ids"]).map(string).collect(),
+        };
+        if self.variants.contains(&variant) {
+            return Ok(());
+        }
+        if variant.layers.len() != image.layers.len() {
+            return Err(invalid("its layers differ from those of its configuration"));
+        }
+        if self
+            .variants
+            .iter()
+            .any(|existing| existing.platform == variant.platform)
+        {
+            return Err(invalid("there are several images for one platform"));
+        }
+        let layers = variant.layers.iter().zip(&image.layers);
+        for (digest, path) in layers.chain([(&variant.config, &image.config)]) {
+            let Extent { position, size } = files.place(path)?;
+            let file = ArchivedFile {
+                archive: Arc::clone(archive),
+                position,
+                size,
+            };
+            self.blobs.insert(digest.clone(), file);
+        }
+        self.variants.push(variant);
         Ok(())
     }
 }

@@ -1,31 +1,30 @@
-//! Names and ids of images as users write them.
+//! Resolves what a user writes for an image, which is a name, an id, or the beginning of an id.
 
 use muster_agent::executor::images::{ImageStore, ImageSummary};
 use muster_types::{parse, show::counted};
 use tonic::Status;
 
-use super::rejected;
+use super::image_status;
 
-const DIGEST: &str = "sha256:";
+const DIGEST_PREFIX: &str = "sha256:";
 
-/// Returns a name as it is, and the beginning of an id as the whole id. A name comes first, because
-/// it can look like an id.
+/// Returns the whole id if `requested` is the beginning of exactly one image's id, and otherwise `requested` itself.
+/// A name such as `cafe` can look like an id, and then the image of that name takes precedence.
 pub(crate) async fn resolve(images: &dyn ImageStore, requested: &str) -> Result<String, Status> {
-    let digits = requested.strip_prefix(DIGEST).unwrap_or(requested);
-    let is_id = !digits.is_empty()
+    let digits = requested.strip_prefix(DIGEST_PREFIX).unwrap_or(requested);
+    let may_be_id = !digits.is_empty()
         && digits
             .bytes()
             .all(|digit| digit.is_ascii_digit() || (b'a'..=b'f').contains(&digit));
-    if !is_id {
+    if !may_be_id {
         parse::image(requested).map_err(|error| Status::invalid_argument(error.to_string()))?;
         return Ok(requested.to_owned());
     }
-    let present = images.images().await;
-    choose(
-        &present.map_err(|error| rejected(requested, error))?,
-        requested,
-        digits,
-    )
+    let summaries = images
+        .images()
+        .await
+        .map_err(|error| image_status(requested, error))?;
+    choose(&summaries, requested, digits)
 }
 
 fn choose(images: &[ImageSummary], requested: &str, digits: &str) -> Result<String, Status> {
@@ -34,17 +33,17 @@ fn choose(images: &[ImageSummary], requested: &str, digits: &str) -> Result<Stri
     if tags.any(|tag| *tag == requested || *tag == latest) {
         return Ok(requested.to_owned());
     }
-    let is_meant = |image: &&ImageSummary| {
-        let id = image.id.strip_prefix(DIGEST).unwrap_or(&image.id);
+    let has_id_prefix = |image: &&ImageSummary| {
+        let id = image.id.strip_prefix(DIGEST_PREFIX).unwrap_or(&image.id);
         id.starts_with(digits)
     };
-    let found: Vec<&ImageSummary> = images.iter().filter(is_meant).collect();
-    match found.as_slice() {
+    let matches: Vec<&ImageSummary> = images.iter().filter(has_id_prefix).collect();
+    match matches.as_slice() {
         [] => Ok(requested.to_owned()),
-        [only] => Ok(only.id.clone()),
-        several => Err(Status::invalid_argument(format!(
+        [image] => Ok(image.id.clone()),
+        _ => Err(Status::invalid_argument(format!(
             "the ids of {} begin with {requested}; write more of the id",
-            counted(several.len(), "image")
+            counted(matches.len(), "image")
         ))),
     }
 }
@@ -61,8 +60,13 @@ mod tests {
             ..ImageSummary::default()
         };
         let images = [image("ab01", "web:1"), image("ab02", "cafe:latest")];
-        let choose =
-            |requested: &str| choose(&images, requested, requested.trim_start_matches(DIGEST));
+        let choose = |requested: &str| {
+            choose(
+                &images,
+                requested,
+                requested.trim_start_matches(DIGEST_PREFIX),
+            )
+        };
         assert_eq!(choose("ab01").unwrap(), "sha256:ab01");
         assert_eq!(choose("sha256:ab02").unwrap(), "sha256:ab02");
         assert_eq!(choose("cafe").unwrap(), "cafe");

@@ -1,8 +1,13 @@
 //! Passes blobs between this node and the backups of the cluster's state.
+//!
+//! The volume process reads and writes the backup store. Before a backup, this module gathers the images' blobs on this
+//! node. After a restore, it verifies the restored blobs and moves them into the blob directory.
 
 use std::{
+    collections::BTreeSet,
     fs::{self, File},
     io,
+    path::Path,
 };
 
 use muster_proto::v1::{self, volume_job::Action, volume_job_status::State};
@@ -13,7 +18,8 @@ use super::{
     blobs::{BlobDirectory, chunks},
 };
 
-fn blobs(image: &v1::ClusterImage) -> impl Iterator<Item = &String> {
+/// Returns the digests of an image's layers and configurations, for all of its platforms.
+fn blob_digests(image: &v1::ClusterImage) -> impl Iterator<Item = &String> {
     image
         .variants
         .iter()
@@ -21,7 +27,7 @@ fn blobs(image: &v1::ClusterImage) -> impl Iterator<Item = &String> {
 }
 
 impl NodeImageStore {
-    /// Runs a job that has images.
+    /// Runs a job of the volume process that backs up or restores images.
     pub(crate) async fn run_job(
         &self,
         mut job: v1::VolumeJob,
@@ -29,82 +35,109 @@ impl NodeImageStore {
     ) -> v1::VolumeJobStatus {
         job.blobs_path = self.blobs.0.to_string_lossy().into_owned();
         if job.action() == Action::RestoreImages {
-            return self
-                .restore(job)
-                .await
-                .unwrap_or_else(|error| v1::VolumeJobStatus {
+            return match self.restore(job).await {
+                Ok(status) => status,
+                Err(error) => v1::VolumeJobStatus {
                     state: State::Failed.into(),
                     error: error.to_string(),
                     ..v1::VolumeJobStatus::default()
-                });
+                },
+            };
         }
-        let url = job
-            .repository
-            .as_ref()
-            .map(|repository| repository.url.clone())
-            .unwrap_or_default();
-        let known = self.backed_up.locked().remove(&url).unwrap_or_default();
-        let mut failure = None;
+        self.back_up(&job, input).await
+    }
+
+    async fn back_up(&self, job: &v1::VolumeJob, input: &[u8]) -> v1::VolumeJobStatus {
+        let url = match &job.repository {
+            Some(repository) => repository.url.clone(),
+            None => String::new(),
+        };
+        // Only a backup without an error puts the entry back, so the one after a failure checks all blobs.
+        let backed_up = self.backed_up.locked().remove(&url).unwrap_or_default();
+        let mut fetch_error = None;
         for image in &job.images {
-            let mut holders = image.holders.clone();
-            let mut is_lacking = false;
-            for digest in blobs(image).filter(|digest| !known.contains(*digest)) {
-                // A damaged copy would stay in all later backups.
-                let own = digest.clone();
-                drop(self.on_disk(move |blobs| blobs.verify(&own)).await);
-                // The store may have the blob already. Otherwise the job names the image.
-                if !is_lacking && let Err(error) = self.fetch(digest, &mut holders).await {
-                    failure = Some(error);
-                    is_lacking = true;
-                }
+            // The job runs anyway, because the store may have the missing blob. If not, its error names the image.
+            if let Err(error) = self.gather_blobs(image, &backed_up).await {
+                fetch_error = Some(error);
             }
         }
-        let (mut status, _) = muster_agent::run_volume_job(&job, input).await;
-        match failure {
-            _ if status.error.is_empty() => {
-                self.backed_up
-                    .locked()
-                    .insert(url, job.images.iter().flat_map(blobs).cloned().collect());
-            }
-            Some(error) if status.state() == State::Done => {
-                status.error = format!("{}: {error}", status.error)
-            }
-            Some(_) | None => {}
+        let (mut status, _) = muster_agent::run_volume_job(job, input).await;
+        if status.error.is_empty() {
+            let digests = job.images.iter().flat_map(blob_digests).cloned().collect();
+            self.backed_up.locked().insert(url, digests);
+        } else if status.state() == State::Done
+            && let Some(error) = fetch_error
+        {
+            status.error = format!("{}: {error}", status.error);
         }
         status
     }
 
+    /// Makes sure that this node has an intact copy of each blob of an image, except those in `backed_up`. After one
+    /// fetch has failed, the remaining blobs are still verified, but not fetched.
+    async fn gather_blobs(
+        &self,
+        image: &v1::ClusterImage,
+        backed_up: &BTreeSet<String>,
+    ) -> io::Result<()> {
+        let mut holders = image.holders.clone();
+        let mut result = Ok(());
+        for digest in blob_digests(image) {
+            if backed_up.contains(digest) {
+                continue;
+            }
+            // A damaged copy would stay in all later backups.
+            self.discard_if_damaged(digest).await;
+            if result.is_ok() {
+                result = self.fetch(digest, &mut holders).await.map(drop);
+            }
+        }
+        result
+    }
+
     async fn restore(&self, mut job: v1::VolumeJob) -> io::Result<v1::VolumeJobStatus> {
-        let _turn = self.turn("restore".to_owned()).await;
+        // All restores use the same staging directory.
+        let _guard = self.lock("restore".to_owned()).await;
         let staging = self.blobs.0.with_file_name("restored-blobs");
-        let own = staging.clone();
-        self.on_disk(move |_| {
-            drop(fs::remove_dir_all(&own));
-            fs::create_dir_all(own)
-        })
-        .await?;
         job.staging_paths = vec![staging.to_string_lossy().into_owned()];
+        let staging = self
+            .on_disk(move |_| recreate_directory(&staging).map(|()| staging))
+            .await?;
         let (status, _) = muster_agent::run_volume_job(&job, &[]).await;
-        self.on_disk(move |directory| {
-            let digests = job.images.iter().flat_map(blobs);
-            // One damaged blob does not keep the other images away.
-            let results: Vec<_> = digests
-                .map(|digest| take(&directory, &staging, digest))
-                .collect();
-            fs::remove_dir_all(staging)?;
-            results.into_iter().collect::<io::Result<()>>()
-        })
-        .await?;
+        self.on_disk(move |blobs| store_restored_blobs(&blobs, &staging, &job.images))
+            .await?;
         Ok(status)
     }
 }
 
+fn recreate_directory(path: &Path) -> io::Result<()> {
+    drop(fs::remove_dir_all(path));
+    fs::create_dir_all(path)
+}
+
+/// Stores the blobs that a job has restored, and removes the staging directory. A damaged blob does not keep the
+/// others from being stored. The first such error is returned at the end.
+fn store_restored_blobs(
+    blobs: &BlobDirectory,
+    staging: &Path,
+    images: &[v1::ClusterImage],
+) -> io::Result<()> {
+    let mut first_error = None;
+    for digest in images.iter().flat_map(blob_digests) {
+        if let Err(error) = store_restored_blob(blobs, staging, digest) {
+            first_error.get_or_insert(error);
+        }
+    }
+    fs::remove_dir_all(staging)?;
+    first_error.map_or(Ok(()), Err)
+}
+
 /// Verifies and stores a blob, if the job has restored it.
-fn take(directory: &BlobDirectory, staging: &std::path::Path, digest: &str) -> io::Result<()> {
+fn store_restored_blob(blobs: &BlobDirectory, staging: &Path, digest: &str) -> io::Result<()> {
     let path = staging.join(digits(digest).ok_or(io::ErrorKind::InvalidInput)?);
     let Ok(file) = File::open(&path) else {
         return Ok(());
     };
     fs::remove_file(path)?;
-    directory.store(digest, chunks(file))
+    blobs.store(digest, chunks(file))
 }

@@ -1,4 +1,7 @@
-//! The directory of blobs. A file has its name only when it is complete, verified and synced.
+//! The directory in which this node keeps the blobs of the cluster's images. All functions here block.
+//!
+//! A blob is one gzip member, and its file is named by the digest of its uncompressed content. A file gets that name
+//! only when it is complete, verified and synced. Its modification time is the time of its last use.
 
 use std::{
     collections::BTreeSet,
@@ -14,10 +17,11 @@ use muster_types::cluster_image::{self, CHUNK_BYTES};
 
 /// The space that blobs leave to the Raft log and to the agent.
 const RESERVED_BYTES: u64 = 512 << 20;
-/// Maximum size of a blob's plain content.
+/// Maximum size of a blob's uncompressed content.
 const CONTENT_BYTES_MAX: u64 = 64 << 30;
-/// Time for which a blob stays without an image. A push that was cut off continues within it.
-const GRACE: Duration = Duration::from_hours(6);
+/// Time after its last use for which a blob is kept although no image has it. A push that was interrupted can
+/// continue within this time.
+const GRACE_PERIOD: Duration = Duration::from_hours(6);
 
 #[derive(Clone, Debug)]
 pub(super) struct BlobDirectory(pub(super) PathBuf);
@@ -31,18 +35,23 @@ fn damaged() -> io::Error {
 
 impl BlobDirectory {
     fn path(&self, digest: &str) -> io::Result<PathBuf> {
-        Ok(self
-            .0
-            .join(cluster_image::digits(digest).ok_or(io::ErrorKind::InvalidInput)?))
+        let digits = cluster_image::digits(digest).ok_or(io::ErrorKind::InvalidInput)?;
+        Ok(self.0.join(digits))
     }
 
-    /// Also renews the blob's grace period.
+    /// Opens a blob, and renews its grace period.
     pub(super) fn open(&self, digest: &str) -> io::Result<File> {
         let file = File::open(self.path(digest)?)?;
         drop(file.set_modified(SystemTime::now()));
         Ok(file)
     }
 
+    /// Returns the compressed size of a blob, and renews its grace period.
+    pub(super) fn size(&self, digest: &str) -> io::Result<u64> {
+        Ok(self.open(digest)?.metadata()?.len())
+    }
+
+    /// Returns the space that more blobs may use. Creates the directory if it is missing.
     pub(super) fn free_bytes(&self) -> io::Result<u64> {
         fs::create_dir_all(&self.0)?;
         let disk = nix::sys::statvfs::statvfs(&self.0)?;
@@ -65,6 +74,8 @@ impl BlobDirectory {
         Ok(())
     }
 
+    /// Writes a blob. Fails with `InvalidData` if it does not have this digest, and with `StorageFull` if it would use
+    /// the reserved space.
     pub(super) fn store(
         &self,
         digest: &str,
@@ -77,46 +88,64 @@ impl BlobDirectory {
             self.check_room(chunk.len() as u64)?;
             file.write_all(&chunk)?;
         }
-        check(file.reopen()?, digest)?;
+        verify_file(file.reopen()?, digest)?;
         file.as_file().sync_all()?;
         file.persist(path)?;
-        self.0
-            .ancestors()
-            .take(2)
-            .try_for_each(|dir| File::open(dir)?.sync_all())
+        // The directory may be new, so its parent is synced too.
+        for dir in self.0.ancestors().take(2) {
+            File::open(dir)?.sync_all()?;
+        }
+        Ok(())
     }
 
-    /// Removes the blob if it is damaged.
+    /// Checks a blob against its digest. If it is damaged, removes it and fails.
     pub(super) fn verify(&self, digest: &str) -> io::Result<()> {
-        check(self.open(digest)?, digest).or_else(|error| {
+        let file = self.open(digest)?;
+        let result = verify_file(file, digest);
+        if result.is_err() {
             tracing::warn!(digest, "removing a damaged blob");
-            fs::remove_file(self.path(digest)?).and(Err(error))
-        })
+            fs::remove_file(self.path(digest)?)?;
+        }
+        result
     }
 
-    /// Removes the blobs that are not `kept`, if they are old or `removed`. Returns their size.
+    fn paths(&self, digests: &[String]) -> BTreeSet<PathBuf> {
+        digests
+            .iter()
+            .filter_map(|digest| self.path(digest).ok())
+            .collect()
+    }
+
+    /// Removes the files that are not in `kept` and whose grace period is over. The blobs in `removed` belonged to
+    /// images that a user has removed, and get no grace period. Returns the number of freed bytes.
     pub(super) fn retain(&self, kept: &[String], removed: &[String]) -> io::Result<u64> {
-        let [kept, removed] = [kept, removed].map(|digests| {
-            let paths = digests.iter().filter_map(|digest| self.path(digest).ok());
-            paths.collect::<BTreeSet<_>>()
-        });
+        let kept = self.paths(kept);
+        let removed = self.paths(removed);
+        let Ok(entries) = fs::read_dir(&self.0) else {
+            return Ok(0);
+        };
         let mut freed = 0;
-        for entry in fs::read_dir(&self.0).into_iter().flatten().flatten() {
-            // An upload renames its file meanwhile.
-            let (path, Ok(found)) = (entry.path(), entry.metadata()) else {
+        for entry in entries.flatten() {
+            // An upload may have renamed its temporary file since the directory was read.
+            let Ok(metadata) = entry.metadata() else {
                 continue;
             };
-            let is_old = found.modified()?.elapsed().is_ok_and(|age| age > GRACE);
-            if !kept.contains(&path) && (is_old || removed.contains(&path)) {
+            let path = entry.path();
+            let is_expired = metadata
+                .modified()?
+                .elapsed()
+                .is_ok_and(|age| age > GRACE_PERIOD);
+            if !kept.contains(&path) && (is_expired || removed.contains(&path)) {
                 fs::remove_file(path)?;
-                freed += found.len();
+                freed += metadata.len();
             }
         }
         Ok(freed)
     }
 }
 
-/// Returns the input in parts. An error ends them early, which [`BlobDirectory::store`] notices.
+/// Returns the input in chunks. A read error ends them early, and [`BlobDirectory::store`] then rejects the blob as
+/// damaged.
 pub(super) fn chunks(mut input: impl Read) -> impl Iterator<Item = Vec<u8>> {
     std::iter::from_fn(move || {
         let mut chunk = Vec::new();
@@ -126,17 +155,18 @@ pub(super) fn chunks(mut input: impl Read) -> impl Iterator<Item = Vec<u8>> {
     })
 }
 
-/// Bytes after the first gzip member would reach the engines unverified.
-fn check(file: File, digest: &str) -> io::Result<()> {
+/// Checks that a file is exactly one gzip member whose content has this digest. Bytes after that member are rejected,
+/// because they would reach the engines unverified.
+fn verify_file(file: File, digest: &str) -> io::Result<()> {
     let mut compressed = BufReader::with_capacity(CHUNK_BYTES, file);
     let mut digester = ContentDigester::default();
     let mut plain = BufReader::with_capacity(
         CHUNK_BYTES,
         GzDecoder::new(&mut compressed).take(CONTENT_BYTES_MAX),
     );
-    let is_whole = io::copy(&mut plain, &mut digester).is_ok();
+    let is_readable = io::copy(&mut plain, &mut digester).is_ok();
     drop(plain);
-    if is_whole && compressed.read(&mut [0])? == 0 && digester.finish() == digest {
+    if is_readable && compressed.read(&mut [0])? == 0 && digester.finish() == digest {
         Ok(())
     } else {
         Err(damaged())

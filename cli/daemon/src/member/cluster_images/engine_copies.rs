@@ -1,4 +1,7 @@
-//! Copies an image from a node's engine into its blobs. It is the reverse of [`super::load`].
+//! Copies an image from a node's engine into that node's blobs, which is the reverse of [`super::load`].
+//!
+//! The leader requests this, so other nodes can run an image that was built or loaded on one node. An image that a
+//! registry has is not copied, unless it is pinned by its local id.
 
 use std::{fs::File, io};
 
@@ -10,20 +13,26 @@ use muster_types::{
 };
 use tonic::{Code, Status};
 
-use super::{BlobDirectory, NodeImageStore, blobs::chunks, failed};
+use super::{BlobDirectory, NodeImageStore, blobs::chunks, node_error};
 
 /// Maximum number of images that are remembered as being in a registry.
-const IDS_MAX: usize = 4_096;
+const REMEMBERED_IDS_MAX: usize = 4_096;
 
-fn without_blobs(is_present: bool) -> v1::EngineImageCopy {
+/// Returns the response for an image that the engine does not have.
+fn absent() -> v1::EngineImageCopy {
+    v1::EngineImageCopy::default()
+}
+
+/// Returns the response for an image that the engine has, and that needs no copy.
+fn needs_no_copy() -> v1::EngineImageCopy {
     v1::EngineImageCopy {
-        is_present,
+        is_present: true,
         ..v1::EngineImageCopy::default()
     }
 }
 
 impl NodeImageStore {
-    /// The leader's side.
+    /// Requests, as the leader, that `node` copies an image from its engine. The error is a message for the user.
     pub(crate) async fn request_copy(
         &self,
         node: &v1::ImageHolder,
@@ -37,17 +46,14 @@ impl NodeImageStore {
             Err(status) if status.code() == Code::FailedPrecondition => {
                 Err(status.message().to_owned())
             }
-            // Nearly all other images are in a registry, so a node or an engine that is away is no failure.
-            Err(_) if !is_local_id => Ok(without_blobs(false)),
-            Err(status)
-                if matches!(status.code(), Code::Unimplemented | Code::PermissionDenied) =>
-            {
-                Err(format!("the muster of node {name} is too old to copy it"))
-            }
+            // An image that is not pinned by a local id is nearly always in a registry, so it is no failure if the
+            // node or its engine does not respond.
+            Err(_) if !is_local_id => Ok(absent()),
             Err(_) => Err(format!("node {name} or its engine does not respond")),
         }
     }
 
+    /// Handles the request of [`Self::request_copy`] on the node.
     pub(super) async fn copy_from_engine(
         &self,
         image: v1::EngineImage,
@@ -60,32 +66,34 @@ impl NodeImageStore {
         if parse::image(&name).is_err() || pin.as_ref().is_some_and(|pin| digits(pin).is_none()) {
             return Err(Status::invalid_argument("the image is invalid"));
         }
+        let pin = match pin {
+            Some(id) if is_local_id => Some(ImagePin::LocalId(id)),
+            Some(digest) => Some(ImagePin::Digest(digest)),
+            None => None,
+        };
         let spec = ContainerSpec {
-            pin: pin.map(if is_local_id {
-                ImagePin::LocalId
-            } else {
-                ImagePin::Digest
-            }),
+            pin,
             ..ContainerSpec::new(&*name)
         };
         // Simulated containers need no image.
         let Some(store) = self.executor.images() else {
-            return Ok(without_blobs(true));
+            return Ok(needs_no_copy());
         };
         let held = store.held(&spec).await;
         let Some(id) = held.map_err(|error| Status::unavailable(error.to_string()))? else {
-            return Ok(without_blobs(false));
+            return Ok(absent());
         };
-        let _turn = self.turn("export".to_owned()).await;
+        // An export needs disk space for a whole archive, so only one runs at a time.
+        let _guard = self.lock("export".to_owned()).await;
         if !is_local_id && self.in_registry.locked().contains(&id) {
-            return Ok(without_blobs(true));
+            return Ok(needs_no_copy());
         }
         let copy = self
             .export(store, spec, is_local_id)
             .await
-            .map_err(failed)?;
+            .map_err(node_error)?;
         let mut in_registry = self.in_registry.locked();
-        if copy.is_present && copy.variants.is_empty() && in_registry.len() < IDS_MAX {
+        if copy.is_present && copy.variants.is_empty() && in_registry.len() < REMEMBERED_IDS_MAX {
             in_registry.insert(id);
         }
         Ok(copy)
@@ -97,13 +105,14 @@ impl NodeImageStore {
         spec: ContainerSpec,
         is_local_id: bool,
     ) -> io::Result<v1::EngineImageCopy> {
-        let (room, archive) = self
-            .on_disk(|blobs| Ok((blobs.free_bytes()?, tempfile::tempfile_in(&blobs.0)?)))
+        let room = self.on_disk(|blobs| blobs.free_bytes()).await?;
+        let archive = self
+            .on_disk(|blobs| tempfile::tempfile_in(&blobs.0))
             .await?;
         let export = store.export(&spec, archive.try_clone()?, room).await;
         match export.map_err(io::Error::other)? {
-            ImageExport::Absent => Ok(without_blobs(false)),
-            ImageExport::InRegistry => Ok(without_blobs(true)),
+            ImageExport::Absent => Ok(absent()),
+            ImageExport::InRegistry => Ok(needs_no_copy()),
             ImageExport::Written => {
                 self.on_disk(move |blobs| store_blobs(&blobs, archive, &spec.image, is_local_id))
                     .await
@@ -112,6 +121,7 @@ impl NodeImageStore {
     }
 }
 
+/// Stores the blobs of an exported archive that this node does not have yet.
 fn store_blobs(
     blobs: &BlobDirectory,
     archive: File,
@@ -120,16 +130,17 @@ fn store_blobs(
 ) -> io::Result<v1::EngineImageCopy> {
     let mut image = LocalImage::default();
     image.add(archive, name).map_err(io::Error::other)?;
-    // No node pulls an image by a local id.
+    // No node can pull an image by its local id, so such an image needs a copy even if a registry has it.
     if image.is_in_registry && !is_local_id {
-        return Ok(without_blobs(true));
+        return Ok(needs_no_copy());
     }
     let mut size_bytes = 0;
     for (digest, file) in &image.blobs {
         if blobs.open(digest).is_err() {
-            blobs.store(digest, chunks(as_blob(file.open()?)?))?;
+            let compressed = as_blob(file.open()?)?;
+            blobs.store(digest, chunks(compressed))?;
         }
-        size_bytes += blobs.open(digest)?.metadata()?.len();
+        size_bytes += blobs.size(digest)?;
     }
     Ok(v1::EngineImageCopy {
         is_present: true,

@@ -1,4 +1,7 @@
-//! Images of this host.
+//! Docker's endpoints below `/images`, for a host that runs the embedded engine.
+//!
+//! Each handler calls the daemon's gRPC services, and converts the response to Docker's JSON. A pull or load sends its
+//! HTTP status before the work is done, so a later failure is reported as a line of the response body.
 
 use std::collections::BTreeMap;
 
@@ -24,8 +27,8 @@ use crate::{
     version::ApiVersion,
 };
 
-/// First version without the second name of an image's size.
-const ONE_SIZE: ApiVersion = ApiVersion::new(44);
+/// The first version of the API without the field `VirtualSize`.
+const WITHOUT_VIRTUAL_SIZE: ApiVersion = ApiVersion::new(44);
 
 pub(super) async fn all(api: &Api) -> Result<Vec<v1::Image>, ApiError> {
     match api.images().list(v1::ListImagesRequest {}).await {
@@ -41,75 +44,89 @@ pub(super) async fn list(api: &Api, call: &Call) -> Outcome {
         call,
         &["reference", "dangling", "label", "before", "since", "until"],
     )?;
-    let mut created = [0, u64::MAX];
-    for (name, limit) in ["since", "before"].into_iter().zip(&mut created) {
-        if let Some(other) = filters.values(name).first() {
-            *limit = config(api, other).await?.0.created_at.unwrap_or_default();
-        }
-    }
-    let mut shown = Vec::new();
-    for (image, labels) in selected(api, &filters).await? {
-        let at = image.created_at.unwrap_or_default();
-        if filters.passes("reference", |wanted| {
-            image.tags.iter().any(|tag| is_named(tag, wanted))
+    let since = creation_time_of_filter(api, &filters, "since").await?;
+    let before = creation_time_of_filter(api, &filters, "before").await?;
+    let mut summaries = Vec::new();
+    for (image, labels) in filter_by_labels_and_age(api, &filters).await? {
+        let created_at = image.created_at.unwrap_or_default();
+        let passes = filters.passes("reference", |pattern| {
+            image.tags.iter().any(|tag| matches_reference(tag, pattern))
         }) && filters.passes_flag("dangling", image.tags.is_empty())
-            && filters.passes("since", |_| at > created[0])
-            && at < created[1]
-        {
-            let mut one = listed(&image, call.version);
-            one["Labels"] = json!(labels);
-            shown.push(one);
+            && since.is_none_or(|since| created_at > since)
+            && before.is_none_or(|before| created_at < before);
+        if passes {
+            let mut summary = listed(&image, call.version);
+            summary["Labels"] = json!(labels);
+            summaries.push(summary);
         }
     }
-    response::ok(&shown)
+    response::ok(&summaries)
+}
+
+/// Returns the creation time of the image that a filter names, or `None` if the request lacks that filter.
+async fn creation_time_of_filter(
+    api: &Api,
+    filters: &Filters,
+    filter: &str,
+) -> Result<Option<u64>, ApiError> {
+    let Some(name) = filters.values(filter).first() else {
+        return Ok(None);
+    };
+    let (image, _) = image_with_config(api, name).await?;
+    Ok(Some(image.created_at.unwrap_or_default()))
 }
 
 /// Returns the images that pass the filters for labels and age, with their labels.
-async fn selected(
+async fn filter_by_labels_and_age(
     api: &Api,
     filters: &Filters,
 ) -> Result<Vec<(v1::Image, BTreeMap<String, String>)>, ApiError> {
     let until = filters.until()?;
     let mut selected = Vec::new();
     for image in all(api).await? {
-        // The image may have been removed meanwhile.
-        let config = config(api, &image.id)
-            .await
-            .map(|(_, config)| config)
-            .unwrap_or_default();
-        let labels = config.get("config").and_then(|config| config.get("Labels"));
-        let labels = labels
-            .and_then(|labels| BTreeMap::deserialize(labels).ok())
-            .unwrap_or_default();
-        if filters.selects_labels(&labels) && image.created_at.unwrap_or_default() <= until.millis()
-        {
+        let labels = match image_with_config(api, &image.id).await {
+            Ok((_, config)) => labels_of(&config).unwrap_or_default(),
+            // The image may have been removed meanwhile.
+            Err(_) => BTreeMap::new(),
+        };
+        let created_at = image.created_at.unwrap_or_default();
+        if filters.selects_labels(&labels) && created_at <= until.millis() {
             selected.push((image, labels));
         }
     }
     Ok(selected)
 }
 
-/// Returns whether an image's name fits. A name without a tag stands for all tags, and `*` for any part.
-fn is_named(tag: &str, wanted: &str) -> bool {
-    let repository = tag
+fn labels_of(config: &Map<String, Value>) -> Option<BTreeMap<String, String>> {
+    let labels = config.get("config")?.get("Labels")?;
+    BTreeMap::deserialize(labels).ok()
+}
+
+/// Returns whether `name:tag` matches a value of the filter `reference`. A pattern without a tag matches all tags.
+fn matches_reference(tagged_name: &str, pattern: &str) -> bool {
+    let repository = tagged_name
         .rsplit_once(':')
-        .map_or(tag, |(repository, _)| repository);
-    fits(tag, wanted) || fits(repository, wanted)
+        .map_or(tagged_name, |(repository, _)| repository);
+    matches_glob(tagged_name, pattern) || matches_glob(repository, pattern)
 }
 
-fn fits(text: &str, pattern: &str) -> bool {
-    match pattern.split_once('*') {
-        None => text == pattern,
-        Some((begin, rest)) => text.strip_prefix(begin).is_some_and(|text| {
-            let mut ends = text.char_indices().map(|(at, _)| at).chain([text.len()]);
-            // A star does not reach over a slash.
-            ends.any(|at| !text[..at].contains('/') && fits(&text[at..], rest))
-        }),
-    }
+/// Matches a pattern in which `*` stands for any number of characters other than a slash.
+fn matches_glob(text: &str, pattern: &str) -> bool {
+    let Some((prefix, pattern_after_star)) = pattern.split_once('*') else {
+        return text == pattern;
+    };
+    let Some(rest) = text.strip_prefix(prefix) else {
+        return false;
+    };
+    let star_end_max = rest.find('/').unwrap_or(rest.len());
+    (0..=star_end_max)
+        .filter_map(|star_end| rest.get(star_end..))
+        .any(|text_after_star| matches_glob(text_after_star, pattern_after_star))
 }
 
+/// Returns an image as an entry of Docker's list of images, without its labels.
 pub(super) fn listed(image: &v1::Image, version: ApiVersion) -> Value {
-    let mut shown = json!({
+    let mut summary = json!({
         "Id": image.id,
         "ParentId": "",
         "RepoTags": image.tags,
@@ -120,30 +137,35 @@ pub(super) fn listed(image: &v1::Image, version: ApiVersion) -> Value {
         "Labels": {},
         "Containers": i32::from(image.used),
     });
-    if version < ONE_SIZE {
-        shown["VirtualSize"] = image.size_bytes.into();
+    if version < WITHOUT_VIRTUAL_SIZE {
+        summary["VirtualSize"] = image.size_bytes.into();
     }
-    shown
+    summary
 }
 
 /// Returns an image with its configuration.
-async fn config(api: &Api, name: &str) -> Result<(v1::Image, Map<String, Value>), ApiError> {
+async fn image_with_config(
+    api: &Api,
+    name: &str,
+) -> Result<(v1::Image, Map<String, Value>), ApiError> {
     let request = v1::InspectImageRequest {
         image: name.to_owned(),
     };
-    let found = api.host_engine().inspect_image(request).await?.into_inner();
-    let config: Map<String, Value> = serde_json::from_slice(&found.config)
+    let inspected = api.host_engine().inspect_image(request).await?.into_inner();
+    let config: Map<String, Value> = serde_json::from_slice(&inspected.config)
         .map_err(|error| ApiError::internal(format!("image {name} is damaged: {error}")))?;
-    Ok((found.image.unwrap_or_default(), config))
+    Ok((inspected.image.unwrap_or_default(), config))
 }
 
 pub(super) async fn inspect(api: &Api, name: &str) -> Outcome {
-    let (image, config) = config(api, name).await?;
-    let of = |key: &str| config.get(key).cloned().unwrap_or_default();
+    let (image, config) = image_with_config(api, name).await?;
+    let field = |key: &str| config.get(key).cloned().unwrap_or_default();
     let created = image
         .created_at
         .map(|at| value::time(Timestamp::from_millis(at)));
-    let layers = config.get("rootfs").and_then(|files| files.get("diff_ids"));
+    let layers = config
+        .get("rootfs")
+        .and_then(|rootfs| rootfs.get("diff_ids"));
     response::ok(&json!({
         "Id": image.id,
         "RepoTags": image.tags,
@@ -152,16 +174,17 @@ pub(super) async fn inspect(api: &Api, name: &str) -> Outcome {
         "Comment": "",
         "Created": created.unwrap_or_else(|| crate::cluster::NO_TIME.to_owned()),
         "Author": config.get("author").and_then(Value::as_str).unwrap_or_default(),
-        "Config": of("config"),
-        "Architecture": of("architecture"),
-        "Os": of("os"),
+        "Config": field("config"),
+        "Architecture": field("architecture"),
+        "Os": field("os"),
         "Size": image.size_bytes,
         "RootFS": {"Type": "layers", "Layers": layers},
     }))
 }
 
-/// Returns the name with its tag or digest, which clients also send alone.
-fn wanted(call: &Call) -> Result<String, ApiError> {
+/// Returns the image that a pull requests. Clients put the tag or digest either into `fromImage` or into the
+/// parameter `tag`.
+fn requested_image(call: &Call) -> Result<String, ApiError> {
     let name = call.value("fromImage").unwrap_or_default();
     if name.is_empty() {
         return Err(ApiError::not_implemented(
@@ -176,65 +199,67 @@ fn wanted(call: &Call) -> Result<String, ApiError> {
 }
 
 pub(super) async fn pull(api: &Api, call: &Call) -> Outcome {
-    use v1::pull_image_response::Message;
-    let image = wanted(call)?;
+    let image = requested_image(call)?;
     let request = v1::PullImageRequest {
         login: distribution::registry_auth(call)?.as_ref().map(Into::into),
         image: image.clone(),
     };
     let updates = api.images().pull(request).await?.into_inner();
-    let lines = updates.map(
-        move |message| match message.map(|message| message.message) {
-            Ok(Some(Message::Progress(text))) => json!({"status": text}),
-            Ok(Some(Message::Id(id))) => {
-                json!({"status": format!("Status: Image is on this host: {image}"), "id": id})
-            }
-            Ok(None) => json!({}),
-            Err(error) => failure(&error),
-        },
-    );
-    Ok(lines_of(lines))
+    let lines = updates.map(move |update| pull_line(update, &image));
+    Ok(json_lines_response(lines))
 }
 
-/// Clients read a failure after the beginning of a response from exactly this form.
-fn failure(error: &Status) -> Value {
+fn pull_line(update: Result<v1::PullImageResponse, Status>, image: &str) -> Value {
+    use v1::pull_image_response::Message;
+    match update.map(|response| response.message) {
+        Ok(Some(Message::Progress(text))) => json!({"status": text}),
+        Ok(Some(Message::Id(id))) => {
+            json!({"status": format!("Status: Image is on this host: {image}"), "id": id})
+        }
+        Ok(None) => json!({}),
+        Err(error) => error_line(&error),
+    }
+}
+
+/// Returns the line for a failure after the response has begun. Clients recognize only exactly this form.
+fn error_line(error: &Status) -> Value {
     json!({"errorDetail": {"message": error.message()}, "error": error.message()})
 }
 
-fn lines_of(
+fn json_lines_response(
     lines: impl futures_util::Stream<Item = Value> + Send + 'static,
 ) -> response::ApiResponse {
     let lines = lines.map(|line| Ok(Bytes::from(format!("{line}\r\n"))));
     response::stream("application/json", lines)
 }
 
-/// Passes the archive on while it arrives.
+/// Loads an archive, and streams it to the daemon while it arrives.
 pub(super) async fn load(api: &Api, body: Incoming) -> Outcome {
-    use v1::load_images_response::Message;
-    // A truncated archive lacks a file, and is rejected.
-    let parts = body
+    // An error of the body just ends the stream. The engine then rejects the archive as truncated.
+    let chunks = body
         .into_data_stream()
-        .take_while(|part| ready(part.is_ok()));
-    let parts = parts.filter_map(|part| ready(part.ok()));
-    let parts = parts.map(|bytes: Bytes| v1::LoadImagesRequest {
+        .take_while(|chunk| ready(chunk.is_ok()));
+    let chunks = chunks.filter_map(|chunk| ready(chunk.ok()));
+    let requests = chunks.map(|bytes: Bytes| v1::LoadImagesRequest {
         bytes: bytes.into(),
     });
-    let updates = api.images().load(parts).await?.into_inner();
-    let lines = updates.flat_map(|message| {
-        let lines = match message.map(|message| message.message) {
-            Ok(Some(Message::Progress(text))) => vec![json!({"status": text})],
-            Ok(Some(Message::Loaded(loaded))) => {
-                let names = loaded.names.into_iter();
-                names
-                    .map(|name| json!({"stream": format!("Loaded image: {name}\n")}))
-                    .collect()
-            }
-            Ok(None) => Vec::new(),
-            Err(error) => vec![failure(&error)],
-        };
-        stream::iter(lines)
-    });
-    Ok(lines_of(lines))
+    let updates = api.images().load(requests).await?.into_inner();
+    let lines = updates.flat_map(|update| stream::iter(load_lines(update)));
+    Ok(json_lines_response(lines))
+}
+
+fn load_lines(update: Result<v1::LoadImagesResponse, Status>) -> Vec<Value> {
+    use v1::load_images_response::Message;
+    match update.map(|response| response.message) {
+        Ok(Some(Message::Progress(text))) => vec![json!({"status": text})],
+        Ok(Some(Message::Loaded(loaded))) => loaded
+            .names
+            .iter()
+            .map(|name| json!({"stream": format!("Loaded image: {name}\n")}))
+            .collect(),
+        Ok(None) => Vec::new(),
+        Err(error) => vec![error_line(&error)],
+    }
 }
 
 pub(super) async fn remove(api: &Api, name: &str) -> Outcome {
@@ -266,24 +291,22 @@ fn removed_lines(names: &[String]) -> Vec<Value> {
 
 pub(super) async fn prune(api: &Api, call: &Call) -> Outcome {
     let filters = Filters::of(call, &["dangling", "until", "label", "label!"])?;
-    let all = !filters.passes_flag("dangling", true);
-    let pruned = if filters.all().all(|(name, _)| name == "dangling") {
-        let mut responses = api
-            .images()
-            .prune(v1::PruneImagesRequest { all })
-            .await?
-            .into_inner();
-        responses.message().await?.unwrap_or_default()
+    // `dangling=false` requests that unused images with a tag are removed too.
+    let includes_tagged = !filters.passes_flag("dangling", true);
+    let has_other_filters = filters.all().any(|(name, _)| name != "dangling");
+    let pruned = if has_other_filters {
+        let selected = filter_by_labels_and_age(api, &filters).await?;
+        let request = v1::RemoveImagesRequest {
+            ids: selected.into_iter().map(|(image, _)| image.id).collect(),
+            all: includes_tagged,
+        };
+        api.host_engine().remove_images(request).await?.into_inner()
     } else {
-        let ids = selected(api, &filters)
-            .await?
-            .into_iter()
-            .map(|(image, _)| image.id)
-            .collect();
-        api.host_engine()
-            .remove_images(v1::RemoveImagesRequest { ids, all })
-            .await?
-            .into_inner()
+        let request = v1::PruneImagesRequest {
+            all: includes_tagged,
+        };
+        let mut responses = api.images().prune(request).await?.into_inner();
+        responses.message().await?.unwrap_or_default()
     };
     response::ok(&json!({
         "ImagesDeleted": removed_lines(&pruned.images),
@@ -300,10 +323,10 @@ mod tests {
     #[test]
     fn a_name_may_lack_the_tag_and_have_stars() {
         for wanted in ["app/web:1", "app/web", "app/*", "*/web:1", "app/w*b"] {
-            assert!(is_named("app/web:1", wanted), "{wanted}");
+            assert!(matches_reference("app/web:1", wanted), "{wanted}");
         }
         for wanted in ["web", "*", "app/web:2", "app", ""] {
-            assert!(!is_named("app/web:1", wanted), "{wanted}");
+            assert!(!matches_reference("app/web:1", wanted), "{wanted}");
         }
     }
 
@@ -312,7 +335,7 @@ mod tests {
         let wanted = |query: &str| {
             let uri = format!("/images/create?{query}").parse().expect("a URI");
             let call = Call::new(Method::POST, &uri, HeaderMap::new()).expect("a call");
-            super::wanted(&call).map_err(|rejected| rejected.status.as_u16())
+            requested_image(&call).map_err(|rejected| rejected.status.as_u16())
         };
         assert_eq!(
             wanted("fromImage=app/web&tag=1"),
