@@ -364,7 +364,8 @@ trap clean_up EXIT
 mkdir -p "$work"/{shared/store,sys}
 install "$1" "$work/shared/muster-0.2"
 install "$2" "$work/shared/muster-0.3"
-if ! timeout -s KILL $RECORDING_TIMEOUT unshare --net --pid --kill-child --mount-proc bash "$0" --inside "$work" "$3"; then
+if ! timeout -s KILL $RECORDING_TIMEOUT \
+    unshare --net --pid --kill-child --mount-proc bash "$0" --inside "$work" "$3"; then
     tail -n 10 "$work"/host?/log >&2
     fail "the recording failed"
 fi

@@ -2,6 +2,7 @@
 
 use std::{
     ops::{Index, IndexMut},
+    path::Path,
     time::UNIX_EPOCH,
 };
 
@@ -89,6 +90,19 @@ impl Cluster {
 
     pub fn push(&mut self, node: Daemon) {
         self.nodes.push(node);
+    }
+
+    /// Stops all daemons, and starts them with another binary. Versions before the previous release cannot run beside
+    /// the present one, but it opens their data and takes over their containers.
+    pub fn upgrade_at_once(&mut self, binary: &Path) {
+        for node in &mut self.nodes {
+            node.stop();
+        }
+        for node in &mut self.nodes {
+            node.install(binary);
+            node.restart();
+        }
+        self.wait_ready(0);
     }
 
     /// Waits until node `via` reports `managers` reachable managers, including a leader.

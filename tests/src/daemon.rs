@@ -2,7 +2,6 @@
 
 use std::{
     io::Write as _,
-    net::TcpListener,
     ops::Deref,
     path::{Path, PathBuf},
     process::{Command, ExitStatus, Stdio},
@@ -168,6 +167,13 @@ impl Daemon {
     /// Runs another version of the binary from the next start on.
     pub fn install(&mut self, binary: &Path) {
         binary.clone_into(&mut self.process.program);
+    }
+
+    /// Stops the daemon, and starts it with another binary.
+    pub fn restart_with(&mut self, binary: &Path) {
+        self.stop();
+        self.install(binary);
+        self.restart();
     }
 
     /// Gives the next starts of the daemon another flag.
@@ -343,17 +349,6 @@ impl Daemon {
     #[must_use]
     pub fn processes(&self, command: &str) -> Vec<nix::unistd::Pid> {
         processes_with(&[command, &self.data_dir().to_string_lossy()])
-    }
-
-    /// Stops the ingress processes of a daemon that does not run.
-    pub fn stop_ingress(&self) {
-        for process in self.processes("ingress-process") {
-            // The process may have exited meanwhile.
-            let _ = nix::sys::signal::kill(process, Signal::SIGTERM);
-        }
-        wait::until("the node's port to be free", || {
-            TcpListener::bind(self.place.listen).map(drop)
-        });
     }
 }
 

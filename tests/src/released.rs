@@ -1,5 +1,5 @@
-//! Released versions of Muster: their data, which later versions must open, and their binaries,
-//! which run beside later versions during an upgrade.
+//! Released versions of Muster: their data, which later versions must open, and their binaries.
+//! Only version 0.3.0 runs beside the present one. The older binaries leave data and containers for it to take over.
 
 use std::{
     env, fs,
@@ -15,10 +15,10 @@ pub const FIRST: &str = "1d02680";
 /// The last version without secrets and configs.
 pub const BEFORE_SECRETS: &str = "2e02eab";
 
-/// The last version in which no-new-privileges was always on.
+/// Version 0.1, the last in which no-new-privileges was always on.
 pub const BEFORE_SECURITY_OPTIONS: &str = "e5a6e303";
 
-/// The last version whose backups record no cluster.
+/// Version 0.2, the last whose backups record no cluster.
 pub const BEFORE_PROVENANCE: &str = "107b9a53";
 
 /// Version 0.3.0.

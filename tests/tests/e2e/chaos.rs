@@ -69,7 +69,7 @@ fn all_invariants_hold_when_a_host_loses_power() {
 #[muster_lab::test(full, failover, minutes = 15)]
 fn all_invariants_hold_through_each_fault_and_operation() {
     require!(muster_lab::docker::present());
-    let released = require!(ReleasedBinary::of(released::BEFORE_SECURITY_OPTIONS));
+    let released = require!(ReleasedBinary::of(released::V0_3));
     invariants_hold(&[&format!("--released={}", released.path().display())]);
 }
 

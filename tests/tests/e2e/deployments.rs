@@ -343,36 +343,22 @@ networks: {proxy: {external: true}}
 }
 
 #[muster_lab::test(full)]
-fn a_stack_of_the_last_release_is_taken_over_once_all_managers_are_upgraded() {
+fn a_stack_of_version_0_1_is_taken_over() {
     let release = require!(ReleasedBinary::of(released::BEFORE_SECURITY_OPTIONS));
     let mut cluster = with_worker(release.path().to_str().expect("UTF-8"));
     let file = ComposeFile::new(SHOP);
     file.deployed(&cluster[0], 1, &[]);
-    for host in 0..3 {
-        cluster[host].stop();
-        cluster[host].install(binary().as_ref());
-        cluster[host].restart();
-        cluster.wait_ready(host);
-        cluster.wait_managers(host, 3);
-        let listed = cluster[host].ok(&["stack", "ls", "--format", "{{.Name}} {{.Services}}"]);
-        assert_eq!(listed, "shop 4");
-        if host == 0 {
-            let (succeeded, printed) = file.deploy(&cluster[host], 2, &[]);
-            assert!(
-                !succeeded
-                    && printed.contains("nothing was changed")
-                    && printed.contains("older muster"),
-                "{printed}"
-            );
-        }
+    // The worker's simulated containers do not outlive its daemon.
+    cluster.upgrade_at_once(binary().as_ref());
+    cluster.wait_managers(0, 3);
+    for service in ["shop_db", "shop_api", "shop_web"] {
+        cluster[0].wait_running(service, 1);
     }
+    let listed = cluster[0].ok(&["stack", "ls", "--format", "{{.Name}} {{.Services}}"]);
+    assert_eq!(listed, "shop 4");
     let plan = file.deployed(&cluster[0], 1, &["--dry-run"]);
     assert!(plan.lines().all(|line| line.starts_with("keep ")), "{plan}");
-    wait::until("the leader to know the last manager's version", || {
-        let (succeeded, printed) = file.deploy(&cluster[0], 2, &[]);
-        assert!(succeeded || printed.contains("older muster"), "{printed}");
-        succeeded.then_some(()).ok_or(printed)
-    });
+    file.deployed(&cluster[0], 2, &[]);
     assert_eq!(
         history(&cluster[0]),
         "1 takeover: deployed\n2 deploy: deployed"

@@ -423,17 +423,10 @@ fn an_upgrade_pins_a_bind_mount_and_restarts_nothing() {
     lab.shell("db", "echo first >/data/rows");
     let task = lab.muster("service ps --quiet db");
     let backup = format!("volume backup {}", data.display());
-    for host in [0, 1] {
-        lab.cluster[host].stop();
-        lab.cluster[host].install(Path::new(binary()));
-        lab.cluster[host].restart();
-        lab.until_shown("volume ls", "in-use");
-        assert_eq!(lab.host_of_volume(0, &data.to_string_lossy()), 1);
-        if host == 0 {
-            add_directory(&lab);
-            lab.until_shown(&backup, "its muster is too old");
-        }
-    }
+    lab.cluster.upgrade_at_once(Path::new(binary()));
+    lab.until_shown("volume ls", "in-use");
+    assert_eq!(lab.host_of_volume(0, &data.to_string_lossy()), 1);
+    add_directory(&lab);
     lab.until_shown(&backup, "is in store");
     assert_eq!(lab.muster("service ps --quiet db"), task);
 }

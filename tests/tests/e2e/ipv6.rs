@@ -82,13 +82,8 @@ fn an_upgraded_node_gets_ipv6_and_its_record_only_on_request() {
     let release = require!(ReleasedBinary::of(released::BEFORE_PROVENANCE));
     let mut laptop = start(release.path().to_str().expect("UTF-8"));
     laptop.ok(&format!("{CREATE} app:1 serve; ln -sf {} muster", binary()));
-    restart_worker(&mut laptop, &[]);
-    let public = "admin node update --public-addr $HOST1,fd00::2 $HOST1";
-    laptop.fails(public, "upgrade all managers");
-    laptop.cluster[0].stop();
-    laptop.cluster[0].install(binary().as_ref());
-    laptop.cluster[0].restart();
-    laptop.until(public);
+    laptop.cluster.upgrade_at_once(binary().as_ref());
+    laptop.until("admin node update --public-addr $HOST1,fd00::2 $HOST1");
     let knot = Knot::start(&laptop.hosts, 2, "a.test", None);
     knot.add_to(&laptop.cluster[0]);
     laptop.fails("admin address add a.test", "fd00::2 is unconfirmed");

@@ -547,12 +547,7 @@ fn the_keys_of_an_upgraded_cluster_are_replaced() {
     laptop.ok("mkdir store; admin backup-store add nas $PWD/store; echo first | admin config create old -");
     laptop.until("admin backup-store backup nas");
     laptop.ok(&format!("ln -sf {} muster", binary()));
-    // The worker keeps its version.
-    for manager in 0..2 {
-        laptop.cluster[manager].stop();
-        laptop.cluster[manager].install(binary().as_ref());
-        laptop.cluster[manager].restart();
-    }
+    laptop.cluster.upgrade_at_once(binary().as_ref());
     laptop.until("admin cluster rotate-keys --status");
     laptop.cluster.wait_ready(0);
     rotate(&laptop, "new");

@@ -1,4 +1,6 @@
-//! Data that released versions wrote, and their binaries beside the present one.
+//! Data that released versions wrote, and the rolling upgrade from version 0.3.0.
+
+mod version_0_2;
 
 use std::{net::SocketAddr, path::Path, process::Command};
 
@@ -19,19 +21,6 @@ use serde_json::Value;
 fn objects(daemon: &Daemon, services: &[&str]) -> Vec<Value> {
     let shown = daemon.ok(&[&["service", "inspect"], services].concat());
     serde_json::from_str(&shown).expect("JSON")
-}
-
-/// Runs a command that needs a newer log format than the previous binary reads. A manager records its format
-/// in the background after its start, and rejects such commands until then.
-fn once_upgraded(daemon: &Daemon, words: &[&str]) {
-    wait::until("the manager to record its log format", || {
-        let printed = daemon.run(words);
-        if printed.status.success() {
-            return Ok(());
-        }
-        assert!(printed.stderr.contains("reads log entries"), "{printed:#?}");
-        Err(printed)
-    });
 }
 
 /// Compares the services with the objects that the release itself printed.
@@ -114,49 +103,11 @@ fn data_from_before_secrets_opens_and_can_have_secrets() {
         daemon.ok(&["network", "inspect", "app", "plain"]);
         daemon.wait_running("web", 3);
         let key = released::data(released::BEFORE_SECRETS).join("key");
-        once_upgraded(
-            &daemon,
-            &["secret", "create", "db", &key.display().to_string()],
-        );
+        daemon.ok(&["secret", "create", "db", &key.display().to_string()]);
         let update = ["service", "update", "--quiet", "--secret-add", "db", "db"];
         daemon.ok(&update);
         daemon.wait_running("db", 1);
     }
-}
-
-#[muster_lab::test(full)]
-fn an_update_by_the_first_release_keeps_younger_settings() {
-    let first = require!(ReleasedBinary::of(released::FIRST));
-    let mut daemon = Daemon::cluster(binary(), Engine::Sim);
-    daemon.ok(&["network", "create", "app"]);
-    let dir = tempfile::tempdir().expect("a temporary directory");
-    let file = dir.path().join("password");
-    std::fs::write(&file, "secret").expect("a file");
-    daemon.ok(&["secret", "create", "password", &file.display().to_string()]);
-    let flags = "--network name=app,alias=www --secret password --add-host db:10.0.0.9 --dns \
-                 10.0.0.2 --endpoint-mode dnsrr --label team=a --env A=1";
-    let create = ["service", "create", "--quiet", "--name", "web"];
-    let flags: Vec<&str> = flags.split_whitespace().collect();
-    daemon.ok(&[&create[..], &flags, &["app:1"]].concat());
-    let mut before = objects(&daemon, &["web"]).remove(0)["Spec"].take();
-
-    daemon.install(&first.path());
-    daemon.ok(&[
-        "service",
-        "update",
-        "--quiet",
-        "--env-add",
-        "B=2",
-        "--label-rm",
-        "team",
-        "web",
-    ]);
-    daemon.install(Path::new(binary()));
-    let after = objects(&daemon, &["web"]).remove(0)["Spec"].take();
-    assert_ne!(after, before);
-    before["Labels"] = serde_json::json!({});
-    before["TaskTemplate"]["ContainerSpec"]["Env"] = serde_json::json!(["A=1", "B=2"]);
-    assert_eq!(after, before);
 }
 
 /// A service on four nodes, of which three are managers.
@@ -230,11 +181,7 @@ impl WebService {
                 self.runtime.block_on(load::get(target))
             });
             let load = self.runtime.block_on(async { Load::start(target, 2) });
-            self.cluster[node].stop();
-            // docs/upgrades.md has this step for the way back to version 0.1.
-            self.cluster[node].stop_ingress();
-            self.cluster[node].install(binary);
-            self.cluster[node].restart();
+            self.cluster[node].restart_with(binary);
             self.cluster.wait_ready(manager);
             self.cluster.wait_managers(manager, 3);
             let tally = self.runtime.block_on(load.finish());
@@ -249,8 +196,8 @@ impl WebService {
 
 #[muster_lab::test(full(docker))]
 fn a_cluster_is_upgraded_one_host_at_a_time_and_back() {
-    let first = require!(ReleasedBinary::of(released::FIRST));
-    let mut web = WebService::start(&first.path());
+    let release = require!(ReleasedBinary::of(released::V0_3));
+    let mut web = WebService::start(&release.path());
     web.install_everywhere(Path::new(binary()));
     web.cluster[0].ok(&[
         "service",
@@ -260,7 +207,7 @@ fn a_cluster_is_upgraded_one_host_at_a_time_and_back() {
         &web.images.name("2.0.0"),
         "web",
     ]);
-    web.install_everywhere(&first.path());
+    web.install_everywhere(&release.path());
     web.cluster[0].ok(&["service", "scale", "--quiet", "web=5"]);
     let response = web
         .runtime
@@ -270,18 +217,13 @@ fn a_cluster_is_upgraded_one_host_at_a_time_and_back() {
 }
 
 #[muster_lab::test(full)]
-fn an_upgraded_cluster_keeps_no_new_privileges_and_can_go_back() {
+fn a_cluster_of_version_0_1_keeps_no_new_privileges() {
     let release = require!(ReleasedBinary::of(released::BEFORE_SECURITY_OPTIONS));
     let mut daemon = Daemon::cluster(release.path().to_str().expect("UTF-8"), Engine::Sim);
-    let run = |daemon: &mut Daemon, binary: &Path| {
-        daemon.stop();
-        daemon.install(binary);
-        daemon.restart();
-    };
     let default =
         |daemon: &Daemon| daemon.ok(&["info", "--format", "{{.Cluster.DefaultNoNewPrivileges}}"]);
     daemon.ok(&["network", "create", "app"]);
-    run(&mut daemon, Path::new(binary()));
+    daemon.restart_with(Path::new(binary()));
     daemon.ok(&[
         "service",
         "create",
@@ -294,32 +236,8 @@ fn an_upgraded_cluster_keeps_no_new_privileges_and_can_go_back() {
     ]);
     daemon.ok(&["cluster", "update", "--task-history-limit", "3"]);
     assert_eq!(default(&daemon), "true");
-    run(&mut daemon, &release.path());
-    daemon.ok(&["service", "scale", "--quiet", "web=2"]);
-
-    // The earlier command line does not know the new settings, and keeps them.
-    run(&mut daemon, Path::new(binary()));
-    once_upgraded(
-        &daemon,
-        &["cluster", "update", "--default-no-new-privileges", "false"],
-    );
-    daemon.ok(&[
-        "service",
-        "update",
-        "--detach",
-        "--security-opt",
-        "no-new-privileges",
-        "web",
-    ]);
-    daemon.install(&release.path());
-    daemon.ok(&["cluster", "update", "--task-history-limit", "4"]);
-    daemon.ok(&["service", "update", "--detach", "--env-add", "A=1", "web"]);
-    daemon.install(Path::new(binary()));
+    daemon.ok(&["cluster", "update", "--default-no-new-privileges", "false"]);
     assert_eq!(default(&daemon), "false");
-    assert_eq!(
-        objects(&daemon, &["web"])[0]["Spec"]["TaskTemplate"]["ContainerSpec"]["Privileges"]["NoNewPrivileges"],
-        true
-    );
 }
 
 /// Starts a daemon over a data directory with containers of the embedded engine.
@@ -378,7 +296,7 @@ fn data_from_before_security_options_opens_whole() {
 }
 
 #[muster_lab::test(full(embedded))]
-fn settings_that_the_last_release_stored_as_labels_keep_working() {
+fn settings_that_version_0_2_stored_as_labels_keep_working() {
     let release = released::BEFORE_PROVENANCE;
     require!(
         released::data(release)

@@ -138,7 +138,7 @@ fn no_request_fails_through_changes_an_upgrade_and_a_power_loss() {
 }
 
 #[muster_lab::test(full(embedded, docker))]
-fn a_service_of_the_last_release_gets_a_route_once_all_nodes_are_upgraded() {
+fn a_service_of_version_0_1_gets_a_route_and_keeps_its_task() {
     require!(site::present());
     let release = require!(ReleasedBinary::of(released::BEFORE_SECURITY_OPTIONS));
     let mut site = HostCluster::make(release.path().to_str().expect("UTF-8"), 3, 1);
@@ -150,46 +150,15 @@ fn a_service_of_the_last_release_gets_a_route_once_all_nodes_are_upgraded() {
         ],
     );
     let tasks = muster(&site, "service ps -q web");
-    let upgrade = |site: &mut HostCluster, host: usize| {
-        site.cluster[host].stop();
-        site.cluster[host].install(Path::new(binary()));
-        site.cluster[host].restart();
-    };
-    let until_said = |site: &HostCluster, line: &str, expected: &str| {
-        wait::until(expected, || {
-            let said = site.cluster[0].run(&words(line));
-            (said.stdout.contains(expected) || said.stderr.contains(expected))
-                .then_some(())
-                .ok_or(said)
-        });
-    };
-    let add = format!("service update --route-add {HOST}:8000 web");
-    upgrade(&mut site, 0);
-    until_said(
+    site.cluster.upgrade_at_once(Path::new(binary()));
+    muster(
         &site,
-        &format!("{add} --dry-run"),
-        "without routes; upgrade it first",
+        &format!("service update --detach --route-add {HOST}:8000 web"),
     );
-    upgrade(&mut site, 1);
-    // The last node misses the upgrade.
-    site.cluster[2].stop();
-    wait::until("the route", || {
-        let said = site.cluster[0].run(&words(&format!("{add} --detach")));
-        said.status.success().then_some(()).ok_or(said)
-    });
-    site.cluster[2].restart();
-    until_said(&site, "status", "serves no route");
-    upgrade(&mut site, 2);
     let root = muster(&site, "cert root");
     for host in 0..3 {
         HttpsClient::new(&root, HOST, site.hosts.address(host)).wait_for("/");
     }
-    assert!(
-        !site.cluster[0]
-            .run(&["status"])
-            .stdout
-            .contains("serves no route")
-    );
     assert_eq!(muster(&site, "service ps -q web"), tasks);
 }
 

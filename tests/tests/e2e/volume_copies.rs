@@ -254,12 +254,7 @@ fn prune_keeps_what_has_changed_in_an_outdated_copy_before_the_upgrade() {
     let given_up = Path::new(&directory(&lab, "unknown", 0)).join("rows");
     lab.muster(&format!("volume adopt --node {second} unknown"));
     fs::write(&rows[0], "by hand").expect("a file");
-    for host in [1, 0] {
-        lab.cluster[host].stop();
-        lab.cluster[host].install(Path::new(binary()));
-        lab.cluster[host].restart();
-        lab.cluster.wait_ready(0);
-    }
+    lab.cluster.upgrade_at_once(Path::new(binary()));
     lab.until_shown("volume inspect --pretty unknown", "Superseded");
     // That release has recorded no last pass of its moves.
     let pruned = lab.cluster[0].run(&["volume", "prune", "--force"]);
@@ -276,8 +271,9 @@ fn prune_keeps_what_has_changed_in_an_outdated_copy_before_the_upgrade() {
 }
 
 #[muster_lab::test(full(embedded))]
-fn backups_and_copies_of_the_last_release_are_protected_after_an_upgrade() {
+fn backups_and_copies_of_version_0_2_are_protected_after_an_upgrade() {
     require!(busybox::present());
+    let version_0_3 = require!(ReleasedBinary::of(released::V0_3));
     let release = require!(ReleasedBinary::of(released::BEFORE_PROVENANCE));
     let mut lab = BusyboxCluster::make(release.path().to_str().expect("UTF-8"), 2);
     lab.muster(&format!(
@@ -293,19 +289,15 @@ fn backups_and_copies_of_the_last_release_are_protected_after_an_upgrade() {
     lab.muster("volume backup db");
     lab.create("web", "--before-update true IMAGE");
     let tasks = lab.muster("service ps --quiet web");
-    let upgrade = |lab: &mut BusyboxCluster, host: usize| {
-        lab.cluster[host].stop();
-        lab.cluster[host].install(Path::new(binary()));
-        lab.cluster[host].restart();
-        lab.until_shell("app", "true");
-    };
-    // A new agent needs no permission from an old leader.
-    upgrade(&mut lab, 1);
+    // The agent of 0.3.0 records the cluster in its backup, and the leader of 0.2 gives it no reason.
+    lab.cluster[1].restart_with(&version_0_3.path());
+    lab.until_shell("app", "true");
     lab.muster("volume backup --keep last=1 db");
     assert_eq!(lab.muster("volume backups --quiet db").lines().count(), 1);
     lab.muster(&format!("volume move db --to {}", lab.cluster[0].node_id()));
 
-    upgrade(&mut lab, 0);
+    lab.cluster.upgrade_at_once(Path::new(binary()));
+    lab.until_shell("app", "true");
     lab.until_shown("volume inspect --pretty db", "Superseded");
     assert_eq!(
         lab.muster("volume backups --format {{.Reason}},{{.Origin}} db"),

@@ -370,14 +370,10 @@ fn an_upgrade_pins_the_volumes_that_tasks_use() {
     };
     let before = running(&lab);
 
-    for host in [0, 1] {
-        lab.cluster[host].stop();
-        lab.cluster[host].install(Path::new(binary()));
-        lab.cluster[host].restart();
-        // Nobody has run a command about volumes, and the worker may still have the earlier version.
-        for volume in ["once", "twice"] {
-            lab.until_shown("events --since 1h --until 0s --filter type=volume", volume);
-        }
+    lab.cluster.upgrade_at_once(Path::new(binary()));
+    // Nobody has run a command about volumes.
+    for volume in ["once", "twice"] {
+        lab.until_shown("events --since 1h --until 0s --filter type=volume", volume);
     }
     let states = "volume ls --format {{.Name}}={{.Scope}},{{.State}}";
     lab.until_shown(states, "once=cluster,in-use\ntwice=cluster,conflict");

@@ -12,8 +12,7 @@ use crate::{
 
 pub(in crate::run) const NAME: &str = "upgrade";
 
-/// Extends the lease, as docs/upgrades.md says. If a restart outlasted it, the released leader would start the
-/// database on another host, with an empty volume.
+/// Extends the lease, so a node whose restart is slow keeps its tasks.
 pub(in crate::run) fn prepare(run: &Run) -> Result<()> {
     run.lab.machines[0]
         .sh("muster cluster update --lease 12s")

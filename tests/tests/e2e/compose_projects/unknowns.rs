@@ -1,18 +1,12 @@
-//! `muster up` where the leader does not see everything: silent and older nodes, and images of one worker.
+//! `muster up` where the leader does not see everything: silent nodes, and images of one worker.
 
 use std::process::Command;
 
 use muster_lab::require;
-use muster_tests::{
-    binary, busybox,
-    daemon::Engine,
-    engine,
-    laptop::Laptop,
-    released::{self, ReleasedBinary},
-};
+use muster_tests::{busybox, daemon::Engine, engine};
 use serde_json::json;
 
-use super::{QUICK, in_project, laptop, with_images_and_token};
+use super::{QUICK, in_project, laptop};
 
 const DATABASE: &str = "
 services:
@@ -131,62 +125,4 @@ fn the_volumes_and_the_health_check_of_an_image_are_known_before_it_starts() {
         up --dry-run; muster -H $SOCKET2 image load ../db.tar
         up; admin exec shop_db sh -c 'echo kept >/store/a'; VERSION=2 up; has db 'cat /store/a' kept",
     );
-}
-
-const OLD_AND_NEW: &str = r#"
-services:
-  web: {<<: *app, scale: 3, ports: ["${ADDRESS:-}8080:80"], volumes: ["./site.conf:/site.conf:ro"]}
-  db: {<<: *app, image: "store:1", environment: [VERSION], volumes: ["./data:/data"]}
-"#;
-
-#[muster_lab::test(full(embedded), lease = 15)]
-fn a_project_is_deployed_while_the_cluster_is_upgraded() {
-    require!(busybox::present());
-    let release = require!(ReleasedBinary::of(released::BEFORE_PROVENANCE));
-    let old = release.path();
-    let mut laptop = with_images_and_token(Laptop::new(
-        old.to_str().expect("UTF-8"),
-        &engine::real(),
-        2,
-    ));
-    let install = |laptop: &mut Laptop, node: usize, binary: &std::path::Path| {
-        laptop.cluster[node].stop();
-        laptop.cluster[node].install(binary);
-        laptop.cluster[node].restart();
-        laptop.cluster.wait_ready(0);
-    };
-    laptop.write("shop/compose.yml", &format!("{QUICK}{OLD_AND_NEW}"));
-    laptop.ok(&format!(
-        "ln -sf {} muster; echo 1 >shop/site.conf",
-        binary()
-    ));
-    let up = "cd shop; muster --context ci up";
-    for manager in 0..2 {
-        laptop.fails(
-            "cd shop; admin up --assume-empty $(admin node ls -q | paste -sd,)",
-            "upgrade",
-        );
-        install(&mut laptop, manager, binary().as_ref());
-    }
-    laptop.until("muster --context ci node ls");
-    let said = laptop.fails(up, "muster is too old to check");
-    let flag = advised_flag(&said);
-    laptop.fails(
-        &format!("export ADDRESS=127.0.0.1:; {up} {flag}"),
-        "cannot limit a port to one address",
-    );
-    // A manager records its log format in the background.
-    laptop.until(&format!("{up} {flag}"));
-    laptop.until("curl -fsm 2 http://$HOST2:8080/");
-    in_project(
-        &laptop,
-        "[ $(hosts_of web) = 2 ]; admin exec shop_db sh -c 'echo kept | tee /data/a /store/a'",
-    );
-    install(&mut laptop, 2, binary().as_ref());
-    in_project(
-        &laptop,
-        "up | grep 'revision 1 is unchanged'; echo 2 >site.conf; ADDRESS=127.0.0.1: VERSION=2 up
-        has web 'cat /site.conf' 2; has db 'cat /data/a /store/a' 'kept kept'",
-    );
-    laptop.until("! curl -fsm 2 http://$HOST2:8080/");
 }

@@ -1,11 +1,7 @@
 //! Changes of routes as a user makes them: options, labels, moves and certificates.
 
 use muster_lab::require;
-use muster_tests::{
-    binary, busybox, engine,
-    laptop::Laptop,
-    released::{self, ReleasedBinary},
-};
+use muster_tests::{binary, busybox, engine, laptop::Laptop};
 
 /// The tasks run on the first host, so each request has a hop.
 const CURL: &str = "curl -skm 30 --connect-to ::$HOST1:";
@@ -36,31 +32,14 @@ fn start(binary: &str) -> Laptop {
 }
 
 #[muster_lab::test(full(embedded, docker))]
-fn options_outlast_a_rollback_and_the_last_release_cannot_skip_them() {
+fn options_outlast_an_update_and_a_rollback() {
     require!(busybox::present());
-    let release = require!(ReleasedBinary::of(released::BEFORE_PROVENANCE));
-    let mut laptop = start(release.path().to_str().expect("UTF-8"));
-    let upgrade = |laptop: &mut Laptop, host: usize| {
-        laptop.cluster[host].stop();
-        laptop.cluster[host].install(binary().as_ref());
-        laptop.cluster[host].restart();
-    };
-    upgrade(&mut laptop, 0);
+    let laptop = start(binary());
     laptop.write("compose.yml", STACK);
-    laptop.ok(&format!(
-        "mv muster old; ln -s {} muster; echo Sorry >sorry.html",
-        binary()
-    ));
+    laptop.ok("echo Sorry >sorry.html");
     let deploy = "admin stack deploy -c compose.yml s";
-    laptop.until(&format!(
-        "({deploy} --dry-run || true) |& grep 'lacks these options'"
-    ));
-    laptop.cluster[1].stop();
-    laptop.until(deploy);
-    laptop.cluster[1].restart();
-    laptop.until(&format!("{CURL} https://a.test/ | grep 'route is closed'"));
-    upgrade(&mut laptop, 1);
-    laptop.ok("./old -H $SOCKET0 service update -q --label-add a=b s_web");
+    laptop.ok(deploy);
+    laptop.ok("admin service update -q --label-add a=b s_web");
     let denied = format!("{CURL} https://a.test/ | grep 404");
     laptop.until(&denied);
     laptop.until(&format!(
