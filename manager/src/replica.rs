@@ -8,8 +8,7 @@ use std::{sync::Arc, time::Duration};
 
 use muster_core::{
     apply::TouchedObjects,
-    command::{Command, Departure},
-    formats::{DEPARTURES, DOCKER_API},
+    command::Command,
     state::{CommandOutcome, State},
 };
 use muster_types::{
@@ -18,7 +17,7 @@ use muster_types::{
     version::Term,
 };
 use tokio::{
-    sync::{mpsc, oneshot, watch},
+    sync::{Mutex, mpsc, oneshot, watch},
     time::{Instant, timeout_at},
 };
 
@@ -35,6 +34,7 @@ use crate::{
     },
     storage::disk_space::DiskSpace,
 };
+use muster_core::{formats::PREVIOUS_LOG_FORMAT, migrate};
 
 /// Additional wait for a proposal's response after its deadline.
 const RESPONSE_GRACE: Duration = Duration::from_secs(1);
@@ -51,6 +51,8 @@ struct Inner {
     disk_space: DiskSpace,
     /// Times from a proposal to its outcome.
     writes: Timings,
+    /// Held while the command that raises an old format is on its way, so it is proposed once.
+    raising_format: Mutex<()>,
 }
 
 impl std::fmt::Debug for Inner {
@@ -78,6 +80,7 @@ impl Replica {
             failure,
             disk_space,
             writes: Timings::default(),
+            raising_format: Mutex::default(),
         }))
     }
 
@@ -97,23 +100,13 @@ impl Replica {
         self.enqueue(Some(request), command).await
     }
 
-    /// Returns `departure`, or the value of the older log format while a manager cannot read newer
-    /// entries.
-    pub(crate) fn departure(&self, departure: Departure) -> Departure {
-        if self.read(State::log_format) >= DEPARTURES {
-            departure
-        } else {
-            Departure::Unspecified
-        }
-    }
-
     /// Rejects a command that some manager cannot read, because its entry would stop that manager.
     pub(crate) fn readable_by_all(&self, command: &Command) -> Result<(), ProposeError> {
         let needs = command.format();
         self.read(|state| {
             match state
                 .oldest_manager()
-                .filter(|oldest| oldest.log_format < needs)
+                .filter(|oldest| oldest.log_format.max(PREVIOUS_LOG_FORMAT) < needs)
             {
                 None => Ok(()),
                 Some(oldest) => Err(ProposeError::OlderManager {
@@ -128,12 +121,20 @@ impl Replica {
     async fn enqueue(
         &self,
         request: Option<RequestId>,
-        mut command: Command,
+        command: Command,
     ) -> Result<CommandOutcome, ProposeError> {
-        if self.read(State::log_format) < DOCKER_API {
-            command.forget_as_written();
+        if self.has_old_format() {
+            self.barrier().await?;
         }
         self.readable_by_all(&command)?;
+        self.send_to_proposer(request, command).await
+    }
+
+    async fn send_to_proposer(
+        &self,
+        request: Option<RequestId>,
+        command: Command,
+    ) -> Result<CommandOutcome, ProposeError> {
         let bytes = proposer::checked_len(&command)?;
         if !self.0.disk_space.admits(&command, bytes) && !self.is_led_by_another() {
             return Err(ProposeError::DiskFull);
@@ -182,7 +183,35 @@ impl Replica {
 
     /// Waits for a read index. After it, [`Replica::read`] sees every change that was acknowledged
     /// before the call, by whichever manager.
+    ///
+    /// A cluster whose log has an old format is raised first. Planning, admission and sessions all begin here, so they
+    /// never see such a state.
     pub async fn barrier(&self) -> Result<(), ProposeError> {
+        self.read_index().await?;
+        if self.has_old_format() {
+            Box::pin(self.raise_format()).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns whether the state is older than any that this version plans or admits on.
+    pub(crate) fn has_old_format(&self) -> bool {
+        self.read(migrate::first_command).is_some()
+    }
+
+    async fn raise_format(&self) -> Result<(), ProposeError> {
+        let _only_caller = self.0.raising_format.lock().await;
+        if let Some(command) = self.read(migrate::first_command) {
+            tracing::info!(
+                format = PREVIOUS_LOG_FORMAT,
+                "raising the cluster's log format"
+            );
+            self.send_to_proposer(None, command).await?;
+        }
+        Ok(())
+    }
+
+    async fn read_index(&self) -> Result<(), ProposeError> {
         let deadline = Instant::now() + DEADLINE;
         let (tx, rx) = oneshot::channel();
         match timeout_at(deadline, self.0.read_index.send(tx)).await {

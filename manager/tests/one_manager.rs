@@ -13,6 +13,7 @@ use muster_manager::{
     Bootstrap, Config, Handle, Manager, OpenError, Platform, Start, ca::ClusterKey,
     platform::preflight::Preflight, raft::alone::SingleNodeTransport,
 };
+use muster_types::migrate::SettingsLevel;
 use muster_types::{
     as_written::AsWritten,
     assignment::TaskReport,
@@ -30,7 +31,7 @@ use muster_types::{
     restart::RestartPolicy,
     rollout::UpdateConfig,
     service::{Mode, ServiceSpec},
-    task::{SettingsLevel, TaskSpec, TaskStatus},
+    task::{TaskSpec, TaskStatus},
     task_state::TaskState,
     time::Timestamp,
 };

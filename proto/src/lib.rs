@@ -20,7 +20,6 @@ pub mod unlock_key;
 pub mod usage;
 pub mod volume_process;
 
-#[expect(clippy::too_many_lines, reason = "generated")]
 pub mod v1 {
     //! The generated wire types of `proto/muster/v1/*.proto`.
     #![allow(missing_debug_implementations, unreachable_pub, clippy::all)]
@@ -56,3 +55,9 @@ pub mod v1 {
         }
     }
 }
+
+/// The value of every field `settings` on the wire.
+///
+/// Version 0.3 takes a client or a node that sends less for an older program, and withholds settings from it. This
+/// version requires the value of every node, because that tells 0.3 from the versions before it.
+pub const SETTINGS_GENERATION: u32 = 4;

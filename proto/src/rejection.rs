@@ -1,8 +1,5 @@
 //! Rejection reasons that clients act on. They travel in the metadata of a gRPC status, beside
 //! the message for people, so no client has to compare messages.
-//!
-//! Managers of the first release send no reason. They run beside newer ones during an upgrade, so the
-//! one of their messages that matters is recognized.
 
 use muster_types::id::NodeId;
 use tonic::{Status, metadata::MetadataValue};
@@ -47,9 +44,7 @@ impl RejectionReason {
     /// Returns the reason of a rejection, if it has one that this version knows.
     #[must_use]
     pub fn of(rejection: &Status) -> Option<Self> {
-        let Some(value) = rejection.metadata().get(METADATA) else {
-            return Self::of_first_release(rejection.message());
-        };
+        let value = rejection.metadata().get(METADATA)?;
         let value = value.to_str().ok()?;
         match value.strip_prefix(NODE_REMOVED) {
             Some(node) => node.parse().ok().map(RejectionReason::NodeRemoved),
@@ -61,16 +56,6 @@ impl RejectionReason {
                 _ => None,
             },
         }
-    }
-}
-
-impl RejectionReason {
-    /// Reads the message of a manager of the first release.
-    fn of_first_release(said: &str) -> Option<Self> {
-        let node = said.strip_prefix("node ")?.strip_suffix(
-            " was removed from this cluster; run `muster leave --force` there and join it again",
-        )?;
-        node.parse().ok().map(RejectionReason::NodeRemoved)
     }
 }
 
@@ -91,18 +76,6 @@ mod tests {
             reason.mark(&mut rejection);
             assert_eq!(RejectionReason::of(&rejection), Some(reason));
         }
-    }
-
-    #[test]
-    fn the_first_release_says_that_a_node_was_removed() {
-        let node = NodeId::from_bits(7);
-        let rejection = Status::permission_denied(format!(
-            "node {node} was removed from this cluster; run `muster leave --force` there and join it again"
-        ));
-        assert_eq!(
-            RejectionReason::of(&rejection),
-            Some(RejectionReason::NodeRemoved(node))
-        );
     }
 
     #[test]

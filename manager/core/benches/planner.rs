@@ -25,6 +25,7 @@ use muster_core::{
     },
     state::{CommandOutcome, LogPosition, State},
 };
+use muster_types::migrate::SettingsLevel;
 use muster_types::{
     assignment::TaskReport,
     cluster::ClusterSpec,
@@ -33,7 +34,7 @@ use muster_types::{
     node::{EngineHealth, NodeDescription, NodeSpec},
     resources::Resources,
     service::{Mode, ServiceSpec},
-    task::{SettingsLevel, TaskStatus},
+    task::TaskStatus,
     task_state::{DesiredState, TaskState},
     time::Timestamp,
     version::Term,

@@ -2,8 +2,7 @@
 //! choice. Each action names the version of the object that it was made for. If the object has
 //! changed since, the action is skipped and the rest of the plan is applied.
 
-use crate::formats::{OPERATIONS, PROVENANCE, VOLUMES};
-use muster_types::{id::VolumeId, volume::UnsearchedNodes, waiting::VolumeObstacle};
+use muster_types::{id::VolumeId, volume::UnsearchedNodes};
 use std::{collections::BTreeMap, net::Ipv4Addr};
 
 use muster_types::{
@@ -16,11 +15,9 @@ use muster_types::{
     task_state::DesiredState,
     time::Timestamp,
     version::{TemplateVersion, Version},
-    waiting::{FilterFailure, WaitingOn},
+    waiting::WaitingOn,
 };
 use serde::{Deserialize, Serialize};
-
-use crate::formats::{FIRST_RELEASE, JOBS, KEPT_CONTAINERS, NETWORKS};
 
 /// Addresses that a task gets in one network.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -151,97 +148,4 @@ pub enum Action {
         version: Version,
         rollout: Box<Rollout>,
     },
-}
-
-impl Action {
-    /// Returns the lowest log format that supports this action. A manager that reads only older
-    /// formats would derive a different state from it.
-    pub(crate) fn format(&self) -> u16 {
-        match self {
-            Action::BindVolumes { volumes, .. }
-            | Action::CreateTask { volumes, .. }
-            | Action::AssignTask { volumes, .. }
-                if volumes.iter().any(|binding| binding.storage.is_some()) =>
-            {
-                crate::formats::PROVENANCE
-            }
-            Action::SetClaim { .. } => PROVENANCE,
-            Action::SetRollout { rollout, .. } if rollout.is_over_budget => PROVENANCE,
-            Action::BindVolumes { .. } => VOLUMES,
-            Action::CreateTask { volumes, .. } | Action::AssignTask { volumes, .. }
-                if !volumes.is_empty() =>
-            {
-                VOLUMES
-            }
-            Action::ChangeTemplate { .. } => KEPT_CONTAINERS,
-            Action::SetRollout { rollout, .. } | Action::StartRollback { rollout, .. }
-                if !rollout.unfit.is_empty() =>
-            {
-                KEPT_CONTAINERS
-            }
-            Action::CreateTask { grants, .. } | Action::AssignTask { grants, .. }
-                if grants.iter().any(|grant| grant.makes_room) =>
-            {
-                JOBS
-            }
-            Action::CreateTask { grants, .. } | Action::AssignTask { grants, .. }
-                if !grants.is_empty() =>
-            {
-                NETWORKS
-            }
-            Action::CreateTask {
-                placement: Err(waiting),
-                ..
-            }
-            | Action::SetWaiting {
-                waiting: Some(waiting),
-                ..
-            } => format_of_reason(waiting),
-            Action::CreateTask { .. }
-            | Action::AssignTask { .. }
-            | Action::SetDesired { .. }
-            | Action::SetWaiting { .. }
-            | Action::OrphanTask { .. }
-            | Action::KeepTask { .. }
-            | Action::ForgetTask { .. }
-            | Action::SetRollout { .. }
-            | Action::StartRollback { .. } => FIRST_RELEASE,
-        }
-    }
-}
-
-/// Returns the lowest log format that knows the reason.
-fn format_of_reason(waiting: &WaitingOn) -> u16 {
-    let is_newer = match waiting {
-        WaitingOn::Volume { obstacle, .. } if **obstacle == VolumeObstacle::Held => {
-            return OPERATIONS;
-        }
-        WaitingOn::Volume { obstacle, .. }
-            if matches!(
-                **obstacle,
-                VolumeObstacle::Superseded { .. }
-                    | VolumeObstacle::Unreported { .. }
-                    | VolumeObstacle::OfOriginal
-            ) =>
-        {
-            return PROVENANCE;
-        }
-        WaitingOn::Budget(_) => return PROVENANCE,
-        WaitingOn::Volume { .. } => return VOLUMES,
-        WaitingOn::NoAddress { .. } => true,
-        WaitingOn::NoSuitableNode { rejections, .. } => rejections.iter().any(|(_, rejection)| {
-            matches!(
-                rejection,
-                FilterFailure::NetworksUnavailable(_) | FilterFailure::TooOld
-            )
-        }),
-        WaitingOn::NoNodes
-        | WaitingOn::RestartDelay { .. }
-        | WaitingOn::Predecessor
-        | WaitingOn::RestartsUsedUp { .. }
-        | WaitingOn::Isolation { .. }
-        | WaitingOn::Turn
-        | WaitingOn::Outage { .. } => false,
-    };
-    if is_newer { NETWORKS } else { FIRST_RELEASE }
 }

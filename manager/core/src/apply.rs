@@ -44,7 +44,8 @@ pub(crate) use self::{
 use crate::{
     command::{Command, CommandEntry},
     events,
-    formats::LAST_SEEN,
+    formats::{LOG_FORMAT, PREVIOUS_LOG_FORMAT},
+    migrate,
     rejection::Rejection,
     state::{CommandOutcome, LogPosition, State},
     volumes::{backup_settings, owners},
@@ -85,11 +86,7 @@ pub fn apply_with_events(
     let is_new_leader = at.term != state.applied.term;
     state.applied = at;
     state.stamped = stamp.at;
-    if entry.format >= LAST_SEEN && entry.format > state.newest_entry {
-        state.newest_entry = entry.format;
-        backup_settings::follow_labels_in_format_16(state);
-        owners::follow_mounts(state);
-    }
+    begin_format(state, entry.format);
     if is_new_leader {
         emitted.extend(events::of_leader(state, at.term));
     }
@@ -125,11 +122,20 @@ pub fn apply_with_events(
     (outcome, touched)
 }
 
-/// Checks a command that would be the first entry of its log format. An entry stays in the log even if
+/// Records that the log has an entry of this format, and derives what the rules of a new format add to the state.
+pub(crate) fn begin_format(state: &mut State, format: u16) {
+    if format > state.newest_entry && migrate::is_recorded(format) {
+        state.newest_entry = format;
+        backup_settings::follow_labels_in_format_16(state);
+        owners::follow_mounts(state);
+    }
+}
+
+/// Checks a command that would be the first entry of [`LOG_FORMAT`]. An entry stays in the log even if
 /// its command is rejected, and the cluster can then not go back to the previous version. Other commands
 /// pass, because [`apply`] decides about them.
 pub fn check_first(state: &State, command: &Command) -> Result<(), Rejection> {
-    if command.format() < LAST_SEEN || command.format() <= state.newest_entry {
+    if command.format() < LOG_FORMAT || state.uses_current_format() {
         return Ok(());
     }
     let at = LogPosition {
@@ -171,7 +177,6 @@ pub(crate) fn forget_node(state: &mut State, at: Timestamp, node: NodeId) {
     job::forget_node(state, node, &mut touched);
 }
 
-#[expect(clippy::too_many_lines, reason = "one arm for each command")]
 fn dispatch(
     state: &mut State,
     stamp: EntryStamp,
@@ -294,7 +299,7 @@ fn dispatch(
         }
         Command::AdoptFormat(format) => {
             // Running tasks now pin their host storage.
-            if *format == crate::formats::PROVENANCE {
+            if *format == PREVIOUS_LOG_FORMAT {
                 touched.every_service(state.services.keys().copied());
             }
             stamp.version()
@@ -319,11 +324,10 @@ fn dispatch(
         }
     };
     // Routes use the newest content of their secrets.
-    touched.ingress |= state.uses_routes()
-        && matches!(
-            command,
-            Command::CreateFile { .. } | Command::UpdateFile { .. } | Command::Stack(_)
-        );
+    touched.ingress |= matches!(
+        command,
+        Command::CreateFile { .. } | Command::UpdateFile { .. } | Command::Stack(_)
+    );
     if matches!(
         command,
         Command::RemoveService { .. } | Command::RemoveNetwork { .. } | Command::RemoveFile { .. }

@@ -1,14 +1,14 @@
 //! Contents of the Raft log. A command is self-contained: the leader has stamped its time and ids.
 
 mod access;
-mod container_options;
-mod docker_api;
+
+mod format;
 mod keys;
 mod operations;
-mod platforms;
+
 mod routing;
 mod runs;
-mod services;
+
 mod stacks;
 mod volumes;
 
@@ -16,14 +16,12 @@ use std::collections::BTreeMap;
 
 use muster_types::{
     assignment::TaskReport,
-    backup,
     cluster::ClusterSpec,
     file::{ContentChange, FileSpec, SealedContent},
     id::{ClusterId, FileId, NetworkId, NodeId, RequestId, ServiceId, TaskId, TokenId},
-    network::{AddressPool, ForeignContainer, NetworkSpec},
+    network::{ForeignContainer, NetworkSpec},
     node::{NodeDescription, NodeSpec, Role},
     registry::Registry,
-    runs::RunKind,
     service::ServiceSpec,
     time::Timestamp,
     trust::{CertificateAuthority, NodeCertificate, Token},
@@ -41,10 +39,6 @@ pub use self::{
     volumes::VolumeCommand,
 };
 use crate::action::Action;
-use crate::formats::{
-    ACCESS, DEPARTURES, DOCKER_API, FILES, FIRST_RELEASE, JOBS, LAST_SEEN, NETWORKS, PLATFORMS,
-    PROVENANCE, ROUTES, RUNS, SAFE_DEFAULTS, STACKS,
-};
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct CommandEntry {
@@ -62,8 +56,7 @@ pub struct CommandEntry {
 }
 
 impl CommandEntry {
-    /// Creates an entry in the lowest format that supports it so that managers of the previous
-    /// release can read as many entries as possible.
+    /// Creates an entry in the format of the previous release, unless that release would misread the command.
     #[must_use]
     pub fn new(at: Timestamp, request: Option<RequestId>, command: Command) -> Self {
         Self {
@@ -255,7 +248,7 @@ pub enum Command {
         task: TaskId,
         program: String,
     },
-    /// Begins the use of this log format, for a feature that no other command shows. Changes no object.
+    /// Raises the cluster to this log format. Changes no object.
     AdoptFormat(u16),
     Volumes(VolumeCommand),
     Stack(StackCommand),
@@ -296,7 +289,7 @@ pub struct Move {
 /// Way in which a node leaves the cluster. It decides what is remembered of the node's tasks.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Departure {
-    /// Used while a manager of the first release reads the log. The tasks are lost with the node
+    /// Only in entries of the first release. The tasks are lost with the node
     /// and keep only its id.
     #[default]
     #[serde(rename = "Untold")]
@@ -333,249 +326,4 @@ impl Command {
     pub const NOTHING: Self = Self::ReportTasks {
         reports: Vec::new(),
     };
-
-    fn needs_safe_defaults(&self) -> bool {
-        if let Command::UpdateCluster { spec, .. } = self {
-            return spec.are_backups_optional;
-        }
-        if let Command::Access(command) = self {
-            return matches!(**command, AccessCommand::ConfirmToken { .. });
-        }
-        services::any(self, |spec| backup::decline_default(&spec.labels))
-    }
-
-    /// Returns the lowest log format that has this command. A cluster accepts the command once all
-    /// its managers read that format.
-    #[must_use]
-    pub fn format(&self) -> u16 {
-        match self {
-            Command::AdoptFormat(format) => PLATFORMS.max(*format),
-            Command::Volumes(command) => command.format(),
-            command if command.needs_safe_defaults() => SAFE_DEFAULTS,
-            Command::NoteMemory(_) | Command::Keys(_) => PROVENANCE,
-            Command::Access(command) if command.needs_provenance() => PROVENANCE,
-            Command::UpdateCluster { spec, .. }
-                if spec.keep_for != ClusterSpec::KEEP_FOR || spec.must_survive_host_loss =>
-            {
-                PROVENANCE
-            }
-            Command::UpdateNode { spec, .. }
-                if !spec.system_memory.is_auto() || !spec.public_ips.is_empty() =>
-            {
-                PROVENANCE
-            }
-            Command::Run { command, .. } if matches!(**command, RunCommand::Stop { .. }) => {
-                PROVENANCE
-            }
-            Command::Stack(StackCommand::NoteRoutes { .. }) => PROVENANCE,
-            Command::Stack(StackCommand::Begin(begin))
-                if !begin.author.is_empty()
-                    || begin.known_services.is_some()
-                    || matches!(begin.source, ReleaseSource::RevisionWithSecrets(..)) =>
-            {
-                PROVENANCE
-            }
-            Command::CreateService { spec, .. }
-                if spec.role.run_kind() == Some(RunKind::Detached) =>
-            {
-                PROVENANCE
-            }
-            command if services::any(command, |spec| spec.runs.origin().is_some()) => PROVENANCE,
-            command if services::have_restrictions(command) => PROVENANCE,
-            Command::Images(command) if matches!(&**command, ImageCommand::Push(image) if image.copy_of.is_some()) => {
-                PROVENANCE
-            }
-            Command::Images(command) if matches!(**command, ImageCommand::Prune(_)) => PROVENANCE,
-            Command::Images(_) | Command::Run { .. } => RUNS,
-            command if runs::are_in(command) => RUNS,
-            Command::Access(_) => ACCESS,
-            Command::Routing(command) if command.needs_provenance() => PROVENANCE,
-            Command::Routing(_) => ROUTES,
-            command if services::any(command, ServiceSpec::uses_routing) => ROUTES,
-            Command::Stack(_) => STACKS,
-            command if platforms::are_in(command) => PLATFORMS,
-            command if docker_api::are_in(command) => DOCKER_API,
-            Command::NoteExec { .. } | Command::SetUnlockKey(_) => DOCKER_API,
-            command if container_options::are_in(command) => JOBS,
-            Command::AttachContainer { .. }
-            | Command::DetachContainer { .. }
-            | Command::StoreCredentials { .. }
-            | Command::RemoveCredentials { .. } => JOBS,
-            Command::CreateFile { .. }
-            | Command::UpdateFile { .. }
-            | Command::RemoveFile { .. } => FILES,
-            Command::DescribeNode { description, .. } if description.takes_files => FILES,
-            Command::CreateNetwork { .. } | Command::RemoveNetwork { .. } => NETWORKS,
-            Command::CreateCluster { spec, .. } if spec.address_pool != AddressPool::default() => {
-                NETWORKS
-            }
-            Command::UpdateCluster { spec, .. } if spec.address_pool != AddressPool::default() => {
-                NETWORKS
-            }
-            Command::DescribeNode { description, .. } if !description.networking.is_default() => {
-                NETWORKS
-            }
-            Command::CreateService { spec, .. } | Command::UpdateService { spec, .. } => {
-                services::format(spec)
-            }
-            Command::Execute { actions, .. } => actions
-                .iter()
-                .map(Action::format)
-                .max()
-                .unwrap_or(FIRST_RELEASE),
-            Command::RemoveNode {
-                departure: Departure::TakenOut | Departure::Left,
-                ..
-            } => DEPARTURES,
-            Command::NoteLastSeen { .. } => LAST_SEEN,
-            Command::CreateCluster { .. }
-            | Command::UpdateCluster { .. }
-            | Command::RollbackService { .. }
-            | Command::RemoveService { .. }
-            | Command::SteerRollout { .. }
-            | Command::AdmitNode { .. }
-            | Command::CertifyNode { .. }
-            | Command::RemoveNode {
-                departure: Departure::Unspecified,
-                ..
-            }
-            | Command::CreateToken { .. }
-            | Command::RotateRoot { .. }
-            | Command::FinishRootRotation
-            | Command::ChangeRole { .. }
-            | Command::UpdateNode { .. }
-            | Command::DescribeNode { .. }
-            | Command::ReportTasks { .. }
-            | Command::MoveTasks { .. } => FIRST_RELEASE,
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use muster_types::{
-        container::ContainerSpec,
-        file::{FileKind, FileMount},
-        service::Mode,
-        version::TemplateVersion,
-    };
-
-    use super::*;
-    use crate::formats::{HEALTH_TIMING, KEPT_CONTAINERS, SWARMS_MEANINGS};
-
-    /// A manager of the previous release would store the spec without the timing.
-    #[test]
-    fn a_timing_for_the_images_health_check_needs_managers_that_know_of_it() {
-        let mut spec = ServiceSpec::new("web", "app:1");
-        let create = |spec: &ServiceSpec| Command::CreateService {
-            id: ServiceId::from_bits(1),
-            spec: Box::new(spec.clone()),
-        };
-        assert_eq!(create(&spec).format(), FIRST_RELEASE);
-        spec.task.container.health_timing.retries = Some(5);
-        assert_eq!(create(&spec).format(), HEALTH_TIMING);
-    }
-
-    #[test]
-    fn specs_that_the_previous_version_rejected_need_a_newer_log_format() {
-        let format = |change: &dyn Fn(&mut ContainerSpec)| {
-            let mut spec = ServiceSpec::new("web", "app:1");
-            change(&mut spec.task.container);
-            Command::CreateService {
-                id: ServiceId::from_bits(1),
-                spec: Box::new(spec),
-            }
-            .format()
-        };
-        assert_eq!(
-            format(&|container| container.env = vec!["A={{.Node.Hostname}}".to_owned()]),
-            FIRST_RELEASE
-        );
-        assert_eq!(
-            format(&|container| container.env = vec!["A".to_owned()]),
-            SWARMS_MEANINGS
-        );
-        assert_eq!(
-            format(&|container| container.hostname = Some("{{.Node.Hostname}}".to_owned())),
-            SWARMS_MEANINGS
-        );
-    }
-
-    /// A manager of the previous release knows only TCP, and would bind every address.
-    #[test]
-    fn udp_ports_and_host_addresses_need_managers_that_know_of_them() {
-        let format = |text: &str| {
-            let mut spec = ServiceSpec::new("web", "app:1");
-            spec.endpoint.ports = muster_types::parse::port(text).expect(text);
-            Command::CreateService {
-                id: ServiceId::from_bits(1),
-                spec: Box::new(spec),
-            }
-            .format()
-        };
-        assert_eq!(format("53:53"), FIRST_RELEASE);
-        assert_eq!(format("53:53/udp"), NETWORKS);
-        assert_eq!(format("target=53,mode=host,host_ip=10.0.0.5"), NETWORKS);
-    }
-
-    #[test]
-    fn files_need_managers_that_know_of_them() {
-        let mut spec = ServiceSpec::new("web", "app:1");
-        let mount = FileMount::new(FileKind::Secret, "db");
-        spec.task.container.files.push(mount);
-        let id = ServiceId::from_bits(1);
-        let spec = Box::new(spec);
-        assert_eq!(Command::CreateService { id, spec }.format(), FILES);
-        let id = FileId::from_bits(1);
-        assert_eq!(Command::RemoveFile { id }.format(), FILES);
-    }
-
-    /// A manager of the previous version would run the tasks forever.
-    #[test]
-    fn jobs_need_managers_that_know_of_them() {
-        for mode in [
-            Mode::GlobalJob,
-            Mode::ReplicatedJob {
-                completions: 1,
-                max_concurrent: None,
-            },
-        ] {
-            let mut spec = ServiceSpec::new("import", "app:1");
-            spec.mode = mode;
-            let id = ServiceId::from_bits(1);
-            let spec = Box::new(spec);
-            assert_eq!(Command::CreateService { id, spec }.format(), JOBS);
-        }
-    }
-
-    #[test]
-    fn a_node_is_removed_as_before_until_all_managers_know_of_departures() {
-        let id = NodeId::from_bits(1);
-        let format = |departure| Command::RemoveNode { id, departure }.format();
-        assert_eq!(format(Departure::Unspecified), FIRST_RELEASE);
-        assert_eq!(
-            (format(Departure::TakenOut), format(Departure::Left)),
-            (DEPARTURES, DEPARTURES)
-        );
-    }
-
-    /// A manager of the previous release would derive a different state from the entry.
-    #[test]
-    fn a_plan_has_the_newest_format_of_its_actions() {
-        let id = TaskId::from_bits(1);
-        let version = Version(1);
-        let plan = |actions| Command::Execute {
-            term: Term(1),
-            actions,
-        };
-        let changed = Action::ChangeTemplate {
-            id,
-            version,
-            template_version: TemplateVersion(1),
-        };
-        let kept = Action::KeepTask { id, version };
-        assert_eq!(plan(vec![kept.clone()]).format(), FIRST_RELEASE);
-        assert_eq!(plan(vec![changed, kept]).format(), KEPT_CONTAINERS);
-        assert_eq!(plan(Vec::new()).format(), FIRST_RELEASE);
-    }
 }

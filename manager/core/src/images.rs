@@ -17,6 +17,7 @@ use muster_types::{
     time::Timestamp,
 };
 
+use crate::migrate::replay;
 use crate::{rows::has_started, state::State};
 
 /// The number of nodes that should hold an image.
@@ -99,8 +100,12 @@ fn digest_in(task: &TaskSpec) -> Option<&str> {
 pub(crate) fn kept_for<'a>(state: &'a State, task: &'a TaskSpec) -> Option<&'a str> {
     match task.container.pin.as_ref()? {
         ImagePin::Cluster(digest) => Some(digest),
-        // Managers of earlier versions keep no image for such a pin, and must reach the same state.
-        ImagePin::Digest(_) | ImagePin::LocalId(_) if !state.uses_provenance() => None,
+
+        ImagePin::Digest(_) | ImagePin::LocalId(_)
+            if !replay::keeps_copies_of_engine_images(state) =>
+        {
+            None
+        }
         ImagePin::Digest(pin) | ImagePin::LocalId(pin) => {
             let copy = state.images().iter().rfind(|image| image.stands_for(pin));
             copy.map(|image| image.digest.as_str())
@@ -216,9 +221,7 @@ pub fn in_engines(state: &State) -> Vec<EngineImage> {
         copies.any(|image| image.holders.iter().any(|node| state.node(*node).is_some()))
     };
     let mut images = BTreeMap::new();
-    for task in
-        restorable(state).filter(|task| state.uses_provenance() && digest_in(task).is_none())
-    {
+    for task in restorable(state).filter(|task| digest_in(task).is_none()) {
         let key = key(task);
         if !is_held(&key) {
             images.entry(key).or_insert_with(|| EngineImage {
@@ -329,7 +332,7 @@ mod tests {
 
     use super::*;
     use crate::{
-        formats::PROVENANCE,
+        formats::LOG_FORMAT,
         plan::schedule::fixture::{self, NOW},
     };
 
@@ -340,7 +343,7 @@ mod tests {
         service.spec.task.container.pin = Some(ImagePin::LocalId(ID.to_owned()));
         let (mut state, _) = fixture::cluster([fixture::node(1)], []);
         state.put_service(service);
-        state.newest_entry = PROVENANCE;
+        state.newest_entry = LOG_FORMAT;
         state
     }
 
@@ -374,13 +377,5 @@ mod tests {
         let mut state = with_loaded_image();
         add_copy(&mut state, 2);
         assert!(!in_engines(&state)[0].is_required);
-    }
-
-    #[test]
-    fn nothing_is_copied_or_kept_before_the_format_for_it() {
-        let mut state = with_loaded_image();
-        add_copy(&mut state, 2);
-        state.newest_entry = PROVENANCE - 1;
-        assert!(in_engines(&state).is_empty() && users(&state).is_empty());
     }
 }

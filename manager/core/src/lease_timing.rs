@@ -13,13 +13,12 @@ use muster_types::{
     time::Timestamp,
 };
 
+use crate::migrate::replay;
 use crate::state::State;
 
 /// Heartbeats that take about a third of a leader's core. The rest is for plans and reports. Replicated leases depend
 /// on this number, so a change needs a new log format.
 const HEARTBEATS_PER_SECOND_MAX: u32 = 1_000;
-/// The same limit before the log format [`crate::formats::PROVENANCE`].
-const FORMER_HEARTBEATS_PER_SECOND_MAX: u32 = 5_000;
 /// Minimum number of heartbeats in a lease. A lease counts from the last heartbeat that was
 /// acknowledged. A node therefore survives network failures up to its lease minus the time since that
 /// heartbeat.
@@ -43,11 +42,7 @@ impl LeaseTiming {
     #[must_use]
     pub fn of(state: &State) -> Self {
         let nodes = u32::try_from(state.nodes.len()).unwrap_or(u32::MAX);
-        let rate_max = if state.uses_provenance() {
-            HEARTBEATS_PER_SECOND_MAX
-        } else {
-            FORMER_HEARTBEATS_PER_SECOND_MAX
-        };
+        let rate_max = replay::former_heartbeat_limit(state).unwrap_or(HEARTBEATS_PER_SECOND_MAX);
         match state.cluster() {
             Some(cluster) => Self::stretched(&cluster.spec, nodes, rate_max),
             None => Self::stretched(&ClusterSpec::default(), nodes, rate_max),

@@ -31,6 +31,7 @@ pub mod lease_timing;
 pub mod liveness;
 pub mod members;
 pub mod memory;
+pub mod migrate;
 pub mod notifications;
 pub mod operations;
 pub mod plan;

@@ -17,6 +17,7 @@ use muster_types::{
     waiting::WaitingOn,
 };
 
+use crate::migrate::replay;
 use crate::{
     liveness::{ClusterView, REPORT_TIME},
     state::{State, VolumeOperation},
@@ -65,11 +66,11 @@ pub(crate) fn gets_traffic(task: &Task, primary: Option<&Task>) -> bool {
     primary.map_or(!has_primary_check(task), |primary| primary.id == task.id)
 }
 
-/// Returns the disruption budget that applies. Managers of earlier formats cannot record a wait for it.
+/// Returns the disruption budget that applies.
 pub(crate) fn max_unavailable(state: &State, service: &Service) -> Option<u32> {
     let has_members = || {
         matches!(service.spec.mode, Mode::Replicated { replicas: 2.. })
-            && state.uses_provenance()
+            && replay::budgets_slot_volumes(state)
             && volumes::has_slot_volumes(state, service)
     };
     service
@@ -256,11 +257,7 @@ pub fn check_next_step(
     if row.spec.is_restore() || !row.stops_next() {
         return Ok(());
     }
-    check_stop(
-        state,
-        view,
-        &row.tasks(state).into_iter().collect::<Vec<_>>(),
-    )
+    check_stop(state, view, &row.tasks(state).collect::<Vec<_>>())
 }
 
 /// Returns the services with a budget that a backup of these volumes may freeze or stop.

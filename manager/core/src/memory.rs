@@ -77,7 +77,7 @@ pub fn to_commit(view: ClusterView<'_>) -> Vec<(ServiceId, u64)> {
     let measured = view.liveness.memory_peaks().iter();
     measured
         .map(|(id, bytes)| (*id, *bytes))
-        .filter(|(id, _)| state.uses_provenance() && state.service(*id).is_some())
+        .filter(|(id, _)| state.service(*id).is_some())
         .filter(differs)
         .take(NOTES_MAX)
         .collect()

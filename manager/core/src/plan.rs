@@ -58,7 +58,6 @@ use std::{borrow::Cow, collections::BTreeMap};
 use muster_types::id::ServiceId;
 
 pub use self::{
-    addresses::needs_shared_names,
     dirty::{DirtySet, PlanScope},
     input::{IdSource, PlanInput},
     output::{ACTIONS_MAX, ENTRY_ACTIONS_MAX, Plan, Step},

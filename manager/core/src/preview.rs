@@ -26,7 +26,7 @@ use muster_types::{
     preview::Preview,
     runs::HookState,
     service::Service,
-    task::{SettingsLevel, Slot, Task},
+    task::{Slot, Task},
     time::Timestamp,
     version::Version,
 };
@@ -72,20 +72,6 @@ impl IdSource for SequentialIds {
         // The search for a free address starts at the id, so consecutive ids would make it quadratic.
         let scattered = self.0.wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 16 & 0xFFFF_FFFF_FFFF;
         TaskId::from_bits(self.0 << 64 | scattered)
-    }
-}
-
-/// Gives the nodes of a copy the settings that their agents know. The log has a level only once a service uses it, so
-/// the dry run of that service would find no node.
-pub fn assume_settings(state: &mut State, known: &BTreeMap<NodeId, SettingsLevel>) {
-    for (id, settings) in known {
-        let logged = state.node(*id).and_then(|node| node.description.as_ref());
-        if logged.is_some_and(|logged| logged.settings < *settings)
-            && let Some(node) = state.nodes.get_mut(id)
-            && let Some(description) = &mut node.description
-        {
-            description.settings = *settings;
-        }
     }
 }
 

@@ -56,7 +56,6 @@ pub struct LeaderFacts<'a> {
     pub voters: &'a BTreeMap<NodeId, ManagerHealth>,
     pub closed_ports: &'a BTreeMap<NodeId, Vec<ClosedPort>>,
     pub routes: &'a muster_types::route::table::RouteTable,
-    pub nodes_without_routes: &'a [NodeId],
     pub dead_ports: &'a std::collections::BTreeSet<(TaskId, DeadPort)>,
     /// The nodes with a session whose version probes and measures.
     pub probers: &'a [NodeId],
@@ -340,7 +339,6 @@ fn of_inaccessible_volumes(state: &State, facts: &LeaderFacts<'_>, down: &Down) 
         };
         let is_inaccessible = matches!(copy, VolumeCopy::Unreadable | VolumeCopy::Unmarked)
             && !known.is_missing(volume)
-            && !known.has_earlier_agent(node)
             && state.tasks_of_node(node).any(has_claimed);
         let node = is_inaccessible.then(|| facts.node_name(node))?;
         Some(Problem {

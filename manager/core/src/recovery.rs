@@ -18,7 +18,7 @@ use muster_types::{
 use crate::state::RAFT_ID_BITS;
 use crate::{
     apply, effect,
-    formats::{LOG_FORMAT, PROVENANCE, SAFE_DEFAULTS},
+    formats::{LOG_FORMAT, PREVIOUS_LOG_FORMAT},
     rejection::Rejection,
     state::{LogPosition, State},
 };
@@ -70,19 +70,15 @@ pub fn recovered(
     state.files.skip_revisions(REVISIONS_SKIPPED);
     apply::interrupt_deployments(&mut state);
     apply::interrupt_operations(&mut state);
-    if crate::volumes::need_provenance(&state) {
-        state.newest_entry = state.newest_entry.max(PROVENANCE);
-        crate::volumes::backup_settings::follow_labels_in_format_16(&mut state);
-    }
+    apply::begin_format(&mut state, PREVIOUS_LOG_FORMAT);
     if state.is_confined() {
-        state.newest_entry = state.newest_entry.max(SAFE_DEFAULTS);
+        // Version 0.3 would ignore the confinement.
+        apply::begin_format(&mut state, LOG_FORMAT);
     }
-    if state.uses_volumes() {
-        let are_needed = crate::volumes::are_needed(&state);
-        let volumes = state.volumes_mut();
-        volumes.recover(at);
-        volumes.is_unconfirmed = are_needed || volumes.pinned().next().is_some();
-    }
+    let pins_volumes = crate::volumes::any_service_pins(&state);
+    let volumes = state.volumes_mut();
+    volumes.recover(at);
+    volumes.is_unconfirmed = pins_volumes || volumes.pinned().next().is_some();
     let cluster = state.cluster.as_mut().ok_or(Rejection::NoCluster)?;
     let raft_id = next_raft_id(cluster, at);
     cluster.next_raft_id = RaftId(raft_id.0.saturating_add(1));
@@ -137,10 +133,8 @@ pub fn recovered(
     for node in &lost {
         apply::note_departure(&mut state, node, version, at);
     }
-    if state.uses_provenance() {
-        let nodes = state.nodes().map(|node| node.id).collect();
-        state.volumes_mut().expect_reports(nodes);
-    }
+    let nodes = state.nodes().map(|node| node.id).collect();
+    state.volumes_mut().expect_reports(nodes);
     Ok((state, raft_id))
 }
 
@@ -150,7 +144,7 @@ pub fn inherit(state: &mut State) {
     crate::routing::dns::set_inherited(state, true);
     suspend_access(state);
     std::sync::Arc::make_mut(&mut state.keys).is_account_inherited =
-        state.uses_provenance() && state.routing().account.is_some();
+        state.routing().account.is_some();
     // The last stage only makes this backup.
     std::sync::Arc::make_mut(&mut state.keys)
         .rotation

@@ -299,7 +299,7 @@ impl RunAgenda {
 }
 
 /// Returns a slot that has begun and not succeeded, of a run without open slots. A lost node, a drain or a lower
-/// scale has taken it away. Only the tasks show that until the cluster uses [`crate::formats::PROVENANCE`].
+/// scale has taken it away.
 fn abandoned_slot(job: &Service, tasks: &[&Task]) -> Option<Slot> {
     let run = job.run.as_deref()?;
     let has_succeeded = |slot| {

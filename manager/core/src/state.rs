@@ -42,7 +42,6 @@ pub use self::{
     stacks::ReleasePart,
     volumes::Volumes,
 };
-use crate::formats::{ROUTES, VOLUMES};
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::Ipv4Addr,
@@ -72,7 +71,7 @@ use self::{
     files::Files,
     task_table::TaskTable,
 };
-use crate::formats::{FILES, JOBS, LAST_SEEN, LOG_FORMAT, NETWORKS, SAFE_DEFAULTS};
+use crate::formats::LOG_FORMAT;
 
 /// Lower bits of a Raft id, which distinguish the managers of one incarnation. No incarnation has
 /// more managers than these bits can number.
@@ -116,7 +115,7 @@ pub struct State {
     /// Removed nodes. Each is remembered until its last certificate has lost its use.
     pub(crate) removed_nodes: BTreeMap<NodeId, Timestamp>,
     pub(crate) requests: Requests,
-    /// The newest format of an applied entry, if it is [`LAST_SEEN`] or newer. Zero otherwise.
+    /// The newest format of an applied entry, or zero for the formats of the first release.
     pub(crate) newest_entry: u16,
     // Indexes, rebuilt from the tables when a snapshot is read.
     pub(crate) services_by_name: BTreeMap<String, ServiceId>,
@@ -202,44 +201,6 @@ impl State {
             .unwrap_or(LOG_FORMAT)
     }
 
-    /// Returns true if the log holds entries that the first release cannot read. The cluster cannot
-    /// go back to that release any more.
-    #[must_use]
-    pub fn is_beyond_first_release(&self) -> bool {
-        self.newest_entry >= LAST_SEEN
-    }
-
-    /// Returns whether somebody has used networks, or a setting that came with them. The log holds
-    /// entries for it so that more of them take nothing from anybody.
-    #[must_use]
-    pub fn uses_networks(&self) -> bool {
-        self.newest_entry >= NETWORKS
-    }
-
-    /// Returns whether somebody has stored a secret or config.
-    #[must_use]
-    pub fn uses_files(&self) -> bool {
-        self.newest_entry >= FILES
-    }
-
-    /// Returns whether somebody has used a feature that came with [`JOBS`].
-    #[must_use]
-    pub fn uses_jobs(&self) -> bool {
-        self.newest_entry >= JOBS
-    }
-
-    /// Returns whether somebody has used a feature that came with [`crate::formats::PLATFORMS`].
-    #[must_use]
-    pub fn uses_platforms(&self) -> bool {
-        self.newest_entry >= crate::formats::PLATFORMS
-    }
-
-    /// Returns whether the cluster pins volumes.
-    #[must_use]
-    pub fn uses_volumes(&self) -> bool {
-        self.newest_entry >= VOLUMES
-    }
-
     #[must_use]
     pub fn volumes(&self) -> &Volumes {
         &self.volumes
@@ -250,25 +211,11 @@ impl State {
         &self.operations
     }
 
-    /// Returns whether somebody has used a feature that came with [`ROUTES`].
+    /// Returns whether the log has an entry of [`LOG_FORMAT`]. From then on, `apply` follows the rules of this version,
+    /// and the cluster cannot go back to the previous release.
     #[must_use]
-    pub fn uses_routes(&self) -> bool {
-        self.newest_entry >= ROUTES
-    }
-
-    #[must_use]
-    pub fn uses_runs(&self) -> bool {
-        self.newest_entry >= crate::formats::RUNS
-    }
-
-    #[must_use]
-    pub fn uses_provenance(&self) -> bool {
-        self.newest_entry >= crate::formats::PROVENANCE
-    }
-
-    #[must_use]
-    pub fn uses_safe_defaults(&self) -> bool {
-        self.newest_entry >= SAFE_DEFAULTS
+    pub fn uses_current_format(&self) -> bool {
+        self.newest_entry >= LOG_FORMAT
     }
 
     /// Returns whether the last node runs this version, so its defaults apply to what exists.
@@ -278,7 +225,7 @@ impl State {
         self.nodes().all(|node| {
             let description = node.description.as_ref();
             !description.is_some_and(muster_types::node::NodeDescription::is_previous_release)
-                && (node.raft_id.is_none() || node.log_format >= SAFE_DEFAULTS)
+                && (node.raft_id.is_none() || node.log_format >= LOG_FORMAT)
         })
     }
 

@@ -5,11 +5,11 @@ pub mod constrained;
 pub mod effects;
 pub mod host_storage;
 pub mod image_volumes;
-mod needed_formats;
 pub(crate) mod operation_tasks;
 pub(crate) mod original;
 pub mod other_files;
 pub mod owners;
+mod presence;
 pub mod removal;
 pub(crate) mod sidecars;
 pub mod unreported;
@@ -35,7 +35,8 @@ use muster_types::{
     waiting::{FilterFailure, VolumeObstacle, WaitingOn},
 };
 
-pub use self::needed_formats::{are_needed, format_to_pin, need_provenance};
+pub use self::presence::{any_service_pins, has_data_to_protect, pins_host_storage, pins_volumes};
+use crate::migrate::replay;
 use crate::{rows, state::State};
 
 /// Maximum number of nodes that a reason names. It is stored with each task that waits for it.
@@ -191,8 +192,8 @@ fn mounted<'a>(
                 (name.into(), Some(HostStorage::Bind(path)))
             }
         };
-        // Managers of earlier versions know no host storage, and must reach the same state.
-        (storage.is_none() || state.uses_provenance()).then_some(MountedVolume {
+
+        (storage.is_none() || replay::pins_host_storage(state)).then_some(MountedVolume {
             name,
             pinning,
             mount,
@@ -496,8 +497,7 @@ pub fn with_data_on(state: &State, node: NodeId) -> Vec<Cow<'_, str>> {
         .collect()
 }
 
-/// Returns the nodes whose volumes are unknown: they run an earlier version, or have been down since the upgrade or
-/// the last recovery.
+/// Returns the nodes whose volumes are unknown: they have been down since the upgrade or the last recovery.
 pub fn silent_nodes(state: &State) -> impl Iterator<Item = NodeId> {
     state
         .nodes()

@@ -25,7 +25,7 @@ pub(crate) mod lookup;
 mod networks;
 mod node_queries;
 mod nodes;
-mod older_clients;
+
 mod overview;
 mod preview;
 mod problems;

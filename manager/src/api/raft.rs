@@ -123,9 +123,10 @@ fn respond(given: Result<Vec<u8>, InboxError>) -> RpcResult {
 fn rejected(why: &InboxError) -> Status {
     let text = why.to_string();
     match why {
-        InboxError::Unreadable(_) | InboxError::Rejected(_) | InboxError::NotLeader => {
-            Status::failed_precondition(text)
-        }
+        InboxError::Unreadable(_)
+        | InboxError::Rejected(_)
+        | InboxError::NotLeader
+        | InboxError::OutdatedManager(_) => Status::failed_precondition(text),
         InboxError::DiskFull => Status::resource_exhausted(text),
         InboxError::Stopped => Status::unavailable(text),
         InboxError::Damaged(_) => Status::data_loss(text),

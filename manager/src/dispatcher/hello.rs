@@ -12,6 +12,7 @@ use muster_types::{
 use tonic::Status;
 
 use crate::{ca::PeerIdentity, membership, status};
+use muster_proto::SETTINGS_GENERATION;
 
 /// Returns the node that may have a session: a member of this cluster that the certificate names.
 pub(super) fn check(hello: &Hello, peer: &PeerIdentity, state: &State) -> Result<NodeId, Status> {
@@ -21,6 +22,11 @@ pub(super) fn check(hello: &Hello, peer: &PeerIdentity, state: &State) -> Result
              version of muster on both",
             hello.protocol,
         )));
+    }
+    if let Some(description) = &hello.description
+        && description.settings < SETTINGS_GENERATION
+    {
+        return Err(status::outdated_program());
     }
     let here = state.cluster().map(|cluster| cluster.id);
     if here.is_none()

@@ -59,7 +59,7 @@ impl RouteTables {
     /// Returns the same `Arc` while the table is the same.
     pub(crate) fn of(&self, state: &State) -> Arc<RouteTable> {
         let (position, table) = &mut *self.latest.locked();
-        if state.uses_routes() && position.index < state.applied().index {
+        if position.index < state.applied().index {
             *position = state.applied();
             let next = self.build(state, table);
             if next != **table {
@@ -123,7 +123,7 @@ impl RouteTables {
         table.certificates = certificates::served(routing, &table)
             .into_iter()
             .filter_map(|(name, (stored, mut next))| {
-                // Nodes of version 0.2 do not switch by themselves.
+                // A successor whose time has come is the certificate.
                 let stored = next
                     .take_if(|(at, _)| *at <= state.stamped())
                     .map_or(stored, |(_, next)| next);

@@ -83,9 +83,9 @@ pub(super) struct Session {
     address: String,
     /// The node's description at that address, including one that is proposed but not applied yet.
     described: Option<NodeDescription>,
-    /// The latest description, as long as nobody uses networks, or secrets and configs.
-    held_back: Option<NodeDescription>,
-    /// `None` until the agent has sent an observation. Earlier versions send none.
+    /// The latest description, if a full disk has kept it out of the log.
+    unwritten: Option<NodeDescription>,
+    /// `None` until the agent has sent an observation.
     monitor: Option<monitor::NodeMonitor>,
     sent: Option<View>,
     views: Arc<SharedViews>,
@@ -157,13 +157,13 @@ impl Session {
             leases: dispatcher.leases.clone(),
             batcher: dispatcher.reports.clone(),
             streams: dispatcher.streams.clone(),
-            seated: dispatcher.sessions.take_seat(node, hello.reports_volumes),
+            seated: dispatcher.sessions.take_seat(node),
             described: replica.read(|state| {
                 let known = state.node(node).filter(|node| node.address == address);
                 known.and_then(|node| node.description.clone())
             }),
             address,
-            held_back: None,
+            unwritten: None,
             monitor: None,
             sent: None,
             views: dispatcher.views.clone(),
@@ -190,9 +190,6 @@ impl Session {
             ),
             replica,
         };
-        if !hello.serves_routes {
-            session.seated.set_without_routes();
-        }
         session.describe(hello.description)?;
         session.note_closed_ports(hello.closed_ports)?;
         (session.leases).set_shutting_down(node, hello.is_shutting_down);
@@ -406,8 +403,7 @@ impl Session {
     fn settle(&mut self, settled: Result<CommittedMessage, ProposeError>) -> Result<(), Status> {
         // Only a description fails like this. The next heartbeat repeats it.
         if matches!(settled, Err(ProposeError::DiskFull)) {
-            let unwritten = self.described.take();
-            self.held_back = self.held_back.take().or(unwritten);
+            self.unwritten = self.described.take().or(self.unwritten.take());
             return Ok(());
         }
         match settled.map_err(|error| status::unproposed(&error))? {

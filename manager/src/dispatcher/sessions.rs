@@ -9,8 +9,7 @@ use std::{
 
 use muster_types::{
     endpoint::ClosedPort, id::NodeId, id::TaskId, lock::MutexExt, network::Networking,
-    route::report::DeadPort, route::report::RouteReport, task::SettingsLevel,
-    volume::ForeignWriter,
+    route::report::DeadPort, route::report::RouteReport, volume::ForeignWriter,
 };
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
@@ -44,12 +43,9 @@ struct SessionEntry {
     log_requests: mpsc::Sender<Request>,
     /// The node's ability to have networks, as it last described it.
     networking: Option<Networking>,
-    /// From the same description.
-    settings: Option<SettingsLevel>,
-    /// `None` for an agent of an earlier version.
-    volumes: Option<Arc<NodeVolumes>>,
-    /// The same.
-    routes: Option<Arc<RouteReport>>,
+    volumes: Arc<NodeVolumes>,
+    /// Empty until the node has reported.
+    routes: Arc<RouteReport>,
 }
 
 /// A session's place in the table, which is given back when this value is dropped.
@@ -67,7 +63,7 @@ pub(super) struct SessionGuard {
 impl Sessions {
     /// Registers the newest session of a node, and cancels an older one. The older one is a
     /// connection whose loss was not noticed.
-    pub(super) fn take_seat(&self, node: NodeId, reports_volumes: bool) -> SessionGuard {
+    pub(super) fn take_seat(&self, node: NodeId) -> SessionGuard {
         let (volumes, volume_requests) = volume_requests::channel(node);
         let (sender, log_requests) = mpsc::channel(LOG_REQUESTS_MAX);
         let replaced = CancellationToken::new();
@@ -78,9 +74,8 @@ impl Sessions {
             replaced: replaced.clone(),
             log_requests: sender,
             networking: None,
-            settings: None,
-            routes: Some(Arc::default()),
-            volumes: reports_volumes.then_some(volumes),
+            routes: Arc::default(),
+            volumes,
         };
         if let Some(older) = table.seats.insert(node, seat) {
             older.replaced.cancel();
@@ -104,8 +99,8 @@ impl Sessions {
             .map(|seat| seat.log_requests.clone())
     }
 
-    /// Returns the nodes with a session. Agents of earlier versions take no requests about volumes.
-    pub(crate) fn volumes(&self) -> BTreeMap<NodeId, Option<Arc<NodeVolumes>>> {
+    /// Returns the nodes with a session.
+    pub(crate) fn volumes(&self) -> BTreeMap<NodeId, Arc<NodeVolumes>> {
         self.table()
             .seats
             .iter()
@@ -113,20 +108,18 @@ impl Sessions {
             .collect()
     }
 
-    /// Returns the same for one node, with the settings that it knows. Returns `None` until it has described itself.
-    pub(crate) fn volumes_of(
-        &self,
-        node: NodeId,
-    ) -> Option<(SettingsLevel, Option<Arc<NodeVolumes>>)> {
-        let table = self.table();
-        let seat = table.seats.get(&node)?;
-        Some((seat.settings?, seat.volumes.clone()))
+    /// Returns the same for one node.
+    pub(crate) fn volumes_of(&self, node: NodeId) -> Option<Arc<NodeVolumes>> {
+        self.table()
+            .seats
+            .get(&node)
+            .map(|seat| seat.volumes.clone())
     }
 
     /// Returns the volumes of which a node has former data with writes that the current data may lack.
     pub(crate) fn missed_writes(&self) -> Vec<(NodeId, String)> {
         let mut found = Vec::new();
-        for session in self.volumes().into_values().flatten() {
+        for session in self.volumes().into_values() {
             let names = session.latest().missed_writes.clone();
             found.extend(names.into_iter().map(|name| (session.node, name)));
         }
@@ -137,7 +130,7 @@ impl Sessions {
     pub(crate) fn volume_sizes(&self, state: &muster_core::state::State) -> BTreeMap<String, u64> {
         let sessions = self.volumes();
         let sizes = state.volumes().pinned().filter_map(|volume| {
-            let session = sessions.get(&volume.node?)?.as_ref()?;
+            let session = sessions.get(&volume.node?)?;
             let bytes = session.latest().details.get(&volume.name)?.size_bytes?;
             Some((volume.name.clone(), bytes))
         });
@@ -146,14 +139,14 @@ impl Sessions {
 
     /// Returns the writers for which a task would wait, by node and volume.
     pub(crate) fn foreign_writers(&self) -> BTreeMap<NodeId, BTreeMap<String, ForeignWriter>> {
-        let sessions = self.volumes().into_values().flatten();
+        let sessions = self.volumes().into_values();
         sessions
             .map(|session| (session.node, session.latest().foreign_writers.clone()))
             .collect()
     }
 
-    /// Returns the latest report of each node with a session. Agents of earlier versions serve no routes.
-    pub(crate) fn route_reports(&self) -> BTreeMap<NodeId, Option<Arc<RouteReport>>> {
+    /// Returns the latest report of each node with a session.
+    pub(crate) fn route_reports(&self) -> BTreeMap<NodeId, Arc<RouteReport>> {
         self.table()
             .seats
             .iter()
@@ -162,29 +155,18 @@ impl Sessions {
     }
 
     pub(crate) fn dead_ports(&self) -> std::collections::BTreeSet<(TaskId, DeadPort)> {
-        let reports = self.route_reports().into_values().flatten();
+        let reports = self.route_reports().into_values();
         reports
             .flat_map(|report| report.dead_ports.clone())
             .collect()
     }
 
-    pub(crate) fn nodes_without_routes(&self) -> Vec<NodeId> {
-        let reports = self.route_reports().into_iter();
-        reports
-            .filter_map(|(node, report)| report.is_none().then_some(node))
-            .collect()
+    /// Returns the nodes with a session.
+    pub(crate) fn nodes(&self) -> Vec<NodeId> {
+        self.table().seats.keys().copied().collect()
     }
 
-    /// Returns the settings that each node knows. The state lacks the newest level until it is used.
-    pub(crate) fn settings(&self) -> BTreeMap<NodeId, SettingsLevel> {
-        let table = self.table();
-        let seats = table.seats.iter();
-        let known = seats.filter_map(|(node, seat)| Some((*node, seat.settings?)));
-        known.collect()
-    }
-
-    /// Returns the latest descriptions of the hosts' networks. The state lacks them until the first
-    /// network is created.
+    /// Returns the latest descriptions of the hosts' networks.
     pub(crate) fn networking(&self) -> BTreeMap<NodeId, Networking> {
         let table = self.table();
         let seats = table.seats.iter();
@@ -231,16 +213,12 @@ impl SessionTable {
 }
 
 impl SessionGuard {
-    pub(super) fn set_abilities(&self, networking: Networking, settings: SettingsLevel) {
-        self.edit(|seat| (seat.networking, seat.settings) = (Some(networking), Some(settings)));
+    pub(super) fn set_networking(&self, networking: Networking) {
+        self.edit(|seat| seat.networking = Some(networking));
     }
 
     pub(super) fn set_route_report(&self, report: RouteReport) {
-        self.edit(|seat| seat.routes = Some(Arc::new(report)));
-    }
-
-    pub(super) fn set_without_routes(&self) {
-        self.edit(|seat| seat.routes = None);
+        self.edit(|seat| seat.routes = Arc::new(report));
     }
 
     /// Ignored once the node has a newer session.
@@ -300,9 +278,9 @@ mod tests {
                 reason: ClosedReason::InUse,
             }]
         };
-        let older = sessions.take_seat(NODE, true);
+        let older = sessions.take_seat(NODE);
         older.set_closed_ports(closed(80));
-        let newer = sessions.take_seat(NODE, true);
+        let newer = sessions.take_seat(NODE);
         newer.set_closed_ports(closed(81));
         older.set_closed_ports(closed(82));
         drop(older);
@@ -314,8 +292,8 @@ mod tests {
     #[test]
     fn closing_an_older_session_keeps_the_newest_registered() {
         let sessions = Sessions::default();
-        let older = sessions.take_seat(NODE, true);
-        let newer = sessions.take_seat(NODE, true);
+        let older = sessions.take_seat(NODE);
+        let newer = sessions.take_seat(NODE);
         assert!(older.replaced.is_cancelled());
         assert!(!newer.replaced.is_cancelled());
         drop(older);

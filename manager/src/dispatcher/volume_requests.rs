@@ -9,7 +9,6 @@ use std::{
 
 use muster_core::{
     command::{Command, VolumeCommand},
-    formats::PROVENANCE,
     state::{LeftCopy, State},
     volumes::{host_storage, node_name, of_task, unreported},
 };
@@ -263,7 +262,6 @@ impl NodeVolumes {
         let response = timeout(SURVEY_MAX, self.exchange(Request::Survey(survey))).await;
         let response = response
             .map_err(|_elapsed| "its engine does not respond; check it, then try again")??;
-        self.note_agent(replica, !response.knows_groups).await?;
         self.accept_in_use(replica, &response.running_tasks).await?;
         let mut found = response.error.map_or(Ok(response.volumes), Err)?;
         found.retain(|volume| validate::volume_or_path(&volume.name).is_ok());
@@ -274,9 +272,9 @@ impl NodeVolumes {
                 !state.volumes().is_surveyed(self.node),
             )
         });
-        let absent = awaited.into_iter().filter(|name| {
-            response.knows_groups && found.iter().all(|volume| volume.name != *name)
-        });
+        let absent = awaited
+            .into_iter()
+            .filter(|name| found.iter().all(|volume| volume.name != *name));
         changes.extend(absent.map(|name| (name, None)));
         self.latest().note_writers(&names, &found);
         if with_sizes {
@@ -303,9 +301,7 @@ impl NodeVolumes {
             .first_index
             .get_or_insert(state.applied().index);
         let earlier = state.volumes().to_supersede_on(self.node);
-        let due = earlier.filter(|(volume, _)| {
-            state.uses_provenance() && (names.is_empty() || names.contains(&volume.name))
-        });
+        let due = earlier.filter(|(volume, _)| names.is_empty() || names.contains(&volume.name));
         let requests = due.map(|(volume, marker)| {
             let successor = volume.node.map(|node| node_name(state, node));
             let request = Supersession {
@@ -317,20 +313,6 @@ impl NodeVolumes {
             (marker, request)
         });
         requests.collect()
-    }
-
-    async fn note_agent(&self, replica: &Replica, is_earlier: bool) -> Result<(), String> {
-        let node = self.node;
-        if replica.read(|state| {
-            state.uses_provenance() && state.volumes().has_earlier_agent(node) != is_earlier
-        }) {
-            let noted = replica.propose(Command::Volumes(VolumeCommand::NoteAgent {
-                node,
-                is_earlier,
-            }));
-            noted.await.map_err(|error| error.to_string())?;
-        }
-        Ok(())
     }
 
     async fn note_return(&self, replica: &Replica) -> Result<(), String> {
@@ -393,9 +375,6 @@ impl NodeVolumes {
         names: &[String],
         claims: &[Claim],
     ) -> BTreeMap<String, HostVolume> {
-        if !state.uses_provenance() {
-            return BTreeMap::new();
-        }
         let known = state.volumes();
         let mut all = host_storage::all(state);
         let admitted = &mut self.latest().admitted;
@@ -444,7 +423,7 @@ pub(crate) async fn confirm_current(
     };
     let node_name = replica.read(|state| node_name(state, node));
     let survey = async {
-        let session = sessions.volumes().remove(&node).flatten()?;
+        let session = sessions.volumes_of(node)?;
         session
             .survey(replica, vec![name.to_owned()], false)
             .await
@@ -471,13 +450,7 @@ fn changes(
 ) -> Vec<(String, Option<VolumeCopy>)> {
     let known = state.volumes();
     let copies = found.iter().map(|volume| {
-        let copy = match VolumeCopy::try_from(volume).ok() {
-            Some(VolumeCopy::Superseded(marker)) if state.log_format() < PROVENANCE => {
-                Some(VolumeCopy::Marked(marker))
-            }
-            Some(VolumeCopy::OnDevice) if !state.uses_provenance() => Some(VolumeCopy::Remote),
-            copy => copy,
-        };
+        let copy = VolumeCopy::try_from(volume).ok();
         (volume.name.as_str(), copy)
     });
     let present: BTreeSet<&str> = found.iter().map(|volume| volume.name.as_str()).collect();

@@ -123,7 +123,7 @@ impl Handle {
             .used_at
             .locked()
             .extend(token.parent.into_iter().chain([id]).map(|id| (id, now)));
-        if self.replica.leading().is_none() || !self.replica.read(State::uses_provenance) {
+        if self.replica.leading().is_none() {
             return;
         }
         let mut proposed = self.access.use_proposed_at.locked();

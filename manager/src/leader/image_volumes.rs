@@ -11,8 +11,7 @@ use std::{
 use futures_util::future::join_all;
 use muster_core::{
     command::{Command, VolumeCommand},
-    formats::PROVENANCE,
-    state::{CommandOutcome, State},
+    state::CommandOutcome,
     volumes::image_volumes,
 };
 use muster_proto::v1::volume_request::{KeepImageVolumes, Request};
@@ -71,7 +70,7 @@ async fn pass(replica: &Replica, sessions: &Sessions, checked: &mut BTreeSet<Tas
     let sessions = sessions.volumes();
     let mut requests = Vec::new();
     for (node, tasks) in &by_node {
-        if let Some(Some(session)) = sessions.get(node) {
+        if let Some(session) = sessions.get(node) {
             let parts = tasks.chunks(TASKS_MAX);
             requests.extend(parts.map(|tasks| keep_on_node(replica, session, tasks)));
         }
@@ -120,12 +119,6 @@ async fn add_to_service(
     task: TaskId,
     volumes: BTreeMap<String, String>,
 ) -> Result<(), String> {
-    if !replica.read(State::uses_volumes) {
-        propose(replica, Command::Volumes(VolumeCommand::Begin)).await?;
-    }
-    if !replica.read(State::uses_provenance) {
-        propose(replica, Command::AdoptFormat(PROVENANCE)).await?;
-    }
     // A volume that its node has not reported would count as missing.
     let names = volumes.values().cloned().collect();
     node.survey(replica, names, false).await?;

@@ -2,7 +2,7 @@
 //! receives heartbeats. Without the stored time, a later leader could not distinguish a node that has been
 //! gone for a minute from one that has been gone for a month. Pure.
 
-use muster_core::{formats::LAST_SEEN, state::State};
+use muster_core::state::State;
 use muster_types::{id::NodeId, node::NodeState, time::Timestamp};
 
 use crate::leases::Leases;
@@ -11,13 +11,8 @@ use crate::leases::Leases;
 pub(super) const NOTES_MAX: usize = 1_000;
 
 /// Returns the nodes whose rows differ from what this leader knows. A row is written when its node
-/// goes down, and again when the node is back, so heartbeats cost no log entries. Returns
-/// nothing as long as the first release can read the log: an upgrade can be undone until somebody
-/// uses a new feature.
+/// goes down, and again when the node is back, so heartbeats cost no log entries.
 pub(super) fn notes(state: &State, leases: &Leases) -> Vec<(NodeId, Option<Timestamp>)> {
-    if state.log_format() < LAST_SEEN || !state.is_beyond_first_release() {
-        return Vec::new();
-    }
     let liveness = leases.liveness();
     let notes = state
         .nodes()

@@ -323,7 +323,7 @@ impl OperationRunner {
 
     fn send_jobs(&self, state: &State, round: &mut Round) {
         let operations = state.operations();
-        for session in self.sessions.volumes().into_values().flatten() {
+        for session in self.sessions.volumes().into_values() {
             let node = session.node;
             if round.awaited.contains(&node) {
                 continue;
@@ -368,25 +368,10 @@ impl OperationRunner {
                 (Some(node), statuses)
             }));
         }
-        // Agents from before pinned volumes take no requests at all.
-        for (node, _) in self
-            .sessions
-            .volumes()
-            .into_iter()
-            .filter(|(_, session)| session.is_none())
-        {
-            for row in &operations.active {
-                let status = jobs::failed("", "its muster is too old for this; upgrade it");
-                round.reports.insert(
-                    (row.spec.id, Some(node)),
-                    jobs::report(state, &self.cluster_key, Some(node), status),
-                );
-            }
-        }
     }
 
     fn expire(&self, state: &State, copy: &LeftCopy, round: &mut Round) {
-        let session = self.sessions.volumes().remove(&copy.node).flatten();
+        let session = self.sessions.volumes_of(copy.node);
         // The files at a path of the host stay, with the record that they are superseded.
         let is_kept = muster_core::volumes::host_storage::of(state, &copy.name).is_some();
         let session = session.filter(|_| !is_kept);

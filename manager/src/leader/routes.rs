@@ -188,7 +188,6 @@ impl RouteKeeper {
                 .sessions
                 .route_reports()
                 .into_values()
-                .flatten()
                 .flat_map(|report| report.splits.clone())
                 .collect();
             let verdicts = if began.elapsed() < REPORTS_WAIT {

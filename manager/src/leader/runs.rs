@@ -43,7 +43,7 @@ impl RunStarter {
                 if std::mem::replace(&mut term, self.replica.leading()) != term {
                     self.clients.locked().clear();
                 }
-                let delay = if term.is_some() && self.replica.read(State::uses_runs) {
+                let delay = if term.is_some() {
                     self.pass().await
                 } else {
                     INTERVAL_MAX

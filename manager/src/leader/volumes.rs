@@ -1,16 +1,12 @@
-//! Keeps the replicated state informed of the nodes' volumes, and begins to pin volumes after an upgrade.
+//! Keeps the replicated state informed of the nodes' volumes, and begins the default backups after an upgrade.
 //!
-//! A node is surveyed when its session begins, when it has to write a marker, and from time to time while the cluster
-//! has volumes to pin.
+//! A node is surveyed when its session begins, when it has to write a marker, and from time to time.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use muster_core::{
     command::{Command, OperationCommand, VolumeCommand},
-    formats::{PROVENANCE, VOLUMES},
     operations::default_backups,
-    state::State,
-    volumes,
 };
 use muster_types::id::NodeId;
 use tokio::{
@@ -50,7 +46,6 @@ pub(crate) async fn run(replica: Replica, sessions: Sessions, stop: Cancellation
                 sessions: sessions.clone(),
                 surveys: JoinSet::new(),
                 running: BTreeSet::new(),
-                examined: None,
                 unconfirmed_since: None,
             };
             while replica.leading().is_some() {
@@ -67,58 +62,20 @@ struct Surveyor {
     sessions: Sessions,
     surveys: JoinSet<NodeId>,
     running: BTreeSet<NodeId>,
-    /// Log index at which no service was found that needs a newer format.
-    examined: Option<u64>,
     unconfirmed_since: Option<Instant>,
 }
 
 impl Surveyor {
     async fn check(&mut self) {
-        let command = if self.replica.read(State::uses_volumes) {
-            let confirmation = self.survey().map(Command::Volumes);
-            confirmation
-                .or_else(|| {
-                    self.lacks_provenance()
-                        .then_some(Command::AdoptFormat(PROVENANCE))
-                })
-                .or_else(|| {
-                    let are_due = self.replica.read(default_backups::are_due);
-                    are_due.then(|| OperationCommand::BeginDefaultBackups.into())
-                })
-        } else {
-            self.needs_volumes()
-                .then_some(Command::Volumes(VolumeCommand::Begin))
-        };
+        let command = self.survey().map(Command::Volumes).or_else(|| {
+            let are_due = self.replica.read(default_backups::are_due);
+            are_due.then(|| OperationCommand::BeginDefaultBackups.into())
+        });
         if let Some(command) = command
             && let Err(error) = self.replica.propose(command).await
         {
             tracing::debug!(%error, "a command about volumes failed; trying again");
         }
-    }
-
-    /// An upgraded cluster stays readable by the previous version until a service has a volume to pin.
-    fn needs_volumes(&mut self) -> bool {
-        self.replica.read(|state| {
-            let index = Some(state.applied().index);
-            let is_needed = self.examined != index
-                && state.log_format() >= VOLUMES
-                && volumes::are_needed(state);
-            self.examined = index.filter(|_| !is_needed);
-            is_needed
-        })
-    }
-
-    /// An upgraded cluster with data does not wait for a user to begin the format, because that data is at risk.
-    fn lacks_provenance(&mut self) -> bool {
-        self.replica.read(|state| {
-            let index = Some(state.applied().index);
-            let is_needed = self.examined != index
-                && !state.uses_provenance()
-                && state.log_format() >= PROVENANCE
-                && volumes::need_provenance(state);
-            self.examined = index.filter(|_| !is_needed);
-            is_needed
-        })
     }
 
     /// Starts the surveys that are due. Returns the command that ends a wait for the nodes, once one is due.
@@ -127,7 +84,7 @@ impl Surveyor {
             self.running.remove(&node);
         }
         let sessions = self.sessions.volumes();
-        for volumes in sessions.values().flatten() {
+        for volumes in sessions.values() {
             if self.running.contains(&volumes.node) {
                 continue;
             }
@@ -145,17 +102,10 @@ impl Surveyor {
                 volumes.node
             }));
         }
-        let too_old = self.replica.read(|state| {
-            let mut awaited = state.volumes().unreported().iter().copied();
-            awaited.find(|node| matches!(sessions.get(node), Some(None)))
-        });
-        if let Some(node) = too_old {
-            return Some(VolumeCommand::NoteReturn { node });
-        }
-        let has_reported = |node: NodeId| match sessions.get(&node) {
-            Some(Some(volumes)) => volumes.latest().surveyed_at.is_some(),
-            Some(None) => true,
-            None => false,
+        let has_reported = |node: NodeId| {
+            sessions
+                .get(&node)
+                .is_some_and(|volumes| volumes.latest().surveyed_at.is_some())
         };
         let have_all_reported = self.replica.read(|state| {
             state
@@ -172,11 +122,7 @@ impl Surveyor {
         self.replica.read(|state| {
             let known = state.volumes();
             let mut latest = volumes.latest();
-            let has_data = state.uses_provenance() || known.pinned().next().is_some();
-            if latest
-                .surveyed_at
-                .is_none_or(|at| at.elapsed() >= INTERVAL && has_data)
-            {
+            if latest.surveyed_at.is_none_or(|at| at.elapsed() >= INTERVAL) {
                 return Some(Vec::new());
             }
             let index = state.applied().index;
@@ -188,9 +134,7 @@ impl Surveyor {
                 .filter(|volume| latest.claimed.get(&volume.name) != Some(&volume.marker()));
             let earlier = known
                 .to_supersede_on(volumes.node)
-                .filter(|(volume, marker)| {
-                    state.uses_provenance() && latest.superseded.get(&volume.name) != Some(marker)
-                });
+                .filter(|(volume, marker)| latest.superseded.get(&volume.name) != Some(marker));
             let due = unclaimed.chain(earlier.map(|(volume, _)| volume));
             Some(
                 due.map(|volume| volume.name.clone())

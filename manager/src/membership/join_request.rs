@@ -2,6 +2,7 @@
 
 use std::net::IpAddr;
 
+use muster_core::formats::PREVIOUS_LOG_FORMAT;
 use muster_proto::{join_token::JoinSecret, v1};
 use muster_types::{id::NodeId, node::Availability, parse};
 use tonic::Status;
@@ -83,15 +84,17 @@ pub(crate) fn public_key(bytes: Vec<u8>) -> Result<Vec<u8>, Status> {
     Ok(bytes)
 }
 
-pub(crate) fn log_format(said: u32) -> Result<u16, Status> {
-    u16::try_from(said)
-        .ok()
-        .filter(|format| *format > 0)
-        .ok_or_else(|| {
-            Status::invalid_argument(
-                "the request has no log format; run the version of muster that the managers run",
-            )
-        })
+/// Returns the newest log format that a joining or renewing node reads.
+pub(crate) fn log_format(reported: u32) -> Result<u16, Status> {
+    let format = u16::try_from(reported).map_err(|_| {
+        Status::invalid_argument(
+            "the request has no log format; run the version of muster that the managers run",
+        )
+    })?;
+    if format < PREVIOUS_LOG_FORMAT {
+        return Err(crate::status::outdated_program());
+    }
+    Ok(format)
 }
 
 fn within(what: &str, bytes: usize, max: usize) -> Result<(), Status> {
@@ -159,7 +162,7 @@ mod tests {
             availability: v1::Availability::Drain.into(),
             hostname: "b".to_owned(),
             muster_version: "0.2.0".to_owned(),
-            log_format: 2,
+            log_format: PREVIOUS_LOG_FORMAT.into(),
         }
     }
 
@@ -212,7 +215,7 @@ mod tests {
         assert!(rejected(|request| request.probe.truncate(15)).contains("not a random text"));
         assert!(rejected(|request| request.probe = "\n".repeat(20)).contains("not a random text"));
         assert!(rejected(|request| request.node_id.clear()).contains("no node id"));
-        assert!(rejected(|request| request.log_format = 0).contains("no log format"));
+        assert!(rejected(|request| request.log_format = 14).contains("upgrade it to version 0.3"));
         assert!(rejected(|request| request.log_format = 70_000).contains("no log format"));
     }
 

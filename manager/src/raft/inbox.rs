@@ -17,6 +17,7 @@ use serde::{Serialize, de::DeserializeOwned};
 use tokio::sync::Mutex;
 use tokio_util::task::TaskTracker;
 
+use crate::raft::peer_authorization::OutdatedManager;
 use crate::{
     ca::PeerIdentity,
     platform::{tasks, transport::Call},
@@ -35,6 +36,7 @@ use crate::{
         snapshots::{IncomingSnapshot, Snapshots},
     },
 };
+use muster_core::formats::LOG_FORMAT;
 
 /// The term whose leader has requested that this manager take over. Zero if none has.
 pub(crate) type Invited = Arc<AtomicU64>;
@@ -68,6 +70,8 @@ pub enum InboxError {
     Rejected(#[from] MessageError),
     #[error("the manager that requests this one to take over is not its leader")]
     NotLeader,
+    #[error(transparent)]
+    OutdatedManager(OutdatedManager),
     #[error("this manager has stopped")]
     Stopped,
     #[error("the disk of this manager is nearly full")]
@@ -176,7 +180,10 @@ impl Inbox {
         let lease = self.contact.slowdown().stretch(LEASE);
         let misses_leader =
             !self.quorum_contact.is_fresh(lease) && self.contact.leader().elapsed() > lease;
-        PreVoteResponse { misses_leader }
+        PreVoteResponse {
+            misses_leader,
+            log_format: Some(LOG_FORMAT),
+        }
     }
 
     /// Handles a vote request. Openraft rejects every candidate during the leader lease. If the
@@ -225,6 +232,9 @@ impl Inbox {
         };
         if !led {
             return Err(InboxError::NotLeader);
+        }
+        if let Some(manager) = self.peers.outdated_manager(from) {
+            return Err(InboxError::OutdatedManager(manager));
         }
         if self.disk_space.is_full() {
             return Err(InboxError::DiskFull);

@@ -303,27 +303,32 @@ impl Members {
         };
         let counted = async {
             while !is_enough(&willing) {
-                match responses.next().await {
-                    Some((
-                        target,
-                        Ok(PreVoteResponse {
-                            misses_leader: true,
-                        }),
-                    )) => _ = willing.insert(target.raft_id),
-                    Some((
-                        _,
-                        Ok(PreVoteResponse {
-                            misses_leader: false,
-                        })
-                        | Err(_),
-                    )) => {}
-                    None => return false,
+                let Some((target, response)) = responses.next().await else {
+                    return false;
+                };
+                if response.is_ok_and(|response| {
+                    response.misses_leader && self.can_lead(&target, response)
+                }) {
+                    willing.insert(target.raft_id);
                 }
             }
             true
         };
         let limit = self.network.contact.slowdown().stretch(VOTE_MAX);
         timeout(limit, counted).await.unwrap_or(false)
+    }
+
+    /// Returns whether the member that has sent this response reads the entries of this version.
+    fn can_lead(&self, member: &Target, response: PreVoteResponse) -> bool {
+        // The state still has the former version of a member that was upgraded while the cluster had no leader.
+        if response.log_format.is_some() {
+            return true;
+        }
+        let Some(outdated) = self.network.peers.outdated_manager(member.raft_id) else {
+            return true;
+        };
+        tracing::warn!("{outdated}");
+        false
     }
 
     /// Returns the number of voters, and the other voters that do not respond to this manager.

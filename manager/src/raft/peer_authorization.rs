@@ -20,6 +20,7 @@ use crate::{
         wire::{Envelope, MessageError},
     },
 };
+use muster_core::migrate;
 
 /// Reasons for which this manager is no longer one. Its node may continue as a worker, or has to
 /// join again.
@@ -48,6 +49,17 @@ impl Dismissal {
             Dismissal::Superseded { .. } => None,
         }
     }
+}
+
+/// A manager whose version would stop at the first entry of this one. This manager does not lead with its vote, so the
+/// cluster keeps working under the old version.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "the manager at {address} runs a version of muster before 0.3, which this version cannot lead; upgrade it to \
+     version 0.3 or newer"
+)]
+pub struct OutdatedManager {
+    address: String,
 }
 
 #[derive(Clone)]
@@ -156,6 +168,18 @@ impl PeerAuthorization {
             return Err(MessageError::Retired(from));
         }
         Ok(())
+    }
+
+    /// Returns an error for a manager that, according to the state, runs a version before the previous release.
+    pub(crate) fn outdated_manager(&self, raft_id: u64) -> Option<OutdatedManager> {
+        self.shared.read(|state| {
+            let manager = state
+                .managers()
+                .find(|node| node.raft_id == Some(RaftId(raft_id)))?;
+            migrate::predates_previous_release(manager).then(|| OutdatedManager {
+                address: manager.address.clone(),
+            })
+        })
     }
 
     /// Handles the rejection of a message that this manager has sent.

@@ -78,6 +78,9 @@ pub(crate) enum Candidacy {
 pub(crate) struct PreVoteResponse {
     /// This member has had no contact with its leader for a while either.
     pub(crate) misses_leader: bool,
+    /// The newest log format that the member reads. Versions up to 0.3 leave it out.
+    #[serde(default)]
+    pub(crate) log_format: Option<u16>,
 }
 
 /// The leader requests that a member take over from it.

@@ -161,7 +161,9 @@ fn is_removal(command: &Command) -> bool {
                 | Command::RemoveNetwork { .. }
                 | Command::RemoveFile { .. }
                 | Command::Stack(StackCommand::Forget { .. })
-                | Command::Volumes(VolumeCommand::Begin | VolumeCommand::Remove { .. })
+                | Command::Volumes(VolumeCommand::Remove { .. })
+// One of these comes before any removal in a cluster of an old format.
+| Command::AdoptFormat(_) | Command::Volumes(VolumeCommand::Begin)
         ),
     }
 }

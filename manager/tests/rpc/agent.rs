@@ -54,7 +54,7 @@ pub(crate) fn description(hostname: &str) -> v1::NodeDescription {
         muster_version: "0.1.0".to_owned(),
         takes_files: true,
         devices: Default::default(),
-        settings: 1,
+        settings: muster_proto::SETTINGS_GENERATION,
         ..v1::NodeDescription::default()
     }
 }

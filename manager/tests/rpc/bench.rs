@@ -370,7 +370,7 @@ impl Bench {
             spec: Some(spec.into()),
             resolve_image,
             names_files: true,
-            settings: 1,
+            settings: muster_proto::SETTINGS_GENERATION,
             login: None,
         };
         soon("update", self.control.update_service(request))

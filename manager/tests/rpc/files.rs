@@ -175,21 +175,5 @@ async fn an_update_moves_services_and_a_rollback_restores_the_secret() {
     assert_eq!(update(&mut bench, 6, b"another").await.revision, 2);
     assert_eq!(revision(&mut bench).await, 2);
 
-    // A command line from before there were secrets cannot name them.
-    let service = bench.service("web").await.expect("the service");
-    let mut spec = web("db");
-    spec.task.container.files.clear();
-    let request = v1::UpdateServiceRequest {
-        id: service.id,
-        version: service.version,
-        spec: Some((&spec).into()),
-        resolve_image: false,
-        names_files: false,
-        settings: 0,
-        login: None,
-    };
-    let updated = soon("update", bench.control.update_service(request)).await;
-    updated.expect("updated");
-    assert_eq!(revision(&mut bench).await, 2);
     bench.stop().await;
 }

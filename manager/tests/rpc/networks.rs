@@ -1,6 +1,5 @@
 //! Networks over RPC: the comparison with hosts' routes, and containers that nodes request addresses for.
 
-use muster_core::formats::FIRST_RELEASE;
 use muster_proto::v1;
 use muster_types::{
     cluster::ClusterSpec,
@@ -14,7 +13,7 @@ use tonic::{Code, Request, Status};
 use crate::{
     agent::{Agent, description, hello},
     bench::{Bench, LEASE, NODE, publish, replicated, soon},
-    membership::{JoiningHost, read, rejection, renew, requested_by},
+    membership::{read, rejection, requested_by},
 };
 
 /// Returns the message of a node whose host uses this subnet.
@@ -41,20 +40,23 @@ async fn create(
     created.map(tonic::Response::into_inner)
 }
 
-fn uses_networks(bench: &Bench) -> bool {
-    read(bench, muster_core::state::State::uses_networks)
-}
-
 #[tokio::test]
 async fn the_first_network_avoids_the_hosts_routes() {
-    let mut bench = Bench::start_older(FIRST_RELEASE).await;
-    // The manager was upgraded.
-    let manager = JoiningHost::new(2).await;
-    assert_eq!(manager.id, NODE);
-    renew(&bench, &manager).await.expect("a certificate");
+    let mut bench = Bench::start().await;
     let _agent = Agent::try_connect(&bench, on_subnet("10.64.0.0/16"))
         .await
         .expect("a session");
+    let mut changes = bench.handle.replica().changes();
+    let is_described = |state: &muster_core::state::State| {
+        state
+            .node(NODE)
+            .is_some_and(|node| node.description.is_some())
+    };
+    while !read(&bench, is_described) {
+        soon("the description", changes.changed())
+            .await
+            .expect("a running manager");
+    }
     let mut spec = NetworkSpec::new("app");
     spec.subnet = "10.64.3.0/24".parse().ok();
     let rejected = create(&mut bench, &spec).await;
@@ -63,8 +65,6 @@ async fn the_first_network_avoids_the_hosts_routes() {
         Code::FailedPrecondition,
         "overlaps with 10.64.0.0/16",
     );
-    // The cluster can still go back to a version without networks.
-    assert!(!uses_networks(&bench));
 
     spec.subnet = None;
     let created = create(&mut bench, &spec).await.expect("created");
@@ -75,33 +75,6 @@ async fn the_first_network_avoids_the_hosts_routes() {
             .map(|network| network.subnet.to_string())
     });
     assert_eq!(subnet.as_deref(), Some("10.65.0.0/20"));
-    bench.stop().await;
-}
-
-#[tokio::test]
-async fn a_setting_of_the_newest_format_prepares_the_earlier_formats() {
-    let mut bench = Bench::start_older(FIRST_RELEASE).await;
-    renew(&bench, &JoiningHost::new(2).await)
-        .await
-        .expect("a certificate");
-    let _agent = Agent::try_connect(&bench, on_subnet("10.64.0.0/16"))
-        .await
-        .expect("a session");
-    let cluster = soon("get", bench.control.get_cluster(v1::GetClusterRequest {})).await;
-    let cluster = cluster.expect("a cluster").into_inner();
-    let request = v1::UpdateClusterRequest {
-        version: cluster.version,
-        spec: Some(v1::ClusterSpec {
-            keep_for_ms: Some(0),
-            ..cluster.spec.expect("settings")
-        }),
-    };
-    let updated = soon("update", bench.control.update_cluster(request)).await;
-    let version = updated.expect("updated").into_inner().version;
-    let node = read(&bench, |state| state.node(NODE).cloned()).expect("the node");
-    let subnets = node.description.expect("described").networking.subnets;
-    assert!(subnets.contains(&"10.64.0.0/16".parse().expect("a subnet")));
-    assert!(node.version.0 < version, "the host was described too late");
     bench.stop().await;
 }
 
@@ -264,5 +237,33 @@ async fn a_container_gets_one_address_until_it_is_gone() {
             .map(|network| network.containers.len())
     });
     assert_eq!(left, Some(0));
+    bench.stop().await;
+}
+
+/// Version 0.3 left a cluster in its old format until somebody used a newer feature.
+#[tokio::test]
+async fn a_cluster_of_an_old_format_is_raised_before_its_first_session() {
+    let bench = Bench::start_older(3).await;
+    let _agent = Agent::connect(&bench).await;
+    assert_eq!(read(&bench, muster_core::migrate::first_command), None);
+    assert!(
+        !read(&bench, muster_core::state::State::uses_current_format),
+        "version 0.3 can still read the log"
+    );
+    bench.stop().await;
+}
+
+#[tokio::test]
+async fn an_agent_before_the_previous_release_gets_no_session() {
+    let bench = Bench::start().await;
+    let mut hello = on_subnet("10.64.0.0/16");
+    hello.description.as_mut().expect("a description").settings =
+        muster_proto::SETTINGS_GENERATION - 1;
+    let session = Agent::try_connect(&bench, hello).await.map(drop);
+    rejection(
+        session,
+        Code::FailedPrecondition,
+        "upgrade it to version 0.3",
+    );
     bench.stop().await;
 }

@@ -105,7 +105,7 @@ async fn changes_are_made_once_and_get_the_same_response() {
         spec: Some((&replicated("web", "app:2", 1)).into()),
         resolve_image: false,
         names_files: true,
-        settings: 1,
+        settings: muster_proto::SETTINGS_GENERATION,
         login: None,
     };
     let mut versions = Vec::new();

@@ -350,7 +350,7 @@ async fn rejections_say_what_happened_and_what_to_do() {
         spec: web.spec.clone(),
         resolve_image: false,
         names_files: true,
-        settings: 1,
+        settings: muster_proto::SETTINGS_GENERATION,
         login: None,
     };
     let rename = v1::UpdateServiceRequest {

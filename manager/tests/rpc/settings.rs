@@ -6,7 +6,6 @@ use muster_types::{
     cluster::ClusterSpec,
     file::{FileKind, FileMount, FileSpec},
     practice::Practice,
-    service::ServiceSpec,
 };
 use tonic::Code;
 
@@ -71,29 +70,27 @@ async fn new_services_follow_the_required_practices() {
 }
 
 #[tokio::test]
-async fn an_older_command_line_does_not_remove_newer_settings() {
+async fn a_command_line_before_the_previous_release_cannot_update_a_service() {
     let mut bench = Bench::start().await;
     let mut spec = replicated("web", "app:1", 1);
     spec.task.container.options.tty = true;
     bench.create(&spec).await.expect("created");
     let current = bench.service("web").await.expect("the service");
-    let mut request = v1::UpdateServiceRequest {
+    let request = v1::UpdateServiceRequest {
         id: current.id,
         version: current.version,
         spec: Some((&replicated("web", "app:1", 2)).into()),
         resolve_image: false,
         names_files: true,
-        settings: 0,
+        settings: muster_proto::SETTINGS_GENERATION - 1,
         login: None,
     };
-    for (settings, keeps) in [(0, true), (1, false)] {
-        request.settings = settings;
-        let updated = soon("update", bench.control.update_service(request.clone())).await;
-        request.version = updated.expect("updated").into_inner().version;
-        let now = bench.service("web").await.expect("the service");
-        let now = ServiceSpec::try_from(now.spec.expect("a spec")).expect("a valid spec");
-        assert_eq!(now.task.container.options.tty, keeps, "{settings}");
-    }
+    let updated = soon("update", bench.control.update_service(request)).await;
+    let rejected = updated.expect_err("it would drop the settings that it does not know");
+    assert!(
+        rejected.message().contains("upgrade it to version 0.3"),
+        "{rejected:?}"
+    );
     bench.stop().await;
 }
 

@@ -3,10 +3,9 @@
 
 use muster_core::{
     command::Command,
-    formats::{DOCKER_API, LOG_FORMAT},
+    formats::{LOG_FORMAT, PREVIOUS_LOG_FORMAT},
 };
 use muster_manager::{Start, replica::ProposeError};
-use muster_types::id::TaskId;
 
 use crate::bench::{Bench, certify, service, soon};
 
@@ -14,7 +13,7 @@ use crate::bench::{Bench, certify, service, soon};
 #[tokio::main(flavor = "multi_thread", worker_threads = 2)]
 async fn a_group_writes_what_its_oldest_manager_reads() {
     let mut bench = Bench::of(3).await;
-    let reads = DOCKER_API - 1;
+    let reads = PREVIOUS_LOG_FORMAT;
     // Manager 3 reports the log format of an older version.
     bench.one(1).propose(certify(3, reads)).await;
     for id in 1..=3 {
@@ -23,13 +22,10 @@ async fn a_group_writes_what_its_oldest_manager_reads() {
             .until("the row", |state| state.log_format() == reads)
             .await;
     }
-    let newer = || Command::NoteExec {
-        task: TaskId::from_bits(1),
-        program: "sh".to_owned(),
-    };
+    let newer = || Command::AdoptFormat(LOG_FORMAT);
     assert_eq!(
         newer().format(),
-        DOCKER_API,
+        LOG_FORMAT,
         "a command that the older version does not know"
     );
     for id in 1..=3 {
@@ -41,7 +37,7 @@ async fn a_group_writes_what_its_oldest_manager_reads() {
         .unwrap_err();
         let ProposeError::OlderManager {
             reads: said,
-            needs: DOCKER_API,
+            needs: LOG_FORMAT,
             ..
         } = rejected
         else {

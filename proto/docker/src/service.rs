@@ -302,8 +302,8 @@ fn keep_addresses(ports: &mut Vec<PortConfig>, former: &[PortConfig]) {
             ports.push(own.clone());
         }
     }
-    let mut open: Vec<_> = ports.into_iter().collect();
-    let mut left: Vec<_> = former.into_iter().collect();
+    let mut open: Vec<_> = ports.iter_mut().collect();
+    let mut left: Vec<_> = former.iter().collect();
     for is_like in best_first {
         open.retain_mut(|port| {
             let is_former = |own: &&PortConfig| own.protocol == port.protocol && is_like(own, port);

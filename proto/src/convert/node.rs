@@ -5,8 +5,8 @@ use std::{collections::BTreeSet, net::IpAddr};
 
 use muster_types::{
     endpoint::ClosedPort,
+    migrate::SettingsLevel,
     node::{EngineHealth, Node, NodeChange, NodeDescription, NodeState, SystemMemory},
-    task::SettingsLevel,
     time::Timestamp,
     version::RaftId,
 };
@@ -30,7 +30,7 @@ impl From<&NodeDescription> for v1::NodeDescription {
             problems: domain.problems.clone(),
             networking: (!domain.networking.is_default()).then(|| (&domain.networking).into()),
             takes_files: domain.takes_files,
-            settings: domain.settings.number(),
+            settings: crate::SETTINGS_GENERATION,
             devices: domain.devices.names.iter().cloned().collect(),
             generic_resources: domain.devices.resources.clone(),
             missing_paths: domain.missing_paths.iter().cloned().collect(),
@@ -57,7 +57,7 @@ impl TryFrom<v1::NodeDescription> for NodeDescription {
             networking: field::optional("networking", wire.networking)?.unwrap_or_default(),
             takes_files: wire.takes_files,
             missing_paths: wire.missing_paths.into_iter().collect(),
-            settings: SettingsLevel::known(wire.settings),
+            settings: SettingsLevel::NEWEST,
             devices: muster_types::privileges::NodeDevices {
                 names: wire.devices.into_iter().collect(),
                 resources: wire.generic_resources,

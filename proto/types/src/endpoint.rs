@@ -43,12 +43,6 @@ pub struct PortConfig {
 }
 
 impl PortConfig {
-    /// Returns whether the port is open on every node, and closed to IPv6.
-    #[must_use]
-    pub fn is_on_all_ipv4(&self) -> bool {
-        self.mode == PublishMode::Ingress && self.host_ip == Some([0; 4].into())
-    }
-
     /// Returns whether one host can bind only one of the two ports. A port that is not chosen yet
     /// conflicts with none.
     #[must_use]
@@ -64,12 +58,6 @@ impl PortConfig {
                 (Some(one), Some(other)) => overlap(one, other),
                 (None, _) | (_, None) => true,
             }
-    }
-
-    /// Returns whether the first release misreads the port.
-    #[must_use]
-    pub fn is_of_second_release(&self) -> bool {
-        self.protocol != Protocol::Tcp || self.host_ip.is_some()
     }
 }
 

@@ -28,6 +28,7 @@ pub mod isolation;
 pub mod lock;
 pub mod log_sink;
 pub mod members;
+pub mod migrate;
 pub mod mount;
 pub mod network;
 pub mod node;

@@ -271,21 +271,6 @@ impl Mount {
             source => self.bind_source().filter(|_| source.api_socket().is_none()),
         }
     }
-
-    pub(crate) fn has_tmpfs_options(&self) -> bool {
-        matches!(&self.source, MountSource::Tmpfs { options, .. } if !options.is_empty())
-    }
-
-    /// Returns whether agents and managers without [`crate::task::SettingsLevel::ContainerOptions`] would
-    /// misread the mount.
-    #[must_use]
-    pub fn is_newer(&self) -> bool {
-        match &self.source {
-            MountSource::Volume { name, options } => name.is_empty() || !options.is_default(),
-            MountSource::Bind { options, .. } => !options.is_default(),
-            MountSource::Tmpfs { .. } => false,
-        }
-    }
 }
 
 /// Describes the values that [`is_tmpfs_option`] accepts.

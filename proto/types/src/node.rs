@@ -13,9 +13,9 @@ use crate::privileges::NodeDevices;
 use crate::{
     as_written::AsWritten,
     id::NodeId,
+    migrate::SettingsLevel,
     network::Networking,
     resources::Resources,
-    task::SettingsLevel,
     time::Timestamp,
     trust::{Digest, NodeCertificate},
     version::{RaftId, Version},
@@ -151,10 +151,10 @@ pub struct NodeDescription {
     pub muster_version: String,
     #[serde(default, skip_serializing_if = "Networking::is_default")]
     pub networking: Networking,
-    /// The node's version can give secrets and configs to containers.
+    /// Always set. A leader of version 0.3 gives no task with secrets or configs to a node without it.
     #[serde(default, skip_serializing_if = "is_off")]
     pub takes_files: bool,
-    /// Newest settings of tasks that the node's version knows.
+    /// Only a leader of version 0.3 acts on it.
     #[serde(default, skip_serializing_if = "SettingsLevel::is_first")]
     pub settings: SettingsLevel,
     #[serde(default, skip_serializing_if = "NodeDevices::is_empty")]

@@ -221,13 +221,6 @@ impl<'a> PlaceholderValues<'a> {
     }
 }
 
-/// Returns whether the host name or a mount contains double braces. They have no other meaning
-/// there.
-#[must_use]
-pub fn are_in_names(spec: &ContainerSpec) -> bool {
-    names(spec).any(|text| text.contains("{{"))
-}
-
 /// Returns all strings in which placeholders are filled in.
 fn strings(spec: &ContainerSpec) -> impl Iterator<Item = &str> {
     spec.env.iter().map(String::as_str).chain(names(spec))
@@ -263,22 +256,6 @@ pub fn misspelt(text: &str) -> Option<&str> {
             first_unknown(text)
         }
     }
-}
-
-/// Returns whether the string has conditions or functions, which earlier versions reject.
-#[must_use]
-pub fn has_logic(text: &str) -> bool {
-    matches!(template(text), Some(Ok(_)))
-}
-
-/// Returns whether any text of the spec [`has_logic`].
-#[must_use]
-pub fn has_any_logic(spec: &ContainerSpec) -> bool {
-    let values = spec
-        .env
-        .iter()
-        .filter_map(|entry| Some(entry.split_once('=')?.1));
-    values.chain(names(spec)).any(has_logic)
 }
 
 /// Parses the string as a template. Returns `None` if it has nothing but plain placeholders.

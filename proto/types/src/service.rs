@@ -17,7 +17,7 @@ use crate::{
     registry::ServiceCredentials,
     rollout::{Rollout, UpdateConfig},
     runs::{HookState, RunSettings, ScheduleState, ServiceRole},
-    task::{SettingsLevel, Slot, Task, TaskSpec, Template},
+    task::{Slot, Task, TaskSpec, Template},
     time::Timestamp,
     version::{TemplateVersion, Version},
 };
@@ -140,52 +140,10 @@ impl ServiceSpec {
         }
     }
 
-    /// Returns the generation of the newest setting that managers have to know.
-    #[must_use]
-    pub fn settings(&self) -> SettingsLevel {
-        // A new field needs a level here if older managers must not ignore it.
-        let ServiceSpec {
-            task,
-            mode,
-            runs,
-            role,
-            labels: _,
-            name: _,
-            update,
-            rollback: _,
-            endpoint,
-            as_written: _,
-            credentials: _,
-        } = self;
-        if endpoint.has_ingress_address()
-            || self.has_route_options()
-            || task.is_lenient
-            || update.max_unavailable.is_some()
-        {
-            return SettingsLevel::Restrictions;
-        }
-        let of_mode = if *runs != RunSettings::default() || *role != ServiceRole::Ordinary {
-            SettingsLevel::Privileges
-        } else if mode.is_job() {
-            SettingsLevel::ContainerOptions
-        } else {
-            SettingsLevel::First
-        };
-        of_mode.max(task.settings())
-    }
-
     /// Returns whether the spec has settings that came with routes.
     #[must_use]
     pub fn uses_routing(&self) -> bool {
         !self.endpoint.routes.is_empty() || self.update.analysis.is_some()
-    }
-
-    #[must_use]
-    pub fn has_route_options(&self) -> bool {
-        self.endpoint
-            .routes
-            .iter()
-            .any(|route| !route.options.is_empty())
     }
 
     /// Returns whether the labels expose the service to Traefik.

@@ -8,13 +8,11 @@ use serde::{Deserialize, Serialize};
 use crate::{
     container::ContainerSpec,
     endpoint::PortConfig,
-    engine_options::EngineOptions,
     id::{NodeId, ServiceId, TaskId},
     isolation::OnIsolation,
     members::CheckResults,
     mount::{Mount, MountSource},
     network::{NetworkAddress, NetworkAttachment},
-    placeholder,
     placement::Placement,
     resources::ResourceRequirements,
     restart::{RestartPolicy, RestartRecord},
@@ -23,64 +21,6 @@ use crate::{
     version::{Fence, TemplateVersion, Version},
     waiting::WaitingOn,
 };
-
-/// Generations of task settings. An agent ignores settings that are newer than its version, so such
-/// tasks stay away from its node.
-#[derive(
-    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
-)]
-pub enum SettingsLevel {
-    #[default]
-    First,
-    /// Settings that applications from Compose files need.
-    #[serde(rename = "Applications")]
-    ContainerOptions,
-    /// The choice of no-new-privileges, an empty entrypoint, options of a tmpfs, and conditions in
-    /// placeholders.
-    #[serde(rename = "Compatibility")]
-    SecurityOptions,
-    /// Devices and privileges, images of the cluster, schedules and single runs.
-    #[serde(rename = "Delivery")]
-    Privileges,
-    /// Tasks without a network, ingress ports at one address, services with members, and what `muster up` needs.
-    Restrictions,
-}
-
-impl SettingsLevel {
-    pub const NEWEST: SettingsLevel = SettingsLevel::Restrictions;
-
-    /// Returns the number of the generation on the wire.
-    #[must_use]
-    pub fn number(self) -> u32 {
-        match self {
-            SettingsLevel::First => 0,
-            SettingsLevel::ContainerOptions => 1,
-            SettingsLevel::SecurityOptions => 2,
-            SettingsLevel::Privileges => 3,
-            SettingsLevel::Restrictions => 4,
-        }
-    }
-
-    /// Returns the newest generation that this version and the sender of `number` know.
-    #[must_use]
-    pub fn known(number: u32) -> Self {
-        match number {
-            0 => SettingsLevel::First,
-            1 => SettingsLevel::ContainerOptions,
-            2 => SettingsLevel::SecurityOptions,
-            3 => SettingsLevel::Privileges,
-            _ => SettingsLevel::Restrictions,
-        }
-    }
-
-    #[expect(
-        clippy::trivially_copy_pass_by_ref,
-        reason = "serde passes a reference"
-    )]
-    pub(crate) fn is_first(&self) -> bool {
-        *self == SettingsLevel::First
-    }
-}
 
 /// The API's TaskTemplate.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -118,94 +58,7 @@ impl TaskSpec {
         }
     }
 
-    /// Returns the generation of the newest setting that the spec uses.
-    #[must_use]
-    pub fn settings(&self) -> SettingsLevel {
-        // A new field needs a level here if older managers or agents must not ignore it.
-        let TaskSpec {
-            container,
-            resources: _,
-            restart: _,
-            placement: _,
-            force_update: _,
-            on_isolation: _,
-            networks: _,
-            // Only managers act on it.
-            is_lenient: _,
-        } = self;
-        let ContainerSpec {
-            mounts,
-            files,
-            options,
-            no_new_privileges,
-            pin,
-            entrypoint,
-            image: _,
-            labels: _,
-            args: _,
-            env: _,
-            workdir: _,
-            user: _,
-            hostname: _,
-            read_only: _,
-            init: _,
-            cap_add: _,
-            cap_drop: _,
-            ulimits: _,
-            stop_signal: _,
-            stop_grace_period: _,
-            health: _,
-            health_timing: _,
-            checks,
-            hosts: _,
-            dns: _,
-        } = container;
-        // A new option is newer than `ContainerOptions`, and needs a level of its own.
-        let EngineOptions {
-            sysctls: _,
-            log: _,
-            tty: _,
-            stdin_open: _,
-            groups: _,
-            oom_score_adj: _,
-            host_network: _,
-            no_network,
-            network_of,
-            privileges,
-        } = options;
-        if *no_network
-            || !checks.is_empty()
-            || network_of.is_some()
-            || files.iter().any(|file| !file.layout.is_file())
-            || mounts.iter().any(|mount| mount.volume_part().is_some())
-        {
-            return SettingsLevel::Restrictions;
-        }
-        if !privileges.is_empty()
-            || matches!(pin, Some(crate::pin::ImagePin::Cluster(_)))
-            || entrypoint
-                .first()
-                .is_some_and(|path| path == crate::runs::IDLE_PATH)
-        {
-            return SettingsLevel::Privileges;
-        }
-        if no_new_privileges.is_some()
-            || container.clears_entrypoint()
-            || mounts.iter().any(Mount::has_tmpfs_options)
-            || placeholder::has_any_logic(container)
-        {
-            return SettingsLevel::SecurityOptions;
-        }
-        if !options.is_default()
-            || mounts.iter().any(Mount::is_newer)
-            || files.iter().any(|file| file.has_placeholders)
-        {
-            return SettingsLevel::ContainerOptions;
-        }
-        SettingsLevel::First
-    }
-
-    /// Takes the settings of [`SettingsLevel::Restrictions`] from the spec that a client without them has changed.
+    /// Takes the settings for which Docker's API has no place from the spec that a client of that API has changed.
     pub fn keep_restrictions(&mut self, before: &TaskSpec) {
         self.is_lenient = before.is_lenient;
         let new = &mut self.container;

@@ -9,7 +9,6 @@ use muster_types::{
     id::NodeId,
     node::{EngineHealth, NodeDescription, NodeSpec, Role},
     resources::Resources,
-    task::SettingsLevel,
     version::Term,
 };
 use tokio::time::{Instant, sleep, timeout};
@@ -18,6 +17,7 @@ use crate::{
     clock::SkewedClock,
     host::{Host, ProcessStage, World, address, node_id},
 };
+use muster_types::migrate::SettingsLevel;
 
 /// Time between two checks of a condition.
 pub const POLL_INTERVAL: Duration = Duration::from_millis(20);

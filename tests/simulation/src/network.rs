@@ -181,6 +181,7 @@ fn rejected(why: &InboxError) -> TransportError {
         InboxError::Unreadable(_)
         | InboxError::Rejected(_)
         | InboxError::NotLeader
+        | InboxError::OutdatedManager(_)
         | InboxError::Damaged(_)
         | InboxError::DiskFull
         | InboxError::Disk(_) => TransportError::Rejected(why.to_string()),

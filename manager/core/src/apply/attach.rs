@@ -7,6 +7,7 @@ use muster_types::{
 };
 
 use super::{EntryStamp, TouchedObjects};
+use crate::migrate::replay;
 use crate::{
     plan::addresses::{self, OfContainer},
     rejection::Rejection,
@@ -109,7 +110,7 @@ fn check_names(
             let mut names = crate::state::addresses::reserved_names(
                 &service.spec,
                 attachment,
-                state.uses_platforms(),
+                replay::shares_short_names(state),
             );
             names.any(|known| known.eq_ignore_ascii_case(alias))
         };

@@ -13,6 +13,7 @@ use muster_types::{
 };
 
 use super::{EntryStamp, TouchedObjects, service, stack, steer};
+use crate::migrate::replay;
 use crate::{
     change,
     rejection::{OperationError, Rejection},
@@ -80,7 +81,7 @@ pub(super) fn update(
         check_room(state, content)?;
         after.revisions.insert(before.next, content.clone());
         after.restored = None;
-        if before.spec.kind == FileKind::Secret && state.uses_provenance() {
+        if before.spec.kind == FileKind::Secret && replay::marks_rotated_secrets(state) {
             after.rotated = Some(before.next);
         }
         after.next = Revision(before.next.0.saturating_add(1));

@@ -13,6 +13,7 @@ use muster_types::{
 
 use super::{EntryStamp, TouchedObjects};
 use crate::constraints;
+use crate::migrate::replay;
 use crate::state::State;
 
 /// Returns the first run if `spec` is a job.
@@ -99,7 +100,7 @@ pub(super) fn count(state: &mut State, task: &Task, touched: &mut TouchedObjects
         return;
     };
     let is_complete = task.status.state == TaskState::Complete;
-    let has_begun = state.uses_provenance()
+    let has_begun = replay::tracks_unfinished_slots(state)
         && before
             .schedule()
             .is_some_and(|schedule| !schedule.unfinished.contains(&task.slot));

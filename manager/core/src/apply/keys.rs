@@ -12,6 +12,7 @@ use muster_types::{
 };
 
 use super::{EntryStamp, TouchedObjects};
+use crate::migrate::replay;
 use crate::{
     command::KeyCommand,
     keys::{self, PendingKey},
@@ -225,7 +226,7 @@ pub(super) fn note_token_removal(
 
 /// Follows the removal or the demotion of a node. A rotation starts over if the node may have a key of it.
 pub(crate) fn note_departure(state: &mut State, node: &Node, version: Version, at: Timestamp) {
-    if !state.uses_provenance() {
+    if !replay::notes_departures_for_keys(state) {
         return;
     }
     let is_manager = node.raft_id.is_some();

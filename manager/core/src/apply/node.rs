@@ -15,8 +15,8 @@ use super::{EntryStamp, TouchedObjects, job, keys, network, trust};
 use crate::{
     command::{Departure, InitialTrust},
     effect,
-    formats::LAST_SEEN,
     lease_timing::{self, LeaseTiming},
+    migrate,
     rejection::Rejection,
     state::State,
 };
@@ -55,7 +55,7 @@ pub(super) fn create_cluster(
         .map(|token| (token.id, token.clone()))
         .collect();
     // No older manager may join it.
-    if trust.log_format >= LAST_SEEN {
+    if migrate::is_recorded(trust.log_format) {
         state.newest_entry = trust.log_format;
     }
     join(state, stamp, first, first.spec.role, touched)

@@ -15,6 +15,7 @@ use muster_types::{
 
 pub(super) use self::stores::outdate_stored_states;
 use super::{EntryStamp, TouchedObjects, node, service, volume};
+use crate::migrate::replay;
 use crate::{
     command::OperationCommand,
     events,
@@ -206,7 +207,7 @@ fn advance(
         .target()
         .is_some_and(|node| state.node(node).is_none());
     // A restore does not wait for a node that is down, which only the leader knows.
-    let has_job = state.uses_provenance()
+    let has_job = replay::operations_wait_for_jobs(state)
         && !row.spec.is_restore()
         && row.jobs_to_finish(state).next().is_some();
     // The leader may have decided this beside another stop.
@@ -295,7 +296,7 @@ fn replace_volumes(
     for ((name, marker), at) in row.spec.volumes.iter().zip(&row.markers).zip(0..) {
         let mut next =
             volume::successor(state, stamp, VolumeId::from_bits(bits ^ at), name, target);
-        let is_latest = state.uses_provenance();
+        let is_latest = replay::tracks_copies_left_behind(state);
         let left = &mut state.operations_mut().left_behind;
         if let Some((node, marker)) = row.reader().zip(*marker) {
             left.push(LeftCopy {

@@ -32,7 +32,7 @@ pub(super) fn is_in(state: &State, command: &Command) -> bool {
 }
 
 pub(super) fn note(state: &mut State) {
-    if !state.uses_safe_defaults() {
+    if !state.uses_current_format() {
         return;
     }
     let stores = state.operations().stores.values();

@@ -14,6 +14,7 @@ use muster_types::{
 };
 
 use super::{EntryStamp, TouchedObjects, service};
+use crate::migrate::replay;
 use crate::{
     command::RunCommand,
     rejection::{Rejection, RunError},
@@ -154,7 +155,7 @@ fn retire_hook(
     run: ServiceId,
     touched: &mut TouchedObjects,
 ) -> Result<(), Rejection> {
-    if !state.uses_provenance() {
+    if !replay::keeps_finished_hooks(state) {
         return service::remove(state, stamp, run, touched).map(drop);
     }
     let job = state

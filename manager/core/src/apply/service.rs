@@ -16,6 +16,7 @@ use muster_types::{
 };
 
 use super::{EntryStamp, TouchedObjects, file, job, stack};
+use crate::migrate::replay;
 use crate::{
     effect,
     plan::allocate,
@@ -112,7 +113,7 @@ pub(super) fn updated(
     // The admission has seen the service before the undo of its import, and a step of a deployment comes later.
     if before.spec.role == ServiceRole::Held
         && spec.role != ServiceRole::Held
-        && state.uses_provenance()
+        && replay::protects_held_services(state)
     {
         return Err(RunError::Held(spec.name.clone()).into());
     }

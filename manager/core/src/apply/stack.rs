@@ -16,6 +16,7 @@ use muster_types::{
 
 pub(crate) use self::step::is_held_by_tasks;
 use super::{EntryStamp, TouchedObjects, network};
+use crate::migrate::replay;
 use crate::{
     command::{BeginDeployment, ReleaseSource, Schedule, StackCommand},
     events,
@@ -257,7 +258,7 @@ fn begin(
         }
     };
     let baseline = Arc::new(release::current(state, stack));
-    if state.uses_provenance() {
+    if replay::records_rolled_back_images(state) {
         let images = crate::images::rolled_back_in(state, stack);
         row.rolled_back = images
             .map(|(image, _)| (image.digest.clone(), image.pushed_at))

@@ -11,6 +11,7 @@ use muster_types::{
 };
 
 use super::{EntryStamp, TouchedObjects};
+use crate::migrate::replay;
 use crate::{
     action::VolumeBinding, command::VolumeCommand, effect, events, rejection::Rejection,
     state::State, volumes,
@@ -41,7 +42,7 @@ pub(super) fn apply(
         VolumeCommand::NoteReturn { node } => {
             stop_awaiting(state, *node, touched);
             // Version 0.3 waits for a report.
-            if state.uses_safe_defaults() {
+            if state.uses_current_format() {
                 note_node_of_original(state, *node, touched);
             }
         }
@@ -222,7 +223,7 @@ fn put(state: &mut State, volume: Volume, touched: &mut TouchedObjects) {
             || volume.generation != before.generation
     });
     state.volumes_mut().put(volume);
-    if gets_data && state.uses_provenance() {
+    if gets_data && replay::outdates_stored_states(state) {
         super::operation::outdate_stored_states(state);
     }
 }
@@ -321,7 +322,7 @@ fn report(
         if let Some(volume) = state
             .volumes()
             .get(name)
-            .filter(|_| state.uses_provenance())
+            .filter(|_| replay::detects_diverged_copies(state))
             && let Some((node, copy)) = state
                 .volumes()
                 .copies(name)
@@ -366,13 +367,13 @@ fn follow(
     let is_homeless = volume.node.is_none_or(|own| state.node(own).is_none());
     if marker.generation > volume.generation || is_homeless {
         // The state was restored and is older than the disks, or the host has joined again.
-        let may_have_diverged = state.uses_provenance()
+        let may_have_diverged = replay::detects_diverged_copies(state)
             && volume
                 .node
                 .is_some_and(|own| own != node && known.is_surveyed(own))
             && known.is_present(&volume);
         if !may_have_diverged {
-            let is_unanswered = state.uses_provenance()
+            let is_unanswered = replay::detects_diverged_copies(state)
                 && marker.generation > volume.generation
                 && volume.node.is_some_and(|own| own != node)
                 && known.superseded_on(&volume).is_none();
@@ -494,7 +495,7 @@ pub(super) fn note_use(state: &mut State, task: &Task, touched: &mut TouchedObje
 /// Records that a task with another scope writes to a copy that a move has left behind. The row of that task goes with
 /// its service.
 fn note_written_copies(state: &mut State, task: &Task) {
-    if !state.uses_provenance() || state.operations().left_behind.is_empty() {
+    if !replay::tracks_copies_left_behind(state) || state.operations().left_behind.is_empty() {
         return;
     }
     let written = volumes::of_task(state, task).filter(|one| {

@@ -6,7 +6,7 @@ use std::{
 };
 
 use muster_types::{
-    access::{AccessToken, AnnouncedProblem, Grant, Webhook, WebhookFormat},
+    access::{AccessToken, AnnouncedProblem, Grant, Webhook},
     id::TokenId,
     route::AddressRange,
     trust::Digest,
@@ -84,32 +84,6 @@ pub struct AccessChange {
     pub session_max: Option<Duration>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub log_sink: Option<String>,
-}
-
-impl AccessCommand {
-    pub(super) fn needs_provenance(&self) -> bool {
-        match self {
-            Self::Configure(change) => {
-                change.cluster_name.is_some()
-                    || change.allowed.is_some()
-                    || change.session_max.is_some()
-                    || change.log_sink.is_some()
-            }
-            Self::CreateToken { token, .. } => {
-                token.created_by.is_some() || token.session_length.is_some()
-            }
-            Self::AddWebhook { webhook, .. } => {
-                !webhook.stacks.is_empty() || webhook.format > WebhookFormat::Heartbeat
-            }
-            Self::NoteUse { .. } | Self::MuteWebhook { .. } | Self::ConfirmToken { .. } => true,
-            Self::OpenSession { .. }
-            | Self::RemoveToken { .. }
-            | Self::Grant { .. }
-            | Self::Revoke { .. }
-            | Self::RemoveWebhook { .. }
-            | Self::NoteDelivery { .. } => false,
-        }
-    }
 }
 
 impl From<AccessCommand> for Command {

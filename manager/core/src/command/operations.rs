@@ -10,10 +10,9 @@ use muster_types::{
 use serde::{Deserialize, Serialize};
 
 use super::{Command, VolumeCommand};
-use crate::formats::{OPERATIONS, PROVENANCE, SAFE_DEFAULTS};
 use crate::state::{
-    BackupStore, BackupSubject, LeftCopy, OperationFailure, OperationKind, OperationSpec,
-    OperationStep, StepOutput,
+    BackupStore, BackupSubject, LeftCopy, OperationFailure, OperationSpec, OperationStep,
+    StepOutput,
 };
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -75,53 +74,6 @@ pub struct SettingsChange {
     pub volume: String,
     pub before: Option<BackupSettings>,
     pub after: Option<BackupSettings>,
-}
-
-impl OperationCommand {
-    pub(super) fn format(&self) -> u16 {
-        let is_newer = match self {
-            Self::FollowLabels(_) | Self::BeginDefaultBackups => return SAFE_DEFAULTS,
-            Self::Begin(spec)
-                if spec
-                    .backup_parts()
-                    .iter()
-                    .any(|part| part.policy.is_default || part.policy.declines_default) =>
-            {
-                return SAFE_DEFAULTS;
-            }
-            Self::SetBackups(changes)
-                if changes
-                    .iter()
-                    .filter_map(|(_, settings)| settings.as_ref())
-                    .any(|settings| settings.policy.declines_default) =>
-            {
-                return SAFE_DEFAULTS;
-            }
-            Self::Begin(spec) => match &spec.kind {
-                OperationKind::Move { .. } => false,
-                OperationKind::Backup { reason, others, .. } => {
-                    reason.is_some() || !others.is_empty()
-                }
-                OperationKind::Restore { others, .. } => !others.is_empty(),
-                OperationKind::Verification { .. } => true,
-            },
-            Self::Advance { output, .. } => output.is_direct || !output.killed_tasks.is_empty(),
-            Self::SetCursor { subject, .. } => matches!(subject, BackupSubject::Verification(_)),
-            Self::Drain { spec, .. } => {
-                !spec.system_memory.is_auto() || !spec.public_ips.is_empty()
-            }
-            Self::ForgetCopy(copy) => copy.is_latest,
-            Self::PutStore { store, .. } => {
-                store.is_read_only || store.is_inherited || !store.key_directory.is_empty()
-            }
-            Self::Return(_) | Self::SetBackups(_) | Self::ReplaceOriginal => true,
-            Self::Progress { .. }
-            | Self::Fail { .. }
-            | Self::RemoveStore { .. }
-            | Self::NoteOverdue(_) => false,
-        };
-        if is_newer { PROVENANCE } else { OPERATIONS }
-    }
 }
 
 impl From<OperationCommand> for Command {

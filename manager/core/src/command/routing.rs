@@ -82,14 +82,6 @@ impl From<DnsCommand> for RoutingCommand {
     }
 }
 
-impl RoutingCommand {
-    pub(super) fn needs_provenance(&self) -> bool {
-        matches!(self, Self::MoveRoute(_) | Self::Dns(_))
-            || matches!(self, Self::Configure { settings, .. } if settings.entry_points.is_some())
-            || matches!(self, Self::SetAccount { account: Some(account), .. } if account.next.is_some())
-    }
-}
-
 impl From<RoutingCommand> for Command {
     fn from(command: RoutingCommand) -> Self {
         Command::Routing(Box::new(command))

@@ -3,18 +3,16 @@
 use std::collections::BTreeSet;
 
 use muster_types::{
-    access::GrantKind,
     cluster_image::ClusterImage,
     id::{NodeId, ServiceId},
     rollout::RolloutFailure,
     runs::RunResult,
     schedule::{DueRun, ScheduleCursor},
-    task::SettingsLevel,
     time::Timestamp,
 };
 use serde::{Deserialize, Serialize};
 
-use super::{AccessCommand, Command, services};
+use super::Command;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum PruneScope {
@@ -92,19 +90,4 @@ impl From<ImageCommand> for Command {
     fn from(command: ImageCommand) -> Self {
         Command::Images(Box::new(command))
     }
-}
-
-pub(super) fn are_in(command: &Command) -> bool {
-    if let Command::Access(command) = command {
-        if let AccessCommand::Grant { grants, .. } | AccessCommand::Revoke { grants, .. } =
-            &**command
-        {
-            return grants
-                .iter()
-                .any(|grant| matches!(grant.kind, GrantKind::Device | GrantKind::Image));
-        }
-        return matches!(&**command, AccessCommand::Configure(change) if change.privileges.is_some());
-    }
-    matches!(command, Command::DescribeNode { description, .. } if description.settings >= SettingsLevel::Privileges)
-        || services::any(command, |spec| spec.settings() >= SettingsLevel::Privileges)
 }

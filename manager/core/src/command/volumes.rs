@@ -8,8 +8,6 @@ use muster_types::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::formats::{PROVENANCE, SAFE_DEFAULTS, VOLUMES};
-
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum VolumeCommand {
     /// Begins to pin volumes in a cluster that an earlier version has created. Their tasks wait for `Confirm`.
@@ -40,7 +38,7 @@ pub enum VolumeCommand {
         content: ExpectedContent,
     },
     Operation(Box<super::OperationCommand>),
-    /// Whether the node's agent backs up only one volume at a time.
+    /// Only version 0.3 proposes this, to note whether the node's agent is of version 0.2.
     NoteAgent {
         node: NodeId,
         is_earlier: bool,
@@ -49,7 +47,7 @@ pub enum VolumeCommand {
     Accept {
         names: Vec<String>,
     },
-    /// The node has reported all its volumes since a recovery, or has returned with an agent that reports none.
+    /// The node has reported all its volumes since a recovery.
     NoteReturn {
         node: NodeId,
     },
@@ -59,27 +57,4 @@ pub enum VolumeCommand {
         task: TaskId,
         volumes: BTreeMap<String, String>,
     },
-}
-
-impl VolumeCommand {
-    pub(super) fn format(&self) -> u16 {
-        let is_newer = |(_, copy): &(_, Option<VolumeCopy>)| {
-            copy.is_some_and(|copy| {
-                copy.is_finding()
-                    || matches!(copy, VolumeCopy::Superseded(_) | VolumeCopy::OnDevice)
-            })
-        };
-        match self {
-            Self::Operation(command) => command.format(),
-            Self::KeepImageVolumes { .. } => SAFE_DEFAULTS,
-            Self::Report { changes, .. } if changes.iter().any(is_newer) => PROVENANCE,
-            Self::NoteAgent { .. } | Self::Accept { .. } | Self::NoteReturn { .. } => PROVENANCE,
-            Self::Begin
-            | Self::Confirm
-            | Self::Report { .. }
-            | Self::Create { .. }
-            | Self::Remove { .. }
-            | Self::Replace { .. } => VOLUMES,
-        }
-    }
 }

@@ -20,7 +20,6 @@ use super::{
 };
 use crate::{
     command::OperationCommand,
-    formats::PROVENANCE,
     liveness::ClusterView,
     plan::IdSource,
     state::{BackupRecord, BackupSubject, State},
@@ -89,12 +88,7 @@ pub fn policies(state: &State) -> Policies {
             (policy, source.clone()),
         ))
     });
-    // No command about them could be proposed before.
-    policies.extend(
-        verifications
-            .filter(|_| state.log_format() >= PROVENANCE)
-            .collect::<Vec<_>>(),
-    );
+    policies.extend(verifications.collect::<Vec<_>>());
     for store in state
         .operations()
         .stores
@@ -194,7 +188,6 @@ pub fn part(
 /// Returns the spec of a backup. `others` has the further volumes.
 #[must_use]
 pub fn spec(
-    state: &State,
     id: OperationId,
     (
         subject,
@@ -214,8 +207,7 @@ pub fn spec(
             [vec![name.clone()], names].concat()
         }
     };
-    // A request that needs the reason is rejected, with the manager to upgrade.
-    let is_needed = matches!(&reason, BackupReason::Demand(demand) if demand.accepts_size || demand.service.is_some());
+
     OperationSpec {
         id,
         volumes,
@@ -223,7 +215,7 @@ pub fn spec(
             policy,
             run,
             maintenance,
-            reason: (is_needed || state.log_format() >= PROVENANCE).then_some(reason),
+            reason: Some(reason),
             others,
         },
         bytes_per_second: 0,
@@ -276,7 +268,6 @@ fn scheduled(
         .into_iter()
         .filter_map(|name| Some((name.clone(), part_of(&BackupSubject::Volume(name))?)));
     Some(spec(
-        state,
         id,
         (subject, part_of(subject)?),
         others.collect(),

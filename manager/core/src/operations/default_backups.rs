@@ -50,9 +50,8 @@ impl DefaultBackup {
 #[must_use]
 pub fn are_due(state: &State) -> bool {
     state.operations().default_backups.is_none()
-        && state.uses_provenance()
         && state.is_upgraded()
-        && volumes::need_provenance(state)
+        && volumes::has_data_to_protect(state)
 }
 
 /// Returns the volumes with data that have no schedule in effect, and that have not declined the default.

@@ -8,7 +8,6 @@ use super::{backups, moves::VolumeGroup, verification};
 use crate::state::{OperationFailure, OperationKind, OperationStep, StepOutput, VolumeOperation};
 use crate::{
     command::OperationCommand,
-    formats::PROVENANCE,
     liveness::ClusterView,
     members,
     state::{BackupSubject, LeftCopy, State},
@@ -131,9 +130,7 @@ pub fn next(
 
 fn output(state: &State, row: &VolumeOperation, reader: &JobReport) -> StepOutput {
     let mut output = reader.output.clone();
-    if state.log_format() < PROVENANCE {
-        output.is_direct = false;
-    } else if let (OperationStep::Stop, Some(node), Some((stopped, _))) =
+    if let (OperationStep::Stop, Some(node), Some((stopped, _))) =
         (row.step, row.reader(), &row.stopped)
     {
         let killed = state.tasks_of_node(node).filter(|task| {

@@ -27,16 +27,10 @@ pub fn backed_up_with(state: &State, policies: &Policies, name: &str) -> Vec<Str
     let policy = |name: &str| -> Option<&BackupPolicy> {
         Some(&policies.get(&BackupSubject::Volume(name.to_owned()))?.0)
     };
-    let has_earlier_agent = known
-        .get(name)
-        .and_then(|volume| volume.node)
-        .is_some_and(|node| known.has_earlier_agent(node));
     connected(state, name, |other| {
-        state.uses_provenance()
-            && !has_earlier_agent
-            && known
-                .get(other)
-                .is_some_and(|volume| volume.content.has_data())
+        known
+            .get(other)
+            .is_some_and(|volume| volume.content.has_data())
             && match (policy(name), policy(other)) {
                 (Some(own), Some(other)) => own.is_in_step_with(other),
                 (own, other) => own.is_none() && other.is_none(),

@@ -507,7 +507,7 @@ fn drain_move(
             return Err((ProgressState::Stuck, format!("its move failed: {failure}")));
         }
     }
-    let stopped: Vec<_> = tasks_with(state, node, &group.names).into_iter().collect();
+    let stopped: Vec<_> = tasks_with(state, node, &group.names).collect();
     members::check_stop(state, Some(view), &stopped).map_err(|exceeded| {
         let down = view.liveness.all_down().map(|(node, _)| node).collect();
         progress::task::of_budget(state, &down, &exceeded)

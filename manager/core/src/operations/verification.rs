@@ -224,11 +224,7 @@ pub(crate) fn run_spec(state: &State, row: &VolumeOperation) -> Option<ServiceSp
     };
     let of = state.service(service)?;
     let first = row.spec.volumes.first()?;
-    let of_slot = |slot| {
-        volumes::of_slot(state, of, &of.template, slot)
-            .into_iter()
-            .collect::<Vec<_>>()
-    };
+    let of_slot = |slot| volumes::of_slot(state, of, &of.template, slot).collect::<Vec<_>>();
     let mounted = volumes::distinct_slots(of)
         .map(of_slot)
         .find(|all| all.iter().any(|one| one.name == *first))?;

@@ -19,6 +19,7 @@ use muster_types::{
 };
 
 pub(super) use self::allocator::Allocator;
+use crate::migrate::replay;
 use crate::state::addresses::{attachment_of, reserved_names};
 use crate::{
     rejection::Rejection,
@@ -104,7 +105,13 @@ pub(crate) fn virtual_addresses(
             .network_named(name)
             .ok_or_else(|| Rejection::NoNetworkNamed(name.clone()))?;
         check_size(network, spec)?;
-        check_names(state, id, spec, attachment, state.uses_platforms())?;
+        check_names(
+            state,
+            id,
+            spec,
+            attachment,
+            replay::shares_short_names(state),
+        )?;
         let has = state.service(id).into_iter();
         let kept = has
             .flat_map(|service| &service.virtual_addresses)
@@ -154,18 +161,6 @@ fn check_size(network: &Network, spec: &ServiceSpec) -> Result<(), Rejection> {
         capacity,
         needs,
     })
-}
-
-/// Returns whether the service is rejected only because the cluster does not use the log format in which
-/// stacks share their short names.
-#[must_use]
-pub fn needs_shared_names(state: &State, id: ServiceId, spec: &ServiceSpec) -> bool {
-    let passes = |shares_short_names| {
-        let mut attachments = spec.task.networks.iter();
-        attachments
-            .all(|attachment| check_names(state, id, spec, attachment, shares_short_names).is_ok())
-    };
-    !state.uses_platforms() && !passes(false) && passes(true)
 }
 
 /// Rejects a name that already stands for another service in the network, or is the alias of a

@@ -21,7 +21,7 @@ use muster_types::{
 };
 
 use super::{pass::PlanPass, slot_state};
-use crate::{assign, formats::KEPT_CONTAINERS, state::State};
+use crate::{assign, state::State};
 
 /// Switches tasks to the new template. Returns whether anything was changed. If so, the rest of the
 /// service is planned once the change is applied.
@@ -31,7 +31,7 @@ pub(super) fn keep_containers(pass: &mut PlanPass<'_, '_>, service: &Service) ->
     let Some(record) = service.rollout.as_deref().filter(is_on) else {
         return false;
     };
-    if state.log_format() < KEPT_CONTAINERS || !has_older_tasks(state, service) {
+    if !has_older_tasks(state, service) {
         return false;
     }
     let cluster = state

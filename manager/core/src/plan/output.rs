@@ -50,7 +50,10 @@ impl Plan {
         let actions = self.steps.into_iter().zip(self.actions);
         if actions.len() <= ENTRY_ACTIONS_MAX {
             let all: Vec<_> = actions.collect();
-            return Some(all).filter(|all| !all.is_empty()).collect::<Vec<_>>();
+            return Some(all)
+                .filter(|all| !all.is_empty())
+                .into_iter()
+                .collect::<Vec<_>>();
         }
         let mut places: BTreeMap<Step, usize> = BTreeMap::new();
         let mut steps: Vec<Vec<(Step, Action)>> = Vec::new();

@@ -24,7 +24,6 @@ use muster_types::{
 use self::groups::{Group, Groups};
 use crate::{
     action::VolumeBinding,
-    formats::VOLUMES,
     state::State,
     volumes::{self, MountedVolume, node_name},
 };
@@ -368,7 +367,7 @@ impl<'a> Pins<'a> {
     {
         let state: &'s State = self.state;
         volumes::of_slot(state, service, template, slot)
-            .filter(move |mounted| state.uses_volumes() && mounted.pinning != Pinning::Never)
+            .filter(|mounted| mounted.pinning != Pinning::Never)
     }
 
     /// Returns the name under which the volume of a bind mount records the service.
@@ -521,12 +520,13 @@ impl<'a> Pins<'a> {
 
 /// Returns whether the task may have got its node before its volumes counted as pinned. It is false for most tasks.
 pub(super) fn may_lack_bindings(state: &State, service: &Service, task: &Task) -> bool {
-    volumes::format_to_pin(&task.template, &service.spec).is_some_and(|format| {
-        format > VOLUMES
-            || task.created_at <= service.updated_at
-            || task.fence.0 < state.volumes().confirmed.0
-            || volumes::of_task(state, task).any(|one| state.volumes().get(&one.name).is_none())
-    })
+    if !volumes::pins_volumes(&task.template, &service.spec) {
+        return false;
+    }
+    volumes::pins_host_storage(&task.template, &service.spec)
+        || task.created_at <= service.updated_at
+        || task.fence.0 < state.volumes().confirmed.0
+        || volumes::of_task(state, task).any(|mounted| state.volumes().get(&mounted.name).is_none())
 }
 
 pub(super) fn waiting(name: &str, obstacle: VolumeObstacle) -> WaitingOn {
@@ -543,6 +543,7 @@ fn labels(service: &Service, mounted: &MountedVolume<'_>) -> BTreeMap<String, St
             let source = service.spec.labels.get(&project::source_label(path));
             source
                 .map(|source| (project::SOURCE_LABEL.to_owned(), source.clone()))
+                .into_iter()
                 .collect::<BTreeMap<_, _>>()
         }
         MountSource::Tmpfs { .. } => BTreeMap::new(),

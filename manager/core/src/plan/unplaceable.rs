@@ -5,7 +5,6 @@
 //! this service alone therefore has the same result as a plan for all services.
 
 use muster_types::{
-    endpoint::PortConfig,
     id::NodeId,
     node::Availability,
     service::Service,
@@ -196,9 +195,8 @@ fn would_reject(rejection: &FilterFailure, before: Option<&Template>, now: &Temp
         FilterFailure::NetworkOwner(owner) => {
             rejects(&|old| old.spec.container.options.network_of.as_ref() == Some(owner))
         }
-        FilterFailure::TooOld => {
-            rejects(&|old| old.host_ports.iter().any(PortConfig::is_of_second_release))
-        }
+        // Only an earlier leader records this reason.
+        FilterFailure::TooOld => false,
         FilterFailure::MaxReplicas(max) => rejects(&|old| {
             old.spec
                 .placement

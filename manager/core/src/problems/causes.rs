@@ -179,7 +179,7 @@ impl<'a> CauseFinder<'a> {
         let service = self.state.service_named(&problem.subject.name)?;
         let names = problem.cause.affected();
         // Tasks of the version before fail for a reason of their own.
-        let names: BTreeSet<_> = names.into_iter().collect();
+        let names: BTreeSet<_> = names.iter().collect();
         self.state.tasks_of_service(service.id).find(|task| {
             task.template_version == service.template_version
                 && (names.is_empty() || names.contains(&task.name()))

@@ -131,9 +131,6 @@ fn described(node: &Node, facts: &LeaderFacts<'_>, needs_networks: bool) -> Vec<
     if needs_networks && let Some(detail) = description.networking.unavailable.clone() {
         causes.push(ProblemCause::NetworksUnavailable { detail });
     }
-    if !facts.routes.services.is_empty() && facts.nodes_without_routes.contains(&node.id) {
-        causes.push(ProblemCause::RoutesUnsupported);
-    }
     // Agents repeat their closed ports here for older managers. They are problems of services.
     let closed = facts.closed_ports.get(&node.id).into_iter().flatten();
     let repeated: Vec<String> = closed.map(ToString::to_string).collect();

@@ -15,10 +15,10 @@ use muster_types::{
     rollout::{PauseReason, RolloutFailure, RolloutState},
     runs::ServiceRole,
     service::{STACK_LABEL, Service},
-    task::{Slot, Task},
+    task::Task,
     task_state::TaskState,
     time::Timestamp,
-    waiting::{FilterFailure, WaitingOn},
+    waiting::WaitingOn,
 };
 
 use super::LeaderFacts;
@@ -347,24 +347,12 @@ fn skipped_nodes(
     {
         return None;
     }
-    if slots.is_empty() {
-        let detail = schedule::none_eligible(state, facts.liveness, service)?.to_string();
-        return Some((ProblemCause::NoEligibleNode { detail }, None));
+    // A service that skips only some nodes does so by the user's choice, or because of a problem of the node.
+    if !slots.is_empty() {
+        return None;
     }
-    // Each other reason is the user's choice, or a problem of the node.
-    let too_old = state.nodes().filter(|node| {
-        schedule::eligible(state, facts.liveness, service, node) == Err(FilterFailure::TooOld)
-    });
-    let mut missing: BTreeSet<_> = too_old.map(|node| Slot::Node(node.id)).collect();
-    for slot in slots {
-        missing.remove(&slot.slot);
-    }
-    let tasks = missing
-        .iter()
-        .map(|slot| format!("{}.{slot}", service.spec.name))
-        .collect();
-    let detail = "the muster there is too old for the service's settings".to_owned();
-    (!missing.is_empty()).then_some((ProblemCause::TasksUnplaced { tasks, detail }, None))
+    let detail = schedule::none_eligible(state, facts.liveness, service)?.to_string();
+    Some((ProblemCause::NoEligibleNode { detail }, None))
 }
 
 fn rollout(service: &Service) -> Option<Finding> {

@@ -407,7 +407,7 @@ fn compare(before: &RuleSet, after: &RuleSet) -> RouteReview {
         let subject = format!("the route {} of service {service}", lost.unwrap_or(&name));
         if !before.0.contains_key(&name) {
             for wider in before.serving(&rule.host, &rule.path) {
-                let next: Vec<_> = after.open(&name).into_iter().collect();
+                let next: Vec<_> = after.open(&name).collect();
                 for description in lost_protections(&name, wider, &next) {
                     review.opened.insert((service.clone(), description));
                 }

@@ -25,7 +25,7 @@ use crate::release::DeployRequest;
 use crate::release::{self, rotation};
 use crate::{
     change::{Change, PlannedChange},
-    command::{BeginDeployment, Command, ReleaseSource, StackCommand, VolumeCommand},
+    command::{BeginDeployment, Command, ReleaseSource, StackCommand},
     liveness::ClusterView,
     plan::IdSource,
     preview::{Simulation, pending::start_step},
@@ -347,9 +347,7 @@ fn complete(
         author: String::new(),
         stack: stack.to_owned(),
         basis: Version(state.applied().index),
-        known_services: state
-            .uses_provenance()
-            .then(|| release::known_services(state, stack)),
+        known_services: Some(release::known_services(state, stack)),
         source,
         takes_over: is_unrecorded && !changes.iter().all(PlannedChange::is_kept),
         schedule,
@@ -394,9 +392,6 @@ fn simulate(input: ClusterView<'_>, begin: &BeginDeployment) -> Result<Simulatio
             vec![Conflict::Rejected { name, rejection }]
         })
     };
-    if !input.state.uses_volumes() {
-        apply(&mut simulation, Command::Volumes(VolumeCommand::Begin))?;
-    }
     if let Some(active) = input.state.stack(stack).filter(|row| row.is_active()) {
         let finish = StackCommand::Finish {
             stack: stack.clone(),

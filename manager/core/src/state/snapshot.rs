@@ -8,6 +8,7 @@
 //! damaged snapshot must not become a state that panics later.
 
 mod error;
+mod migrate;
 mod rows;
 
 use super::{Operations, Routing, Volumes};
@@ -36,68 +37,23 @@ use serde::{Deserialize, Serialize};
 pub use self::error::SnapshotError;
 use self::rows::TableRows;
 use super::{State, requests, stacks::Stacks};
-use crate::{
-    formats::{DOCKER_API, FILES, JOBS, NETWORKS},
-    state::LogPosition,
-};
+use crate::state::LogPosition;
 
 /// Newest snapshot format. It is raised when managers of the previous release could not read a
 /// snapshot, and only together with the log format: a leader sends its snapshots to such managers
 /// too.
 pub const SNAPSHOT_FORMAT: u16 = 16;
 
-/// Format that the first release reads and writes.
-const FIRST_RELEASE: u16 = 2;
-/// Format of the versions without networks that came after it.
-const BEFORE_NETWORKS: u16 = 3;
-/// Format of the versions without secrets and configs.
-const BEFORE_FILES: u16 = 4;
-/// Format of the versions with secrets, but without jobs and registry logins.
-const BEFORE_JOBS: u16 = 5;
-/// Format of the versions without Docker's API.
-const BEFORE_DOCKER_API: u16 = 6;
-/// Format of the versions in which every container has no-new-privileges.
-const BEFORE_PLATFORMS: u16 = 7;
+/// The snapshot format of the previous release.
+const PREVIOUS_SNAPSHOT_FORMAT: u16 = 15;
 
-/// Format of the versions that pin no volumes.
-const BEFORE_VOLUMES: u16 = 8;
-/// Format of the versions in which a stack is only a label.
-const BEFORE_STACKS: u16 = 9;
-/// Format of the versions without access tokens.
-const BEFORE_ACCESS: u16 = 12;
-const BEFORE_RUNS: u16 = 13;
-const BEFORE_PROVENANCE: u16 = 14;
-const BEFORE_SAFE_DEFAULTS: u16 = 15;
-
-/// Returns the lowest format that can represent the state. Going back to the previous release thus
-/// works until a new feature is used.
+/// Returns the format of the state's snapshot. The previous release reads it until the log has an entry of this
+/// version's format.
 fn format(state: &State) -> u16 {
-    if state.uses_safe_defaults() {
+    if state.uses_current_format() {
         SNAPSHOT_FORMAT
-    } else if state.uses_provenance() {
-        BEFORE_SAFE_DEFAULTS
-    } else if state.uses_runs() {
-        BEFORE_PROVENANCE
-    } else if state.newest_entry >= crate::formats::ACCESS {
-        BEFORE_RUNS
-    } else if state.newest_entry > crate::formats::VOLUMES {
-        BEFORE_ACCESS
-    } else if state.uses_volumes() {
-        BEFORE_STACKS
-    } else if state.uses_platforms() {
-        BEFORE_VOLUMES
-    } else if state.newest_entry >= DOCKER_API {
-        BEFORE_PLATFORMS
-    } else if state.newest_entry >= JOBS {
-        BEFORE_DOCKER_API
-    } else if state.newest_entry >= FILES {
-        BEFORE_JOBS
-    } else if state.newest_entry >= NETWORKS {
-        BEFORE_FILES
-    } else if state.is_beyond_first_release() {
-        BEFORE_NETWORKS
     } else {
-        FIRST_RELEASE
+        migrate::old_format(state).unwrap_or(PREVIOUS_SNAPSHOT_FORMAT)
     }
 }
 
@@ -493,7 +449,10 @@ impl TaskRow {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{formats::LAST_SEEN, plan::schedule::fixture};
+    use crate::{
+        formats::{LOG_FORMAT, PREVIOUS_LOG_FORMAT},
+        plan::schedule::fixture,
+    };
 
     fn snapshot() -> Snapshot {
         let node = fixture::node(1);
@@ -534,29 +493,11 @@ mod tests {
     }
 
     #[test]
-    fn the_first_release_rejects_only_a_snapshot_that_it_would_misread() {
+    fn the_previous_release_reads_a_snapshot_until_the_new_format_is_used() {
         let (mut state, _) = fixture::cluster([], []);
-        assert_eq!(Snapshot::of(&state).format, FIRST_RELEASE);
-        state.newest_entry = LAST_SEEN;
-        assert_eq!(Snapshot::of(&state).format, BEFORE_NETWORKS);
-        state.newest_entry = NETWORKS;
-        assert_eq!(Snapshot::of(&state).format, BEFORE_FILES);
-        state.newest_entry = FILES;
-        assert_eq!(Snapshot::of(&state).format, BEFORE_JOBS);
-        state.newest_entry = JOBS;
-        assert_eq!(Snapshot::of(&state).format, BEFORE_DOCKER_API);
-        state.newest_entry = DOCKER_API;
-        assert_eq!(Snapshot::of(&state).format, 7);
-        // Earlier versions have written entries of the formats 11 and 12.
-        for (entry, snapshot) in [(9, 8), (10, 9), (11, 12), (12, 12), (13, 12)] {
-            state.newest_entry = entry;
-            assert_eq!(Snapshot::of(&state).format, snapshot);
-        }
-        state.newest_entry = crate::formats::RUNS;
-        assert_eq!(Snapshot::of(&state).format, 14);
-        state.newest_entry = crate::formats::PROVENANCE;
-        assert_eq!(Snapshot::of(&state).format, 15);
-        state.newest_entry = crate::formats::LOG_FORMAT;
+        state.newest_entry = PREVIOUS_LOG_FORMAT;
+        assert_eq!(Snapshot::of(&state).format, PREVIOUS_SNAPSHOT_FORMAT);
+        state.newest_entry = LOG_FORMAT;
         assert_eq!(Snapshot::of(&state).format, SNAPSHOT_FORMAT);
     }
 

@@ -98,11 +98,6 @@ impl Volumes {
     }
 
     #[must_use]
-    pub fn has_earlier_agent(&self, node: NodeId) -> bool {
-        self.earlier_agents.contains(&node)
-    }
-
-    #[must_use]
     pub fn is_unconfirmed(&self) -> bool {
         self.is_unconfirmed
     }

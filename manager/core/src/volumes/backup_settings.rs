@@ -18,6 +18,7 @@ use muster_types::{
     volume::{Pinning, Volume},
 };
 
+use crate::migrate::replay;
 use crate::{
     command::{OperationCommand, SettingsChange},
     state::State,
@@ -83,7 +84,7 @@ pub fn in_labels<'a>(state: &'a State, service: &'a Service) -> Vec<LabelledPoli
 
 /// Returns whether the service has labels for the volume. Format 16 counts only those that it can read.
 fn has_labels(state: &State, service: &Service, volume: &str) -> bool {
-    if state.uses_safe_defaults() {
+    if state.uses_current_format() {
         labelled(state, service).any(|(mounted, _)| mounted.name == volume)
     } else {
         let policies = in_labels(state, service);
@@ -106,8 +107,7 @@ pub fn all(state: &State) -> BTreeMap<String, BackupSettings> {
 
 /// Returns the settings that `apply` knows.
 pub(crate) fn stored(state: &State) -> BTreeMap<String, BackupSettings> {
-    // Managers of earlier versions store none, and must reach the same state.
-    if !state.uses_provenance() {
+    if !replay::stores_backup_settings(state) {
         return all(state);
     }
     let pinned = state.volumes().pinned();
@@ -233,7 +233,7 @@ fn differences(state: &State) -> Vec<SettingsChange> {
 /// Returns the commands that store what the labels say now.
 #[must_use]
 pub fn changes(state: &State) -> Vec<OperationCommand> {
-    if !state.uses_safe_defaults() {
+    if !state.uses_current_format() {
         return Vec::new();
     }
     let changes = differences(state);
@@ -245,7 +245,7 @@ pub fn changes(state: &State) -> Vec<OperationCommand> {
 
 /// Writes what the labels say now to the volumes, as managers of version 0.3 do with each entry of their log.
 pub(crate) fn follow_labels_in_format_16(state: &mut State) {
-    if !state.uses_provenance() || state.uses_safe_defaults() {
+    if !replay::stores_backup_settings(state) || state.uses_current_format() {
         return;
     }
     for change in differences(state) {

@@ -18,6 +18,7 @@ use muster_types::{
 
 use super::{of_service, upcoming};
 use crate::constraints;
+use crate::migrate::replay;
 use crate::{
     rows::{self, has_started},
     state::State,
@@ -109,7 +110,7 @@ pub fn to_pin<'a>(
 pub fn of(state: &State, name: &str) -> Option<HostStorage> {
     match state.volumes().get(name) {
         Some(row) => row.storage.clone(),
-        None if state.uses_provenance() => all(state).remove(name),
+        None if replay::pins_host_storage(state) => all(state).remove(name),
         None => None,
     }
 }

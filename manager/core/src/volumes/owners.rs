@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 
 use muster_types::{mount::MountSource, service::ServiceSpec, stack::owner};
 
+use crate::migrate::replay;
 use crate::state::State;
 
 /// Fills in the placeholder whose value is known before a task exists.
@@ -55,7 +56,7 @@ fn has_only_slot(known: &str, name: &str) -> bool {
 
 /// Records the volumes that stacks mount under their own prefix, and forgets those that are gone.
 pub(crate) fn follow_mounts(state: &mut State) {
-    if !state.uses_provenance() {
+    if !replay::records_owners_of_volumes(state) {
         return;
     }
     let named = |source: &MountSource| match source {

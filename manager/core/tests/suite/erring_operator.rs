@@ -458,7 +458,7 @@ impl Operator {
         };
         let id = OperationId::from_bits(0);
         let part = backups::part(view, &subject, policy, None, false);
-        let spec = backups::spec(view.state, id, (&subject, part), Vec::new(), reason);
+        let spec = backups::spec(id, (&subject, part), Vec::new(), reason);
         let owner = origins::owner(state, STORE, volume.id);
         if matches!(spec.kind, OperationKind::Backup { policy, .. } if !policy.keep.0.is_empty()) {
             self.store.retain(|backup| backup.owner != owner);

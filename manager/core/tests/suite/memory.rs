@@ -1,6 +1,6 @@
 //! Placement by measured memory, and the memory that a node keeps for its host. Each node has 8 GiB.
 
-use muster_core::{command::Command, formats::PROVENANCE, memory, volumes::node_name};
+use muster_core::{command::Command, memory, volumes::node_name};
 use muster_types::observation::MemoryShortage;
 
 use crate::{operations::view, problems::TestCluster, world::node_id};
@@ -63,11 +63,6 @@ fn a_strained_node_is_the_last_choice() {
 fn estimates_are_committed_rarely_and_outlive_the_measurement() {
     let mut cluster = uneven();
     let world = cluster.world();
-    assert_eq!(
-        memory::to_commit(view(world)).is_empty(),
-        !world.state.uses_provenance()
-    );
-    world.commit(Command::AdoptFormat(PROVENANCE));
     world.commit(Command::NoteMemory(memory::to_commit(view(world))));
     for (gibibytes, is_due) in [(6, false), (7, false), (8, true), (1, false)] {
         world.measure("jvm", gibibytes);

@@ -16,7 +16,7 @@ use muster_types::{
     observation::{DiskUser, FullDisk, TrafficPath},
     problem::Problem,
     service::STACK_LABEL,
-    task::{Evidence, SettingsLevel, TaskStatus},
+    task::{Evidence, TaskStatus},
     task_state::TaskState,
     trust::Digest,
     volume::{ForeignWriter, VolumeCopy},
@@ -79,7 +79,6 @@ impl TestCluster {
         let facts = LeaderFacts {
             volume_sizes: &BTreeMap::new(),
             routes: &Default::default(),
-            nodes_without_routes: &[],
             dead_ports: &Default::default(),
             probers: &self.probers,
             foreign_writers: &self.foreign_writers,
@@ -672,18 +671,6 @@ fn a_service_that_has_run_is_offline_while_its_next_task_starts_slowly() {
         .keeps(&[], 9)
         .play("run 6s")
         .keeps(&["service-offline db"], 20)
-        .play("run 20s")
-        .has(&[]);
-}
-
-#[test]
-fn a_global_service_misses_its_task_on_a_node_that_is_too_old() {
-    TestCluster::after("run 1s")
-        .describe(2, |node| node.settings = SettingsLevel::First)
-        .play("service create log global checks=ready")
-        .play("service create elsewhere global checks=ready avoid=n2; run 20s")
-        .has(&["tasks-unplaced log"])
-        .describe(2, |node| node.settings = SettingsLevel::NEWEST)
         .play("run 20s")
         .has(&[]);
 }

@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use muster_core::{
     command::{Command, RunCommand},
-    formats::PROVENANCE,
     plan::drain_check,
     runs,
 };
@@ -88,7 +87,6 @@ fn a_drain_waits_an_hour_for_a_run() {
 #[test]
 fn the_last_three_migrations_keep_their_tasks_until_the_service_is_removed() {
     let mut world = cluster(&[]);
-    world.commit(Command::AdoptFormat(PROVENANCE));
     let command = create(&mut world, "web", "before-update");
     run(&mut world, command, MOMENT * 3);
     let id = id_of(&world, "web");
@@ -113,20 +111,15 @@ fn a_run_that_loses_a_task_has_failed_although_the_others_succeed() {
     type Event = fn(&mut World);
     let lose_node: Event = |world| world.cut(node_id(3));
     let scale_down: Event = |world| _ = world.commit(update(&world.state, "backup", "job=1"));
-    let rows: [(&str, bool, Event, RunResult); 6] = [
-        ("global-job", true, |_| {}, RunResult::Succeeded),
-        ("global-job", true, lose_node, RunResult::Failed),
-        ("global-job", false, lose_node, RunResult::Failed),
+    let rows: [(&str, Event, RunResult); 4] = [
+        ("global-job", |_| {}, RunResult::Succeeded),
+        ("global-job", lose_node, RunResult::Failed),
         // Another node repeats the task.
-        ("job=3", true, lose_node, RunResult::Succeeded),
-        ("job=3", false, lose_node, RunResult::Succeeded),
-        ("job=3", true, scale_down, RunResult::Failed),
+        ("job=3", lose_node, RunResult::Succeeded),
+        ("job=3", scale_down, RunResult::Failed),
     ];
-    for (row, (mode, is_upgraded, event, expected)) in rows.into_iter().enumerate() {
+    for (row, (mode, event, expected)) in rows.into_iter().enumerate() {
         let mut world = cluster(&[("backup", &format!("{mode} schedule=@yearly image=slow"))]);
-        if is_upgraded {
-            world.commit(Command::AdoptFormat(PROVENANCE));
-        }
         world
             .agents
             .images

@@ -2,7 +2,7 @@
 //! to, if there is any. `UPDATE_EXPECT=1` rewrites the traces. Read the difference before you
 //! commit it.
 //!
-//!     cluster [nodes=3] [history=5] [auto-rebalance] [log-format=3] [keep-for=30s]
+//!     cluster [nodes=3] [history=5] [auto-rebalance]  [keep-for=30s]
 //!     image NAME [exit=CODE after=1s] [never] [rejected] [missing=NODE]
 //!         [prepare=1s] [start=1s] [stop=1s] [late=1s] [jitter=1ms]
 //!     service create|update NAME key=…
@@ -29,7 +29,6 @@ use std::{fs, path::Path};
 
 use muster_core::{
     command::{Command, Departure, RolloutControl},
-    formats::LOG_FORMAT,
     state::CommandOutcome,
 };
 use muster_types::{
@@ -188,14 +187,12 @@ fn cluster(words: &[&str]) -> World {
     let mut nodes = 3;
     let mut history = 5;
     let mut auto_rebalance = false;
-    let mut log_format = LOG_FORMAT;
     let mut keep_for = ClusterSpec::KEEP_FOR;
     for word in words {
         match word.split_once('=') {
             Some(("nodes", value)) => nodes = value.parse().expect("a number of nodes"),
             Some(("history", value)) => history = value.parse().expect("a number of tasks"),
             Some(("keep-for", value)) => keep_for = spec::duration(value),
-            Some(("log-format", value)) => log_format = value.parse().expect("a log format"),
             None if *word == "auto-rebalance" => auto_rebalance = true,
             Some(_) | None => panic!("an option of cluster: {word}"),
         }
@@ -207,9 +204,6 @@ fn cluster(words: &[&str]) -> World {
         ..ClusterSpec::default()
     };
     let mut world = World::new(spec, nodes);
-    if log_format < LOG_FORMAT {
-        world.promote_older(log_format);
-    }
     world.listener = trace::listen;
     world.settle();
     world

@@ -11,7 +11,6 @@ use muster_core::{
     action::Action,
     apply::{TouchedObjects, apply_with_events},
     command::{Command, CommandEntry, Departure},
-    formats::LOG_FORMAT,
     lease_timing::{self, LeaseTiming},
     liveness::Liveness,
     plan::{
@@ -27,10 +26,9 @@ use muster_types::{
     cluster::ClusterSpec,
     id::{ClusterId, NetworkId, NodeId, ServiceId, TaskId},
     network::{NetworkAddress, NetworkSpec, Networking},
-    node::{EngineHealth, NodeDescription, NodeSpec, NodeState, Role},
+    node::{EngineHealth, NodeDescription, NodeSpec, NodeState},
     observation::NodeObservation,
     resources::{NANO_CPUS_PER_CORE, Resources},
-    task::SettingsLevel,
     time::Timestamp,
     version::Term,
 };
@@ -40,6 +38,7 @@ use crate::{
     events,
     promises::{self, Promises},
 };
+use muster_types::migrate::SettingsLevel;
 
 /// Ids t1, t2, … in order of creation.
 #[derive(Clone, Debug, Default)]
@@ -151,27 +150,6 @@ impl World {
         let id = node_id(number);
         let spec = NodeSpec::default();
         self.commit(muster_fixtures::admission(&self.state, id, spec, &address));
-    }
-
-    /// Makes node 1 a manager of an older version, which reads no entries newer than `log_format`.
-    pub(crate) fn promote_older(&mut self, log_format: u16) {
-        let id = node_id(1);
-        let certify = |role, log_format| Command::CertifyNode {
-            id,
-            certificate: muster_fixtures::certificate(id, role),
-            log_format,
-        };
-        // A node that cannot read the log is not promoted, so the node reports the present format
-        // first.
-        self.commit(certify(Role::Worker, LOG_FORMAT));
-        let version = self.state.node(id).expect("a node").version;
-        self.commit(Command::ChangeRole {
-            id,
-            version,
-            role: Role::Manager,
-        });
-        self.commit(certify(Role::Manager, log_format));
-        assert_eq!(self.state.log_format(), log_format);
     }
 
     /// Opens the first session of a node.

@@ -180,7 +180,7 @@ pub(super) fn redact(spec: &mut v1::ServiceSpec, token: &AccessToken) {
 
 /// Hides the values of `after`, but shows which variables differ from `before`, because a plan has to name them.
 fn redact_change(before: &[String], after: &mut v1::ServiceSpec, token: &AccessToken) {
-    let before: std::collections::BTreeSet<_> = before.into_iter().collect();
+    let before: std::collections::BTreeSet<_> = before.iter().collect();
     let changed: Vec<_> = variables(after)
         .iter()
         .map(|one| one.contains('=') && !before.contains(one))

@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use muster_core::{
     command::{AccessCommand, Command},
-    formats::PROVENANCE,
     rejection::{AccessError, Rejection},
     state::State,
 };
@@ -100,24 +99,12 @@ fn caller<T>(request: &Request<T>) -> (String, AccessRole, Vec<String>) {
 }
 
 impl Control {
-    /// Does what the log format of the command implies for networks and volumes, unless the command would be rejected.
-    pub(super) async fn prepare_format(&self, command: &Command) -> Result<(), Status> {
-        self.handle
-            .replica
-            .readable_by_all(command)
-            .map_err(|error| status::unproposed(&error))?;
-        self.check_first(command)?;
-        self.describe_hosts(None).await?;
-        self.begin_volumes().await
-    }
-
     async fn change_access(
         &self,
         context: RequestContext,
         command: AccessCommand,
     ) -> RpcResult<v1::AccessChanged> {
         let command = Command::from(command);
-        self.prepare_format(&command).await?;
         self.propose(context.first(), command).await?;
         Ok(Response::new(v1::AccessChanged {}))
     }
@@ -249,8 +236,7 @@ impl Access for Control {
         let mut token = self
             .new_token(context, (name, role, request.stacks), &request.hash, ttl)
             .await?;
-        token.created_by =
-            (self.handle.replica.read(State::log_format) >= PROVENANCE).then_some(creator);
+        token.created_by = Some(creator);
         let certificate = ca::access::create(&self.handle.config.cluster_key)
             .map_err(|error| Status::internal(error.to_string()))?;
         self.change_access(

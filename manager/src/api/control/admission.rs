@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use muster_core::{formats::PLATFORMS, state::State};
+use muster_core::state::State;
 use muster_proto::v1;
 use muster_types::{
     consent::{ACCEPT_LABEL, LossKind, LossKinds},
@@ -47,8 +47,6 @@ pub(super) struct Candidate<'a> {
     pub(super) login: Option<v1::Login>,
     pub(super) resolve: ResolvePolicy,
     pub(super) preflight: &'a dyn Preflight,
-    /// The admission proposes no command.
-    pub(super) is_dry_run: bool,
     /// Not set for a single service.
     pub(super) deployment: Option<DeploymentNeeds>,
 }
@@ -182,21 +180,6 @@ pub(super) fn known_image(
             .spec
             .task,
     )
-}
-
-/// Drops the platforms if they would be the first use of their log format without excluding a node. Such
-/// an entry would block the way back to the previous version for nothing.
-pub(super) fn keep_useful_platforms(state: &State, spec: &mut ServiceSpec) {
-    let platforms = &mut spec.task.placement.platforms;
-    let mut nodes = state.nodes().filter_map(|node| node.description.as_ref());
-    let excludes_any = nodes.any(|node| {
-        !platforms
-            .iter()
-            .any(|one| one.runs_on(&node.os, &node.arch))
-    });
-    if !(state.uses_platforms() || excludes_any && state.log_format() >= PLATFORMS) {
-        platforms.clear();
-    }
 }
 
 /// Skips ports that the service already holds, and ports that the allocator has yet to choose.

@@ -6,7 +6,6 @@ use muster_core::{
     admission::{self, Denial},
     change::Change,
     command::Command,
-    formats::PROVENANCE,
     host_loss::LossError,
     routing::review::RouteReview,
     state::State,
@@ -16,8 +15,7 @@ use muster_proto::metadata::NEEDS_CONSENT_METADATA;
 use muster_types::consent::{Loss, LossKind, LossKinds};
 use tonic::{Code, Status};
 
-use super::Control;
-use crate::{api::consent, replica::current_call, status};
+use crate::{api::consent, replica::current_call};
 
 /// Maximum number of reasons in an error. gRPC carries the message in a header of limited size.
 const REASONS_SHOWN_MAX: usize = 12;
@@ -185,20 +183,5 @@ pub(super) fn nothing_changed(reasons: &[impl ToString]) -> String {
     match lines.as_slice() {
         [only] => format!("nothing was changed: {only}"),
         _ => format!("nothing was changed:\n  {}", lines.join("\n  ")),
-    }
-}
-
-impl Control {
-    /// Begins the log format [`PROVENANCE`] if all managers read it. Returns whether they do.
-    pub(super) async fn try_provenance(&self) -> Result<bool, Status> {
-        let replica = &self.handle.replica;
-        let is_readable = replica.read(State::log_format) >= PROVENANCE;
-        if is_readable && !replica.read(State::uses_provenance) {
-            let command = Command::AdoptFormat(PROVENANCE);
-            self.prepare_format(&command).await?;
-            let adopted = replica.propose(command).await;
-            adopted.map_err(|error| status::unproposed(&error))?;
-        }
-        Ok(is_readable)
     }
 }

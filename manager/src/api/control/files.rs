@@ -7,7 +7,6 @@ use muster_types::{
     file::{ContentChange, FileKind, FilePin, FileSpec, StoredFile},
     placeholder::content,
     service::ServiceSpec,
-    stack::owner,
     validate,
     version::{Revision, Version},
 };
@@ -48,21 +47,6 @@ pub(super) fn broken(error: &SealError) -> Status {
 }
 
 impl Control {
-    /// Makes sure that every manager can fill in the content. It is encrypted in the log, so its command
-    /// cannot name the format that it needs.
-    async fn prepare_for_logic(
-        &self,
-        spec: &FileSpec,
-        content: Option<&v1::FileContent>,
-    ) -> Result<(), Status> {
-        if spec.has_placeholders
-            && content.is_some_and(|content| content::has_logic(&content.bytes))
-        {
-            self.adopt_platforms().await?;
-        }
-        Ok(())
-    }
-
     pub(super) async fn make_file(
         &self,
         request: Request<v1::CreateFileRequest>,
@@ -74,7 +58,6 @@ impl Control {
             .and_then(|spec| FileSpec::try_from(spec).map_err(|error| status::malformed(&error)))?;
         let content = content.unwrap_or_default();
         checked(&spec, Some(&content))?;
-        self.prepare_for_logic(&spec, Some(&content)).await?;
         let id = context.file();
         let pin = FilePin {
             file_id: id,
@@ -109,16 +92,6 @@ impl Control {
                 remarks.losses.extend(self.content_loss(&file, &request));
                 warnings
                     .extend(replica.read(|state| changes::admit(state, &change, &[], remarks))?);
-                self.prepare_for_logic(&file.spec, request.content.as_ref())
-                    .await?;
-                let has_history = owner(&file.spec.labels).is_some_and(|stack| {
-                    self.handle
-                        .replica
-                        .read(|state| state.stack(stack).is_some())
-                });
-                if kind == FileKind::Secret && has_history {
-                    self.try_provenance().await?;
-                }
                 self.propose(context.first(), command).await?
             }
         };

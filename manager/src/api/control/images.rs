@@ -120,10 +120,6 @@ impl ImageService {
                 muster_types::placement::go_architecture(&first.arch)
             )));
         }
-        handle
-            .replica
-            .readable_by_all(&ImageCommand::Push(image.clone()).into())
-            .map_err(|error| status::unproposed(&error))?;
         Ok((state, image))
     }
 }
@@ -167,7 +163,6 @@ impl ClusterImages for ImageService {
         image.size_bytes = copies.size_bytes;
         let shown = show(&state, &image);
         let command = Command::from(ImageCommand::Push(image));
-        self.control.prepare_format(&command).await?;
         self.control.propose(context.first(), command).await?;
         self.pushes.lock().await.finish(&shown.digest);
         Ok(Response::new(shown))
@@ -210,11 +205,6 @@ impl ClusterImages for ImageService {
         let request = request.into_inner();
         let state = self.control.handle.state().await?;
         let down = self.control.handle.leases.down_now();
-        if state.log_format() < muster_core::formats::RUNS {
-            return Err(Status::unimplemented(
-                "a manager keeps no images; upgrade all managers",
-            ));
-        }
         let nodes = state
             .nodes()
             .filter(|node| !down.contains(&node.id))

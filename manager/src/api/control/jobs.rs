@@ -118,7 +118,6 @@ impl Control {
             .await?
             .into_inner()?;
         let command = command.of(id);
-        self.check_first(&command)?;
         Ok((
             id,
             self.propose(self.context(request)?.first(), command)
@@ -191,7 +190,6 @@ impl Jobs for Control {
             Ok(runs::stop_single(state, job).unwrap_or(RunCommand::Stop { at }.of(job.id)))
         })?;
         if let Repetition::New(command) = stop {
-            self.check_first(&command)?;
             self.propose(context.first(), command).await?;
         }
         Ok(Response::new(Default::default()))
@@ -243,11 +241,9 @@ impl Jobs for Control {
         };
         if request.get_ref().detached.is_some() {
             response.detached_name.clone_from(&spec.name);
-            self.try_provenance().await?;
         }
         let id = context.service();
         let command = Command::CreateService { id, spec };
-        self.prepare_format(&command).await?;
         self.propose(context.first(), command).await?;
         Ok(Response::new(response))
     }

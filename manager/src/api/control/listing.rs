@@ -16,7 +16,7 @@ use muster_types::{
     id::{NodeId, ServiceId},
     node::{Node, Role},
     service::{Mode, Service},
-    task::{SettingsLevel, Slot, Task},
+    task::{Slot, Task},
     version::RaftId,
 };
 use tonic::Status;
@@ -223,7 +223,7 @@ pub(super) fn cluster(state: &State, down: &Down) -> Result<v1::GetClusterRespon
         version: cluster.version.0,
         spec: Some(spec.into()),
         incarnation: cluster.incarnation,
-        settings: SettingsLevel::NEWEST.number(),
+        settings: muster_proto::SETTINGS_GENERATION,
         locks_managers: cluster.unlock_key.is_some(),
     })
 }

@@ -49,7 +49,6 @@ impl Control {
         validate::network_spec(&spec).map_err(|error| status::malformed(&error))?;
         self.up_to_date().await?;
         let id = context.network();
-        self.describe_hosts(spec.subnet).await?;
         let inspect = |state: &State| Ok(warnings(state));
         let warnings = match self.inspect(context.first(), inspect)? {
             Repetition::Done(_) => Vec::new(),
@@ -64,37 +63,6 @@ impl Control {
             id: id.to_string(),
             warnings,
         })
-    }
-
-    /// Stores the subnets that the hosts use, which the state lacks until the first network is created.
-    /// Rejects a subnet that one of them uses before anything is stored.
-    pub(super) async fn describe_hosts(&self, subnet: Option<Subnet>) -> Result<(), Status> {
-        let known = self.handle.sessions.networking();
-        let nodes = self.handle.replica.read(|state| {
-            if state.uses_networks() {
-                return Ok::<_, Status>(Vec::new());
-            }
-            if let Some(wanted) = subnet {
-                let is_in_the_way = |used: &Subnet| used.overlaps(wanted);
-                check_hosts(state, &known, wanted, is_in_the_way)?;
-            }
-            Ok(state.nodes().cloned().collect())
-        })?;
-        for node in nodes {
-            let (Some(mut description), Some(networking)) = (node.description, known.get(&node.id))
-            else {
-                continue;
-            };
-            description.networking.clone_from(networking);
-            let command = Command::DescribeNode {
-                id: node.id,
-                description: Box::new(description),
-                address: node.address,
-            };
-            let described = self.handle.replica.propose(command).await;
-            described.map_err(|error| status::unproposed(&error))?;
-        }
-        Ok(())
     }
 
     pub(super) async fn delete_network(

@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use muster_core::volumes::node_name;
 use muster_proto::v1::{NodeSilence, VolumeResponse, volume_request::Request};
-use muster_types::{id::NodeId, task::SettingsLevel};
+use muster_types::id::NodeId;
 use tokio::time::{sleep, timeout};
 
 use super::Control;
@@ -36,18 +36,12 @@ impl Control {
     /// Waits for a node that is not down. It has no session just after a restart or a change of leader.
     pub(super) async fn query_node(&self, id: NodeId, request: &Request) -> NodeResponse {
         while !self.handle.leases.down_now().contains(&id) {
-            match self.handle.sessions.volumes_of(id) {
-                Some((level, Some(session))) if level >= SettingsLevel::Restrictions => {
-                    match session.exchange(request.clone()).await {
-                        Ok(response) if response.error.is_none() => return Ok(response),
-                        Ok(_) => return Err(NodeSilence::EngineFailed),
-                        Err(_closed) => {}
-                    }
+            if let Some(session) = self.handle.sessions.volumes_of(id) {
+                match session.exchange(request.clone()).await {
+                    Ok(response) if response.error.is_none() => return Ok(response),
+                    Ok(_) => return Err(NodeSilence::EngineFailed),
+                    Err(_closed) => {}
                 }
-                Some((level, _)) if level < SettingsLevel::Restrictions => {
-                    return Err(NodeSilence::OldVersion);
-                }
-                Some(_) | None => {}
             }
             sleep(SESSION_POLL).await;
         }

@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use muster_core::{
     command::{Command, Departure, OperationCommand},
-    formats::OPERATIONS,
     liveness::ClusterView,
     operations::moves,
     plan::drain_check,
@@ -292,7 +291,7 @@ impl Control {
             },
             (None, true) => {}
         }
-        let departure = self.handle.replica.departure(Departure::TakenOut);
+        let departure = Departure::TakenOut;
         self.propose(context.first(), Command::RemoveNode { id, departure })
             .await?;
         drop(turn);
@@ -347,9 +346,8 @@ pub(super) fn spec_command(
     let drains = spec.availability == Availability::Drain
         && (keeps_volumes.is_some() || node.spec.availability != Availability::Drain);
     let keeps_volumes = keeps_volumes.unwrap_or_default();
-    // While a manager is too old, volumes stay and their tasks keep running. A request to stop them is rejected.
+
     if drains
-        && (keeps_volumes || state.log_format() >= OPERATIONS)
         && state
             .volumes()
             .pinned()

@@ -144,7 +144,7 @@ fn overview(handle: &Handle, state: &State, problems: &[Problem]) -> v1::Cluster
         services,
         problems: problems.iter().map(Into::into).collect(),
         stacks: stacks.collect(),
-        unmeasured_nodes: handle.unmeasured_nodes(),
+        unmeasured_nodes: 0,
         exposed_credentials: super::Control {
             handle: handle.clone(),
         }

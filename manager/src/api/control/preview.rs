@@ -3,14 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use muster_core::{
-    command::{Command, VolumeCommand},
-    formats::{PLATFORMS, VOLUMES},
-    host_loss, plan,
-    preview::{self, Simulation},
-    state::State,
-    volumes,
-};
+use muster_core::{command::Command, host_loss, preview::Simulation, state::State};
 use muster_proto::v1::{self, service_request};
 use muster_types::{
     canary::AnalysisState, id::NodeId, quorum, rollout::PauseReason, service::Service,
@@ -48,12 +41,9 @@ impl Control {
         for request in requests {
             let mut change = self.admit_dry_run(request).await?;
             let replica = &self.handle.replica;
-            let first = replica.read(|state| prerequisites(state, &change.command));
-            for command in first.into_iter().chain([change.command]) {
-                let readable = replica.readable_by_all(&command);
-                readable.map_err(|error| status::unproposed(&error))?;
-                commands.push(command);
-            }
+            let readable = replica.readable_by_all(&change.command);
+            readable.map_err(|error| status::unproposed(&error))?;
+            commands.push(change.command);
             services.extend(change.id);
             warnings.append(&mut change.warnings);
         }
@@ -164,7 +154,7 @@ impl Control {
         let context = self.new_context()?;
         let change = match request.request {
             Some(Create(request)) => self.admit_create(context, request, true).await?,
-            Some(Update(request)) => self.admit_update(context, request, true).await?,
+            Some(Update(request)) => self.admit_update(context, request).await?,
             Some(Rollback(request)) => self.admit_rollback(context, request).await?,
             Some(File(request)) => {
                 let kind = files::kind(request.kind)?;
@@ -198,19 +188,12 @@ impl Control {
         self.context(&Request::new(()))
     }
 
-    /// Returns a copy of the state for a plan.
-    pub(super) fn state_to_simulate(&self) -> State {
-        let mut state = self.handle.replica.read(State::clone);
-        preview::assume_settings(&mut state, &self.handle.sessions.settings());
-        state
-    }
-
     /// Runs a simulation of the present state on another thread.
     async fn simulate<T: Send + 'static>(
         &self,
         run: impl FnOnce(Simulation) -> Result<T, Status> + Send + 'static,
     ) -> RpcResult<T> {
-        let state = self.state_to_simulate();
+        let state = self.handle.replica.read(State::clone);
         let liveness = self.handle.leases.liveness();
         let now = self.handle.platform.clock.now();
         let work = move || run(Simulation::new(state, &liveness, now));
@@ -244,29 +227,6 @@ fn admit(settled: &Simulation, voters: BTreeMap<NodeId, bool>) -> Result<Vec<Str
         voters,
     )
     .map_err(|errors| changes::unsurvivable(&errors))
-}
-
-/// Returns the commands that a real admission proposes before `command`.
-fn prerequisites(state: &State, command: &Command) -> Vec<Command> {
-    let (Command::CreateService { id, spec } | Command::UpdateService { id, spec, .. }) = command
-    else {
-        return Vec::new();
-    };
-    let mut commands = Vec::new();
-    let may_begin = !state.uses_volumes() && state.log_format() >= VOLUMES;
-    let format = volumes::format_to_pin(&spec.template(), spec);
-    if may_begin && format.is_some() {
-        commands.push(Command::Volumes(VolumeCommand::Begin));
-    }
-    if let Some(format) = format.filter(|format| {
-        (VOLUMES + 1..=state.log_format()).contains(format) && !state.uses_provenance()
-    }) {
-        commands.push(Command::AdoptFormat(format));
-    }
-    if !state.uses_platforms() && plan::needs_shared_names(state, *id, spec) {
-        commands.push(Command::AdoptFormat(PLATFORMS));
-    }
-    commands
 }
 
 /// Explains why the simulated rollout has not reached all tasks.

@@ -18,7 +18,6 @@ use muster_types::{
     problem::Problem,
     runs::ServiceRole,
     service::STACK_LABEL,
-    task::SettingsLevel,
 };
 use tokio::time::{Instant, sleep};
 use tonic::{Response, Status};
@@ -26,8 +25,6 @@ use tonic::{Response, Status};
 use super::{Control, RpcResult};
 use crate::{handle::Handle, names::NodeNames};
 
-/// The level of the first version that probes other nodes and measures its host.
-const MEASURES: SettingsLevel = SettingsLevel::Restrictions;
 /// Allows for a heartbeat, with which a node learns of a new peer, and for a second round of probes.
 const FIRST_PROBE_MAX: Duration = Duration::from_secs(6);
 const PROBE_POLL: Duration = Duration::from_millis(100);
@@ -86,20 +83,8 @@ impl Handle {
         Ok(self.problems_with(state, of_losses))
     }
 
-    pub(super) fn unmeasured_nodes(&self) -> u32 {
-        let levels = self.sessions.settings().into_values();
-        levels.map(|level| u32::from(level < MEASURES)).sum()
-    }
-
-    fn probers(&self) -> Vec<NodeId> {
-        let settings = self.sessions.settings().into_iter();
-        settings
-            .filter_map(|(node, level)| (level >= MEASURES).then_some(node))
-            .collect()
-    }
-
     pub(super) fn unprobed(&self, state: &State) -> BTreeSet<NodeId> {
-        problems::unprobed(state, &self.leases.liveness(), &self.probers())
+        problems::unprobed(state, &self.leases.liveness(), &self.sessions.nodes())
     }
 
     fn problems_with(&self, state: &State, of_losses: Vec<Problem>) -> Vec<Problem> {
@@ -114,9 +99,8 @@ impl Handle {
             voters: &self.voter_health(),
             closed_ports: &self.closed_ports(),
             node_names: &node_names,
-            nodes_without_routes: &self.sessions.nodes_without_routes(),
             dead_ports: &self.sessions.dead_ports(),
-            probers: &self.probers(),
+            probers: &self.sessions.nodes(),
             foreign_writers: &self.sessions.foreign_writers(),
             missed_writes: &self.sessions.missed_writes(),
             volume_sizes: &self.sessions.volume_sizes(state),
@@ -166,7 +150,7 @@ fn counts(state: &State, control: &Control) -> v1::ObjectCounts {
         unready_services: count(problems::unready(state, &control.handle.leases.down_now())),
         nodes: count(state.nodes().count()),
         drained_nodes: count(drained.count()),
-        unmeasured_nodes: control.handle.unmeasured_nodes(),
+        unmeasured_nodes: 0,
         exposed_credentials: control.exposed_credentials(state),
         stacks: count(stacks.collect::<BTreeSet<_>>().len()),
         services: count(state.services().count()),

@@ -86,7 +86,6 @@ impl Control {
             .map_err(|error| status::malformed(&error))?;
         let command = Command::RemoveCredentials { registry };
         self.up_to_date().await?;
-        self.check_first(&command)?;
         self.propose(context.first(), command).await?;
         Ok(Response::new(v1::RemoveLoginResponse {}))
     }

@@ -1,6 +1,6 @@
 //! The way from a call to the replicated state and back.
 
-use muster_core::{command::Command, formats::PROVENANCE, state::State, volumes::backup_settings};
+use muster_core::{apply, command::Command, volumes::backup_settings};
 use muster_types::{id::RequestId, version::Version};
 use tonic::Status;
 
@@ -24,11 +24,10 @@ impl Control {
         request: RequestId,
         command: Command,
     ) -> Result<Version, Status> {
-        // The first entry of a format also begins all earlier formats, and some of those need preparation.
-        if command.format() >= PROVENANCE && !self.handle.replica.read(State::uses_provenance) {
-            self.check_first(&command)?;
-            Box::pin(self.try_provenance()).await?;
-        }
+        self.handle
+            .replica
+            .read(|state| apply::check_first(state, &command))
+            .map_err(|rejection| status::rejected(&rejection))?;
         self.store_backup_settings(&command).await?;
         let outcome = self.handle.replica.propose_as(request, command).await;
         outcome

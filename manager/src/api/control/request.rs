@@ -105,6 +105,7 @@ impl Control {
         inspect: impl Fn(&State) -> Result<T, Status>,
     ) -> Result<Repetition<T>, Status> {
         if self.handle.quorum_contact.has_caught_up(LEASE)
+            && !self.handle.replica.has_old_format()
             && let Ok(known) = self.inspect(request, &inspect)
         {
             return Ok(known);

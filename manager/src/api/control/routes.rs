@@ -2,7 +2,7 @@
 
 mod dns;
 mod moves;
-mod older_nodes;
+
 mod replacement;
 mod settings;
 
@@ -75,7 +75,6 @@ impl Control {
             return Ok(None);
         }
         if before.is_empty() {
-            self.check_nodes_serve_routes()?;
             self.check_route_ports(
                 host,
                 &self
@@ -142,7 +141,6 @@ impl Control {
         warnings: Vec<String>,
     ) -> RpcResult<v1::RoutingChanged> {
         let command = command.into();
-        self.check_first(&command)?;
         Ok(Response::new(v1::RoutingChanged {
             version: self.propose(context.first(), command).await?.0,
             warnings,
@@ -267,7 +265,6 @@ impl routes_server::Routes for Control {
                 let mut counts = muster_types::route::report::RequestCounts::default();
                 reports
                     .values()
-                    .flatten()
                     .filter_map(|report| report.routes.get(&rule.name()))
                     .for_each(|one| counts.add(one));
                 routes.push(v1::RouteInfo {
@@ -346,7 +343,6 @@ impl routes_server::Routes for Control {
             }));
         }
         if settings.traefik_labels && !before.traefik_labels {
-            self.check_nodes_serve_routes()?;
             settings.entry_points.get_or_insert_default();
         }
         let warnings = super::changes::reviewed(routing::review::of_settings(&state, &settings))?;

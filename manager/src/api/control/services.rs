@@ -8,11 +8,8 @@ mod settings;
 
 use muster_core::{
     admission::writers,
-    apply,
     change::Change,
     command::{Command, RolloutControl},
-    formats::PLATFORMS,
-    plan,
     rejection::Rejection,
     runs,
     state::State,
@@ -29,11 +26,11 @@ use super::{
     files,
     host_loss::LossAdmission,
     lookup, networks,
-    older_clients::{self, KnownFields},
     request::RequestContext,
     steering,
 };
 use crate::{api::control::request::Repetition, status};
+use muster_proto::SETTINGS_GENERATION;
 
 /// A request that has passed admission, as the command that carries it out.
 #[derive(Debug)]
@@ -62,7 +59,7 @@ impl Control {
         context: RequestContext,
         request: v1::UpdateServiceRequest,
     ) -> Result<v1::UpdateServiceResponse, Status> {
-        let change = self.admit_update(context, request, false).await?;
+        let change = self.admit_update(context, request).await?;
         self.carry_out(context, change).await
     }
 
@@ -83,17 +80,6 @@ impl Control {
         match change {
             Repetition::Done(version) => Ok(updated(version, Vec::new())),
             Repetition::New(change) => {
-                self.check_first(&change.command)?;
-                if change.command.format() >= muster_core::formats::RUNS {
-                    self.prepare_format(&change.command).await?;
-                }
-                // The logs of `before_update` and the unfinished slots of a run are kept from this format on.
-                let has_runs = matches!(&change.command,
-                    Command::CreateService { spec, .. } | Command::UpdateService { spec, .. }
-                        if spec.runs.before_update().is_some() || spec.runs.schedule().is_some());
-                if has_runs || change.command.format() >= muster_core::formats::PROVENANCE {
-                    self.try_provenance().await?;
-                }
                 let admission = self
                     .admit_losses(std::slice::from_ref(&change.command))
                     .await?;
@@ -171,7 +157,6 @@ impl Control {
                 login: request.login,
                 resolve: ResolvePolicy::Always,
                 preflight: &*self.handle.config.preflight,
-                is_dry_run,
                 deployment: None,
             })
             .await?;
@@ -187,8 +172,11 @@ impl Control {
         &self,
         context: RequestContext,
         request: v1::UpdateServiceRequest,
-        is_dry_run: bool,
     ) -> Result<Repetition<AdmittedChange>, Status> {
+        // An older client has dropped the settings that it does not know.
+        if request.settings < SETTINGS_GENERATION {
+            return Err(status::outdated_program());
+        }
         let written = request
             .spec
             .as_ref()
@@ -225,10 +213,7 @@ impl Control {
                 .analysis
                 .filter(|_| spec.update.canary > 0);
         }
-        let knows = KnownFields::of(request.settings, request.names_files);
-        let spec = older_clients::complete(spec, &current.spec, knows)
-            .map_err(|error| Status::internal(error.to_string()))?;
-        // The client's settings may not go with those that it does not know.
+        // The settings that were kept may not go with the new ones.
         let bytes = v1::ServiceSpec::from(&spec).encoded_len();
         validate::service_spec(&spec, bytes).map_err(|error| status::malformed(&error))?;
         let change = Change::of_service(Some(&current.spec), &spec);
@@ -248,7 +233,6 @@ impl Control {
                 login: request.login,
                 resolve,
                 preflight: &*self.handle.config.preflight,
-                is_dry_run,
                 deployment: None,
             })
             .await?;
@@ -281,14 +265,6 @@ impl Control {
         }))
     }
 
-    /// Rejects a command that `apply` would reject, if it would be the first one in its log format. Such
-    /// an entry would block the way back to the previous version for nothing.
-    pub(super) fn check_first(&self, command: &Command) -> Result<(), Status> {
-        let check = |state: &State| apply::check_first(state, command);
-        let checked = self.handle.replica.read(check);
-        checked.map_err(|rejection| status::rejected(&rejection))
-    }
-
     /// Completes a valid spec with what only the leader knows: credentials, the image's pin and platforms.
     pub(super) async fn admit(&self, candidate: Candidate<'_>) -> Result<AdmittedSpec, Status> {
         let Candidate {
@@ -298,18 +274,14 @@ impl Control {
             login,
             resolve,
             preflight,
-            is_dry_run,
             deployment,
         } = candidate;
         let replica = &self.handle.replica;
-        let of_privileges = replica.read(|state| settings::complete(state, &mut spec, current));
-        let of_ipv6 = self.widen_ports(&mut spec, current);
-        self.check_nodes_know_endpoint(&spec, current)?;
+        let of_privileges = settings::complete(&mut spec, current);
         let of_routes = self.admit_routes(&spec, current, preflight).await?;
-        let mut warnings = self.admit_volumes(id, &spec, current, is_dry_run).await?;
-        warnings.extend(of_ipv6);
+        let mut warnings = self.admit_volumes(id, &spec, current).await?;
         let credentials = self
-            .take_credentials(&mut spec, current, login, is_dry_run, &mut warnings)
+            .take_credentials(&mut spec, current, login, &mut warnings)
             .await?;
         let known = replica.read(|state| admission::known_image(state, &spec, current, resolve));
         let host = AdmissionHost {
@@ -328,36 +300,16 @@ impl Control {
         let kept = self.keep_image_volumes(&mut admitted.spec, before, &credentials);
         warnings.extend(kept.await?);
         if admitted.spec.task.container.mounts.len() > named {
-            let mut further = self
-                .admit_volumes(id, &admitted.spec, current, is_dry_run)
-                .await?;
+            let mut further = self.admit_volumes(id, &admitted.spec, current).await?;
             further.retain(|warning| !warnings.contains(warning));
             warnings.extend(further);
         }
         admitted.warnings.append(&mut warnings);
         admitted.warnings.extend(of_routes);
         admitted.warnings.extend(of_privileges);
-        let needs_shared_names = replica.read(|state| {
-            admitted
-                .warnings
-                .extend(network_warnings::of(state, id, &admitted.spec));
-            admission::keep_useful_platforms(state, &mut admitted.spec);
-            plan::needs_shared_names(state, id, &admitted.spec)
-        });
-        if needs_shared_names && !is_dry_run {
-            self.adopt_platforms().await?;
-        }
+        let of_networks = replica.read(|state| network_warnings::of(state, id, &admitted.spec));
+        admitted.warnings.extend(of_networks);
         Ok(admitted)
-    }
-
-    /// Begins the use of the log format [`PLATFORMS`]. Fails while a manager does not read it.
-    pub(super) async fn adopt_platforms(&self) -> Result<(), Status> {
-        let replica = &self.handle.replica;
-        if !replica.read(State::uses_platforms) {
-            let adopted = replica.propose(Command::AdoptFormat(PLATFORMS)).await;
-            adopted.map_err(|error| status::unproposed(&error))?;
-        }
-        Ok(())
     }
 
     pub(super) async fn admit_rollback(

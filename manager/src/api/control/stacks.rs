@@ -3,17 +3,16 @@
 
 mod admission;
 mod contents;
-mod descriptions;
+
 mod project;
 pub(super) mod show;
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc};
 
 use muster_core::{
     admission::{admit, check_stack, emptied_variables},
     change::Change,
     command::{BeginDeployment, Command, ReleaseSource, StackCommand},
-    formats::STACKS,
     host_loss,
     liveness::ClusterView,
     rejection::Rejection,
@@ -23,13 +22,11 @@ use muster_core::{
 };
 use muster_proto::v1::{self, deploy_stack_request::Target, stacks_server::Stacks};
 use muster_types::{id::RequestId, stack::Stack, version::Version};
-use tokio::time::timeout;
 use tonic::{Request, Response, Status};
 
 use super::{
     Control, RpcResult, Streamed, changes,
     host_loss::LossAdmission,
-    lookup,
     request::{Repetition, RequestContext},
     watch::Watch,
 };
@@ -37,8 +34,6 @@ use crate::{leader::ids::RandomIds, raft::proposer, raft_types, replica::current
 
 /// Size of the parts of a release in one command. The rest of the command is far smaller.
 const UPLOAD_BYTES_MAX: usize = proposer::COMMAND_BYTES_MAX - (8 << 10);
-/// Time in which a manager that was just upgraded reports its log format.
-const UPGRADE_WAIT: Duration = Duration::from_secs(5);
 
 /// What a request deploys, after admission.
 #[derive(Debug)]
@@ -138,6 +133,7 @@ impl Stacks for Control {
                 state
                     .stack(&name)
                     .map(|stack| show::stack(state, stack, usize::MAX))
+                    .into_iter()
                     .collect::<Vec<_>>()
             }
         });
@@ -217,9 +213,6 @@ impl Control {
             restore_secrets,
         } = request;
         admission::check_name(&stack)?;
-        if !is_dry_run {
-            self.check_managers().await?;
-        }
         let mut remarks = changes::Remarks::default();
         let (basis, known_services) = self.handle.replica.read(|state| {
             (
@@ -252,7 +245,7 @@ impl Control {
             None if goal.may_have_writers() && !is_dry_run => self.await_turn().await?,
             admission => admission,
         };
-        let state = self.state_to_simulate();
+        let state = self.handle.replica.read(State::clone);
         if matches!(goal, DeployTarget::Spec(_))
             && release::has_newer_file(&state, &stack, Version(basis))
         {
@@ -309,43 +302,13 @@ impl Control {
         Ok((plan, warnings, admission))
     }
 
-    /// Rejects a deployment while a manager could not continue it. That manager's own command line still deploys.
-    async fn check_managers(&self) -> Result<(), Status> {
-        let replica = &self.handle.replica;
-        let mut changes = replica.changes();
-        let upgraded = async {
-            while replica.read(State::log_format) < STACKS && changes.changed().await.is_ok() {}
-        };
-        let _timed_out = timeout(UPGRADE_WAIT, upgraded).await;
-        let older = replica.read(|state| {
-            let oldest = state
-                .oldest_manager()
-                .filter(|oldest| oldest.log_format < STACKS)?;
-            Some(lookup::name(state, oldest))
-        });
-        older.map_or(Ok(()), |name| {
-            Err(Status::failed_precondition(format!(
-                "nothing was changed: manager {name} runs an older muster, which does not know \
-                 the deployments of this version; upgrade it, or run the command on that host"
-            )))
-        })
-    }
-
     /// Proposes the command, after those parts of its release that do not fit into it.
     async fn begin(
         &self,
         context: RequestContext,
         mut begin: BeginDeployment,
     ) -> Result<Version, Status> {
-        // The log format of stacks includes those of networks and volumes, whose first use needs preparation.
-        self.describe_hosts(None).await?;
-        self.begin_volumes().await?;
-        if self.try_provenance().await? {
-            begin.author = current_call::author();
-            self.await_descriptions(&begin.source).await;
-        } else {
-            begin.known_services = None;
-        }
+        begin.author = current_call::author();
         let fits = raft_types::encoded_len(&begin) <= UPLOAD_BYTES_MAX;
         if let (ReleaseSource::New { upload, parts, .. }, false) = (&mut begin.source, fits) {
             let id = RequestId::from_bits(self.handle.platform.random.wide_bits());

@@ -15,7 +15,6 @@ mod store_keys;
 mod stores;
 mod verification;
 
-use muster_core::formats::VOLUMES;
 use std::{
     collections::{BTreeMap, BTreeSet},
     time::Duration,
@@ -62,17 +61,6 @@ impl Volumes for Control {
             with_former,
         } = request.into_inner();
         self.up_to_date().await?;
-        // The plan of a stack makes this request. It must not prevent a rollback to the previous version.
-        let is_plan = !names.is_empty() && !with_sizes && !with_former;
-        if is_plan
-            && self
-                .handle
-                .replica
-                .read(|state| !state.uses_volumes() && state.log_format() >= VOLUMES)
-        {
-            return Ok(Response::new(v1::ListClusterVolumesResponse::default()));
-        }
-        self.begin_volumes().await?;
         let names: Vec<String> = self.handle.replica.read(|state| {
             names
                 .into_iter()
@@ -280,22 +268,9 @@ impl Volumes for Control {
 }
 
 impl Control {
-    /// Begins to pin volumes. Fails while a manager is too old for that.
-    pub(super) async fn begin_volumes(&self) -> Result<(), Status> {
-        let replica = &self.handle.replica;
-        if !replica.read(State::uses_volumes) {
-            let begun = replica
-                .propose(Command::Volumes(VolumeCommand::Begin))
-                .await;
-            begun.map_err(|error| status::unproposed(&error))?;
-        }
-        Ok(())
-    }
-
     /// Brings this manager's knowledge of one name up to date.
     async fn refresh(&self, name: &str) -> Result<(), Status> {
         self.up_to_date().await?;
-        self.begin_volumes().await?;
         self.survey(&[name.to_owned()], false, SURVEY_WAIT).await;
         Ok(())
     }
@@ -340,7 +315,6 @@ impl Control {
             .sessions
             .volumes()
             .into_values()
-            .flatten()
             .filter(|volumes| !down.contains(&volumes.node));
         let surveys = reachable.map(|volumes| {
             let replica = self.handle.replica.clone();

@@ -5,7 +5,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use muster_core::{command::Command, formats::DOCKER_API, state::State};
+use muster_core::{command::Command, state::State};
 use muster_proto::v1::{self, events_client::EventsClient, exec_input::begin::Builtin};
 use muster_types::{
     audit::AuditedCall,
@@ -57,11 +57,8 @@ pub(crate) fn program(begin: &v1::exec_input::Begin) -> String {
 }
 
 /// Records that `program` was started in the container of a task. Its arguments can hold passwords and are left
-/// out. Records nothing while a manager of an earlier version could not read the entry.
+/// out.
 pub(crate) fn note(handle: &Handle, connect: &Arc<dyn Connect>, task: TaskId, mut program: String) {
-    if handle.replica.read(State::log_format) < DOCKER_API {
-        return;
-    }
     program.truncate(program.floor_char_boundary(EXECUTABLE_BYTES_MAX));
     let (by, from, audit_id) = current_call::take_for_command()
         .map(|call| (call.by, call.from, call.id.to_string()))

@@ -1,6 +1,6 @@
 //! Addresses for containers that were started without Muster. The node that runs them requests them.
 
-use muster_core::{apply, command::Command, rejection::Rejection, state::State};
+use muster_core::{command::Command, rejection::Rejection};
 use muster_proto::v1;
 use muster_types::{
     id::{NetworkId, TaskId},
@@ -35,7 +35,6 @@ impl Membership {
             task_id: TaskId::from_bits(self.handle.platform.random.wide_bits()),
             container: Box::new(container),
         };
-        self.check_first(&command)?;
         self.propose(command).await?;
         let address = self.handle.replica.read(|state| {
             let mut all = state.network(network)?.containers.iter();
@@ -65,20 +64,7 @@ impl Membership {
             node: caller.node_id,
             container: request.container,
         };
-        self.check_first(&command)?;
-        // Without an entry of this format, no container is in a network, and the command would be the
-        // first one for nothing.
-        if self.handle.replica.read(State::uses_jobs) {
-            self.propose(command).await?;
-        }
+        self.propose(command).await?;
         Ok(v1::DetachContainerResponse {})
-    }
-
-    /// Rejects a command that `apply` would reject, if it would be the first one in its log format. Such
-    /// an entry would block the way back to the previous version for nothing.
-    fn check_first(&self, command: &Command) -> Result<(), Status> {
-        let check = |state: &State| apply::check_first(state, command);
-        let checked = self.handle.replica.read(check);
-        checked.map_err(|rejection| status::rejected(&rejection))
     }
 }

@@ -41,7 +41,7 @@ impl Membership {
         }
         // A node that was demoted a moment ago may still be in the group.
         self.leave_group(id, force).await?;
-        let departure = self.handle.replica.departure(Departure::Left);
+        let departure = Departure::Left;
         match self.outcome(Command::RemoveNode { id, departure }).await? {
             CommandOutcome::Rejected(Rejection::NoSuchNode(_))
             | CommandOutcome::Done { .. }

@@ -6,7 +6,6 @@ use muster_proto::v1;
 use muster_types::{
     network::{Networking, Subnet},
     node::NodeDescription,
-    task::SettingsLevel,
 };
 use prost::Message as _;
 use tonic::Status;
@@ -24,8 +23,8 @@ impl Session {
         description: Option<v1::NodeDescription>,
     ) -> Result<(), Status> {
         let Some(description) = description else {
-            if let Some(whole) = self.held_back.take() {
-                self.propose_description(whole);
+            if let Some(unwritten) = self.unwritten.take() {
+                self.propose_description(unwritten);
             }
             return Ok(());
         };
@@ -38,44 +37,15 @@ impl Session {
         let mut description =
             NodeDescription::try_from(description).map_err(|error| status::malformed(&error))?;
         add_address(&mut description.networking, &self.address);
-        self.seated
-            .set_abilities(description.networking.clone(), description.settings);
+        self.seated.set_networking(description.networking.clone());
         self.propose_description(description);
         Ok(())
     }
 
     /// Proposes a description that differs from the known one. A heartbeat that contains nothing
-    /// new costs no log entry. Managers of older versions cannot read the parts about networks, files
-    /// and settings of tasks. Each is held back until somebody uses it so that the cluster can go
-    /// back to such a version.
-    fn propose_description(&mut self, mut description: NodeDescription) {
-        let (networks, files, settings) = self.replica.read(|state| {
-            let settings = if state.uses_provenance() {
-                SettingsLevel::Restrictions
-            } else if state.uses_runs() {
-                SettingsLevel::Privileges
-            } else if state.uses_platforms() {
-                SettingsLevel::SecurityOptions
-            } else if state.uses_jobs() {
-                SettingsLevel::ContainerOptions
-            } else {
-                SettingsLevel::First
-            };
-            (state.uses_networks(), state.uses_files(), settings)
-        });
-        let is_whole = networks && files && settings >= description.settings;
-        self.held_back = (!is_whole).then(|| description.clone());
-        if !networks {
-            description.networking = Networking::default();
-        }
-        description.takes_files &= files;
-        if settings < SettingsLevel::Privileges {
-            description.devices = Default::default();
-        }
-        if settings < SettingsLevel::Restrictions {
-            description.missing_paths.clear();
-        }
-        description.settings = description.settings.min(settings);
+    /// new costs no log entry.
+    fn propose_description(&mut self, description: NodeDescription) {
+        self.unwritten = None;
         if self.described.as_ref() == Some(&description) {
             return;
         }

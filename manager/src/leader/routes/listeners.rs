@@ -11,7 +11,6 @@ use muster_types::{
         report::{DeadPort, RouteReport, RoutedPort},
         table::RouteRule,
     },
-    task::SettingsLevel,
 };
 
 use crate::{dispatcher::sessions::Sessions, leases::Leases};
@@ -43,17 +42,13 @@ impl RouteListeners {
     pub(crate) fn of(leases: &Leases, sessions: &Sessions, state: &State) -> Self {
         let down = leases.down_now();
         let reports = sessions.route_reports();
-        let levels = sessions.settings();
         let report_of = |node| {
             state
                 .node(node)?
                 .description
                 .as_ref()
                 .filter(|host| !host.is_simulated())?;
-            let checks = levels
-                .get(&node)
-                .is_none_or(|level| *level >= SettingsLevel::Restrictions);
-            checks.then(|| reports.get(&node).cloned().flatten().unwrap_or_default())
+            Some(reports.get(&node).cloned().unwrap_or_default())
         };
         let services = assign::ingress(state, &down).into_iter().map(|service| {
             let up = service

@@ -388,11 +388,9 @@ impl<'a> AcmeJob<'a> {
         let is_served = || {
             let reports = self.keeper.sessions.route_reports();
             let serves = |node| {
-                reports.get(&node).is_some_and(|report| {
-                    report
-                        .as_ref()
-                        .is_none_or(|report| report.challenges.contains(response.as_str()))
-                })
+                reports
+                    .get(&node)
+                    .is_some_and(|report| report.challenges.contains(response.as_str()))
             };
             let down = self.keeper.leases.down_now();
             self.keeper.replica.read(|state| {

@@ -2,16 +2,13 @@
 
 use std::cell::LazyCell;
 
-use muster_core::{command::StackCommand, formats::PROVENANCE, release, state::State};
+use muster_core::{command::StackCommand, release, state::State};
 use muster_types::stack::{FailureReason, RevisionStatus, Stack, StepFailure};
 
 use super::{RouteKeeper, listeners::RouteListeners};
 
 impl RouteKeeper {
     pub(super) fn notes_on_revisions(&self, state: &State) -> Vec<StackCommand> {
-        if state.log_format() < PROVENANCE {
-            return Vec::new();
-        }
         let table = self.tables.of(state);
         let has_dead_ports = !self.sessions.dead_ports().is_empty();
         let listeners = LazyCell::new(|| RouteListeners::of(&self.leases, &self.sessions, state));

@@ -134,7 +134,7 @@ impl<R: Read> TarEntries<R> {
         if kind.is_gnu_sparse() {
             let (map, bytes) = SparseMap::of_header(header, &mut self.input)?;
             sparse = Some(map);
-            self.position = self.position + bytes;
+            self.position += bytes;
         }
         let has_content = kind.is_file() || kind.is_contiguous() || kind.is_gnu_sparse();
         self.begin(if has_content { size } else { 0 })?;

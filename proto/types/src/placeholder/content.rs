@@ -43,12 +43,6 @@ pub fn check(content: &[u8]) -> Result<(), ContentError> {
     parse(content).map(drop)
 }
 
-/// Returns whether the content has conditions or functions, which earlier versions reject.
-#[must_use]
-pub fn has_logic(content: &[u8]) -> bool {
-    parse(content).is_ok_and(|template| template.has_logic)
-}
-
 /// Returns the content with all values.
 pub fn fill(
     content: &[u8],

@@ -12,8 +12,6 @@ use super::Field;
 #[derive(Debug)]
 pub(super) struct Template<'a> {
     nodes: Vec<Node<'a>>,
-    /// Uses more than plain placeholders, which is all that earlier versions know.
-    pub(super) has_logic: bool,
 }
 
 #[derive(Debug)]

@@ -3,7 +3,7 @@
 //! The leader sends it to the agents, which store it and pass it to their ingress processes, all as
 //! JSON. Versions differ along that way, so fields may be added, but never changed or removed.
 
-mod earlier;
+mod previous;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -49,7 +49,7 @@ pub struct RouteTableDelta {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(from = "earlier::WireService", into = "earlier::WireService")]
+#[serde(from = "previous::WireService")]
 pub struct RoutedService {
     pub name: String,
     pub rules: Vec<RouteRule>,

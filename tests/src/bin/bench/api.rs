@@ -5,7 +5,6 @@ use anyhow::Context;
 use muster_cli::connect;
 use muster_proto::v1;
 use muster_tests::daemon::Daemon;
-use muster_types::task::SettingsLevel;
 
 pub(crate) type Control = connect::Control;
 
@@ -77,7 +76,7 @@ impl Register {
             spec: Some(self.spec.clone()),
             resolve_image: false,
             names_files: true,
-            settings: SettingsLevel::NEWEST.number(),
+            settings: muster_proto::SETTINGS_GENERATION,
             login: None,
         };
         self.version = self

@@ -6,6 +6,7 @@ use muster_types::{
     time::Timestamp,
 };
 
+use crate::migrate::replay;
 use crate::{
     apply::TouchedObjects,
     command::SettingsChange,
@@ -311,8 +312,8 @@ pub(super) fn note_beginning(
 
 /// The row has its last step.
 pub(super) fn note_result(state: &mut State, row: &VolumeOperation) {
-    let uses_provenance = state.uses_provenance();
-    let uses_safe_defaults = state.uses_safe_defaults();
+    let repeats_failed_prunes = replay::repeats_failed_prunes(state);
+    let uses_current_format = state.uses_current_format();
     for (subject, part) in parts(&row.spec) {
         if !exists(state, &subject) || !state.operations().stores.contains_key(&part.policy.store) {
             continue;
@@ -320,11 +321,11 @@ pub(super) fn note_result(state: &mut State, row: &VolumeOperation) {
         let record = state.operations_mut().record_mut(&subject);
         if row.spec.is_verification() || counts(record, &part.policy) {
             note_outcome(record, row, &part);
-            if uses_safe_defaults && row.failure.is_none() {
+            if uses_current_format && row.failure.is_none() {
                 record.on_disk_of = row.reader().filter(|_| row.output.is_store_local);
             }
             // The check is due again until its prune works. It reads the next part meanwhile.
-            if uses_provenance
+            if repeats_failed_prunes
                 && row.failure.is_none()
                 && record.failure.is_some()
                 && matches!(part.maintenance, Maintenance::Part(_))

@@ -3,10 +3,12 @@
 use muster_types::{file::SealedContent, registry::Registry};
 
 use super::*;
+use crate::state::snapshot::Snapshot;
 use crate::{
-    formats::{FILES, JOBS},
-    state::snapshot::Snapshot,
+    command::AccessCommand,
+    formats::{LOG_FORMAT, PREVIOUS_LOG_FORMAT},
 };
+use muster_types::id::TokenId;
 
 fn store_credentials(registry: &Registry, username: &str) -> Command {
     Command::StoreCredentials {
@@ -28,7 +30,6 @@ fn credentials_replace_the_earlier_ones_for_their_registry() {
     let mut log = Log::new();
     let hub = Registry::docker_hub();
     let other = Registry::of_image("ghcr.io/team/app");
-    assert_eq!(store_credentials(&hub, "anna").format(), JOBS);
     for (registry, username) in [(&other, "anna"), (&hub, "anna"), (&hub, "bert")] {
         log.done(store_credentials(registry, username));
     }
@@ -64,37 +65,16 @@ fn the_number_of_registries_is_limited() {
 #[test]
 fn a_command_that_is_rejected_does_not_become_the_first_entry_of_its_format() {
     let mut log = Log::with_service();
-    log.state.newest_entry = FILES;
-    let hub = Registry::docker_hub();
-    let logout = Command::RemoveCredentials {
-        registry: hub.clone(),
-    };
-    let job = |name: &str| {
-        let mut spec = spec("v1");
-        spec.name = name.to_owned();
-        spec.mode = Mode::GlobalJob;
-        Box::new(spec)
-    };
-    let update = Command::UpdateService {
-        id: WEB,
-        version: log.web().version,
-        spec: job(&log.web().spec.name),
-    };
-    let create = Command::CreateService {
-        id: ServiceId::from_bits(2),
-        spec: job("import"),
-    };
+    log.state.newest_entry = PREVIOUS_LOG_FORMAT;
+    let confirm_unknown_token = Command::from(AccessCommand::ConfirmToken {
+        id: TokenId::from_bits(7),
+    });
     let before = log.state.clone();
-    assert_eq!(
-        check_first(&log.state, &logout),
-        Err(Rejection::NoCredentials(hub))
-    );
-    assert_eq!(check_first(&log.state, &update), Err(Rejection::NotAJob));
-    assert_eq!(check_first(&log.state, &create), Ok(()));
+    assert!(check_first(&log.state, &confirm_unknown_token).is_err());
     assert_eq!(log.state, before);
-    log.done(create);
+    log.done(Command::AdoptFormat(LOG_FORMAT));
     assert_eq!(
-        check_first(&log.state, &logout),
+        check_first(&log.state, &confirm_unknown_token),
         Ok(()),
         "the log has such an entry"
     );

@@ -6,7 +6,6 @@ use muster_types::{
     network::Networking,
     node::{Availability, EngineHealth, NodeDescription, Role},
     resources::Resources,
-    task::SettingsLevel,
     trust::{CertificateAuthority, Digest, NodeCertificate, Root, Token},
     version::RaftId,
 };
@@ -16,6 +15,7 @@ use crate::{
     command::{InitialTrust, OtherTokens},
     formats::LOG_FORMAT,
 };
+use muster_types::migrate::SettingsLevel;
 
 const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
 pub(super) const WORKERS: TokenId = TokenId::from_bits(1);

@@ -14,7 +14,6 @@ use muster_types::{
 use super::{idle_nodes, pair, pair_without};
 use crate::{
     action::AddressGrant,
-    formats::JOBS,
     state::{
         State,
         addresses::{self, AddressHolder, HeldAddresses},
@@ -91,7 +90,7 @@ impl<'a> Allocator<'a> {
         let known = known.filter(|_| !self.vacated.contains(&(network.id, node)));
         let known = known.or_else(|| self.gateways.get(&(network.id, node)).copied());
         let mut found = pair(network, held, known, task.id);
-        if found.is_none() && self.state.log_format() >= JOBS {
+        if found.is_none() {
             let idle = self
                 .idle
                 .entry(network.id)
@@ -136,21 +135,16 @@ mod tests {
     use muster_types::{
         id::TaskId,
         network::{Network, NetworkAttachment, NetworkSpec},
-        version::{RaftId, Version},
+        version::Version,
     };
 
     use super::*;
-    use crate::{
-        formats::FILES,
-        plan::schedule::fixture::{self, NOW},
-    };
+    use crate::plan::schedule::fixture::{self, NOW};
 
     /// Returns whether each of two tasks gets addresses on the second node. The network has two, and the
     /// first node has one of them.
-    fn granted(log_format: u16) -> [bool; 2] {
-        let mut nodes = [fixture::node(1), fixture::node(2)];
-        nodes[0].raft_id = Some(RaftId(1));
-        nodes[0].log_format = log_format;
+    fn granted() -> [bool; 2] {
+        let nodes = [fixture::node(1), fixture::node(2)];
         let mut task = fixture::task(1, &fixture::service(1), 1, &nodes[1]);
         let mut template = fixture::template();
         template.spec.networks = vec![NetworkAttachment {
@@ -178,8 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn idle_nodes_make_room_if_all_managers_read_the_format_for_it() {
-        assert_eq!(granted(FILES), [false, false]);
-        assert_eq!(granted(JOBS), [true, false]);
+    fn idle_nodes_make_room() {
+        assert_eq!(granted(), [true, false]);
     }
 }

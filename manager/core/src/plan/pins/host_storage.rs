@@ -84,7 +84,7 @@ impl Pins<'_> {
         let is_reset = known
             .get(name)
             .is_some_and(|volume| volume.content == ExpectedContent::Reset);
-        let absent = self.down.iter().chain(&known.earlier_agents).copied();
+        let absent = self.down.iter().copied();
         let nodes: BTreeSet<_> = absent.filter(|node| self.suits(service, *node)).collect();
         let digest = if let Some(VolumeCopy::Found(digest)) = found {
             digest

@@ -13,7 +13,6 @@ mod paths;
 mod platform;
 mod ready;
 mod resources;
-mod version;
 
 use muster_types::{
     node::{Node, NodeState},
@@ -29,12 +28,11 @@ type RoomFilter = fn(&PlacementRequest<'_>, &NodeOffer<'_>) -> Result<(), Filter
 
 /// Filters that decide from the node's spec and description whether the task belongs there. The
 /// most permanent reasons come first.
-const FITNESS: [NodeFilter; 7] = [
+const FITNESS: [NodeFilter; 6] = [
     |want, node| constraints::check(want.template, node),
     platform::check,
     availability::check,
     networks::check,
-    version::check,
     devices::check,
     paths::check,
 ];

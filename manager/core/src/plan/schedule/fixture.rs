@@ -18,7 +18,7 @@ use muster_types::{
     restart::{RestartPolicy, RestartRecord},
     rollout::UpdateConfig,
     service::{Mode, Service, ServiceSpec},
-    task::{SettingsLevel, Slot, Task, TaskSpec, TaskStatus, Template},
+    task::{Slot, Task, TaskSpec, TaskStatus, Template},
     task_state::{DesiredState, TaskState},
     time::Timestamp,
     version::{Fence, TemplateVersion, Version},
@@ -30,6 +30,7 @@ use crate::{
     liveness::Liveness,
     state::{State, counts::NodeUse},
 };
+use muster_types::migrate::SettingsLevel;
 
 pub(crate) const NOW: Timestamp = Timestamp::from_millis(1_000_000_000);
 

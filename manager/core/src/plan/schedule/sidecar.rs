@@ -36,7 +36,6 @@ pub(super) fn node(
         } else {
             state
                 .tasks_of_slot(owner.id, Slot::Number(1))
-                .into_iter()
                 .collect::<Vec<_>>()
         };
         let placed = draft.tasks_of_slot(&stored).filter(|task| {

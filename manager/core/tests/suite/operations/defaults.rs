@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use muster_core::{
     command::{AccessChange, AccessCommand, Command, OperationCommand},
-    formats::PROVENANCE,
     operations::default_backups::{self, DefaultBackup},
     state::BackupSubject,
     volumes::backup_settings,
@@ -17,7 +16,6 @@ use crate::world::node_id;
 impl Lab {
     /// Does what the leader does after the last node's upgrade.
     fn begin_defaults(&mut self) {
-        self.world.commit(Command::AdoptFormat(PROVENANCE));
         assert!(default_backups::are_due(&self.world.state));
         self.world
             .commit(OperationCommand::BeginDefaultBackups.into());

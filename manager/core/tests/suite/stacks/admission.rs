@@ -6,7 +6,6 @@ use muster_core::{
     admission::{self, Denial, MissingRight},
     change::Change,
     command::{AccessCommand, Command, RunCommand},
-    formats::PROVENANCE,
     stack::{Conflict, PlanNote},
 };
 use muster_types::{
@@ -44,9 +43,7 @@ fn token(role: AccessRole) -> AccessToken {
 }
 
 fn world() -> StackWorld {
-    let mut world = StackWorld::new();
-    world.world.commit(Command::AdoptFormat(PROVENANCE));
-    world
+    StackWorld::new()
 }
 
 fn deployed(files: &[StackFile]) -> StackWorld {

@@ -67,9 +67,6 @@ const BACKED_UP: &str = "db pinned=data backup=data.store=nas backup=data.schedu
 /// Returns a cluster in which the stack has deployed this service.
 fn with_backups(service: &str) -> StackWorld {
     let mut world = StackWorld::new();
-    world
-        .world
-        .commit(Command::AdoptFormat(muster_core::formats::PROVENANCE));
     world.deploy(&StackFile::new(&[service]));
     world
 }

@@ -6,7 +6,6 @@ use muster_core::{
     admission,
     change::Change,
     command::Command,
-    formats::PROVENANCE,
     stack::{Conflict, PlanNote},
 };
 use muster_types::{
@@ -22,9 +21,7 @@ use super::harness::{StackFile, StackWorld, service};
 use crate::{properties::config, world::node_id};
 
 fn world() -> StackWorld {
-    let mut world = StackWorld::new();
-    world.world.commit(Command::AdoptFormat(PROVENANCE));
-    world
+    StackWorld::new()
 }
 
 /// A line is a name, words of the scenarios, and `mount=` with the value of `--mount`. The name's prefix is the stack.

@@ -52,7 +52,6 @@ impl Control {
             Action::Begin => {
                 self.check_recipients(&request.trusted)?;
                 self.check_stores_current().await?;
-                self.prepare_format(&KeyCommand::Begin.into()).await?;
                 self.propose(context.first(), KeyCommand::Begin.into())
                     .await?;
                 None

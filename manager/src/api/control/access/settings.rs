@@ -138,7 +138,6 @@ impl Control {
                     "the dashboard needs a host name of its own; write one like muster.example.com",
                 ));
             }
-            self.check_nodes_serve_routes()?;
             self.check_route_ports(preflight, &state.routing().settings.proxy.ports())
                 .await?;
         }

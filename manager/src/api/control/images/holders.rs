@@ -170,7 +170,7 @@ impl ImageService {
         let mut last = None::<(BTreeSet<NodeId>, Instant)>;
         loop {
             sleep(CHECK_INTERVAL).await;
-            if handle.replica.leading().is_none() || !handle.replica.read(State::uses_runs) {
+            if handle.replica.leading().is_none() {
                 last = None;
                 continue;
             }

@@ -87,11 +87,10 @@ impl ImageService {
             freed_bytes: Some(0),
             is_delayed: false,
         };
-        // A command without effect would end the way back to an earlier version.
+
         if !names.is_empty() {
             let command =
                 Command::from(scope.map_or(ImageCommand::Remove { names }, ImageCommand::Prune));
-            self.control.prepare_format(&command).await?;
             self.control.propose(context.first(), command).await?;
             self.free(&before, &mut response).await;
         }
@@ -156,7 +155,7 @@ impl ImageService {
         let handle = &self.control.handle;
         let state = handle.state().await?;
         let scope = PruneScope::Expired(handle.platform.clock.now());
-        if state.uses_provenance() && unused::pruned(&state, scope) != state.images() {
+        if unused::pruned(&state, scope) != state.images() {
             let proposed = handle
                 .replica
                 .propose(ImageCommand::Prune(scope).into())

@@ -126,9 +126,6 @@ impl Control {
         let zone = read_zone(&*self.handle.state().await?, wire)?;
         let command = RoutingCommand::from(DnsCommand::PutZone(zone.clone()));
         let replica = &self.handle.replica;
-        replica
-            .readable_by_all(&command.clone().into())
-            .map_err(|error| status::unproposed(&error))?;
         let name = dns::owner_name(&zone.name);
         let client = open_zone(replica, &self.handle.route_tables, zone)
             .await

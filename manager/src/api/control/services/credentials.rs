@@ -1,6 +1,5 @@
 //! Registry credentials that come with a deployment. They belong to its services.
 
-use muster_core::{command::Command, formats::PLATFORMS, state::State};
 use muster_proto::v1;
 use muster_types::{
     registry::{Registry, RegistryCredentials, ServiceCredentials},
@@ -19,7 +18,7 @@ impl Control {
         spec: &mut ServiceSpec,
         current: Option<&Service>,
         sent: Option<v1::Login>,
-        is_dry_run: bool,
+
         warnings: &mut Vec<String>,
     ) -> Result<Vec<RegistryCredentials>, Status> {
         let internal = |error: crate::ca::SealError| Status::internal(error.to_string());
@@ -42,25 +41,11 @@ impl Control {
                 let RegistryCredentials {
                     registry, username, ..
                 } = login;
-                if self.handle.replica.read(State::log_format) >= PLATFORMS {
-                    spec.credentials = Some(Box::new(ServiceCredentials {
-                        registry,
-                        username,
-                        secret,
-                    }));
-                } else if !is_dry_run {
-                    warnings.push(format!(
-                        "the credentials apply to all services with images of {registry}, because \
-                         a manager runs an older muster; upgrade all managers"
-                    ));
-                    let command = Command::StoreCredentials {
-                        registry,
-                        username,
-                        secret,
-                    };
-                    let stored = self.handle.replica.propose(command).await;
-                    stored.map_err(|error| status::unproposed(&error))?;
-                }
+                spec.credentials = Some(Box::new(ServiceCredentials {
+                    registry,
+                    username,
+                    secret,
+                }));
             }
         }
         let sealed = self

@@ -1,23 +1,16 @@
 //! Adopts the schedules of swarm-cronjob, and warns of privileges.
 
-use muster_core::state::State;
 use muster_types::{
     runs,
     service::{Service, ServiceSpec},
 };
 
 /// Returns warnings.
-pub(super) fn complete(
-    state: &State,
-    spec: &mut ServiceSpec,
-    current: Option<&Service>,
-) -> Vec<String> {
+pub(super) fn complete(spec: &mut ServiceSpec, current: Option<&Service>) -> Vec<String> {
     let mut warnings = Vec::new();
     let name = spec.name.clone();
     // A service that swarm-cronjob starts already stays as it is.
-    if current.is_none_or(|service| service.schedule().is_some())
-        && state.log_format() >= muster_core::formats::RUNS
-    {
+    if current.is_none_or(|service| service.schedule().is_some()) {
         match runs::adopt_swarm_cronjob(spec) {
             Ok(true) if current.is_none() => warnings.push(format!(
                 "service {name} gets its swarm.cronjob schedule; see `muster job ls`"

@@ -26,7 +26,7 @@ use muster_types::{
     runs::UnsetRolloutKeys,
     service::{Mode, STACK_LABEL, ServiceSpec},
     stack::{self, OnFailure, ReleaseService, SERVICES_MAX},
-    task::{SettingsLevel, TaskSpec},
+    task::TaskSpec,
     validate,
 };
 use tokio::sync::{Mutex, OnceCell};
@@ -116,9 +116,6 @@ impl Control {
             let network =
                 NetworkSpec::try_from(network).map_err(|error| status::malformed(&error))?;
             validate::network_spec(&network).map_err(|error| status::malformed(&error))?;
-            if !is_dry_run {
-                self.describe_hosts(network.subnet).await?;
-            }
             request.networks.push(network);
         }
         let is_project = services.iter().any(|(one, _)| one.spec.is_of_project());
@@ -237,7 +234,6 @@ impl Control {
             login: options.login,
             resolve,
             preflight,
-            is_dry_run,
             deployment: Some(DeploymentNeeds {
                 image: !is_dry_run,
                 // The cluster has only the previous build.
@@ -345,10 +341,6 @@ fn read_services(
             object = format!("service {}", spec.name.escape_debug());
         }
         let spec = admission::read_spec(service.spec).map_err(|error| about(&object, &error))?;
-        // Only then do all managers know the field.
-        if spec.settings() < SettingsLevel::Restrictions {
-            service.only_started.clear();
-        }
         let released = ReleaseService {
             spec,
             only_started: service.only_started,

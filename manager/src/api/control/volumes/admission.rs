@@ -4,8 +4,6 @@ use std::collections::BTreeSet;
 
 use muster_core::constraints;
 use muster_core::{
-    command::Command,
-    formats::{PROVENANCE, VOLUMES},
     plan::pins::Pins,
     state::State,
     volumes::{self, host_storage, other_files},
@@ -36,7 +34,6 @@ impl Control {
         id: ServiceId,
         spec: &ServiceSpec,
         current: Option<&Service>,
-        is_dry_run: bool,
     ) -> Result<Vec<String>, Status> {
         if spec
             .labels
@@ -64,24 +61,9 @@ impl Control {
         let replica = &self.handle.replica;
         let service = replica.read(|state| volumes::drafted(state, spec));
         let service = Service { id, ..service };
-        if let Some(format) = volumes::format_to_pin(&service.template, spec) {
-            let known = replica.read(State::log_format);
-            if known < format {
-                warnings.push(
-                    "its volumes are not pinned until all managers are upgraded; keep it on one \
-                     node with a constraint"
-                        .to_owned(),
-                );
-            }
-            if known < VOLUMES {
-                return Ok(warnings);
-            }
-            if is_dry_run && !replica.read(State::uses_volumes) {
-                return Ok(warnings);
-            }
-            self.begin_volumes().await?;
-            if format == PROVENANCE && known >= format {
-                self.admit_storage(&service, is_dry_run).await?;
+        if volumes::pins_volumes(&service.template, spec) {
+            if volumes::pins_host_storage(&service.template, spec) {
+                self.admit_storage(&service);
             }
             let unbound = replica.read(|state| unbound(state, &service));
             if !unbound.is_empty() {
@@ -130,26 +112,18 @@ impl Control {
     }
 
     /// Has the next surveys look for the host storage that the service will pin.
-    async fn admit_storage(&self, service: &Service, is_dry_run: bool) -> Result<(), Status> {
+    fn admit_storage(&self, service: &Service) {
         let replica = &self.handle.replica;
-        if !is_dry_run && !replica.read(State::uses_provenance) {
-            let adopted = replica.propose(Command::AdoptFormat(PROVENANCE)).await;
-            adopted.map_err(|error| crate::status::unproposed(&error))?;
-        }
         let now = tokio::time::Instant::now();
-        let storages = replica.read(|state| {
-            host_storage::to_pin(state, service)
-                .into_iter()
-                .collect::<Vec<_>>()
-        });
-        for session in self.handle.sessions.volumes().into_values().flatten() {
+        let storages =
+            replica.read(|state| host_storage::to_pin(state, service).collect::<Vec<_>>());
+        for session in self.handle.sessions.volumes().into_values() {
             let admitted = storages
                 .iter()
                 .cloned()
                 .map(|(name, storage)| (name, (storage, now)));
             session.latest().admitted.extend(admitted);
         }
-        Ok(())
     }
 }
 

@@ -101,13 +101,7 @@ impl Control {
                 service: request.service,
             });
             let first = (&subject, part(&subject, named.clone()));
-            let spec = backups::spec(
-                view.state,
-                context.operation(),
-                first,
-                others.collect(),
-                reason,
-            );
+            let spec = backups::spec(context.operation(), first, others.collect(), reason);
             Ok(OperationSpec {
                 bytes_per_second: request.bytes_per_second,
                 ..spec

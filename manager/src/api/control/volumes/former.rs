@@ -130,7 +130,7 @@ impl Control {
                  `muster volume rm --former {name}`"
             )));
         }
-        let session = self.handle.sessions.volumes().remove(&node).flatten();
+        let session = self.handle.sessions.volumes_of(node);
         let session = session.ok_or_else(|| stays("that node is down; start the host"))?;
         for request in requests {
             let pruned = session.call(request).await;

@@ -77,11 +77,10 @@ pub(super) fn storage(state: &State, name: &str) -> Option<(NodeId, Storage)> {
 /// Adds what the nodes have measured.
 pub(super) fn add_details(
     volumes: &mut [v1::Volume],
-    sessions: &BTreeMap<NodeId, Option<Arc<NodeVolumes>>>,
+    sessions: &BTreeMap<NodeId, Arc<NodeVolumes>>,
 ) {
     let sessions: BTreeMap<String, _> = sessions
         .values()
-        .flatten()
         .map(|one| (one.node.to_string(), one))
         .collect();
     for volume in volumes {

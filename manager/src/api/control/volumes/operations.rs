@@ -85,8 +85,6 @@ impl Control {
         command: OperationCommand,
     ) -> Result<(), Status> {
         let command = Command::from(command);
-        self.check_first(&command)?;
-        self.begin_volumes().await?;
         self.propose(context.first(), command).await?;
         self.handle.operations.notify_one();
         Ok(())

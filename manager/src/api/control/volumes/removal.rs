@@ -82,22 +82,17 @@ impl Control {
                     storage.path()
                 ));
             }
-            let (why, next) = match sessions
-                .get(&target.node)
-                .filter(|_| !down.contains(&target.node))
+            if let Some(session) = sessions.get(&target.node)
+                && !down.contains(&target.node)
             {
-                Some(Some(session)) => {
-                    if !request.now {
-                        self.handle
-                            .replica
-                            .read(|state| check_keeps_data(state, target.node))?;
-                    }
-                    reachable.push((session, target));
-                    continue;
+                if !request.now {
+                    self.handle
+                        .replica
+                        .read(|state| check_keeps_data(state, target.node))?;
                 }
-                Some(None) => ("has a muster that is too old to remove it", "upgrade it"),
-                None => ("is down", "start that host"),
-            };
+                reachable.push((session, target));
+                continue;
+            }
             if !request.force || !request.node.is_empty() {
                 let or = if request.node.is_empty() {
                     format!(", or leave that data there with `muster volume rm --force {name}`")
@@ -105,11 +100,11 @@ impl Control {
                     String::new()
                 };
                 return Err(Status::failed_precondition(format!(
-                    "volume {name} has data on node {node}, which {why}; {next}{or}"
+                    "volume {name} has data on node {node}, which is down; start that host{or}"
                 )));
             }
             warnings.push(format!(
-                "the data of volume {name} stays on node {node}, which {why}"
+                "the data of volume {name} stays on node {node}, which is down"
             ));
         }
         let part = if request.only_former || !request.node.is_empty() {
@@ -144,7 +139,7 @@ impl Control {
         is_on_host: bool,
     ) -> Result<(), Status> {
         let sessions = self.handle.sessions.volumes();
-        for session in sessions.values().flatten() {
+        for session in sessions.values() {
             session.latest().admitted.remove(name);
         }
         let command = VolumeCommand::Remove {

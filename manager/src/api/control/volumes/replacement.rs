@@ -68,7 +68,7 @@ impl Control {
         };
         self.refresh(name).await?;
         let down = self.handle.leases.down_now();
-        let sessions = self.handle.sessions.volumes().into_values().flatten();
+        let sessions = self.handle.sessions.volumes().into_values();
         let foreign_writers: BTreeMap<_, _> = sessions
             .filter_map(|session| {
                 let writer = session.latest().any_foreign_writers.get(name)?.clone();
@@ -140,7 +140,7 @@ impl Replacement<'_> {
                     check_exists(state, name)?;
                 }
                 self.check_stopped()?;
-                // An earlier version would mount the former data.
+                // A node that has not reported may have former data, which a task would mount.
                 let mut candidates = state.nodes().filter(|node| {
                     named.map_or(!self.down.contains(&node.id), |named| node.id == named)
                 });
@@ -154,11 +154,6 @@ impl Replacement<'_> {
             self.check_foreign_writers(node)?;
         }
         if let Some(node) = node {
-            if state.volumes().has_earlier_agent(node)
-                && volumes::host_storage::of(state, name).is_some()
-            {
-                return Err(unsurveyed(state, node));
-            }
             moves::check_storage(state, name, node, false).map_err(super::rejected)?;
         }
         node.map_or(Ok(()), |node| self.check_constraints(node))?;

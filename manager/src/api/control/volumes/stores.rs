@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use muster_core::{
     command::OperationCommand,
-    formats::{OPERATIONS, PROVENANCE},
     operations::{
         backups,
         default_backups::{self, DefaultBackup},
@@ -171,12 +170,6 @@ impl Control {
                 "a store cannot be called {}; use up to 63 letters, digits, - and _",
                 QuotedInput(&name)
             )));
-        }
-        if state.log_format() < OPERATIONS {
-            return Err(Status::failed_precondition(
-                "a manager runs an older muster, which does not know backup stores; upgrade all \
-                 managers first",
-            ));
         }
         let before = match (state.operations().stores.get(&name), request.is_update) {
             (Some(_), false) => return Err(rejected(OperationError::StoreExists(name))),
@@ -438,9 +431,7 @@ fn credentials(
 
 /// Returns whether this cluster was restored or recovered, and its original may have written these states.
 fn has_original(state: &State, states: &[v1::StoredBackup]) -> bool {
-    let cluster = state
-        .cluster()
-        .filter(|cluster| cluster.incarnation > 1 && state.log_format() >= PROVENANCE);
+    let cluster = state.cluster().filter(|cluster| cluster.incarnation > 1);
     cluster.is_some_and(|cluster| states.iter().any(|one| one.owner == cluster.id.to_string()))
 }
 

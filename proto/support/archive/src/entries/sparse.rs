@@ -109,7 +109,7 @@ impl SparseMap {
             input.read_exact(block.as_mut_bytes())?;
             sparse.extend(block.sparse())?;
             is_extended = block.is_extended();
-            bytes = bytes + BLOCK;
+            bytes += BLOCK;
         }
         Ok((sparse, bytes))
     }

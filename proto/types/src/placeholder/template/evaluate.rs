@@ -216,7 +216,7 @@ mod tests {
     use proptest::prelude::*;
 
     use crate::{
-        placeholder::{PlaceholderValues, has_logic, misspelt},
+        placeholder::{PlaceholderValues, misspelt},
         service::ServiceSpec,
     };
 
@@ -260,7 +260,7 @@ mod tests {
             ),
         ] {
             assert_eq!(misspelt(template), None, "{template}");
-            assert!(has_logic(template), "{template}");
+
             assert_eq!(filled(template), expected, "{template}");
         }
     }

@@ -46,7 +46,6 @@ struct Action<'a> {
 struct Parser<'a> {
     rest: &'a str,
     dialect: Dialect,
-    has_logic: bool,
 }
 
 impl<'a> Template<'a> {
@@ -54,14 +53,10 @@ impl<'a> Template<'a> {
         let mut parser = Parser {
             rest: text,
             dialect,
-            has_logic: false,
         };
         match parser.block(0)? {
             (_, Some(end)) => Err(SyntaxError::Unbalanced(end.source)),
-            (nodes, None) => Ok(Self {
-                nodes,
-                has_logic: parser.has_logic,
-            }),
+            (nodes, None) => Ok(Self { nodes }),
         }
     }
 }
@@ -130,7 +125,6 @@ impl<'a> Parser<'a> {
             nodes.push(Node::Text(before));
             if !inside.trim_start().starts_with("/*") {
                 let tokens = tokens(inside, source)?;
-                self.has_logic |= !is_plain(&tokens);
                 return Ok(Some(Action {
                     source,
                     tokens: tokens.into_iter().peekable(),
@@ -187,16 +181,6 @@ fn tokens<'a>(inside: &'a str, source: &'a str) -> Result<'a, Vec<Token<'a>>> {
         rest = after.trim_start();
     }
     Ok(tokens)
-}
-
-fn is_plain(tokens: &[Token<'_>]) -> bool {
-    match tokens {
-        [Token::Word(word)] => NAMES.iter().any(|(name, _)| name == word),
-        [Token::String(_)]
-        | [Token::Word("env" | "secret" | "config"), Token::String(_)]
-        | [Token::Word("index"), Token::Word(_), Token::String(_)] => true,
-        _ => false,
-    }
 }
 
 impl<'a> Action<'a> {
