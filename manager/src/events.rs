@@ -215,7 +215,7 @@ impl History {
             return;
         }
         if former.cluster().is_some() && former.applied() < state.applied() {
-            let events = muster_core::events::between(former, state);
+            let events = muster_core::cluster::events::between(former, state);
             let positioned = of_command(state, events).map(|positioned| PositionedEvent {
                 from_snapshot: true,
                 ..positioned

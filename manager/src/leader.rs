@@ -24,14 +24,15 @@ use std::{collections::BTreeSet, future::Future, pin::Pin, sync::Arc, time::Dura
 
 use futures_util::future::OptionFuture;
 use muster_core::{
+    cluster::liveness::ClusterView,
     command::{Command, Move},
-    liveness::ClusterView,
-    memory,
     plan::{
         DirtySet, Plan,
         affected::{OutageWatch, slots_of_nodes},
-        rebalance::{self, HoldReason, Rebalance, Relocation},
+        rebalance,
+        rebalance::{HoldReason, Rebalance, Relocation},
     },
+    services::memory,
     state::{CommandOutcome, State},
 };
 use muster_types::{id::NodeId, time::Timestamp, version::Term};

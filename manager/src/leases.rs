@@ -13,8 +13,7 @@ use std::{
 };
 
 use muster_core::{
-    lease_timing::{self, LeaseTiming},
-    liveness::Liveness,
+    cluster::{lease_timing, lease_timing::LeaseTiming, liveness::Liveness},
     state::State,
 };
 use muster_types::{

@@ -1,4 +1,4 @@
-//! The leader's loop that posts to webhooks. [`muster_core::notifications`] decides what is due.
+//! The leader's loop that posts to webhooks. [`muster_core::cluster::notifications`] decides what is due.
 //!
 //! A message is posted before it is recorded, so a leader that dies between the two causes a repetition and no loss.
 //! Each webhook has one delivery at a time, and none waits for another. No message or log line has the URL.
@@ -9,8 +9,8 @@ mod post;
 use std::{collections::BTreeMap, time::Duration};
 
 use muster_core::{
+    cluster::notifications::{BATCH_MAX, Notification, ProblemTracker, announcement},
     command::AccessCommand,
-    notifications::{BATCH_MAX, Notification, ProblemTracker, announcement},
     state::State,
 };
 use muster_types::{

@@ -227,39 +227,46 @@ const MANAGER_LAYERS: &[&str] = &[
     "manager",
 ];
 
-/// The same for `manager/core/src`.
+/// The same for `manager/core/src`. A module with a line of its own is no part of the layer of its parent.
 const CORE_LAYERS: &[&str] = &[
+    "cluster",
+    "services",
     "formats",
     "rejection",
     "state",
-    "action", "command", "migrate", "liveness", "memory", "lease_timing",
-    "rows",
-    "constraints",
-    "cleanup",
-    "notifications",
+    "action",
+    "command",
+    "migrate",
+    "cluster::liveness",
+    "services::memory",
+    "cluster::lease_timing",
+    "services::predicates",
+    "services::constraints",
+    "images::cleanup",
+    "cluster::notifications",
     "volumes",
-    "members",
-    "effect",
+    "services::members",
+    "services::task_steps",
     "images",
-    "access",
+    "cluster::access",
     "routing",
-    "keys",
+    "cluster::keys",
     "assign",
     "plan",
-    "progress",
-    "runs",
-    "operations",
-    "drain",
-    "release",
-    "change",
+    "services::progress",
+    "services::runs",
+    "volumes::operations",
+    "cluster::drain",
+    "stacks::release",
+    "admission::change",
     "admission",
-    "events",
-    "problems",
+    "cluster::events",
+    "cluster::problems",
     "apply",
     "preview",
-    "host_loss",
-    "stack",
-    "recovery",
+    "cluster::host_loss",
+    "stacks",
+    "cluster::recovery",
 ];
 
 /// The same for `cli/daemon/src`.
@@ -581,69 +588,106 @@ fn tokens(code: &str) -> Vec<&str> {
     tokens
 }
 
-/// Returns the items of the crate's root that code names, through `crate::` or through `super::`.
-/// `depth` is the number of modules from the root down to the code.
-fn root_items(code: &str, depth: usize) -> BTreeSet<&str> {
+/// Returns the paths from the crate's root that code names, through `crate::` or through `super::`. Groups are expanded.
+/// `module` is the path of the code's own module.
+fn paths_in_crate(code: &str, module: &[&str]) -> BTreeSet<String> {
     let tokens = tokens(code);
-    let to_root = ["super", "::"].repeat(depth);
-    let mut items = BTreeSet::new();
+    let mut paths = BTreeSet::new();
     for start in 0..tokens.len() {
-        let rest = &tokens[start..];
-        let path = (rest.strip_prefix(&["crate", "::"])).or(rest.strip_prefix(&to_root[..]));
-        let Some(path) = path else { continue };
-        let mut braces = 0;
-        let mut previous = "::";
-        for token in path {
-            match *token {
-                "{" => braces += 1,
-                "}" => braces -= 1,
-                item if braces == 0 || braces == 1 && matches!(previous, "{" | ",") => {
-                    items.insert(item);
-                }
-                _ => {}
-            }
-            if braces == 0 {
-                break;
-            }
-            previous = token;
+        let mut rest = &tokens[start..];
+        let mut prefix = module;
+        if let Some(path) = rest.strip_prefix(&["crate", "::"]) {
+            rest = path;
+            prefix = &[];
+        } else if !rest.starts_with(&["super", "::"]) || tokens[..start].ends_with(&["::"]) {
+            continue;
         }
+        while let Some(path) = rest.strip_prefix(&["super", "::"]) {
+            rest = path;
+            prefix = &prefix[..prefix.len().saturating_sub(1)];
+        }
+        expand(prefix, rest, &mut paths);
     }
-    items
+    paths
+}
+
+/// Adds the path or group at the start of `tokens` to `paths`, and returns the tokens after it.
+fn expand<'a>(
+    prefix: &[&str],
+    tokens: &'a [&'a str],
+    paths: &mut BTreeSet<String>,
+) -> &'a [&'a str] {
+    match tokens {
+        ["{", group @ ..] => {
+            let mut rest = group;
+            loop {
+                rest = match rest {
+                    [] => return rest,
+                    ["}", after @ ..] => return after,
+                    [",", after @ ..] | ["as", _, after @ ..] => after,
+                    _ => expand(prefix, rest, paths),
+                };
+            }
+        }
+        [segment, "::", rest @ ..] => expand(&[prefix, &[*segment]].concat(), rest, paths),
+        [last, rest @ ..] => {
+            paths.insert([prefix, &[*last]].concat().join("::"));
+            rest
+        }
+        [] => tokens,
+    }
+}
+
+/// Returns the position of the innermost layer that contains the path.
+fn layer_of(layers: &[&str], path: &str) -> Option<usize> {
+    let contains = |layer: &str| path == layer || path.starts_with(&format!("{layer}::"));
+    (0..layers.len())
+        .filter(|position| contains(layers[*position]))
+        .max_by_key(|position| layers[*position].len())
 }
 
 /// Checks one file against the order of the layers. `path` is relative to the crate's `src`.
 fn layer_violations(layers: &[&str], path: &str, text: &str) -> Vec<String> {
-    let module = path.split(['/', '.']).next().unwrap_or_default();
-    let Some(own) = layers.iter().position(|layer| *layer == module) else {
-        return vec![format!("{path}: add `{module}` to the order of the layers")];
+    let module: Vec<&str> = path
+        .trim_end_matches(".rs")
+        .trim_end_matches("/mod")
+        .split('/')
+        .collect();
+    let Some(position) = layer_of(layers, &module.join("::")) else {
+        return vec![format!(
+            "{path}: add `{}` to the order of the layers",
+            module[0]
+        )];
     };
-    let code = product(text).join("\n");
-    let depth = path.trim_end_matches("/mod.rs").split('/').count();
-    let items = root_items(&code, depth).into_iter();
-    items
-        .filter(|item| !layers[..=own].contains(item))
-        .map(|item| format!("{path}: `crate::{item}` is not a layer below `{module}`"))
+    let layer = layers[position];
+    paths_in_crate(&product(text).join("\n"), &module)
+        .into_iter()
+        .filter(|used| layer_of(layers, used).is_none_or(|used| used > position))
+        .map(|used| format!("{path}: `crate::{used}` is not in a layer below `{layer}`"))
         .collect()
 }
 
 #[test]
 fn paths_from_the_root_are_found_in_groups_and_inline() {
-    let found = |code, depth| root_items(code, depth).into_iter().collect::<Vec<_>>();
-    assert_eq!(found("use crate::a::{b, c};", 1), ["a"]);
+    let paths = |code| {
+        paths_in_crate(code, &["outer", "inner"])
+            .into_iter()
+            .collect::<Vec<_>>()
+    };
+    assert_eq!(paths("use crate::a::{b, c};"), ["a::b", "a::c"]);
     assert_eq!(
-        found(
-            "use crate::{\n    a::{self, x::{y, z}},\n    b as w,\n    c::v,\n};\nf(g, h);",
-            1
-        ),
-        ["a", "b", "c"]
+        paths("use crate::{\n    a::{self, x::{y, z}},\n    b as w,\n};\nf(g, h);"),
+        ["a::self", "a::x::y", "a::x::z", "b"]
     );
-    assert_eq!(found("let x: crate::a::X = crate::b::f(c);", 1), ["a", "b"]);
-    assert_eq!(found("use super::a;", 1), ["a"]);
     assert_eq!(
-        found("use super::a;\nuse super::super::{b, c};", 2),
-        ["b", "c"]
+        paths("let x: crate::a::X = crate::b::f(c);"),
+        ["a::X", "b::f"]
     );
-    assert!(found("/// See [`crate::a`].\npub(crate) use my_crate::b;", 1).is_empty());
+    assert_eq!(
+        paths("use super::a;\nuse super::super::{b, c};"),
+        ["b", "c", "outer::a"]
+    );
+    assert!(paths("/// See [`crate::a`].\npub(crate) use my_crate::b;").is_empty());
 }
 
 #[test]
@@ -660,8 +704,8 @@ fn a_layer_may_only_use_itself_and_those_below() {
     assert_eq!(
         found("low/a.rs", "use crate::{Reexported, high::b, low::c};"),
         [
-            "low/a.rs: `crate::Reexported` is not a layer below `low`",
-            "low/a.rs: `crate::high` is not a layer below `low`",
+            "low/a.rs: `crate::Reexported` is not in a layer below `low`",
+            "low/a.rs: `crate::high::b` is not in a layer below `low`",
         ]
     );
     assert_eq!(

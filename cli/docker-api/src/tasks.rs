@@ -91,7 +91,7 @@ pub(crate) fn find<'a>(state: &'a State, wanted: &str) -> Result<&'a Task, ApiEr
 }
 
 pub(crate) fn is_replaced(state: &State, task: &Task) -> bool {
-    muster_core::rows::is_replaced(state, task, &BTreeSet::new())
+    muster_core::services::predicates::is_replaced(state, task, &BTreeSet::new())
 }
 
 /// Returns `web.1.<task id>`, which is also the name of Docker's container.

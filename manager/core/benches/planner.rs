@@ -15,9 +15,12 @@ use std::{collections::BTreeMap, time::Duration};
 use muster_core::{
     action::Action,
     apply::apply,
+    cluster::{
+        host_loss,
+        host_loss::{HostLoss, LossQuery, Outcome},
+        liveness::{ClusterView, Liveness},
+    },
     command::{Command, CommandEntry},
-    host_loss::{self, HostLoss, LossQuery, Outcome},
-    liveness::{ClusterView, Liveness},
     plan::{
         DirtySet, IdSource, Plan, PlanInput,
         affected::{OutageWatch, slots_of_nodes},
@@ -25,11 +28,11 @@ use muster_core::{
     },
     state::{CommandOutcome, LogPosition, State},
 };
-use muster_types::migrate::SettingsLevel;
 use muster_types::{
     assignment::TaskReport,
     cluster::ClusterSpec,
     id::{ClusterId, NodeId, ServiceId, TaskId},
+    migrate::SettingsLevel,
     network::Networking,
     node::{EngineHealth, NodeDescription, NodeSpec},
     resources::Resources,

@@ -6,6 +6,7 @@
 //!
 //! Deliberately absent: what `apply` rejects, such as a port that is taken, and checks that need a host or a registry.
 
+pub mod change;
 pub mod emptied_variables;
 pub mod losses;
 pub mod privileges;
@@ -24,11 +25,11 @@ use muster_types::{
 
 use self::privileges::ForbiddenPrivileges;
 use crate::{
-    access::{
+    admission::change::{Change, ObjectKind, Operation},
+    cluster::access::{
         is_cluster_secret,
         policy::{MissingGrants, PolicyCheck, kind_of},
     },
-    change::{Change, ObjectKind, Operation},
     rejection::RunError,
     state::State,
 };
@@ -350,7 +351,7 @@ pub fn replaced_secret<'a>(
     };
     let is_replaced = |mount: &&FileMount| {
         let pin = mount.pin.filter(|_| !had(mount) && !after.mode.is_job());
-        pin.is_some_and(|pin| crate::release::rotation::is_replaced(state, pin))
+        pin.is_some_and(|pin| crate::stacks::release::rotation::is_replaced(state, pin))
     };
     let found = after.task.container.files.iter().find(is_replaced);
     found.map(|mount| mount.name.as_str())

@@ -34,16 +34,16 @@ mod volume;
 
 use muster_types::{event::Event, id::NodeId, time::Timestamp, version::Version};
 
-pub(crate) use self::operation::interrupt_operations;
 pub use self::touched::TouchedObjects;
 pub(crate) use self::{
     keys::note_departure,
     node::void_until,
+    operation::interrupt_operations,
     stack::{interrupt_deployments, is_held_by_tasks},
 };
 use crate::{
+    cluster::events,
     command::{Command, CommandEntry},
-    events,
     formats::{LOG_FORMAT, PREVIOUS_LOG_FORMAT},
     migrate,
     rejection::Rejection,
@@ -294,7 +294,7 @@ fn dispatch(
         } => node::describe(state, stamp, *id, description, address, touched)?,
         Command::NoteLastSeen { nodes } => node::note_last_seen(state, stamp, nodes),
         Command::NoteMemory(estimates) => {
-            crate::memory::commit(state, estimates);
+            crate::services::memory::commit(state, estimates);
             stamp.version()
         }
         Command::AdoptFormat(format) => {

@@ -6,8 +6,13 @@
 
 pub mod networks;
 
-use crate::rows::{serving, with_values};
-use crate::{members, volumes};
+use crate::{
+    services::{
+        members,
+        predicates::{serving, with_values},
+    },
+    volumes,
+};
 use muster_types::volume::Pinning;
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -23,10 +28,8 @@ use muster_types::{
     node::{Node, NodeOrders, Role},
     observation::MonitorOrders,
     resources::{Limits, ResourceRequirements},
-    runs::RunKind,
-    runs::ServiceRole,
-    service::Service,
-    service::ServiceSpec,
+    runs::{RunKind, ServiceRole},
+    service::{Service, ServiceSpec},
     stack,
     task::{Task, TaskSpec},
     task_state::DesiredState,
@@ -62,7 +65,7 @@ pub fn ingress(state: &State, down: &BTreeSet<NodeId>) -> Vec<IngressService> {
     });
     services
         .map(|service| ingress_of(state, service, down))
-        .chain(crate::access::backends(state))
+        .chain(crate::cluster::access::backends(state))
         .map(|service| avoiding(service, down))
         .collect()
 }
@@ -146,7 +149,7 @@ pub fn orders(state: &State, node: NodeId) -> Option<NodeOrders> {
         show_certificate,
         removed,
         manager_ids: managers_of(state).map(|node| node.id).collect(),
-        manager_keys: crate::keys::manager_keys(state),
+        manager_keys: crate::cluster::keys::manager_keys(state),
     })
 }
 
@@ -189,7 +192,7 @@ fn ingress_of(state: &State, service: &Service, down: &BTreeSet<NodeId>) -> Ingr
     let backend = |task: &Task| {
         let (node_id, address) = serving(task).filter(|_| {
             members::gets_traffic(task, primary)
-                && !crate::rows::has_serving_successor(state, task, down)
+                && !crate::services::predicates::has_serving_successor(state, task, down)
         })?;
         let node_address = state.node(node_id)?.address.clone();
         Some(Backend {
@@ -332,8 +335,7 @@ fn limits(cluster: &ClusterSpec, requested: &ResourceRequirements) -> Limits {
 
 #[cfg(test)]
 mod tests {
-    use muster_types::task_state::TaskState;
-    use muster_types::{id::ServiceId, resources::Resources};
+    use muster_types::{id::ServiceId, resources::Resources, task_state::TaskState};
 
     use super::*;
     use crate::plan::schedule::fixture;

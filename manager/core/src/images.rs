@@ -1,5 +1,6 @@
 //! Decides what a name of the cluster's images stands for, which images stay, and which nodes hold them.
 
+pub mod cleanup;
 pub mod unused;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,8 +18,7 @@ use muster_types::{
     time::Timestamp,
 };
 
-use crate::migrate::replay;
-use crate::{rows::has_started, state::State};
+use crate::{migrate::replay, services::predicates::has_started, state::State};
 
 /// The number of nodes that should hold an image.
 pub const HOLDERS: usize = 3;

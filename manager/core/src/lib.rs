@@ -11,39 +11,20 @@
 // A state added later must break compilation wherever it matters.
 #![cfg_attr(not(test), deny(clippy::wildcard_enum_match_arm))]
 
-pub mod access;
 pub mod action;
 pub mod admission;
 pub mod apply;
 pub mod assign;
-pub mod change;
-pub mod cleanup;
+pub mod cluster;
 pub mod command;
-pub mod constraints;
-pub mod drain;
-mod effect;
-pub mod events;
 pub mod formats;
-pub mod host_loss;
 pub mod images;
-pub mod keys;
-pub mod lease_timing;
-pub mod liveness;
-pub mod members;
-pub mod memory;
 pub mod migrate;
-pub mod notifications;
-pub mod operations;
 pub mod plan;
 pub mod preview;
-pub mod problems;
-pub mod progress;
-pub mod recovery;
 pub mod rejection;
-pub mod release;
 pub mod routing;
-pub mod rows;
-pub mod runs;
-pub mod stack;
+pub mod services;
+pub mod stacks;
 pub mod state;
 pub mod volumes;

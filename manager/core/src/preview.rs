@@ -34,20 +34,21 @@ use muster_types::{
 use self::{changes::SlotChanges, timers::Timers};
 use crate::{
     apply::{TouchedObjects, apply},
+    cluster::liveness::{ClusterView, Liveness},
     command::{Command, CommandEntry, OperationCommand, RunCommand, VolumeCommand},
-    liveness::{ClusterView, Liveness},
-    operations::{
-        driver::{self, JobReport, JobState},
-        moves,
-    },
     plan::{
         DirtySet, IdSource, PlanInput,
         affected::{OutageWatch, slots_of_nodes},
         plan,
     },
     rejection::Rejection,
-    runs::{self, single},
+    services::{runs, runs::single},
     state::{CommandOutcome, LogPosition, State},
+    volumes::operations::{
+        driver,
+        driver::{JobReport, JobState},
+        moves,
+    },
 };
 
 /// Maximum work of a simulation, in planned slots. A slot takes about two microseconds.

@@ -23,9 +23,10 @@ use muster_types::{
     service::{STACK_LABEL, ServiceSpec},
 };
 
-use crate::rejection::ROUTES_MAX;
-use crate::rejection::RoutingError;
-use crate::state::State;
+use crate::{
+    rejection::{ROUTES_MAX, RoutingError},
+    state::State,
+};
 
 #[must_use]
 pub fn has_routes(settings: &RoutingSettings, spec: &ServiceSpec) -> bool {
@@ -180,7 +181,7 @@ pub fn services_with(
         traefik::close_shadowed(&mut routed);
     }
     transition::add_updating_authenticators(state, &mut routed);
-    crate::access::add_route(state, &mut routed);
+    crate::cluster::access::add_route(state, &mut routed);
     routed
 }
 

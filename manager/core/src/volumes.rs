@@ -6,6 +6,7 @@ pub mod effects;
 pub mod host_storage;
 pub mod image_volumes;
 pub(crate) mod operation_tasks;
+pub mod operations;
 pub(crate) mod original;
 pub mod other_files;
 pub mod owners;
@@ -36,8 +37,7 @@ use muster_types::{
 };
 
 pub use self::presence::{any_service_pins, has_data_to_protect, pins_host_storage, pins_volumes};
-use crate::migrate::replay;
-use crate::{rows, state::State};
+use crate::{migrate::replay, services::predicates, state::State};
 
 /// Maximum number of nodes that a reason names. It is stored with each task that waits for it.
 pub(crate) const NAMED_MAX: usize = 8;
@@ -155,7 +155,7 @@ pub fn of_task<'a>(state: &'a State, task: &'a Task) -> impl Iterator<Item = Mou
     };
     let fill = move |text: &'a str| {
         if text.contains("{{") {
-            rows::with_values(state, task, |values| values.fill(text))
+            predicates::with_values(state, task, |values| values.fill(text))
         } else {
             Cow::Borrowed(text)
         }
@@ -380,7 +380,7 @@ pub(crate) fn diverged(state: &State, volume: &Volume, task: &Task) -> Option<Vo
     (has_data
         && volume.provisional_for.is_none()
         && task.fence.0 > volume.since.0
-        && crate::rows::has_started(task)
+        && crate::services::predicates::has_started(task)
         && state.node(other).is_some()
         && of_task(state, task).any(may_have_written)
         && state.service(task.service_id).is_some_and(is_pinned_now))

@@ -4,7 +4,7 @@
 
 use std::string::FromUtf8Error;
 
-use muster_core::{command::InitialTrust, formats::LOG_FORMAT, recovery, state::State};
+use muster_core::{cluster::recovery, command::InitialTrust, formats::LOG_FORMAT, state::State};
 use muster_proto::unlock_key::UnlockKey;
 use muster_types::{
     cluster::ClusterSpec,

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use muster_core::cleanup;
+use muster_core::images::cleanup;
 use muster_proto::v1;
 use muster_types::id::NodeId;
 use tonic::Status;

@@ -7,8 +7,7 @@
 
 use std::sync::Arc;
 
-use muster_core::rows;
-use muster_core::state::State;
+use muster_core::{services::predicates, state::State};
 use muster_types::assignment::Assignment;
 
 /// Uses the present values. A running task keeps the values that its container was created with.
@@ -19,7 +18,7 @@ pub(super) fn fill_in(state: &State, assignments: &mut [Assignment]) {
         };
         let container = &assignment.template.spec.container;
         if let Some(filled) =
-            rows::with_values(state, task, |values| values.fill_container(container))
+            predicates::with_values(state, task, |values| values.fill_container(container))
         {
             Arc::make_mut(&mut assignment.template).spec.container = filled;
         }

@@ -14,7 +14,7 @@ use futures_util::{
 };
 use muster_core::{
     assign,
-    lease_timing::LeaseTiming,
+    cluster::lease_timing::LeaseTiming,
     plan::shutdown,
     rejection::Rejection,
     state::{CommandOutcome, State},

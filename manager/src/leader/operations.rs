@@ -1,5 +1,5 @@
 //! Carries out moves, backups and restores: sends each node its jobs, and proposes the commands that
-//! [`muster_core::operations`] decides on.
+//! [`muster_core::volumes::operations`] decides on.
 //!
 //! Jobs of nodes outlive a leader. The next one sends the same jobs, and receives their statuses.
 
@@ -15,15 +15,11 @@ use std::{
 };
 
 use muster_core::{
+    cluster::liveness::ClusterView,
     command::OperationCommand,
     images,
-    liveness::ClusterView,
-    operations::{
-        backups,
-        driver::{self, JobReport},
-        moves, returns,
-    },
     state::{LeftCopy, OperationFailure, State, VolumeOperation},
+    volumes::operations::{backups, driver, driver::JobReport, moves, returns},
 };
 use muster_proto::v1::{self, volume_request::Request};
 use muster_types::id::{NodeId, OperationId};

@@ -13,8 +13,8 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use muster_core::{
     action::Action,
+    cluster::liveness::Liveness,
     command::Command,
-    liveness::Liveness,
     plan::{DirtySet, Plan, PlanInput, Step, plan},
     rejection::Rejection,
     state::{CommandOutcome, State},

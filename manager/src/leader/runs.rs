@@ -7,7 +7,7 @@ use std::{
 };
 
 use futures_util::{StreamExt, stream};
-use muster_core::{command::Command, runs, state::State};
+use muster_core::{command::Command, services::runs, state::State};
 use muster_types::{
     id::ServiceId,
     lock::MutexExt,

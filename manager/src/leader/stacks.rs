@@ -6,7 +6,8 @@ use std::{sync::Arc, time::Duration};
 
 use futures_util::{StreamExt as _, stream};
 use muster_core::{
-    command::Command, liveness::ClusterView, stack::DeploymentDriver, state::CommandOutcome,
+    cluster::liveness::ClusterView, command::Command, stacks::DeploymentDriver,
+    state::CommandOutcome,
 };
 use tokio::{
     sync::Notify,

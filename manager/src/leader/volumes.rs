@@ -6,7 +6,7 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use muster_core::{
     command::{Command, OperationCommand, VolumeCommand},
-    operations::default_backups,
+    volumes::operations::default_backups,
 };
 use muster_types::id::NodeId;
 use tokio::{

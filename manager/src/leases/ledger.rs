@@ -25,7 +25,7 @@ use std::{
     time::Duration,
 };
 
-use muster_core::{
+use muster_core::cluster::{
     lease_timing::LeaseTiming,
     liveness::{LEAP_MIN, Liveness},
 };
@@ -259,7 +259,7 @@ impl Ledger {
 
 #[cfg(test)]
 mod tests {
-    use muster_core::liveness::LossKind;
+    use muster_core::cluster::liveness::LossKind;
 
     use super::*;
 

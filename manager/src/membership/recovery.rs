@@ -16,8 +16,8 @@ use std::{
 };
 
 use muster_core::{
+    cluster::{recovery, recovery::Survivor},
     formats::LOG_FORMAT,
-    recovery::{self, Survivor},
     rejection::Rejection,
     state::State,
     volumes::unreported,

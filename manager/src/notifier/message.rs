@@ -2,8 +2,10 @@
 //! disguise a link.
 
 use muster_core::{
-    access::dashboard_url,
-    notifications::{Notification, announcement},
+    cluster::{
+        access::dashboard_url,
+        notifications::{Notification, announcement},
+    },
     state::State,
 };
 use muster_types::{

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use http::StatusCode;
-use muster_core::notifications::{BATCH_MAX, Notification};
+use muster_core::cluster::notifications::{BATCH_MAX, Notification};
 use muster_types::{
     access::{Webhook, WebhookFormat},
     file::FileKind,

@@ -1,6 +1,6 @@
 //! Problems of a cluster: states that last until somebody acts.
 //!
-//! The leader computes them (`muster_core::problems`), and clients display them. They are never
+//! The leader computes them (`muster_core::cluster::problems`), and clients display them. They are never
 //! stored. Work in progress, such as a rollout, is not a problem.
 
 mod data;

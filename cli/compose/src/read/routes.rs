@@ -98,10 +98,12 @@ fn long_form(node: &Node, path: &str, findings: &mut Findings) -> Option<String>
             "strip_path" | "sticky" | "compress" | "hsts" => fields
                 .truth(key, findings)
                 .map(|is_on| is_on.to_string())
+                .into_iter()
                 .collect::<Vec<_>>(),
             _ => fields
                 .text(key, findings)
                 .map(str::to_owned)
+                .into_iter()
                 .collect::<Vec<_>>(),
         };
         // The parser rejects an empty value, which must not open the route to everybody.

@@ -124,7 +124,7 @@ impl Host {
         let (advertise_addr, listener) = self.listen(advertise_addr).await?;
         let mut backup = restore::read(backup).await?;
         if tokens == restore::RestoredTokens::Revoked {
-            muster_core::recovery::revoke_tokens(&mut backup.state);
+            muster_core::cluster::recovery::revoke_tokens(&mut backup.state);
         }
         match self
             .go_on_from(backup, advertise_addr, force, listener)

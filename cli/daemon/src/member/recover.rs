@@ -6,7 +6,7 @@
 //! daemon can finish the recovery.
 
 use anyhow::{Context, anyhow};
-use muster_core::{recovery::Survivor, rejection::Rejection};
+use muster_core::{cluster::recovery::Survivor, rejection::Rejection};
 use muster_manager::membership::recovery::{self, RecoveredCluster, RecoveryError};
 
 use crate::{

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use anyhow::{Context, bail};
-use muster_core::{recovery::Survivor, state::State};
+use muster_core::{cluster::recovery::Survivor, state::State};
 use muster_manager::{
     ca::{IdentityKeeper, NodeKey, bootstrap},
     membership::recovery::{

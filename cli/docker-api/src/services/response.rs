@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use muster_core::{progress::global_slots, state::State};
+use muster_core::{services::progress::global_slots, state::State};
 use muster_docker::service as docker;
 use muster_types::{
     lock::MutexExt,

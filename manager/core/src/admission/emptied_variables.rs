@@ -8,7 +8,7 @@ use muster_types::{
     show,
 };
 
-use crate::change::Change;
+use crate::admission::change::Change;
 
 /// Maximum number of variables in a message. The others are counted.
 const NAMES_MAX: usize = 8;

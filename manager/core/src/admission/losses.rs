@@ -14,7 +14,7 @@ use muster_types::{
 
 use super::replaced_secret;
 use crate::{
-    change::{Change, ObjectKind, Operation, is_of_import},
+    admission::change::{Change, ObjectKind, Operation, is_of_import},
     routing::review::RouteReview,
     state::State,
     volumes::{drafted, effects::DataEffect, of_service},

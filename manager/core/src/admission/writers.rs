@@ -9,9 +9,12 @@ use muster_types::{
 
 use super::{ChangeExtent, Denial, extent};
 use crate::{
-    change::Change,
+    admission::change::Change,
     state::State,
-    volumes::writers::{self, SecondWriter, Writer},
+    volumes::{
+        writers,
+        writers::{SecondWriter, Writer},
+    },
 };
 
 /// Returns all reasons against the change.

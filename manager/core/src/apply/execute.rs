@@ -19,9 +19,9 @@ use super::{EntryStamp, TouchedObjects, network, outcome_of_list};
 use crate::{
     action::{Action, AddressGrant},
     command::Move,
-    effect::{self, NewTask},
     plan::allocate,
     rejection::Rejection,
+    services::{task_steps, task_steps::NewTask},
     state::{CommandOutcome, State},
 };
 
@@ -127,7 +127,7 @@ fn apply_one(
                 return Err(Rejection::NotForward);
             }
             edit(state, stamp, *id, touched, |task| {
-                effect::orphan(task, stamp.at)
+                task_steps::orphan(task, stamp.at)
             })
         }
         Action::KeepTask { id, version } => {
@@ -137,7 +137,7 @@ fn apply_one(
         Action::SetClaim { id, version, since } => {
             row(state, stamp, *id, *version)?;
             edit(state, stamp, *id, touched, |task| {
-                effect::set_claim(task, *since)
+                task_steps::set_claim(task, *since)
             })
         }
         Action::ForgetTask { id, version } => forget(state, stamp, *id, *version, touched),
@@ -269,7 +269,7 @@ fn create(
         .service(new.service_id)
         .ok_or(Rejection::NoSuchService(new.service_id))?;
     let template =
-        effect::template_of(service, new.template_version).ok_or(Rejection::StaleTemplate)?;
+        task_steps::template_of(service, new.template_version).ok_or(Rejection::StaleTemplate)?;
     if state.task(new.id).is_some() {
         return Err(Rejection::TaskChanged);
     }
@@ -280,7 +280,7 @@ fn create(
     if slot_now > slot_version && slot_now != stamp.version() {
         return Err(Rejection::SlotChanged);
     }
-    let mut task = effect::create(service, template, new, stamp.at);
+    let mut task = task_steps::create(service, template, new, stamp.at);
     match placement {
         Ok(node) if state.node(*node).is_none() => return Err(Rejection::NoSuchNode(*node)),
         Ok(node) => {
@@ -288,7 +288,7 @@ fn create(
             volume::check_bindings(state, *node, volumes)?;
             let addresses = network::take(state, stamp, *node, grants, touched)?;
             volume::bind(state, stamp, &task.service_name, *node, volumes, touched);
-            effect::assign(&mut task, *node, addresses, fence, stamp.at);
+            task_steps::assign(&mut task, *node, addresses, fence, stamp.at);
         }
         Err(waiting) => task.waiting = Some(waiting.clone()),
     }
@@ -324,7 +324,7 @@ fn assign(
     let addresses = network::take(state, stamp, node, grants, touched)?;
     volume::bind(state, stamp, &service, node, volumes, touched);
     edit(state, stamp, id, touched, |task| {
-        effect::assign(task, node, addresses, fence, stamp.at)
+        task_steps::assign(task, node, addresses, fence, stamp.at)
     })
 }
 
@@ -370,7 +370,7 @@ fn set_desired(
         return Err(Rejection::NotForward);
     }
     edit(state, stamp, id, touched, |task| {
-        effect::desire(task, desired)
+        task_steps::desire(task, desired)
     })
 }
 
@@ -386,11 +386,11 @@ fn change_template(
     let service = state
         .service(service_id)
         .ok_or(Rejection::NoSuchService(service_id))?;
-    let template = effect::template_of(service, version)
+    let template = task_steps::template_of(service, version)
         .cloned()
         .ok_or(Rejection::StaleTemplate)?;
     edit(state, stamp, id, touched, |task| {
-        effect::change_template(task, version, &template)
+        task_steps::change_template(task, version, &template)
     })
 }
 
@@ -453,7 +453,7 @@ fn start_rollback(
         return Err(Rejection::StaleTemplate);
     }
     let allocation = allocate::service(state, id, &previous.spec)?;
-    let mut after = effect::restore(state, &before, previous, allocation);
+    let mut after = task_steps::restore(state, &before, previous, allocation);
     after.rollout = Some(Box::new(rollout.clone()));
     after.version = stamp.version();
     after.updated_at = stamp.at;

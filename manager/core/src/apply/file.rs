@@ -13,9 +13,9 @@ use muster_types::{
 };
 
 use super::{EntryStamp, TouchedObjects, service, stack, steer};
-use crate::migrate::replay;
 use crate::{
-    change,
+    admission::change,
+    migrate::replay,
     rejection::{OperationError, Rejection},
     state::State,
 };

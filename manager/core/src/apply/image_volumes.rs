@@ -10,7 +10,9 @@ use muster_types::{
 };
 
 use super::{EntryStamp, TouchedObjects};
-use crate::{effect, rejection::Rejection, state::State, volumes::image_volumes::only_task};
+use crate::{
+    rejection::Rejection, services::task_steps, state::State, volumes::image_volumes::only_task,
+};
 
 /// `volumes` has the names by their targets.
 pub(super) fn keep(
@@ -65,7 +67,7 @@ pub(super) fn keep(
     state.put_service(after);
     let edited = state.edit_task(task, |task| {
         task.version = stamp.version();
-        effect::change_template(task, template_version, &template);
+        task_steps::change_template(task, template_version, &template);
     });
     if let Some((before, after)) = edited {
         touched.task(state, Some(&before), Some(&after));

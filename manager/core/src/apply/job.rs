@@ -12,9 +12,7 @@ use muster_types::{
 };
 
 use super::{EntryStamp, TouchedObjects};
-use crate::constraints;
-use crate::migrate::replay;
-use crate::state::State;
+use crate::{migrate::replay, services::constraints, state::State};
 
 /// Returns the first run if `spec` is a job.
 pub(super) fn first_run(spec: &ServiceSpec, stamp: EntryStamp) -> Option<Arc<JobRun>> {

@@ -12,10 +12,10 @@ use muster_types::{
 };
 
 use super::{EntryStamp, TouchedObjects};
-use crate::migrate::replay;
 use crate::{
+    cluster::{keys, keys::PendingKey},
     command::KeyCommand,
-    keys::{self, PendingKey},
+    migrate::replay,
     rejection::AccessError,
     state::{BackupStore, KeyRotation, RotationStage, State},
 };

@@ -13,11 +13,11 @@ use muster_types::{
 
 use super::{EntryStamp, TouchedObjects, job, keys, network, trust};
 use crate::{
+    cluster::{lease_timing, lease_timing::LeaseTiming},
     command::{Departure, InitialTrust},
-    effect,
-    lease_timing::{self, LeaseTiming},
     migrate,
     rejection::Rejection,
+    services::task_steps,
     state::State,
 };
 
@@ -323,8 +323,10 @@ pub(super) fn remove(
                 task.status.removed = true;
             } else {
                 match departure {
-                    Departure::Unspecified | Departure::TakenOut => effect::orphan(task, stamp.at),
-                    Departure::Left => effect::leave(task, stamp.at),
+                    Departure::Unspecified | Departure::TakenOut => {
+                        task_steps::orphan(task, stamp.at)
+                    }
+                    Departure::Left => task_steps::leave(task, stamp.at),
                 }
             }
             task.node_hostname.clone_from(&hostname);

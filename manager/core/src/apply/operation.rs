@@ -1,4 +1,4 @@
-//! Commands about moves, backups and restores. [`crate::operations`] has their steps and invariants.
+//! Commands about moves, backups and restores. [`crate::volumes::operations`] has their steps and invariants.
 
 mod stores;
 
@@ -15,16 +15,16 @@ use muster_types::{
 
 pub(super) use self::stores::outdate_stored_states;
 use super::{EntryStamp, TouchedObjects, node, service, volume};
-use crate::migrate::replay;
 use crate::{
+    cluster::events,
     command::OperationCommand,
-    events,
-    operations::{moves, returns, verification},
+    migrate::replay,
     rejection::{OperationError, Rejection},
     state::{
         LeftCopy, OperationFailure, OperationKind, OperationSpec, OperationStep, State, StepOutput,
         VolumeDrain, VolumeOperation,
     },
+    volumes::operations::{moves, returns, verification},
 };
 
 /// Number of finished operations that clients and nodes can still look up.
@@ -211,7 +211,8 @@ fn advance(
         && !row.spec.is_restore()
         && row.jobs_to_finish(state).next().is_some();
     // The leader may have decided this beside another stop.
-    let must_wait = has_job || crate::members::check_next_step(state, None, &row).is_err();
+    let must_wait =
+        has_job || crate::services::members::check_next_step(state, None, &row).is_err();
     if row.step != step || !row.is_current(state) || has_writer || lacks_target || must_wait {
         return Err(OperationError::Stale);
     }

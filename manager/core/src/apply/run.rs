@@ -14,11 +14,11 @@ use muster_types::{
 };
 
 use super::{EntryStamp, TouchedObjects, service};
-use crate::migrate::replay;
 use crate::{
     command::RunCommand,
+    migrate::replay,
     rejection::{Rejection, RunError},
-    runs::single,
+    services::runs::single,
     state::State,
 };
 

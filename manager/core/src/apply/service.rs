@@ -16,11 +16,11 @@ use muster_types::{
 };
 
 use super::{EntryStamp, TouchedObjects, file, job, stack};
-use crate::migrate::replay;
 use crate::{
-    effect,
+    migrate::replay,
     plan::allocate,
     rejection::{Rejection, RunError},
+    services::task_steps,
     state::State,
 };
 
@@ -173,7 +173,7 @@ pub(super) fn roll_back(
     file::pinned(state, &previous.spec)?;
     crate::routing::check_files(state, &previous.spec)?;
     let allocation = allocate::service(state, id, &previous.spec)?;
-    let mut after = effect::restore(state, &before, previous, allocation);
+    let mut after = task_steps::restore(state, &before, previous, allocation);
     // A further rollback must not start a version whose `before_update` has not succeeded.
     after.previous = before
         .hook()
@@ -183,7 +183,7 @@ pub(super) fn roll_back(
     after.updated_at = stamp.at;
     if after.template_version != before.template_version {
         let message = "rolling back to the previous spec, as requested".to_owned();
-        let rollout = effect::begin_rollout(
+        let rollout = task_steps::begin_rollout(
             RolloutState::RollbackStarted,
             after.template_version,
             stamp.at,
@@ -241,7 +241,7 @@ pub(super) fn dismiss_tasks(
     for task in tasks {
         let edited = state.edit_task(task, |task| {
             task.version = stamp.version();
-            effect::desire(task, desired);
+            task_steps::desire(task, desired);
         });
         if let Some((before, after)) = edited {
             touched.task(state, Some(&before), Some(&after));
@@ -310,7 +310,7 @@ fn rollout_after(
 ) -> Option<Box<Rollout>> {
     if target != before.template_version {
         let message = "replacing tasks by the new version".to_owned();
-        return Some(Box::new(effect::begin_rollout(
+        return Some(Box::new(task_steps::begin_rollout(
             RolloutState::Updating,
             target,
             at,
@@ -373,7 +373,7 @@ pub(super) fn resumed(state: RolloutState) -> RolloutState {
 
 /// Resumes a rollout and forgives its failures. Finished slots stay finished.
 pub(super) fn taken_up_again(rollout: &Rollout, at: Timestamp) -> Rollout {
-    let fresh = effect::begin_rollout(
+    let fresh = task_steps::begin_rollout(
         resumed(rollout.state),
         rollout.target,
         at,
@@ -430,7 +430,7 @@ pub(super) fn previous_of(service: &Service) -> PreviousSpec {
 
 /// A new service has a rollout only for `before_update`.
 fn first_rollout(spec: &ServiceSpec, stamp: EntryStamp) -> Option<Box<Rollout>> {
-    let mut rollout = effect::begin_rollout(
+    let mut rollout = task_steps::begin_rollout(
         RolloutState::Updating,
         TemplateVersion(stamp.position.index),
         stamp.at,

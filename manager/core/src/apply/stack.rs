@@ -16,12 +16,12 @@ use muster_types::{
 
 pub(crate) use self::step::is_held_by_tasks;
 use super::{EntryStamp, TouchedObjects, network};
-use crate::migrate::replay;
 use crate::{
+    cluster::events,
     command::{BeginDeployment, ReleaseSource, Schedule, StackCommand},
-    events,
+    migrate::replay,
     rejection::Rejection,
-    release::{self, rotation},
+    stacks::{release, release::rotation},
     state::{ReleasePart, State},
 };
 

@@ -18,7 +18,7 @@ use muster_types::{
 };
 
 use super::*;
-use crate::{action::Action, command::Departure, lease_timing, plan::schedule::fixture};
+use crate::{action::Action, cluster::lease_timing, command::Departure, plan::schedule::fixture};
 
 const TERM: Term = Term(3);
 const WEB: ServiceId = ServiceId::from_bits(1);

@@ -11,12 +11,7 @@ use muster_types::{
     task_state::TaskState,
 };
 
-use crate::{
-    assign::{self, networks},
-    events,
-    plan::DirtySet,
-    state::State,
-};
+use crate::{assign, assign::networks, cluster::events, plan::DirtySet, state::State};
 
 /// Objects to check again after a change. It says what to check and never what to do.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -142,8 +137,8 @@ impl TouchedObjects {
         }
         let backend = |task: Option<&Task>| {
             (
-                task.and_then(crate::rows::serving),
-                task.and_then(crate::members::claim),
+                task.and_then(crate::services::predicates::serving),
+                task.and_then(crate::services::members::claim),
             )
         };
         if backend(before) != backend(after) {

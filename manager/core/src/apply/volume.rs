@@ -11,10 +11,9 @@ use muster_types::{
 };
 
 use super::{EntryStamp, TouchedObjects};
-use crate::migrate::replay;
 use crate::{
-    action::VolumeBinding, command::VolumeCommand, effect, events, rejection::Rejection,
-    state::State, volumes,
+    action::VolumeBinding, cluster::events, command::VolumeCommand, migrate::replay,
+    rejection::Rejection, services::task_steps, state::State, volumes,
 };
 
 pub(super) fn apply(
@@ -268,7 +267,7 @@ pub(super) fn replace(
     for id in outdated {
         let edited = state.edit_task(id, |task| {
             task.version = stamp.version();
-            effect::desire(task, DesiredState::Shutdown);
+            task_steps::desire(task, DesiredState::Shutdown);
         });
         if let Some((before, after)) = edited {
             touched.task(state, Some(&before), Some(&after));
@@ -473,7 +472,7 @@ pub(super) fn bind(
 /// them.
 pub(super) fn note_use(state: &mut State, task: &Task, touched: &mut TouchedObjects) {
     note_writer(state, task);
-    if !crate::rows::has_started(task) {
+    if !crate::services::predicates::has_started(task) {
         return;
     }
     note_written_copies(state, task);

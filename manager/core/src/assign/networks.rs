@@ -22,10 +22,12 @@ use muster_types::{
 };
 
 use super::serving;
-use crate::members;
-use crate::state::{
-    State,
-    addresses::{AddressHolder, attachment_of, reserved_names},
+use crate::{
+    services::members,
+    state::{
+        State,
+        addresses::{AddressHolder, attachment_of, reserved_names},
+    },
 };
 
 /// Length of the ids of Docker Engine's containers, and of the part that is their default host name.
@@ -252,10 +254,11 @@ fn task_view(
         task_id: task.id,
         node_id,
         address,
-        is_ready: serving(task).is_some() && !crate::rows::has_serving_successor(state, task, down),
+        is_ready: serving(task).is_some()
+            && !crate::services::predicates::has_serving_successor(state, task, down),
         presence,
         keep_for: if may_return {
-            crate::lease_timing::keep_for(state)
+            crate::cluster::lease_timing::keep_for(state)
         } else {
             Duration::ZERO
         },

@@ -15,7 +15,10 @@ use super::{
     pass::PlanPass,
     view::{ClassifiedTask, SlotView},
 };
-use crate::{lease_timing::keep_for, liveness::REPORT_TIME, members};
+use crate::{
+    cluster::{lease_timing::keep_for, liveness::REPORT_TIME},
+    services::members,
+};
 
 /// Returns whether `other` stays beside the slot's running keeper for now.
 pub(super) fn is_spared(

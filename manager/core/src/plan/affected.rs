@@ -11,7 +11,7 @@ use muster_types::{
 };
 
 use super::{dirty::DirtySet, outage::Outage};
-use crate::{liveness::Liveness, state::State};
+use crate::{cluster::liveness::Liveness, state::State};
 
 /// Returns the slots that a change of these nodes can affect: slots with tasks there or on their
 /// way there, slots that wait for a node, and the slots that global services have for these nodes.

@@ -19,8 +19,7 @@ use muster_types::{
 };
 
 use super::addresses;
-use crate::effect::Allocation;
-use crate::{rejection::Rejection, state::State};
+use crate::{rejection::Rejection, services::task_steps::Allocation, state::State};
 
 type Key = (Protocol, u16);
 

@@ -12,7 +12,7 @@ use super::{
     monitor::window_end,
     slot_state::{ClassifiedSlot, SlotState},
 };
-use crate::rows::waits_for_canaries;
+use crate::services::predicates::waits_for_canaries;
 
 /// Returns how many slots an update may still begin before its canaries are promoted. None means no
 /// limit.

@@ -164,8 +164,11 @@ pub(super) fn has_independent_slots(state: &State, service: &Service) -> bool {
     };
     is_complete
         && service.spec.task.container.checks.primary.is_none()
-        && crate::members::max_unavailable(state, service).is_none()
-        && service.rollout.as_deref().is_none_or(crate::rows::is_over)
+        && crate::services::members::max_unavailable(state, service).is_none()
+        && service
+            .rollout
+            .as_deref()
+            .is_none_or(crate::services::predicates::is_over)
         && counts
             .versions
             .keys()
@@ -179,7 +182,7 @@ mod tests {
     };
 
     use super::*;
-    use crate::{effect, plan::schedule::fixture};
+    use crate::{plan::schedule::fixture, services::task_steps};
 
     #[test]
     fn a_hint_about_one_slot_counts_as_the_whole_service_during_a_rollout() {
@@ -192,7 +195,7 @@ mod tests {
         let mut dirty = DirtySet::default();
         dirty.add_slot(service.id, Slot::Number(2));
         assert_eq!(dirty.slot_count(&state), 1);
-        service.rollout = Some(Box::new(effect::begin_rollout(
+        service.rollout = Some(Box::new(task_steps::begin_rollout(
             RolloutState::Updating,
             TemplateVersion(1),
             fixture::NOW,

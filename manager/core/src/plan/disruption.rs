@@ -5,7 +5,7 @@
 use muster_types::{node::Availability, service::Service, task::Task, time::Timestamp};
 
 use super::pass::PlanPass;
-use crate::{rows, volumes};
+use crate::{services::predicates, volumes};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Disruption {
@@ -60,5 +60,5 @@ pub(super) fn awaited_until(
     task: &Task,
 ) -> Option<Timestamp> {
     let node = pass.draft.node(task.node_id?)?;
-    rows::awaited_until(service, task, node).filter(|until| *until > pass.now)
+    predicates::awaited_until(service, task, node).filter(|until| *until > pass.now)
 }

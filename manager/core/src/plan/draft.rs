@@ -24,7 +24,7 @@ use super::{
 };
 use crate::{
     action::{Action, AddressGrant},
-    effect::{self, NewTask},
+    services::{task_steps, task_steps::NewTask},
     state::State,
 };
 
@@ -84,7 +84,7 @@ impl<'a> Draft<'a> {
         &self.pins
     }
 
-    pub(super) fn knowing(mut self, liveness: &crate::liveness::Liveness) -> Self {
+    pub(super) fn knowing(mut self, liveness: &crate::cluster::liveness::Liveness) -> Self {
         self.pins.down = liveness.all_down().map(|(node, _)| node).collect();
         self
     }
@@ -215,10 +215,10 @@ impl<'a> Draft<'a> {
         let Some(service) = self.service(new.service_id) else {
             return;
         };
-        let Some(template) = effect::template_of(service, new.template_version) else {
+        let Some(template) = task_steps::template_of(service, new.template_version) else {
             return;
         };
-        let task = effect::create(service, template, new, self.now);
+        let task = task_steps::create(service, template, new, self.now);
         self.created.insert(new.id, self.actions.len());
         self.created_by_slot
             .insert((new.service_id, new.slot, new.id));
@@ -293,7 +293,7 @@ impl<'a> Draft<'a> {
         match placement {
             Ok((node, grants)) => {
                 let addresses = grants.iter().map(AddressGrant::address).collect();
-                effect::assign(task, node, addresses, Fence::default(), now);
+                task_steps::assign(task, node, addresses, Fence::default(), now);
                 self.placed_by_node.entry(node).or_default().insert(id);
             }
             Err(waiting) => task.waiting = Some(waiting),
@@ -342,7 +342,7 @@ impl<'a> Draft<'a> {
                 version,
                 desired,
             };
-            self.edit(id, action, |task| effect::desire(task, desired));
+            self.edit(id, action, |task| task_steps::desire(task, desired));
         }
     }
 
@@ -367,13 +367,14 @@ impl<'a> Draft<'a> {
 
     pub(crate) fn set_claim(&mut self, id: TaskId, since: Option<Timestamp>) {
         let action = |version| Action::SetClaim { id, version, since };
-        self.edit(id, action, |task| effect::set_claim(task, since));
+        self.edit(id, action, |task| task_steps::set_claim(task, since));
     }
 
     /// Does nothing if the service does not know the template.
     pub(crate) fn change_template(&mut self, id: TaskId, template_version: TemplateVersion) {
         let service = self.task(id).and_then(|task| self.service(task.service_id));
-        let template = service.and_then(|service| effect::template_of(service, template_version));
+        let template =
+            service.and_then(|service| task_steps::template_of(service, template_version));
         let Some(template) = template.cloned() else {
             return;
         };
@@ -383,14 +384,14 @@ impl<'a> Draft<'a> {
             template_version,
         };
         self.edit(id, action, |task| {
-            effect::change_template(task, template_version, &template)
+            task_steps::change_template(task, template_version, &template)
         });
     }
 
     pub(crate) fn orphan(&mut self, id: TaskId) {
         let now = self.now;
         let action = |version| Action::OrphanTask { id, version };
-        self.edit(id, action, |task| effect::orphan(task, now));
+        self.edit(id, action, |task| task_steps::orphan(task, now));
     }
 
     pub(crate) fn forget(&mut self, id: TaskId) {

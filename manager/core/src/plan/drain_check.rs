@@ -20,7 +20,7 @@ use super::{
     draft::Draft,
     schedule::{Placer, StartCondition},
 };
-use crate::{liveness::Liveness, state::State};
+use crate::{cluster::liveness::Liveness, state::State};
 
 /// A task that fits no other node.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -77,10 +77,9 @@ pub fn unplaceable_tasks(
             continue;
         };
         // The drain waits for a run, which needs no other node.
-        if state
-            .node(node)
-            .is_some_and(|node| crate::rows::awaited_until(service, task, node).is_some())
-        {
+        if state.node(node).is_some_and(|node| {
+            crate::services::predicates::awaited_until(service, task, node).is_some()
+        }) {
             continue;
         }
         let meanwhile = if task.status.state == TaskState::Running {

@@ -8,7 +8,7 @@ use muster_types::{
 use super::{
     pass::PlanPass, rollout, slot_state::has_run_to_completion, unplaceable, view::SlotView,
 };
-use crate::effect;
+use crate::services::task_steps;
 
 /// Returns the template version that the slot should have.
 /// - A slot that the rollout has not reached keeps the version that serves there. So does a slot in
@@ -34,18 +34,19 @@ pub(super) fn goal(
         return disrupted_predecessor(service, view).unwrap_or(target);
     }
     let stays = view.current().map(|task| task.template_version).last();
-    let known = stays.filter(|version| effect::template_of(service, *version).is_some());
+    let known = stays.filter(|version| task_steps::template_of(service, *version).is_some());
     let before = service
         .previous
         .as_ref()
         .map(|previous| previous.template_version);
     if let Some(version) = known {
-        let is_over = rollout.is_none_or(crate::rows::is_over);
+        let is_over = rollout.is_none_or(crate::services::predicates::is_over);
         let may_change = is_over && !unplaceable::has_place(pass, service, view);
         return if may_change { target } else { version };
     }
     let is_paused = rollout.is_some_and(|rollout| rollout.state == RolloutState::Paused);
-    let waits_for_canaries = !view.exists() && crate::rows::waits_for_canaries(service);
+    let waits_for_canaries =
+        !view.exists() && crate::services::predicates::waits_for_canaries(service);
     if is_paused || waits_for_canaries || service.hook().is_some() {
         before.unwrap_or(target)
     } else {
@@ -85,5 +86,5 @@ fn disrupted_predecessor(service: &Service, view: &SlotView<'_>) -> Option<Templ
         .filter(|task| is_running(task))
         .last()?
         .template_version;
-    effect::template_of(service, version).map(|_| version)
+    task_steps::template_of(service, version).map(|_| version)
 }

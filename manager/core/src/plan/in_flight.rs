@@ -18,7 +18,7 @@ use super::{
     unplaceable,
     view::{SlotView, serves},
 };
-use crate::members;
+use crate::services::members;
 
 /// Slots that are between two tasks, and the turns that are left.
 #[derive(Clone, Debug)]
@@ -140,7 +140,10 @@ fn next_slots(
     if is_paused || service.schedule().is_some() || !slots.iter().any(|slot| is_outdated(&slot)) {
         return BTreeSet::new();
     }
-    let is_over = service.rollout.as_deref().is_none_or(crate::rows::is_over);
+    let is_over = service
+        .rollout
+        .as_deref()
+        .is_none_or(crate::services::predicates::is_over);
     let taken = slots.iter().filter(|slot| {
         slot.takes_turn(pass, service) || slot.leaves(service) || slot.view.has_unseen_node(pass)
     });
@@ -268,7 +271,11 @@ impl ClassifiedSlot<'_, '_> {
     /// rollout has left slots as they were, except those that return to the version that serves
     /// there. A finished one still replaces the slots that it missed.
     fn is_under_way(&self, pass: &PlanPass<'_, '_>, service: &Service) -> bool {
-        let is_on = match service.rollout.as_deref().map(crate::rows::is_over) {
+        let is_on = match service
+            .rollout
+            .as_deref()
+            .map(crate::services::predicates::is_over)
+        {
             Some(false) => true,
             Some(true) => {
                 self.state == SlotState::Starting
@@ -288,7 +295,7 @@ impl ClassifiedSlot<'_, '_> {
             // instructed to stop to make room.
             SlotState::Starting => {
                 !self.failed(service)
-                    && (!rollout.is_none_or(crate::rows::is_over)
+                    && (!rollout.is_none_or(crate::services::predicates::is_over)
                         || self.has_serving(pass)
                         || was_given_up(pass, self.view))
             }

@@ -3,7 +3,7 @@
 use muster_types::{id::TaskId, time::Timestamp};
 
 use super::dirty::DirtySet;
-use crate::{liveness::Liveness, state::State};
+use crate::{cluster::liveness::Liveness, state::State};
 
 /// Source of new ids. The leader draws them at random, a simulation from its seed.
 pub trait IdSource {

@@ -27,7 +27,9 @@ use crate::{assign, state::State};
 /// service is planned once the change is applied.
 pub(super) fn keep_containers(pass: &mut PlanPass<'_, '_>, service: &Service) -> bool {
     let state = pass.draft.state();
-    let is_on = |rollout: &&Rollout| rollout.state.is_moving() || crate::rows::is_over(rollout);
+    let is_on = |rollout: &&Rollout| {
+        rollout.state.is_moving() || crate::services::predicates::is_over(rollout)
+    };
     let Some(record) = service.rollout.as_deref().filter(is_on) else {
         return false;
     };
@@ -76,7 +78,9 @@ pub(super) fn keep_containers(pass: &mut PlanPass<'_, '_>, service: &Service) ->
                 .change_template(task.id, service.template_version);
             kept = true;
             // The task was a canary of an earlier update that was never promoted.
-            if crate::rows::waits_for_canaries(service) && !is_of_previous(task.template_version) {
+            if crate::services::predicates::waits_for_canaries(service)
+                && !is_of_previous(task.template_version)
+            {
                 next.canaries.insert(task.slot);
             }
         } else {

@@ -242,8 +242,9 @@ fn surplus(pass: &PlanPass<'_, '_>, slots: &Slots<'_>, count: usize) -> Vec<Slot
             .find(|task| serves(pass, task) && task.status.is_ready());
         match ready.and_then(|task| task.node_id) {
             Some(_)
-                if ready
-                    .is_some_and(|task| crate::members::is_primary(pass.draft.state(), &task)) =>
+                if ready.is_some_and(|task| {
+                    crate::services::members::is_primary(pass.draft.state(), &task)
+                }) =>
             {
                 primary = Some(view.slot)
             }

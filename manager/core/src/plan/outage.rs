@@ -33,7 +33,7 @@ use muster_types::{
 };
 
 use crate::{
-    liveness::{Liveness, LossKind},
+    cluster::liveness::{Liveness, LossKind},
     state::State,
 };
 

@@ -26,9 +26,8 @@ use super::{
     schedule::{Placer, StartCondition},
 };
 use crate::{
-    effect::NewTask,
-    liveness::{ClusterView, Liveness},
-    members::DisruptionBudget,
+    cluster::liveness::{ClusterView, Liveness},
+    services::{members::DisruptionBudget, task_steps::NewTask},
 };
 
 pub(super) struct PlanPass<'a, 'i> {

@@ -24,7 +24,7 @@ use super::{
     rollout,
     view::{ClassifiedTask, SlotView},
 };
-use crate::{effect, lease_timing};
+use crate::{cluster::lease_timing, services::task_steps};
 
 /// Indicates whether a task's container may still run, as far as the managers can know. This decides
 /// when a task may start that must not run beside it.
@@ -77,7 +77,7 @@ fn is_followed_in_place(pass: &PlanPass<'_, '_>, task: &Task) -> bool {
 /// can no longer be recognised as such.
 fn may_run_when_retired(pass: &PlanPass<'_, '_>, task: &Task) -> MayRun {
     let mut retired = task.clone();
-    effect::desire(&mut retired, DesiredState::Shutdown);
+    task_steps::desire(&mut retired, DesiredState::Shutdown);
     may_run(pass, &retired)
 }
 

@@ -1,11 +1,11 @@
-//! The primary of a service in a plan. [`crate::members`] says which task that is.
+//! The primary of a service in a plan. [`crate::services::members`] says which task that is.
 
 use std::time::Duration;
 
 use muster_types::{node::NodeState, rollout::Rollout, service::Service, task::Task};
 
 use super::pass::PlanPass;
-use crate::members::{claim, claimants, has_primary_check, primary};
+use crate::services::members::{claim, claimants, has_primary_check, primary};
 
 /// Supersedes the claims from nodes that are down if there is one from a node that is up. They may be outdated, and
 /// count again as the newest when their nodes return. Returns whether a claim changes.

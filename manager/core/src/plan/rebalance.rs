@@ -34,7 +34,7 @@ use super::{
     rollout,
     schedule::{MoveGain, Placer},
 };
-use crate::{command::Move, liveness::Liveness, state::State};
+use crate::{cluster::liveness::Liveness, command::Move, state::State};
 
 /// Maximum number of moves in one rebalance. Each of them starts a task on another node. Further
 /// moves need another request.
@@ -281,7 +281,7 @@ impl<'a> RebalanceCandidate<'a> {
             .map(|(node, tasks)| (*node, tasks.len()))
             .collect();
         // Its move would be a failover.
-        if let Some(primary) = crate::members::primary(state, service.id) {
+        if let Some(primary) = crate::services::members::primary(state, service.id) {
             tasks
                 .values_mut()
                 .for_each(|tasks| tasks.retain(|task| task.id != primary.id));
@@ -298,7 +298,11 @@ impl<'a> RebalanceCandidate<'a> {
 /// Returns why the service's tasks, which are made from `template`, must not move. Moves do not run
 /// beside a rollout, and they start the new task before the old one stops.
 pub(super) fn stays(service: &Service, template: &Template) -> Option<StayReason> {
-    if !service.rollout.as_deref().is_none_or(crate::rows::is_over) {
+    if !service
+        .rollout
+        .as_deref()
+        .is_none_or(crate::services::predicates::is_over)
+    {
         return Some(StayReason::Rollout);
     }
     if cannot_run_twice(template) {

@@ -23,7 +23,7 @@ use super::{
     view::{ClassifiedTask, SlotView},
     words,
 };
-use crate::rows::waits_for_canaries;
+use crate::services::predicates::waits_for_canaries;
 
 /// Time that a task usually needs to become ready, including the image pull.
 const SEEN_MIN: Duration = Duration::from_secs(60);
@@ -293,14 +293,14 @@ mod tests {
     use muster_types::{rollout::RolloutState, task::Slot, version::TemplateVersion};
 
     use super::*;
-    use crate::{effect, plan::view::SlotView};
+    use crate::{plan::view::SlotView, services::task_steps};
 
     fn too_many(failed: u32, of: u32, max_failure_ratio: f32) -> bool {
         let config = UpdateConfig {
             max_failure_ratio,
             ..UpdateConfig::default()
         };
-        let mut record = effect::begin_rollout(
+        let mut record = task_steps::begin_rollout(
             RolloutState::Updating,
             TemplateVersion(1),
             Timestamp::EPOCH,

@@ -64,7 +64,7 @@ use self::{
 pub use self::{score::MoveGain, start::StartCondition};
 use super::draft::Draft;
 use crate::{
-    liveness::Liveness,
+    cluster::liveness::Liveness,
     state::{State, counts::NodeUse},
     volumes::operation_tasks,
 };

@@ -36,7 +36,7 @@ use super::{
     slot_state::{ClassifiedSlot, exited_unready, has_run_to_completion},
     view::{ClassifiedTask, SlotView, waited_for_the_planner},
 };
-use crate::{effect, volumes};
+use crate::{services::task_steps, volumes};
 
 /// Fills a slot that the rollout does not replace in this pass.
 pub(super) fn fill(
@@ -284,7 +284,7 @@ fn attempt(
     if needs_turn {
         budget.take(view.slot);
     }
-    let template = effect::template_of(service, next.template).cloned();
+    let template = task_steps::template_of(service, next.template).cloned();
     let exclusive = template
         .as_ref()
         .is_some_and(|template| cannot_run_twice(template));

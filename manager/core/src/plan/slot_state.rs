@@ -158,7 +158,9 @@ fn state_of(pass: &PlanPass<'_, '_>, service: &Service, view: &SlotView<'_>) -> 
         Some(last) if has_finished(&last) && !exited_unready(view, &last) => SlotState::Finished,
         Some(_) if unplaceable::reason(pass, service, view).is_some() => SlotState::Unplaceable,
         Some(_) => SlotState::Starting,
-        None if view.exists() || crate::rows::waits_for_canaries(service) => SlotState::Outdated,
+        None if view.exists() || crate::services::predicates::waits_for_canaries(service) => {
+            SlotState::Outdated
+        }
         None => SlotState::Starting,
     }
 }
@@ -243,7 +245,7 @@ pub(super) fn has_run_to_completion(task: &Task) -> bool {
 }
 
 pub(super) fn exited_unready(view: &SlotView<'_>, task: &Task) -> bool {
-    crate::rows::exited_unready(task, || view.rows.iter().map(|row| row.task))
+    crate::services::predicates::exited_unready(task, || view.rows.iter().map(|row| row.task))
 }
 
 /// Returns the migration of the slot. A successor for the task that leaves is wanted, and none has

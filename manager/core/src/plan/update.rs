@@ -3,13 +3,13 @@
 
 use std::{borrow::Cow, collections::BTreeMap};
 
-use muster_types::runs::HookState;
 use muster_types::{
     canary::AnalysisState,
     restart::RestartCondition,
     rollout::{
         FailureAction, PauseReason, Rollout, RolloutConfidence, RolloutFailure, RolloutState,
     },
+    runs::HookState,
     service::{PreviousSpec, Service},
     task::{Slot, Task},
     task_state::TaskState,
@@ -29,8 +29,7 @@ use super::{
     view::Slots,
     words,
 };
-use crate::effect;
-use crate::effect::Allocation;
+use crate::services::{task_steps, task_steps::Allocation};
 
 /// Returns the advanced service and the slots that it then wants. A rollback changes the
 /// spec.
@@ -266,7 +265,7 @@ fn goes_on_without_the_stuck(
     let is_stuck = |slot: &&ClassifiedSlot<'_, '_>| match slot.state {
         SlotState::Starting => slot.view.exceeded_budget().is_none(),
         // The other slots wait until a node takes the canary.
-        SlotState::Unplaceable => crate::rows::waits_for_canaries(service),
+        SlotState::Unplaceable => crate::services::predicates::waits_for_canaries(service),
         SlotState::Outdated
         | SlotState::Filled { .. }
         | SlotState::Finished
@@ -319,7 +318,8 @@ fn fail(
     if wants_rollback {
         match way_back(pass, &service) {
             Ok((previous, allocation)) => {
-                let restored = effect::restore(pass.draft.state(), &service, &previous, allocation);
+                let restored =
+                    task_steps::restore(pass.draft.state(), &service, &previous, allocation);
                 return AdvanceResult::RolledBack(start_rollback(pass, restored, &record, reason));
             }
             Err(obstacle) => {
@@ -400,7 +400,7 @@ fn start_rollback(
     reason: &str,
 ) -> Service {
     let target: TemplateVersion = restored.template_version;
-    let fresh = effect::begin_rollout(
+    let fresh = task_steps::begin_rollout(
         RolloutState::RollbackStarted,
         target,
         pass.now,

@@ -19,7 +19,7 @@ use super::{
     disruption::{Disruption, disruption},
     pass::PlanPass,
 };
-use crate::{members, state::State};
+use crate::{services::members, state::State};
 
 /// A task, classified. It can be used like the task itself.
 #[derive(Clone, Copy, Debug)]

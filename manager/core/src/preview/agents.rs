@@ -14,7 +14,7 @@ use muster_types::{
 };
 
 use crate::{
-    liveness::Liveness,
+    cluster::liveness::Liveness,
     plan::{DirtySet, PlanScope},
     state::State,
 };

@@ -55,7 +55,7 @@ fn of_slot(simulation: &Simulation, id: ServiceId, slot: Slot) -> Option<SlotCha
     let is_placed = |task: &&Task| {
         task.is_active()
             && task.node_id.is_some()
-            && !crate::rows::is_replaced(first, task, &BTreeSet::new())
+            && !crate::services::predicates::is_replaced(first, task, &BTreeSet::new())
     };
     let age = |task: &&Task| (task.created_at, task.id);
     let change = |task: &Task, effect, from: Option<&Task>, to: Option<&Task>| SlotChange {
@@ -88,7 +88,9 @@ fn of_slot(simulation: &Simulation, id: ServiceId, slot: Slot) -> Option<SlotCha
         (None, None) => return None,
         (None, Some(next)) => (next, TaskEffect::Start),
         // The slot only loses a successor that has never started.
-        (Some(old), None) if !crate::rows::has_started(old) && after().next().is_some() => {
+        (Some(old), None)
+            if !crate::services::predicates::has_started(old) && after().next().is_some() =>
+        {
             return None;
         }
         (Some(old), None) => (old, TaskEffect::Stop),

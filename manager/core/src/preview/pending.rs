@@ -11,9 +11,9 @@ use muster_types::{
 
 use super::{SequentialIds, Simulation, WORK_MAX, awaits_hook};
 use crate::{
+    cluster::liveness::ClusterView,
     command::{Command, RolloutControl, StackCommand, StepEvent},
-    liveness::ClusterView,
-    runs::single,
+    services::runs::single,
     state::State,
 };
 

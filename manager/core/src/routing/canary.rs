@@ -18,7 +18,7 @@ use muster_types::{
 
 use crate::{
     command::RoutingCommand,
-    rows::{is_over, waits_for_canaries},
+    services::predicates::{is_over, waits_for_canaries},
     state::State,
 };
 
@@ -77,7 +77,8 @@ pub fn verdicts(state: &State, counts: &[SplitCounts], now: Timestamp) -> Vec<Ro
             canary.add(&one.canary);
         }
         let is_up = state.tasks_of_service(service.id).any(|task| {
-            task.template_version == rollout.target && crate::rows::serving(task).is_some()
+            task.template_version == rollout.target
+                && crate::services::predicates::serving(task).is_some()
         });
         let elapsed = if let Some(AnalysisState::Running { since }) = rollout.analysis {
             now.since(since)

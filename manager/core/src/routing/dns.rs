@@ -21,7 +21,7 @@ pub use self::{
     report::{is_pending, problems_of, zone_problem},
 };
 use crate::{
-    constraints,
+    services::constraints,
     state::{AddressSpec, AddressStatus, ChallengeRecord, PublicAddress, StaleServer, State},
 };
 

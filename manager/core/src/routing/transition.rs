@@ -15,7 +15,7 @@ use muster_types::{
     version::TemplateVersion,
 };
 
-use crate::{rows, state::State};
+use crate::{services::predicates, state::State};
 
 /// Returns the route of the spec with the same host and path.
 pub(crate) fn counterpart<'a>(spec: &'a ServiceSpec, route: &Route) -> Option<&'a Route> {
@@ -78,7 +78,7 @@ fn ready_tasks<'a>(
 ) -> impl Iterator<Item = &'a Task> {
     state
         .tasks_of_service(service.id)
-        .filter(move |task| task.template_version == version && rows::serving(task).is_some())
+        .filter(move |task| task.template_version == version && predicates::serving(task).is_some())
 }
 
 /// Returns the tasks that listen at the route's previous port, because one update has changed both port and template.
@@ -192,7 +192,7 @@ pub(super) fn all_retained(state: &State) -> BTreeMap<String, (ServiceId, Route)
             };
             if state
                 .tasks_of_service(service.id)
-                .any(|task| rows::serving(task).is_some())
+                .any(|task| predicates::serving(task).is_some())
                 || is_free()
             {
                 retained.insert(route.name(), (service.id, route));

@@ -1,4 +1,4 @@
-//! Which cluster key is in use, and the progress of a rotation. [`crate::keys`] has the rules.
+//! Which cluster key is in use, and the progress of a rotation. [`crate::cluster::keys`] has the rules.
 
 use std::collections::{BTreeMap, BTreeSet};
 

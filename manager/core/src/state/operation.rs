@@ -1,4 +1,4 @@
-//! The row of a move, a backup, a restore or a verification. [`crate::operations`] has the rules.
+//! The row of a move, a backup, a restore or a verification. [`crate::volumes::operations`] has the rules.
 
 use std::time::Duration;
 

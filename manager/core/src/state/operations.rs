@@ -40,7 +40,7 @@ pub struct Operations {
     pub default_backups: Option<DefaultBackups>,
 }
 
-/// The beginning of the [default backups](crate::operations::default_backups).
+/// The beginning of the [default backups](crate::volumes::operations::default_backups).
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub struct DefaultBackups {
     pub since: Timestamp,

@@ -10,7 +10,7 @@ use muster_types::{
 };
 
 use super::{VolumeUsers, distinct_slots, of_slot};
-use crate::{constraints, state::State};
+use crate::{services::constraints, state::State};
 
 /// Returns a service that needs the volume and may not run on the node.
 #[must_use]

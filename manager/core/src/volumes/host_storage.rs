@@ -17,10 +17,9 @@ use muster_types::{
 };
 
 use super::{of_service, upcoming};
-use crate::constraints;
-use crate::migrate::replay;
 use crate::{
-    rows::{self, has_started},
+    migrate::replay,
+    services::{constraints, predicates, predicates::has_started},
     state::State,
 };
 
@@ -47,7 +46,7 @@ pub(super) fn name_for_service(state: &State, service: &Service, path: &str) -> 
             && task.template.spec.container.mounts.iter().any(|mount| {
                 (mount.is_exclusive() || has_replicas)
                     && mount.data_source().is_some_and(|source| {
-                        rows::with_values(state, task, |values| {
+                        predicates::with_values(state, task, |values| {
                             plain_path(&values.fill(source)) == path
                         })
                     })

@@ -10,7 +10,7 @@ use muster_types::{
 };
 
 use crate::{
-    rows,
+    services::predicates,
     state::{OperationKind, OperationStep, State, VolumeOperation},
     volumes,
 };
@@ -47,7 +47,7 @@ impl VolumeOperation {
                     // A drain waits for each run, also for one that only reads.
                     volumes::of_task(state, task).any(|one| {
                         self.spec.has_volume(&one.name)
-                            && (one.mount.is_exclusive() || is_move && rows::is_run(job))
+                            && (one.mount.is_exclusive() || is_move && predicates::is_run(job))
                     })
                 })
         })

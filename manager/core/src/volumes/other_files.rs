@@ -7,7 +7,7 @@ use muster_types::{
 };
 
 use super::{MountedVolume, is_remote, node_name, of_slot};
-use crate::{constraints, state::State};
+use crate::{services::constraints, state::State};
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum OtherFiles {

@@ -12,7 +12,7 @@ use muster_types::{
 
 use super::of_task;
 use crate::{
-    liveness::ClusterView,
+    cluster::liveness::ClusterView,
     state::{LeftCopy, State},
 };
 
@@ -95,7 +95,8 @@ pub fn redundant_copies(view: ClusterView<'_>) -> impl Iterator<Item = &LeftCopy
 /// Returns whether a task has the node's own copy, or has had it since the volume's present generation began.
 pub(crate) fn is_used_on(state: &State, volume: &Volume, node: NodeId) -> bool {
     state.tasks_of_node(node).any(|task| {
-        let has_run = task.fence.0 > volume.since.0 && crate::rows::has_started(task);
+        let has_run =
+            task.fence.0 > volume.since.0 && crate::services::predicates::has_started(task);
         (task.holds_resources() || has_run)
             && of_task(state, task).any(|one| one.name == volume.name)
     })

@@ -1,6 +1,6 @@
 //! The rule for writers: data has one stack or one single service as its writer, and a writer has one task on it.
 //!
-//! [`crate::admission`] rejects a change that adds a breach, and [`crate::problems`] lists those that exist. They come
+//! [`crate::admission`] rejects a change that adds a breach, and [`crate::cluster::problems`] lists those that exist. They come
 //! from an upgrade or an import, and keep running. The label `muster.shares_data` exempts a service.
 //!
 //! Deliberately absent: names of images, commands, and anything that only a node can resolve, such as a link.
@@ -100,7 +100,7 @@ impl<'a> Writer<'a> {
                 .collect();
             let allowed = state
                 .nodes()
-                .filter(|node| crate::constraints::check(&service.template, node).is_ok())
+                .filter(|node| crate::services::constraints::check(&service.template, node).is_ok())
                 .map(|node| node.id);
             let allowed: BTreeSet<NodeId> = allowed.collect();
             let Some(mut nodes) =

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use muster_core::{assign, rows};
+use muster_core::{assign, services::predicates};
 use muster_types::{id::TaskId, task::Task};
 
 use crate::{
@@ -162,7 +162,7 @@ fn a_kept_task_gets_no_traffic_until_it_is_chosen() {
             .task(TaskId::from_bits(ORIGINAL))
             .expect("a task");
         assert_eq!(
-            rows::is_replaced(&world.state, original, &down),
+            predicates::is_replaced(&world.state, original, &down),
             is_listed_as_replaced,
             "{then}"
         );

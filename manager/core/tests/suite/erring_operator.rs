@@ -7,19 +7,19 @@
 mod site;
 
 use muster_core::{
+    cluster::liveness::ClusterView,
     command::{Command, OperationCommand, VolumeCommand},
-    liveness::ClusterView,
-    operations::{
-        backups,
-        moves::VolumeGroup,
-        origins::{self, ListedBackup},
-    },
     plan::IdSource,
     state::{
         BackupDemand, BackupReason, BackupStore, BackupSubject, OperationKind, OperationSpec,
         OperationStep, State, StoredBackup,
     },
-    volumes::{self, effects, removal},
+    volumes,
+    volumes::{
+        effects,
+        operations::{backups, moves::VolumeGroup, origins, origins::ListedBackup},
+        removal,
+    },
 };
 use muster_types::{
     backup::{BackupPolicy, Retention},

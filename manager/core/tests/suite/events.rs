@@ -6,8 +6,8 @@ use std::{collections::BTreeSet, time::Duration};
 use expect_test::expect;
 use muster_core::{
     apply::apply_with_events,
+    cluster::events::between,
     command::{Command, CommandEntry},
-    events::between,
     state::{LogPosition, State},
 };
 use muster_types::{

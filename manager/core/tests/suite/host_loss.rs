@@ -3,9 +3,12 @@
 use std::collections::BTreeSet;
 
 use muster_core::{
+    cluster::{
+        host_loss,
+        host_loss::{HostLoss, LossError, LossQuery, LossSubject, Outcome},
+        liveness::ClusterView,
+    },
     command::{Command, VolumeCommand},
-    host_loss::{self, HostLoss, LossError, LossQuery, LossSubject, Outcome},
-    liveness::ClusterView,
 };
 use muster_types::{observation::TrafficPath, placement::NodeField};
 use proptest::prelude::*;

@@ -6,13 +6,14 @@ use std::{collections::BTreeSet, time::Duration};
 
 use muster_core::{
     assign,
+    cluster::drain::DrainJudge,
     command::{Command, OperationCommand, VolumeCommand},
-    drain::DrainJudge,
-    operations::{
-        driver::{self, JobReport, JobState},
+    state::{OperationKind, OperationSpec},
+    volumes::operations::{
+        driver,
+        driver::{JobReport, JobState},
         moves,
     },
-    state::{OperationKind, OperationSpec},
 };
 use muster_types::{
     cluster::ClusterSpec,

@@ -1,6 +1,6 @@
 //! Placement by measured memory, and the memory that a node keeps for its host. Each node has 8 GiB.
 
-use muster_core::{command::Command, memory, volumes::node_name};
+use muster_core::{command::Command, services::memory, volumes::node_name};
 use muster_types::observation::MemoryShortage;
 
 use crate::{operations::view, problems::TestCluster, world::node_id};

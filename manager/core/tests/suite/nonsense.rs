@@ -13,8 +13,8 @@ use std::{net::Ipv4Addr, sync::Arc, time::Duration};
 use muster_core::{
     action::{Action, AddressGrant},
     apply::apply,
+    cluster::liveness::Liveness,
     command::{Command, CommandEntry, Departure, InitialTrust, Move, OtherTokens, RolloutControl},
-    liveness::Liveness,
     plan::{DirtySet, IdSource, PlanInput, plan},
     state::{LogPosition, State, snapshot::Snapshot},
 };

@@ -5,21 +5,22 @@ mod defaults;
 use std::time::Duration;
 
 use muster_core::{
+    cluster::{drain::DrainJudge, liveness::ClusterView},
     command::{Command, OperationCommand, VolumeCommand},
-    drain::DrainJudge,
-    liveness::ClusterView,
-    operations::{
-        backups,
-        driver::{self, JobReport, JobState},
-        moves, returns,
-    },
     plan::IdSource,
     preview::Simulation,
     state::{
         BackupStore, BackupSubject, CommandOutcome, OperationFailure, OperationKind, OperationSpec,
         OperationStep,
     },
-    volumes::removal,
+    volumes::{
+        operations::{
+            backups, driver,
+            driver::{JobReport, JobState},
+            moves, returns,
+        },
+        removal,
+    },
 };
 use muster_types::{
     backup::{self, Retention},

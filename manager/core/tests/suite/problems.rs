@@ -3,9 +3,12 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use muster_core::{
+    cluster::{
+        problems,
+        problems::{LeaderFacts, ManagerHealth},
+    },
     command::{Command, VolumeCommand},
     formats::LOG_FORMAT,
-    problems::{self, LeaderFacts, ManagerHealth},
     volumes::node_name,
 };
 use muster_types::{
@@ -472,7 +475,7 @@ fn a_start_that_its_node_holds_back_is_listed_soon_with_the_reason() {
         let reports = vec![(task.node_id.expect("a node"), report)];
         world.commit(Command::ReportTasks { reports });
         let service = world.state.service(task.service_id).expect("a service");
-        let summary = muster_core::progress::summary(&world.state, service, &[].into());
+        let summary = muster_core::services::progress::summary(&world.state, service, &[].into());
         assert_eq!(summary.obstacle.map(|task| task.id), Some(task.id));
         cluster
             .keeps(&[], 9)

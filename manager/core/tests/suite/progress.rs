@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use muster_core::{
+    cluster::drain::DrainJudge,
     command::Command,
-    drain::DrainJudge,
-    progress::{BLOCKED_MAX, Down, MovesJudge},
+    services::progress::{BLOCKED_MAX, Down, MovesJudge},
 };
 use muster_types::{
     node::Availability,

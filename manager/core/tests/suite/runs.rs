@@ -5,7 +5,7 @@ use std::time::Duration;
 use muster_core::{
     command::{Command, RunCommand},
     plan::drain_check,
-    runs,
+    services::runs,
 };
 use muster_types::{
     id::{ServiceId, TaskId},

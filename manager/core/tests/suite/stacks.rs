@@ -11,7 +11,7 @@ mod writers;
 use std::time::Duration;
 
 use muster_core::{
-    change::Operation, command::Command, rejection::Rejection, state::CommandOutcome,
+    admission::change::Operation, command::Command, rejection::Rejection, state::CommandOutcome,
 };
 use muster_types::{
     preview::TaskEffect,

@@ -10,9 +10,8 @@ use std::{
 use muster_core::{
     action::Action,
     apply::{TouchedObjects, apply_with_events},
+    cluster::{lease_timing, lease_timing::LeaseTiming, liveness::Liveness},
     command::{Command, CommandEntry, Departure},
-    lease_timing::{self, LeaseTiming},
-    liveness::Liveness,
     plan::{
         DirtySet, IdSource, Plan, PlanInput,
         affected::{OutageWatch, slots_of_nodes},

@@ -5,11 +5,12 @@
 use std::collections::BTreeMap;
 
 use muster_core::{
-    access::{
+    admission,
+    admission::MissingRight,
+    cluster::access::{
         is_cluster_secret,
         policy::{PolicyCheck, kind_of},
     },
-    admission::{self, MissingRight},
     rejection::Rejection,
     state::State,
     volumes::owners,

@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use muster_core::{
-    operations::backups,
     state::{BackupSubject, CommandOutcome},
+    volumes::operations::backups,
 };
 use muster_proto::{rights::Rpc, v1};
 use muster_types::{

@@ -71,7 +71,12 @@ impl MemberList for Replica {
     fn may_be_forged(&self, identity: &PeerIdentity) -> bool {
         identity.key.is_some_and(|key| {
             self.read(|state| {
-                muster_core::keys::may_be_forged(state, identity.node_id, key, identity.root)
+                muster_core::cluster::keys::may_be_forged(
+                    state,
+                    identity.node_id,
+                    key,
+                    identity.root,
+                )
             })
         })
     }

@@ -185,7 +185,7 @@ impl Access for Control {
             role: v1::AccessRole::from(role).into(),
             stacks,
             settings: Some(settings::show(&state.access().settings, role)),
-            dashboard_url: muster_core::access::dashboard_url(state).unwrap_or_default(),
+            dashboard_url: muster_core::cluster::access::dashboard_url(state).unwrap_or_default(),
             expires_at: expires_at.map(Timestamp::millis),
         })
         .await

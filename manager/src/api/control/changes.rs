@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 
 use muster_core::{
-    admission::{self, Denial},
-    change::Change,
+    admission,
+    admission::{Denial, change::Change},
+    cluster::host_loss::LossError,
     command::Command,
-    host_loss::LossError,
     routing::review::RouteReview,
     state::State,
     volumes::effects::DataEffect,

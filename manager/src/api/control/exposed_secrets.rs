@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use muster_core::{change::Change, keys::ExposedKind, state::State};
+use muster_core::{admission::change::Change, cluster::keys::ExposedKind, state::State};
 use muster_proto::v1;
 use muster_types::{
     consent::{Loss, LossKind},

@@ -1,7 +1,9 @@
 //! Secrets and configs: creation, new revisions, removal and display. Content is encrypted before it
 //! is proposed, and only configs are shown.
 
-use muster_core::{apply, change::Change, command::Command, rejection::Rejection, state::State};
+use muster_core::{
+    admission::change::Change, apply, command::Command, rejection::Rejection, state::State,
+};
 use muster_proto::v1;
 use muster_types::{
     file::{ContentChange, FileKind, FilePin, FileSpec, StoredFile},

@@ -8,10 +8,13 @@ use std::{
 
 use futures_util::future::join_all;
 use muster_core::{
+    cluster::{
+        host_loss,
+        host_loss::{HostLoss, LossCause, LossEffect, LossQuery, LossSubject, Outcome},
+        liveness::ClusterView,
+        problems::ManagerHealth,
+    },
     command::Command,
-    host_loss::{self, HostLoss, LossCause, LossEffect, LossQuery, LossSubject, Outcome},
-    liveness::ClusterView,
-    problems::ManagerHealth,
     state::State,
 };
 use muster_proto::v1::{self, loss_effect, volume_request::Request};

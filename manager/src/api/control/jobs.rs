@@ -1,11 +1,10 @@
 //! The Jobs service: schedules, and the jobs of `service run`.
 
 use muster_core::{
-    admission::admit_run,
-    change::Change,
+    admission::{admit_run, change::Change},
     command::{Command, RunCommand},
     rejection::RunError,
-    runs::{self, single},
+    services::{runs, runs::single},
     state::State,
 };
 use muster_proto::v1::{

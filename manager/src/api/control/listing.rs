@@ -4,8 +4,11 @@ use std::collections::BTreeSet;
 
 use muster_core::{
     assign,
-    progress::{self, JobCounts, global_slots},
     rejection::Rejection,
+    services::{
+        progress,
+        progress::{JobCounts, global_slots},
+    },
     state::State,
 };
 use muster_proto::{
@@ -121,11 +124,11 @@ pub(super) fn task(state: &State, task: &Task, down: &Down) -> v1::Task {
     let service = state.service(task.service_id);
     let mut shown = v1::Task {
         node_down: is_lost(task, down),
-        is_primary: muster_core::members::is_primary(state, task),
+        is_primary: muster_core::services::members::is_primary(state, task),
         of_job: service.is_some_and(|service| service.run.is_some()),
         ..task.into()
     };
-    if muster_core::rows::is_replaced(state, task, down) {
+    if muster_core::services::predicates::is_replaced(state, task, down) {
         shown.set_desired(v1::DesiredState::Shutdown);
     }
     shown

@@ -165,7 +165,7 @@ pub(super) fn log_scope(
     }
     let service = service_or_remains(state, &wanted.service_id)?;
     if !wanted.before_update_id.is_empty() {
-        let mut hooks = muster_core::runs::hooks(state, service);
+        let mut hooks = muster_core::services::runs::hooks(state, service);
         let hook = hooks.find(|id| id.to_string() == wanted.before_update_id);
         return hook.map(LogScope::Service).ok_or_else(|| {
             Status::not_found("that before_update is gone; `muster service logs` has the last ones")

@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use muster_core::{
+    cluster::liveness::ClusterView,
     command::{Command, Departure, OperationCommand},
-    liveness::ClusterView,
-    operations::moves,
     plan::drain_check,
     state::State,
+    volumes::operations::moves,
 };
 use muster_proto::v1;
 use muster_types::{

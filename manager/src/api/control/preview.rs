@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use muster_core::{command::Command, host_loss, preview::Simulation, state::State};
+use muster_core::{cluster::host_loss, command::Command, preview::Simulation, state::State};
 use muster_proto::v1::{self, service_request};
 use muster_types::{
     canary::AnalysisState, id::NodeId, quorum, rollout::PauseReason, service::Service,

@@ -8,7 +8,10 @@ use std::{
 
 use futures_util::future::join_all;
 use muster_core::{
-    problems::{self, LeaderFacts, ManagerHealth},
+    cluster::{
+        problems,
+        problems::{LeaderFacts, ManagerHealth},
+    },
     state::State,
 };
 use muster_proto::v1;

@@ -7,11 +7,10 @@ mod network_warnings;
 mod settings;
 
 use muster_core::{
-    admission::writers,
-    change::Change,
+    admission::{change::Change, writers},
     command::{Command, RolloutControl},
     rejection::Rejection,
-    runs,
+    services::runs,
     state::State,
 };
 use muster_proto::v1;

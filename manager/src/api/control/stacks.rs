@@ -10,18 +10,16 @@ pub(super) mod show;
 use std::{collections::BTreeSet, sync::Arc};
 
 use muster_core::{
-    admission::{admit, check_stack, emptied_variables},
-    change::Change,
+    admission::{admit, change::Change, check_stack, emptied_variables},
+    cluster::{host_loss, liveness::ClusterView},
     command::{BeginDeployment, Command, ReleaseSource, StackCommand},
-    host_loss,
-    liveness::ClusterView,
     rejection::Rejection,
-    release::{self, DeployRequest},
-    stack::{self, Conflict, RollbackRequest, StackPlan},
+    stacks,
+    stacks::{Conflict, RollbackRequest, StackPlan, release, release::DeployRequest},
     state::State,
 };
 use muster_proto::v1::{self, deploy_stack_request::Target, stacks_server::Stacks};
-use muster_types::{id::RequestId, stack::Stack, version::Version};
+use muster_types::{id::RequestId, stacks::Stack, version::Version};
 use tonic::{Request, Response, Status};
 
 use super::{
@@ -262,8 +260,8 @@ impl Control {
                 now,
             };
             let planned = match &goal {
-                DeployTarget::Spec(request) => stack::plan_deploy(view, request, &mut ids),
-                DeployTarget::Rollback(request) => stack::plan_rollback(view, request, &mut ids),
+                DeployTarget::Spec(request) => stacks::plan_deploy(view, request, &mut ids),
+                DeployTarget::Rollback(request) => stacks::plan_rollback(view, request, &mut ids),
             };
             let planned = planned.map_err(|conflicts| rejected(&state, &stack, &goal, &conflicts));
             let result = planned.as_ref().ok().and_then(|plan| plan.result.as_ref());

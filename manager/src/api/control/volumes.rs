@@ -23,10 +23,10 @@ use std::{
 use futures_util::future::join_all;
 use muster_core::{
     command::{Command, VolumeCommand},
-    operations::default_backups::{self, DefaultBackup},
     rejection::OperationError,
     state::State,
     volumes,
+    volumes::operations::{default_backups, default_backups::DefaultBackup},
 };
 use muster_proto::v1::{self, volumes_server::Volumes};
 use muster_types::{host_storage::is_path, id::NodeId, validate};

@@ -5,9 +5,9 @@ use std::{sync::Arc, time::Duration};
 use futures_util::stream;
 use muster_core::{
     apply::TouchedObjects,
-    drain::DrainJudge,
+    cluster::drain::DrainJudge,
     plan::rebalance::MOVES_MAX,
-    progress::{MovesJudge, ServiceJudge, ServiceView},
+    services::progress::{MovesJudge, ServiceJudge, ServiceView},
     state::State,
 };
 use muster_proto::v1;

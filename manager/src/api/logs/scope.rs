@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use muster_core::{apply::TouchedObjects, runs, state::State};
+use muster_core::{apply::TouchedObjects, services::runs, state::State};
 use muster_types::{
     id::{ServiceId, TaskId},
     service::STACK_LABEL,

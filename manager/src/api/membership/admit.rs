@@ -121,7 +121,7 @@ fn check(
         return reject(Rejection::NodeExists(validated.id));
     }
     // A manager that is down would take it for a forgery, and could not follow it if it became the leader.
-    if muster_core::keys::trusts_exposed_root(state) {
+    if muster_core::cluster::keys::trusts_exposed_root(state) {
         return Err(Status::failed_precondition(
             "no node can join before the CA is replaced; finish `muster cluster rotate-keys` first",
         ));

@@ -1,11 +1,11 @@
 //! Chooses the backups that a restore or a verification reads, from what the store has listed.
 
 use muster_core::{
-    operations::{
-        backups,
-        origins::{self, Doubt, ListedBackup, Origin},
-    },
     state::{BackupSubject, OperationKind, OperationSpec, State},
+    volumes::operations::{
+        backups, origins,
+        origins::{Doubt, ListedBackup, Origin},
+    },
 };
 use muster_proto::v1::{self, stored_backup::Origin as WireOrigin};
 use muster_types::{backup::BackupMethod, show, time::Timestamp};

@@ -2,18 +2,18 @@
 
 use muster_core::{
     assign,
-    operations::{
-        backups,
-        driver::{JobReport, JobState},
-        moves::VolumeGroup,
-        origins, verification,
-    },
     rejection::OperationError,
     state::{
         BackupPart, BackupReason, BackupSubject, Maintenance, OperationFailure, OperationKind,
         OperationStep, RepositoryAccess, State, StepOutput, StoredBackup, VolumeOperation,
     },
     volumes,
+    volumes::operations::{
+        backups,
+        driver::{JobReport, JobState},
+        moves::VolumeGroup,
+        origins, verification,
+    },
 };
 use muster_proto::v1::{
     self, stored_backup::Reason, volume_job::Action, volume_job_status::State as WireState,

@@ -11,8 +11,8 @@ use instant_acme::{
     Problem, RevocationReason, RevocationRequest,
 };
 use muster_core::{
+    cluster::{keys, keys::PendingKey},
     command::{KeyCommand, RoutingCommand},
-    keys::{self, PendingKey},
     state::{AcmeAccount, CertificateIssuer, StoredCertificate},
 };
 use muster_types::{

@@ -9,8 +9,11 @@ use std::{
 
 use futures_util::{FutureExt, future::join_all};
 use muster_core::{
-    liveness::ClusterView,
-    routing::dns::{self, HealthTracker, ProbeResult},
+    cluster::liveness::ClusterView,
+    routing::{
+        dns,
+        dns::{HealthTracker, ProbeResult},
+    },
 };
 use muster_types::{
     endpoint::Protocol, file::FileKind, id::NodeId, route::HEALTH_PATH, version::Term,

@@ -2,7 +2,7 @@
 
 use std::cell::LazyCell;
 
-use muster_core::{command::StackCommand, release, state::State};
+use muster_core::{command::StackCommand, stacks::release, state::State};
 use muster_types::stack::{FailureReason, RevisionStatus, Stack, StepFailure};
 
 use super::{RouteKeeper, listeners::RouteListeners};

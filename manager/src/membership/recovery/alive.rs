@@ -8,7 +8,7 @@
 use std::{sync::Arc, time::Duration};
 
 use futures_util::{StreamExt, stream};
-use muster_core::{recovery, state::State};
+use muster_core::{cluster::recovery, state::State};
 use muster_proto::{
     metadata::NO_MANAGER_METADATA,
     v1::{self, raft_client::RaftClient},

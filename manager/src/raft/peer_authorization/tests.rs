@@ -7,8 +7,8 @@ use std::{
 
 use muster_core::{
     apply::apply,
+    cluster::{recovery, recovery::Survivor},
     command::{Command, CommandEntry},
-    recovery::{self, Survivor},
     state::{LogPosition, State},
 };
 use muster_types::{

@@ -1,12 +1,15 @@
 //! Moves and restores on the simulated disks. The nodes have no sessions, so their reports go to the driver from here.
 
 use muster_core::{
+    cluster::liveness::ClusterView,
     command::OperationCommand,
-    liveness::ClusterView,
-    operations::driver::{self, JobReport, JobState},
     state::{
         BackupStore, OperationFailure, OperationKind, OperationSpec, OperationStep, State,
         StoredBackup, VolumeOperation,
+    },
+    volumes::operations::{
+        driver,
+        driver::{JobReport, JobState},
     },
 };
 use muster_manager::Handle;

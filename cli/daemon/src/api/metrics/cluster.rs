@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use muster_core::{liveness::Liveness, progress::Down, state::State};
+use muster_core::{cluster::liveness::Liveness, services::progress::Down, state::State};
 use muster_types::{
     node::{Availability, EngineHealth, Node, NodeState, Role},
     rollout::RolloutState,

@@ -3,7 +3,7 @@
 use std::ops::AddAssign;
 
 use muster_core::{
-    progress::{Down, job_counts},
+    services::progress::{Down, job_counts},
     state::State,
 };
 use muster_types::{

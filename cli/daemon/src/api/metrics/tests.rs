@@ -7,8 +7,8 @@ use muster_agent::metrics::{ContainerCounts, NodeMetrics, PortTraffic};
 use muster_core::{
     action::Action,
     apply::apply,
+    cluster::liveness::Liveness,
     command::{Command, CommandEntry},
-    liveness::Liveness,
     state::LogPosition,
 };
 use muster_types::{

@@ -6,19 +6,18 @@ use muster_types::{
     time::Timestamp,
 };
 
-use crate::migrate::replay;
 use crate::{
     apply::TouchedObjects,
+    cluster::events,
     command::SettingsChange,
-    events,
-    operations::backups,
+    migrate::replay,
     rejection::OperationError,
     state::{
         BackupPart, BackupRecord, BackupStore, BackupSubject, DefaultBackups, Maintenance,
         OperationFailure, OperationKind, OperationSpec, OperationStep, State, VerifiedBackup,
         VolumeOperation,
     },
-    volumes::backup_settings,
+    volumes::{backup_settings, operations::backups},
 };
 
 /// Maximum number of stores. Each gets the cluster's state.

@@ -13,7 +13,7 @@ use muster_types::{
 
 use super::super::{EntryStamp, TouchedObjects, file};
 use crate::{
-    events,
+    cluster::events,
     rejection::Rejection,
     state::{ReleasePart, State},
 };

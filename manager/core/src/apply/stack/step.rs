@@ -15,8 +15,8 @@ use super::{
     contents,
 };
 use crate::{
-    command::StepEvent, effect, events, rejection::Rejection, release,
-    routing::transition::counterpart, state::State,
+    cluster::events, command::StepEvent, rejection::Rejection, routing::transition::counterpart,
+    services::task_steps, stacks::release, state::State,
 };
 
 pub(super) fn apply(
@@ -206,7 +206,7 @@ impl StepRun<'_> {
             match before {
                 // A rollback runs no `before_update`.
                 None => after.rollout = None,
-                Some(before) => effect::keep_smaller_budget(state, &mut after, before),
+                Some(before) => task_steps::keep_smaller_budget(state, &mut after, before),
             }
         }
         if restores_job {
@@ -219,7 +219,7 @@ impl StepRun<'_> {
             && after.run.is_none()
         {
             let message = format!("rolling back with stack {}", self.stack);
-            let rollout = effect::begin_rollout(
+            let rollout = task_steps::begin_rollout(
                 RolloutState::RollbackStarted,
                 after.template_version,
                 self.stamp.at,

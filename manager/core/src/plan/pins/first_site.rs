@@ -11,9 +11,10 @@ use muster_types::{
 };
 
 use super::{Pins, VolumeLocation};
-use crate::constraints;
-use crate::rows::has_started;
-use crate::volumes::{self, MountedVolume, NAMED_MAX, node_name};
+use crate::{
+    services::{constraints, predicates::has_started},
+    volumes::{self, MountedVolume, NAMED_MAX, node_name},
+};
 
 impl Pins<'_> {
     pub(super) fn first_site(

@@ -12,8 +12,10 @@ use muster_types::{
 };
 
 use super::{Pins, VolumeLocation};
-use crate::volumes::{self, MountedVolume};
-use crate::{rows::has_started, volumes::is_remote};
+use crate::{
+    services::predicates::has_started,
+    volumes::{self, MountedVolume, is_remote},
+};
 
 /// The nodes that have the paths which a task will bind.
 #[derive(Debug)]

@@ -21,7 +21,7 @@ use muster_types::{
 
 use super::offer::{NodeOffer, PlacementRequest};
 
-use crate::constraints;
+use crate::services::constraints;
 
 type NodeFilter = fn(&PlacementRequest<'_>, &Node) -> Result<(), FilterFailure>;
 type RoomFilter = fn(&PlacementRequest<'_>, &NodeOffer<'_>) -> Result<(), FilterFailure>;

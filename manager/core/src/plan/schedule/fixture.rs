@@ -26,8 +26,8 @@ use muster_types::{
 
 use super::offer::{NodeOffer, PlacementRequest};
 use crate::{
+    cluster::liveness::Liveness,
     formats::LOG_FORMAT,
-    liveness::Liveness,
     state::{State, counts::NodeUse},
 };
 use muster_types::migrate::SettingsLevel;

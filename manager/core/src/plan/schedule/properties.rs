@@ -16,7 +16,7 @@ use muster_types::{
 use proptest::{collection::vec, prelude::*, sample::Index};
 
 use super::{Placer, StartCondition, fixture};
-use crate::{liveness::Liveness, state::State};
+use crate::{cluster::liveness::Liveness, state::State};
 
 #[derive(Clone, Debug)]
 enum Op {

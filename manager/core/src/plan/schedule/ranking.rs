@@ -26,7 +26,7 @@ use super::{
     seats::{NodeSeat, NodeSeats, SeatIndex},
     service_use::ServiceUse,
 };
-use crate::constraints::field;
+use crate::services::constraints::field;
 
 #[derive(Debug)]
 pub(super) struct Ranking {

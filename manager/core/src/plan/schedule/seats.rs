@@ -16,8 +16,8 @@ use super::{
     offer::{NodeOffer, PlacementRequest},
 };
 use crate::{
-    liveness::Liveness,
-    memory,
+    cluster::liveness::Liveness,
+    services::memory,
     state::{State, counts::NodeUse},
 };
 

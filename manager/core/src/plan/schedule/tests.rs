@@ -19,7 +19,9 @@ use super::{
     Placer, StartCondition, eligible, fixture,
     service_use::{FAILURES_MANY, FAILURES_WINDOW},
 };
-use crate::{effect::NewTask, liveness::Liveness, plan::draft::Draft, state::State};
+use crate::{
+    cluster::liveness::Liveness, plan::draft::Draft, services::task_steps::NewTask, state::State,
+};
 
 fn service(change: impl FnOnce(&mut Template)) -> Service {
     let mut service = fixture::service(1);

@@ -16,7 +16,7 @@ use muster_types::{
     time::Timestamp,
 };
 
-use crate::{liveness::ClusterView, state::PublicAddress};
+use crate::{cluster::liveness::ClusterView, state::PublicAddress};
 
 /// Time for which a failure has to last. With an election and a lease, a dead host leaves within 20 s.
 const FAILURE_MIN: Duration = Duration::from_secs(8);

@@ -6,8 +6,8 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::{
-    liveness::{ClusterView, Liveness},
-    plan::schedule::fixture::{self, NOW},
+    cluster::liveness::{ClusterView, Liveness},
+    plan::schedule::{fixture, fixture::NOW},
 };
 
 /// Numbers from 6 on are of IPv6.

@@ -10,16 +10,22 @@ use std::{
 use muster_core::{
     apply::apply,
     assign,
-    command::{Command, CommandEntry, Departure, OperationCommand, OtherTokens, VolumeCommand},
-    liveness::{ClusterView, Liveness},
-    operations::{
-        driver::{self, JobReport, JobState},
-        moves,
+    cluster::{
+        liveness::{ClusterView, Liveness},
+        recovery,
+        recovery::Survivor,
     },
+    command::{Command, CommandEntry, Departure, OperationCommand, OtherTokens, VolumeCommand},
     plan::{DirtySet, IdSource, PlanInput, plan},
-    recovery::{self, Survivor},
     state::{CommandOutcome, LogPosition, OperationFailure, OperationStep, State},
-    volumes::unreported,
+    volumes::{
+        operations::{
+            driver,
+            driver::{JobReport, JobState},
+            moves,
+        },
+        unreported,
+    },
 };
 use muster_types::{
     assignment::{Assignment, TaskReport},

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use muster_core::{command::Command, operations::backups};
+use muster_core::{command::Command, volumes::operations::backups};
 use muster_types::{
     backup,
     node::{Availability, NodeState},

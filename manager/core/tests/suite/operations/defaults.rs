@@ -4,9 +4,11 @@ use std::time::Duration;
 
 use muster_core::{
     command::{AccessChange, AccessCommand, Command, OperationCommand},
-    operations::default_backups::{self, DefaultBackup},
     state::BackupSubject,
-    volumes::backup_settings,
+    volumes::{
+        backup_settings,
+        operations::{default_backups, default_backups::DefaultBackup},
+    },
 };
 use muster_types::backup;
 

@@ -3,10 +3,10 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use muster_core::{
-    admission::{self, Denial, MissingRight},
-    change::Change,
+    admission,
+    admission::{Denial, MissingRight, change::Change},
     command::{AccessCommand, Command, RunCommand},
-    stack::{Conflict, PlanNote},
+    stacks::{Conflict, PlanNote},
 };
 use muster_types::{
     access::{AccessRole, AccessToken, Grant, GrantKind, GuardedSetting, TokenKind},
@@ -331,7 +331,7 @@ fn a_single_run_of_a_job_gets_the_newest_secret_and_no_reservations() {
     let id = world.world.next_service_id();
     let mut of = world.service("shop_report").clone();
     of.spec.task.resources.reservations.memory_bytes = 1 << 50;
-    let spec = Box::new(muster_core::runs::single::detached(
+    let spec = Box::new(muster_core::services::runs::single::detached(
         &world.world.state,
         &of,
         id,

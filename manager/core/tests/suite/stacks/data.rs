@@ -3,12 +3,11 @@
 use std::time::Duration;
 
 use muster_core::{
-    change::Change,
+    admission::change::Change,
     command::Command,
-    operations::backups,
-    stack::{PlanNote, StackPlan},
+    stacks::{PlanNote, StackPlan},
     state::BackupSubject,
-    volumes::{backup_settings, effects::DataEffect},
+    volumes::{backup_settings, effects::DataEffect, operations::backups},
 };
 use muster_types::{runs::SwarmOrigin, service::Mode, stack::RevisionStatus};
 

@@ -3,11 +3,11 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use muster_core::{
+    cluster::liveness::ClusterView,
     command::{Command, StackCommand},
-    liveness::ClusterView,
     plan::IdSource,
-    release::DeployRequest,
-    stack::{self, Conflict, DeploymentDriver, RollbackRequest, StackPlan},
+    stacks,
+    stacks::{Conflict, DeploymentDriver, RollbackRequest, StackPlan, release::DeployRequest},
     state::CommandOutcome,
 };
 use muster_types::{
@@ -16,7 +16,7 @@ use muster_types::{
     id::{FileId, TaskId},
     network::NetworkSpec,
     service::{STACK_LABEL, Service},
-    stack::{OnFailure, ReleaseFile, ReleaseService, RevisionStatus, Stack, StackRevision},
+    stacks::{OnFailure, ReleaseFile, ReleaseService, RevisionStatus, Stack, StackRevision},
     task::Task,
     task_state::TaskState,
 };
@@ -186,7 +186,7 @@ impl StackWorld {
                 .file_named(spec.kind, name)
                 .filter(|file| file.revisions[&file.newest()] == content);
             let pin = same.map(|file| file.newest_pin()).unwrap_or_else(|| {
-                let pin = muster_core::release::next_pin(
+                let pin = muster_core::stacks::release::next_pin(
                     state,
                     "shop",
                     &spec,
@@ -197,7 +197,7 @@ impl StackWorld {
             });
             request.files.push(ReleaseFile { spec, pin });
         }
-        stack::plan_deploy(view(&self.world), &request, &mut self.ids)
+        stacks::plan_deploy(view(&self.world), &request, &mut self.ids)
     }
 
     pub(crate) fn begin(&mut self, plan: StackPlan) -> CommandOutcome {
@@ -225,7 +225,7 @@ impl StackWorld {
             revision,
             restores_secrets,
         };
-        stack::plan_rollback(view(&self.world), &request, &mut self.ids)
+        stacks::plan_rollback(view(&self.world), &request, &mut self.ids)
     }
 
     pub(crate) fn roll_back(&mut self, revision: Option<u64>) -> RevisionStatus {

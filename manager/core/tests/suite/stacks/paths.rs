@@ -4,8 +4,7 @@ use std::time::Duration;
 
 use muster_core::{
     command::{Command, VolumeCommand},
-    operations::moves,
-    volumes::{effects::DataEffect, other_files},
+    volumes::{effects::DataEffect, operations::moves, other_files},
 };
 use muster_types::{
     node::NodeState,

@@ -4,9 +4,9 @@ use std::{collections::BTreeMap, path::Path, time::Duration};
 
 use muster_core::{
     admission,
-    change::Change,
+    admission::change::Change,
     command::Command,
-    stack::{Conflict, PlanNote},
+    stacks::{Conflict, PlanNote},
 };
 use muster_types::{
     parse,

@@ -1,8 +1,7 @@
 //! Checks who gets the keys of a rotation. They are worthless if the thief gets them, too.
 
 use muster_core::{
-    keys,
-    problems::ManagerHealth,
+    cluster::{keys, problems::ManagerHealth},
     state::{RotationStage, State},
 };
 use muster_types::node::NodeState;

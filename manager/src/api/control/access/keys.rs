@@ -1,9 +1,12 @@
-//! Carries out the steps of [`muster_core::keys`]. The client drives them, because a new cluster key stops the backups
+//! Carries out the steps of [`muster_core::cluster::keys`]. The client drives them, because a new cluster key stops the backups
 //! of the state until a person has taken the stores' new passwords.
 
 use muster_core::{
+    cluster::{
+        keys,
+        keys::{ExposedKind, PendingKey, RotationStep},
+    },
     command::{Command, KeyCommand},
-    keys::{self, ExposedKind, PendingKey, RotationStep},
     rejection::{AccessError, Rejection, RoutingError},
     routing::certificates,
     state::{BackupSubject, CertificateIssuer, CommandOutcome, RotationStage, State},

@@ -3,7 +3,8 @@
 use std::{ops::RangeInclusive, time::Duration};
 
 use muster_core::{
-    command::AccessCommand, notifications::Notification, rejection::AccessError, state::State,
+    cluster::notifications::Notification, command::AccessCommand, rejection::AccessError,
+    state::State,
 };
 use muster_proto::v1;
 use muster_types::{

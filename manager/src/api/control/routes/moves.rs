@@ -1,6 +1,6 @@
 //! Turns the move of a route into the updates of two services.
 
-use muster_core::{change::Change, command::RoutingCommand, state::State};
+use muster_core::{admission::change::Change, command::RoutingCommand, state::State};
 use muster_proto::v1;
 use muster_types::{parse, validate};
 use prost::Message;

@@ -8,7 +8,7 @@
 //! replica [where it is](muster_core::volumes::image_volumes). Until then, and with several replicas, each change that
 //! replaces its tasks is a loss.
 
-use muster_core::change::Change;
+use muster_core::admission::change::Change;
 use muster_types::{
     consent::{Loss, LossKind},
     container::ContainerSpec,

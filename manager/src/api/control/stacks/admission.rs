@@ -10,7 +10,7 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use muster_core::{
     admission::{check_stack, privileges},
     images,
-    release::DeployRequest,
+    stacks::release::DeployRequest,
     state::State,
 };
 use muster_proto::v1::{self, stack_spec::ResolveImages};

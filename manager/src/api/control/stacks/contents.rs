@@ -3,7 +3,7 @@
 //! A secret has two sources, its file and `secret update`. The file that was deployed before a rotation does not undo
 //! it, and any other content needs consent to replace it.
 
-use muster_core::release::{DeployRequest, next_pin};
+use muster_core::stacks::release::{DeployRequest, next_pin};
 use muster_proto::v1;
 use muster_types::{
     consent::{Loss, LossKind},

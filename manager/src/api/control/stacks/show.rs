@@ -1,11 +1,10 @@
 //! Plans, revisions and steps of stacks as messages.
 
 use muster_core::{
-    change::{ObjectKind, Operation, PlannedChange},
+    admission::change::{ObjectKind, Operation, PlannedChange},
     images,
-    progress::{self, Down},
-    runs,
-    stack::StackPlan,
+    services::{progress, progress::Down, runs},
+    stacks::StackPlan,
     state::State,
 };
 use muster_proto::v1::{

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use muster_core::constraints;
 use muster_core::{
     plan::pins::Pins,
+    services::constraints,
     state::State,
     volumes::{self, host_storage, other_files},
 };

@@ -1,9 +1,9 @@
 //! Backups on demand. A request takes from the volume's settings what it leaves out.
 
 use muster_core::{
-    operations::{backups, default_backups, groups},
     state::{BackupDemand, BackupReason, BackupSubject, OperationSpec, State},
     volumes,
+    volumes::operations::{backups, default_backups, groups},
 };
 use muster_proto::v1;
 use muster_types::backup::{BackupMethod, BackupPolicy, Retention};

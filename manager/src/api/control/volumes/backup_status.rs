@@ -3,12 +3,11 @@
 use std::collections::BTreeMap;
 
 use muster_core::{
-    operations::{
-        backups::{self, Policies},
-        default_backups::{self, DefaultBackup},
-    },
     state::{BackupSubject, State},
-    volumes::backup_settings,
+    volumes::{
+        backup_settings,
+        operations::{backups, backups::Policies, default_backups, default_backups::DefaultBackup},
+    },
 };
 use muster_proto::v1;
 use muster_types::{

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use muster_core::{
-    liveness::ClusterView,
+    cluster::liveness::ClusterView,
     state::{LeftCopy, State},
     volumes::{host_storage, node_name, removal},
 };

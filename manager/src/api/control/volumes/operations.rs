@@ -3,13 +3,15 @@
 use std::collections::BTreeSet;
 
 use muster_core::{
+    cluster::liveness::ClusterView,
     command::{Command, OperationCommand},
-    liveness::ClusterView,
-    members,
-    operations::moves::{self, VolumeGroup},
     rejection::OperationError,
+    services::members,
     state::{OperationFailure, OperationKind, OperationSpec, State, VolumeOperation},
-    volumes::node_name,
+    volumes::{
+        node_name,
+        operations::{moves, moves::VolumeGroup},
+    },
 };
 use muster_proto::v1::{self, volume_operation::Kind};
 use muster_types::{

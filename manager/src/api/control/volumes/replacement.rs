@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use muster_core::{
     command::{Command, VolumeCommand},
-    operations::moves,
     state::State,
-    volumes::{self, VolumeUsers, node_name},
+    volumes,
+    volumes::{VolumeUsers, node_name, operations::moves},
 };
 use muster_proto::{
     rejection::RejectionReason,

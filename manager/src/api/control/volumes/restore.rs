@@ -1,9 +1,9 @@
 //! Requests that begin a restore.
 
 use muster_core::{
-    liveness::ClusterView,
-    operations::{groups, moves::VolumeGroup},
+    cluster::liveness::ClusterView,
     state::{BackupStore, OperationKind, OperationSpec, RepositoryAccess, State, StoredBackup},
+    volumes::operations::{groups, moves::VolumeGroup},
 };
 use muster_proto::v1::{self, stored_backup::Origin};
 use muster_types::{id::NodeId, mount::plain_path, node::NodeState, validate};

@@ -1,8 +1,10 @@
 //! Backup settings that an admin writes to volumes directly.
 
 use muster_core::{
-    command::OperationCommand, operations::groups, rejection::OperationError, state::State,
-    volumes::backup_settings,
+    command::OperationCommand,
+    rejection::OperationError,
+    state::State,
+    volumes::{backup_settings, operations::groups},
 };
 use muster_proto::v1;
 use muster_types::backup::{

@@ -2,8 +2,8 @@
 //! repositories in a directory of their own. The former ones become a read-only store, its predecessor.
 
 use muster_core::{
+    cluster::{keys, keys::PendingKey},
     command::KeyCommand,
-    keys::{self, PendingKey},
     state::BackupStore,
 };
 use muster_proto::v1::{self, volume_job::Action};

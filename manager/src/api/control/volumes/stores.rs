@@ -4,12 +4,9 @@ use std::time::Duration;
 
 use muster_core::{
     command::OperationCommand,
-    operations::{
-        backups,
-        default_backups::{self, DefaultBackup},
-    },
     rejection::OperationError,
     state::{BackupStore, BackupSubject, State},
+    volumes::operations::{backups, default_backups, default_backups::DefaultBackup},
 };
 use muster_proto::v1::{self, volume_job::Action, volume_job_status::State as JobState};
 use muster_types::{

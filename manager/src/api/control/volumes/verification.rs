@@ -1,12 +1,9 @@
 //! Verifications on demand, and their results.
 
 use muster_core::{
-    operations::{
-        backups,
-        verification::{self, VerificationRequest},
-    },
     rejection::OperationError,
     state::{BackupRecord, BackupSubject, OperationSpec, State, VerifiedBackup, VolumeOperation},
+    volumes::operations::{backups, verification, verification::VerificationRequest},
 };
 use muster_proto::v1;
 use muster_types::backup::VerificationPolicy;

@@ -1,0 +1,215 @@
+//! Predicts what the loss of each host would do, for `cluster check`, for plans and for `survives-host-loss`.
+//!
+//! The real planner runs on a copy of the state in which the host is down. This module adds only what the planner does
+//! not know: the quorum, images and paths on the nodes, measured memory, and backups. What it cannot know is
+//! [`Outcome::Unknown`].
+
+mod change;
+mod effect;
+mod services;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use muster_types::{
+    backup::StoreLocation,
+    id::{NodeId, ServiceId},
+    node::NodeState,
+    placement::NodeField,
+    problem::{Problem, ProblemCause, SubjectKind},
+    stack::owner,
+    time::Timestamp,
+};
+
+pub use self::{
+    change::{LossError, admit, warnings},
+    effect::{LossCause, LossEffect, LossSubject, Outcome},
+};
+use crate::{
+    cluster::liveness::ClusterView,
+    services::constraints::field,
+    state::{BackupSubject, State},
+    volumes,
+};
+
+/// Maximum work of a check, in planned slots, and of one that nobody has asked for.
+const WORK_MAX: usize = 3_000_000;
+const QUICK_WORK_MAX: usize = 150_000;
+
+#[derive(Clone, Debug, Default)]
+pub struct LossQuery {
+    /// Nodes with the same value are lost together. A node without one is lost alone.
+    pub by: Option<NodeField>,
+    pub is_quick: bool,
+    /// The managers with a vote, and whether each of them works.
+    pub voters: BTreeMap<NodeId, bool>,
+    /// See [`crate::cluster::problems::unprobed`].
+    pub unprobed: BTreeSet<NodeId>,
+    /// Whether a node's engine has the image of a service, as far as it was queried.
+    pub images: BTreeMap<(ServiceId, NodeId), bool>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct HostLoss {
+    pub name: String,
+    pub nodes: BTreeSet<NodeId>,
+    /// The worst first.
+    pub effects: Vec<LossEffect>,
+}
+
+/// Returns whether any node has the property.
+#[must_use]
+pub fn can_group(state: &State, by: &NodeField) -> bool {
+    state.nodes().any(|node| field::value(by, node).is_some())
+}
+
+/// Returns the losses in order of their names. Nodes that are down stay down in each of them.
+#[must_use]
+pub fn check(view: ClusterView<'_>, query: &LossQuery) -> Vec<HostLoss> {
+    let state = view.state;
+    let mut groups = BTreeMap::<_, BTreeSet<NodeId>>::new();
+    for node in state
+        .nodes()
+        .filter(|node| view.liveness.of(node.id) != NodeState::Down)
+    {
+        let value = query
+            .by
+            .as_ref()
+            .and_then(|by| Some(format!("{by}={}", field::value(by, node)?)));
+        let name = value.unwrap_or_else(|| volumes::node_name(state, node.id));
+        groups.entry(name).or_default().insert(node.id);
+    }
+    let mut budget = if query.is_quick {
+        QUICK_WORK_MAX
+    } else {
+        WORK_MAX
+    };
+    let unseen = state
+        .nodes()
+        .find(|node| view.liveness.of(node.id) == NodeState::Unknown);
+    let losses = groups.into_iter().map(|(name, nodes)| {
+        let effects = match unseen {
+            Some(node) => Err(LossCause::NodeUnseen(volumes::node_name(state, node.id))),
+            None => effects(view, query, &nodes, &mut budget).ok_or(LossCause::TooLarge),
+        };
+        let effects =
+            effects.unwrap_or_else(|cause| vec![LossEffect::of_cluster(Outcome::Unknown, cause)]);
+        HostLoss {
+            name,
+            nodes,
+            effects,
+        }
+    });
+    losses.collect()
+}
+
+/// Returns `None` if the budget does not suffice.
+fn effects(
+    view: ClusterView<'_>,
+    query: &LossQuery,
+    lost: &BTreeSet<NodeId>,
+    budget: &mut usize,
+) -> Option<Vec<LossEffect>> {
+    let state = view.state;
+    // The copies of the state, and the passes over it.
+    *budget = budget.checked_sub(state.nodes.len() + state.services.len())?;
+    let voters = query.voters.len();
+    let left = query
+        .voters
+        .iter()
+        .filter(|(node, works)| **works && !lost.contains(node))
+        .count();
+    let has_quorum = 2 * left > voters;
+    let mut effects = services::effects(view, query, lost, has_quorum, budget)?;
+    if !has_quorum {
+        let cause = LossCause::Quorum {
+            left,
+            voters,
+            nodes: state.nodes.len(),
+        };
+        effects.push(LossEffect::of_cluster(Outcome::Stops, cause));
+    }
+    effects.extend(of_data(state, lost));
+    effects.sort_by(|one, other| (other.outcome, &one.subject).cmp(&(one.outcome, &other.subject)));
+    Some(effects)
+}
+
+fn of_data(state: &State, lost: &BTreeSet<NodeId>) -> impl Iterator<Item = LossEffect> {
+    let operations = state.operations();
+    let there = state.volumes().pinned().filter(|volume| {
+        volume.content.has_data() && volume.node.is_some_and(|node| lost.contains(&node))
+    });
+    there.map(|volume| {
+        let record = operations.record(&BackupSubject::Volume(volume.name.clone()));
+        let holder = record.and_then(|record| record.on_disk_of);
+        let is_lost_too = holder.is_some_and(|node| lost.contains(&node));
+        let cause = match record
+            .and_then(|record| Some((record.success.as_ref()?, record.is_damaged)))
+        {
+            Some((_, true)) => LossCause::BackupDamaged,
+            Some(((_, store), false)) if is_lost_too => LossCause::BackupOnSameHost(store.clone()),
+            Some(((at, store), false)) => {
+                let location = operations
+                    .stores
+                    .get(store)
+                    .map(|store| StoreLocation::parse(&store.url));
+                let is_directory = matches!(location, Some(Ok(StoreLocation::Directory(_))));
+                LossCause::Backup {
+                    at: *at,
+                    is_directory,
+                }
+            }
+            None => LossCause::NoBackup {
+                has_store: operations.has_writable_store(),
+            },
+        };
+        LossEffect {
+            subject: LossSubject::Volume(volume.name.clone()),
+            stack: owner(&volume.labels).map(str::to_owned),
+            ..LossEffect::of_cluster(Outcome::DataUnavailable, cause)
+        }
+    })
+}
+
+#[must_use]
+pub fn is_required(state: &State) -> bool {
+    state
+        .cluster()
+        .is_some_and(|cluster| cluster.spec.must_survive_host_loss)
+}
+
+/// Returns one problem for each subject that keeps the check from passing.
+#[must_use]
+pub fn problems(losses: &[HostLoss], now: Timestamp) -> Vec<Problem> {
+    let mut gaps = BTreeMap::<_, (&LossEffect, Vec<String>)>::new();
+    for loss in losses {
+        // The problem of the quorum stands for the services that stop with it. An unseen node has its own.
+        let failing = loss.effects.iter().filter(|one| {
+            one.outcome >= Outcome::Unknown
+                && !one.may_stop
+                && !matches!(
+                    one.cause,
+                    Some(LossCause::NoLeader | LossCause::NodeUnseen(_))
+                )
+        });
+        for effect in failing {
+            let (worst, nodes) = gaps.entry(&effect.subject).or_insert((effect, Vec::new()));
+            if effect.outcome > worst.outcome {
+                *worst = effect;
+            }
+            nodes.push(loss.name.clone());
+        }
+    }
+    let problems = gaps.into_values().map(|(effect, nodes)| {
+        let (kind, name) = match &effect.subject {
+            LossSubject::Cluster => (SubjectKind::Cluster, ""),
+            LossSubject::Service(name) => (SubjectKind::Service, name.as_str()),
+            LossSubject::Volume(name) => (SubjectKind::Volume, name.as_str()),
+        };
+        let (detail, _) = effect.describe(now);
+        Problem {
+            stack: effect.stack.clone(),
+            ..Problem::new(kind, name, ProblemCause::HostLossRisk { nodes, detail })
+        }
+    });
+    problems.collect()
+}

@@ -1,0 +1,583 @@
+//! Which volumes move together, which node takes them, and the next move of a drain.
+
+mod slots;
+
+use std::{collections::BTreeSet, time::Duration};
+
+use muster_types::{
+    id::{NodeId, OperationId},
+    node::{Availability, NodeState},
+    progress::ProgressState,
+    runs::ServiceRole,
+    service::Service,
+    show,
+    task::Task,
+    task_state::{DesiredState, TaskState},
+    volume::{Pinning, Volume},
+    waiting::{FilterFailure, VolumeObstacle},
+};
+
+use self::slots::slots;
+use super::backups;
+use crate::{
+    cluster::liveness::ClusterView,
+    plan::{IdSource, schedule, schedule::Placer},
+    rejection::OperationError,
+    services::{members, progress},
+    state::{
+        OperationFailure, OperationKind, OperationSpec, OperationStep, State, VolumeOperation,
+    },
+    volumes,
+    volumes::{node_name, operation_tasks::tasks_with},
+};
+
+/// Delay before a drain tries a node again. It doubles with each failure, up to about an hour.
+const RETRY_DELAY: Duration = Duration::from_secs(30);
+const RETRY_DOUBLINGS_MAX: usize = 7;
+/// Maximum wait for a moved task before a drain stops the next one of its service.
+const START_TIMEOUT: Duration = Duration::from_mins(5);
+/// Number of failed moves that may stop a volume's tasks before its drain gives up.
+const OUTAGES_MAX: usize = 2;
+/// Maximum number of operations in progress. Each has a process on one or two hosts.
+const ACTIVE_MAX: usize = 64;
+/// Maximum number of nodes that an error explains.
+const REASONS_MAX: usize = 4;
+
+/// Volumes that must be on one node, because slots mount several of them.
+#[derive(Debug)]
+pub struct VolumeGroup<'a> {
+    /// The requested volume comes first.
+    pub names: Vec<String>,
+    services: Vec<&'a Service>,
+}
+
+impl<'a> VolumeGroup<'a> {
+    /// Leaves out the volumes that are on another node than `name`.
+    #[must_use]
+    pub fn of(state: &'a State, name: &str) -> Self {
+        let node_of = |name: &str| state.volumes().get(name).and_then(|volume| volume.node);
+        let node = node_of(name);
+        let mut slots = slots(state);
+        let mut group = Self {
+            names: vec![name.to_owned()],
+            services: Vec::new(),
+        };
+        while let Some(at) = slots
+            .iter()
+            .position(|(_, names)| names.iter().any(|name| group.names.contains(name)))
+        {
+            let (service, names) = slots.swap_remove(at);
+            group.services.push(service);
+            for name in names {
+                if node.is_some() && node_of(&name) == node && !group.names.contains(&name) {
+                    group.names.push(name);
+                }
+            }
+        }
+        group
+    }
+
+    fn name(&self) -> String {
+        self.names.first().cloned().unwrap_or_default()
+    }
+
+    /// Returns the newest task of each slot that should run with the volumes.
+    pub fn tasks(&self, state: &'a State) -> Vec<&'a Task> {
+        let mut tasks: Vec<&Task> = self
+            .services
+            .iter()
+            .flat_map(|service| state.tasks_of_service(service.id))
+            .filter(|task| {
+                task.desired <= DesiredState::Running && task.status.state != TaskState::Complete
+            })
+            .filter(|task| {
+                volumes::of_task(state, task)
+                    .any(|one| self.names.iter().any(|name| *name == one.name))
+            })
+            .collect();
+        tasks.sort_by_key(|task| {
+            (
+                task.service_id,
+                task.slot,
+                std::cmp::Reverse(task.created_at),
+                task.id,
+            )
+        });
+        tasks.dedup_by_key(|task| (task.service_id, task.slot));
+        tasks
+    }
+
+    /// Checks that the node takes the volumes, and all their tasks together.
+    pub fn check_target(&self, view: ClusterView<'_>, node: NodeId) -> Result<(), OperationError> {
+        self.check_not_held()?;
+        self.fits(view, node)
+            .map_err(|failure| OperationError::Unsuitable {
+                name: self.name(),
+                reason: reason(view.state, node, &failure),
+            })
+    }
+
+    /// Swarm would go on with the data that stays behind, also if none of its containers runs now.
+    fn check_not_held(&self) -> Result<(), OperationError> {
+        let held = self
+            .services
+            .iter()
+            .find(|service| service.spec.role == ServiceRole::Held);
+        held.map_or(Ok(()), |held| {
+            Err(OperationError::Unsuitable {
+                name: self.name(),
+                reason: format!(
+                    "service {} uses it in Docker Swarm until `muster import switch`",
+                    held.spec.name
+                ),
+            })
+        })
+    }
+
+    fn fits(&self, view: ClusterView<'_>, node: NodeId) -> Result<(), FilterFailure> {
+        let ClusterView {
+            state,
+            liveness,
+            now,
+        } = view;
+        let row = state.node(node).ok_or(FilterFailure::NodeDown)?;
+        match (liveness.of(node), row.spec.availability) {
+            (NodeState::Down, _) => return Err(FilterFailure::NodeDown),
+            (NodeState::Unknown, _) => return Err(FilterFailure::NodeUnknown),
+            (NodeState::Ready, Availability::Pause) => return Err(FilterFailure::NodePaused),
+            (NodeState::Ready, Availability::Drain) => return Err(FilterFailure::NodeDrained),
+            (NodeState::Ready, Availability::Active) => {}
+        }
+        for service in &self.services {
+            schedule::eligible(state, liveness, service, row)?;
+        }
+        let mut placer = Placer::new(state, liveness, now);
+        for task in self
+            .tasks(state)
+            .into_iter()
+            .filter(|task| task.node_id != Some(node))
+        {
+            placer.reserve(task, node)?;
+        }
+        Ok(())
+    }
+
+    /// Returns the other nodes that take the volumes, the best first: one that has the slots' other volumes, then
+    /// one with few tasks of the same services, then one with few tasks.
+    pub fn targets(&self, view: ClusterView<'_>) -> Result<Vec<NodeId>, OperationError> {
+        self.check_not_held()?;
+        let state = view.state;
+        let name = self.name();
+        let own = state.volumes().get(&name).and_then(|volume| volume.node);
+        let mut fitting = Vec::new();
+        let mut reasons = Vec::new();
+        for node in state
+            .nodes()
+            .map(|node| node.id)
+            .filter(|node| Some(*node) != own)
+        {
+            match self.fits(view, node) {
+                Ok(()) => fitting.push(node),
+                Err(failure) => reasons.push(reason(state, node, &failure)),
+            }
+        }
+        if fitting.is_empty() {
+            let reasons = if reasons.is_empty() {
+                "there is no other node".to_owned()
+            } else {
+                show::listed(&reasons, REASONS_MAX)
+            };
+            return Err(OperationError::NoTarget { name, reasons });
+        }
+        let related = slots(state)
+            .into_iter()
+            .filter(|(_, names)| names.iter().any(|name| self.names.contains(name)));
+        let homes: BTreeSet<NodeId> = related
+            .flat_map(|(_, names)| names)
+            .filter_map(|name| state.volumes().get(&name)?.node)
+            .collect();
+        fitting.sort_by_cached_key(|node| {
+            let active = || state.tasks_of_node(*node).filter(|task| task.is_active());
+            let siblings = active().filter(|task| {
+                self.services
+                    .iter()
+                    .any(|service| service.id == task.service_id)
+            });
+            (
+                !homes.contains(node),
+                siblings.count(),
+                active().count(),
+                *node,
+            )
+        });
+        Ok(fitting)
+    }
+}
+
+fn reason(state: &State, node: NodeId, failure: &FilterFailure) -> String {
+    format!(
+        "node {} {}",
+        node_name(state, node),
+        failure.describe_for(1)
+    )
+}
+
+/// Checks everything about the beginning of an operation that the replicated state knows.
+pub fn check_beginning(state: &State, spec: &OperationSpec) -> Result<(), OperationError> {
+    let operations = state.operations();
+    if let Some(store) = spec
+        .store()
+        .filter(|store| !operations.stores.contains_key(*store))
+    {
+        return Err(OperationError::NoStore(store.to_owned()));
+    }
+    if let Some(store) = spec
+        .store()
+        .filter(|store| !spec.reads_store() && operations.is_read_only(store))
+    {
+        return Err(OperationError::ReadOnly(store.to_owned()));
+    }
+    // Backups of volumes wait for that of the state.
+    if !spec.volumes.is_empty() && operations.active.len() >= ACTIVE_MAX {
+        return Err(OperationError::TooMany(ACTIVE_MAX));
+    }
+    let is_repeated = spec.volumes.is_empty()
+        && backups::subjects(spec)
+            .first()
+            .is_none_or(|of| backups::in_progress(state, of).is_some());
+    if is_repeated || operations.get(spec.id).is_some() {
+        return Err(OperationError::Stale);
+    }
+    for name in &spec.volumes {
+        // A restore is urgent, and cancels other operations.
+        if let Some(other) = operations
+            .of_volume(name)
+            .filter(|other| !spec.is_restore() || other.spec.is_restore())
+        {
+            return Err(OperationError::Busy {
+                name: name.clone(),
+                operation: other.spec.noun().to_owned(),
+            });
+        }
+        if !spec.reads_store() {
+            check_source(state, spec, name)?;
+        }
+        if let Some(to) = spec.target() {
+            check_storage(state, name, to, !spec.is_restore())?;
+        }
+    }
+    Ok(())
+}
+
+/// Rejects other data for host storage if that would take files from another volume.
+pub fn check_storage(
+    state: &State,
+    name: &str,
+    to: NodeId,
+    is_move: bool,
+) -> Result<(), OperationError> {
+    let Some(storage) = volumes::host_storage::of(state, name) else {
+        return Ok(());
+    };
+    let from = state.volumes().get(name).and_then(|volume| volume.node);
+    let shares = |node, other: &str, next: &str| {
+        Err(OperationError::Obstructed(format!(
+            "volume {name} would share its files with volume {other} on node {}; {next}",
+            node_name(state, node)
+        )))
+    };
+    let others = |node| volumes::host_storage::overlapping(state, name, &storage, node);
+    if let Some(from) = from.filter(|_| is_move)
+        && let Some(other) = others(from).next()
+    {
+        return Err(OperationError::Obstructed(format!(
+            "volume {name} shares its files with volume {0}, and cannot move; mount paths that do \
+             not contain each other, keep both on node {1}, or unpin an unused one with \
+             `muster volume rm {0}`",
+            other.name,
+            node_name(state, from)
+        )));
+    }
+    let mut inner = others(to).filter(|other| {
+        other
+            .storage
+            .as_ref()
+            .is_some_and(|own| storage.contains(own))
+    });
+    let is_used = |other: &Volume| {
+        tasks_with(state, to, std::slice::from_ref(&other.name))
+            .next()
+            .is_some()
+    };
+    match inner.find(|other| from != Some(to) || is_used(other)) {
+        Some(other) if from == Some(to) => {
+            shares(to, &other.name, "stop the services of that one first")
+        }
+        Some(other) => shares(to, &other.name, "choose another node"),
+        None => Ok(()),
+    }
+}
+
+fn check_source(state: &State, spec: &OperationSpec, name: &str) -> Result<(), OperationError> {
+    let known = state.volumes();
+    let owned = name.to_owned();
+    let volume = known
+        .get(name)
+        .ok_or_else(|| OperationError::NotPinned(owned.clone()))?;
+    let id = volume
+        .node
+        .filter(|_| volume.content.has_data() || spec.target().is_some());
+    let id = id.ok_or_else(|| OperationError::NoData(owned.clone()))?;
+    let node = volume
+        .node_hostname
+        .clone()
+        .unwrap_or_else(|| node_name(state, id));
+    let obstructed =
+        |obstacle: VolumeObstacle| Err(OperationError::Obstructed(obstacle.describe(name)));
+    let Some(row) = state.node(id) else {
+        return obstructed(VolumeObstacle::NodeRemoved { node });
+    };
+    if known.is_unconfirmed() {
+        return obstructed(VolumeObstacle::Unconfirmed);
+    }
+    if let Some(obstacle) = volumes::unknown_generation(state, volume) {
+        return obstructed(obstacle);
+    }
+    if known.is_missing(volume) {
+        return obstructed(VolumeObstacle::Missing { node });
+    }
+    if known.is_contested(volume) {
+        let nodes = known
+            .copies(name)
+            .map(|(node, _)| node_name(state, node))
+            .collect();
+        return obstructed(VolumeObstacle::Copies { nodes });
+    }
+    if let Some(obstacle) = volumes::unreported::obstacle(state, name) {
+        return obstructed(obstacle);
+    }
+    if !spec.steps().contains(&OperationStep::Stop) {
+        return Ok(());
+    }
+    if spec.target() == Some(id) {
+        return Err(OperationError::AlreadyThere { name: owned, node });
+    }
+    let mut tasks = [id]
+        .into_iter()
+        .chain(spec.target())
+        .flat_map(|node| state.tasks_of_node(node));
+    let writes_own = |task: &&Task| {
+        task.holds_resources()
+            && volumes::of_task(state, task).any(|one| {
+                one.name == name && one.pinning == Pinning::Never && !one.mount.read_only
+            })
+    };
+    if let Some(task) = tasks.find(writes_own) {
+        return Err(OperationError::UsedPerNode {
+            name: owned,
+            task: task.name(),
+        });
+    }
+    if row.spec.availability == Availability::Drain
+        && !state.operations().evacuates(id)
+        && tasks_with(state, id, &spec.volumes).any(Task::is_active)
+    {
+        return Err(OperationError::Drained(node));
+    }
+    Ok(())
+}
+
+/// Returns the volumes that a drain has yet to move.
+pub fn draining(state: &State, node: NodeId) -> impl Iterator<Item = &str> {
+    let pinned = state
+        .operations()
+        .evacuates(node)
+        .then(|| state.volumes().pinned());
+    pinned
+        .into_iter()
+        .flatten()
+        .filter(move |volume| volume.node == Some(node))
+        // Nothing else depends on the pin of a path that no service mounts.
+        .filter(|volume| {
+            let mut mounted = state
+                .services()
+                .flat_map(|service| volumes::of_service(state, service));
+            volume.storage.is_none()
+                || mounted.any(|one| one.name == volume.name && one.pinning != Pinning::Never)
+        })
+        .map(|volume| volume.name.as_str())
+}
+
+/// Returns the next move of all drains. They make one at a time, so no two count on the same room.
+pub fn next_of_drains(view: ClusterView<'_>, ids: &mut dyn IdSource) -> Option<OperationSpec> {
+    let state = view.state;
+    if state
+        .operations()
+        .active
+        .iter()
+        .any(|one| matches!(one.spec.kind, OperationKind::Move { .. }))
+    {
+        return None;
+    }
+    let nodes = state.operations().drains.keys().copied();
+    let mut waiting = nodes
+        .filter(|node| {
+            view.liveness.of(*node) == NodeState::Ready
+                && !view.liveness.shutting_down().contains(node)
+        })
+        .flat_map(|node| draining(state, node).map(move |name| (node, name)));
+    let spec = waiting.find_map(|(node, name)| drain_move(view, node, name).ok())?;
+    Some(OperationSpec {
+        id: OperationId::from_bits(ids.task_id().bits()),
+        ..spec
+    })
+}
+
+/// Returns the move of a volume of a drained node, or why it does not begin now.
+fn drain_move(
+    view: ClusterView<'_>,
+    node: NodeId,
+    name: &str,
+) -> Result<OperationSpec, (ProgressState, String)> {
+    let state = view.state;
+    let stuck = |error: OperationError| (ProgressState::Stuck, error.to_string());
+    if view.liveness.of(node) == NodeState::Down {
+        let obstacle = VolumeObstacle::Node {
+            node: node_name(state, node),
+            rejection: FilterFailure::NodeDown,
+        };
+        return Err((ProgressState::Stuck, obstacle.describe(name)));
+    }
+    let since = state
+        .operations()
+        .drains
+        .get(&node)
+        .map(|drain| drain.since);
+    let is_attempt = |one: &&VolumeOperation| {
+        one.spec.target().is_some() && one.spec.has_volume(name) && Some(one.started_at) >= since
+    };
+    let failed: Vec<_> = state
+        .operations()
+        .newest_first()
+        .filter(is_attempt)
+        .filter_map(|one| Some((one, one.failure.as_ref()?)))
+        .collect();
+    let group = VolumeGroup::of(state, name);
+    let failures = |to: NodeId| {
+        failed
+            .iter()
+            .filter(|(one, _)| one.spec.target() == Some(to))
+            .count()
+    };
+    let targets = group
+        .targets(view)
+        .map_err(|error| {
+            (
+                ProgressState::Stuck,
+                format!("{error}, or drain with --keep-volumes"),
+            )
+        })?
+        .into_iter();
+    let to = targets.min_by_key(|to| failures(*to)).unwrap_or(node);
+    if let Some((last, failure)) = failed.first() {
+        let delay = failures(to)
+            .checked_sub(1)
+            .map(|doublings| RETRY_DELAY * (1 << doublings.min(RETRY_DOUBLINGS_MAX)));
+        if **failure == OperationFailure::Cancelled {
+            return Err((
+                ProgressState::Stuck,
+                "its move was cancelled; repeat the drain to continue".to_owned(),
+            ));
+        } else if failed
+            .iter()
+            .filter(|(one, _)| one.stopped.is_some())
+            .count()
+            >= OUTAGES_MAX
+        {
+            return Err((
+                ProgressState::Stuck,
+                format!("its move failed: {failure}; repeat the drain to continue"),
+            ));
+        } else if delay.is_some_and(|delay| view.now < last.step_at + delay) {
+            return Err((ProgressState::Stuck, format!("its move failed: {failure}")));
+        }
+    }
+    let stopped: Vec<_> = tasks_with(state, node, &group.names).collect();
+    members::check_stop(state, Some(view), &stopped).map_err(|exceeded| {
+        let down = view.liveness.all_down().map(|(node, _)| node).collect();
+        progress::task::of_budget(state, &down, &exceeded)
+    })?;
+    let mut tasks = group
+        .services
+        .iter()
+        .flat_map(|service| state.tasks_of_service(service.id));
+    let is_starting = |task: &&Task| {
+        task.is_active()
+            && task.status.state != TaskState::Running
+            && view.now < task.created_at + START_TIMEOUT
+            && !volumes::of_task(state, task).any(|one| {
+                state
+                    .volumes()
+                    .get(&one.name)
+                    .is_some_and(|volume| volume.node == Some(node))
+            })
+    };
+    if let Some(task) = tasks.find(is_starting) {
+        return Err((
+            ProgressState::Waiting,
+            format!("waits until {} runs", task.name()),
+        ));
+    }
+    let kind = OperationKind::Move { to, is_drain: true };
+    let spec = OperationSpec {
+        id: OperationId::from_bits(0),
+        volumes: group.names,
+        kind,
+        bytes_per_second: 0,
+    };
+    check_beginning(state, &spec).map_err(stuck)?;
+    Ok(spec)
+}
+
+/// Returns what a volume of a drained node does or waits for.
+#[must_use]
+pub fn drain_progress(view: ClusterView<'_>, node: NodeId, name: &str) -> (ProgressState, String) {
+    let Some(running) = view.state.operations().of_volume(name) else {
+        return drain_move(view, node, name).err().unwrap_or((
+            ProgressState::Underway,
+            "waits for its turn to move".to_owned(),
+        ));
+    };
+    let Some(to) = running.spec.target() else {
+        return (
+            ProgressState::Waiting,
+            format!("waits for its {}", running.spec.noun()),
+        );
+    };
+    if let Err(exceeded) = members::check_next_step(view.state, Some(view), running) {
+        return (ProgressState::Waiting, exceeded.to_string());
+    }
+    let copied = match running.total_bytes {
+        0 => String::new(),
+        total => format!(
+            ", {} of {}",
+            show::bytes(running.done_bytes),
+            show::bytes(total)
+        ),
+    };
+    (
+        ProgressState::Waiting,
+        format!("moving to node {}{copied}", node_name(view.state, to)),
+    )
+}
+
+/// Returns the first reasons why volumes cannot leave a drained node.
+#[must_use]
+pub fn stuck(view: ClusterView<'_>, node: NodeId) -> Vec<String> {
+    let progress = draining(view.state, node).map(|name| drain_progress(view, node, name));
+    progress
+        .filter(|(state, _)| *state == ProgressState::Stuck)
+        .map(|(_, why)| why)
+        .take(REASONS_MAX)
+        .collect()
+}

@@ -1,0 +1,508 @@
+//! Proves that a backup works: it is restored to scratch volumes, and a single run of its service starts on them.
+//!
+//! The run has no network, and can write to no data of the cluster. The node's job owns the scratch
+//! volumes, so they are never pinned.
+
+use std::{
+    collections::BTreeSet,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use muster_types::{
+    backup::{SettingsSource, VERIFICATION_LABEL},
+    file::FileLayout,
+    id::{NodeId, OperationId},
+    mount::{Mount, MountSource, VolumeOptions, VolumePart},
+    node::{Availability, NodeState},
+    parse,
+    runs::RunKind,
+    schedule::DueRun,
+    service::{Service, ServiceSpec},
+    stack::owner,
+    task::Task,
+    task_state::TaskState,
+    volume::{SCOPE_LABEL, SCOPE_NODE, scope_label},
+};
+
+use super::{backups::Policies, groups};
+use crate::{
+    cluster::liveness::ClusterView,
+    plan::words,
+    rejection::OperationError,
+    services::{constraints, runs::single},
+    state::{
+        BackupSubject, OperationFailure, OperationKind, OperationSpec, OperationStep, State,
+        VolumeOperation,
+    },
+    volumes,
+    volumes::node_name,
+};
+
+/// Where the run finds a dump.
+const DUMP_TARGET: &str = "/verify";
+/// Maximum time for which the task may lack a node.
+const UNPLACED_MAX: Duration = Duration::from_mins(1);
+
+/// What a user may choose. The volume's settings decide the rest.
+#[derive(Clone, Debug, Default)]
+pub struct VerificationRequest {
+    pub store: String,
+    pub node: Option<NodeId>,
+    pub service: Option<String>,
+    pub command: Option<Vec<String>>,
+    pub run: Option<DueRun>,
+}
+
+pub fn spec(
+    view: ClusterView<'_>,
+    policies: &Policies,
+    id: OperationId,
+    name: &str,
+    request: VerificationRequest,
+) -> Result<OperationSpec, OperationError> {
+    let state = view.state;
+    let own = policies.get(&BackupSubject::Volume(name.to_owned()));
+    let has_dumps = own.is_some_and(|(policy, _)| {
+        matches!(
+            policy.method,
+            muster_types::backup::BackupMethod::Command(_)
+        )
+    });
+    let volumes = if has_dumps {
+        vec![name.to_owned()]
+    } else {
+        groups::backed_up_with(state, policies, name)
+    };
+    let service = service(
+        state,
+        name,
+        request.service.as_deref(),
+        own.map(|(_, source)| source),
+    )?;
+    let command = request
+        .command
+        .or_else(|| Some(own?.0.verification.command.clone()))
+        .unwrap_or_default();
+    // After a rotation of the keys, the latest backup may be in the former repository.
+    let record = state
+        .operations()
+        .record(&BackupSubject::Volume(name.to_owned()));
+    let latest =
+        record.and_then(|record| state.operations().stores.get(&record.success.as_ref()?.1));
+    let former = latest.filter(|store| store.successor.as_ref() == Some(&request.store));
+    let kind = OperationKind::Verification {
+        node: node(view, name, service, request.node)?,
+        store: former.map_or(request.store, |store| store.name.clone()),
+        service: service.id,
+        run: request.run,
+        command,
+    };
+    Ok(OperationSpec {
+        id,
+        volumes,
+        kind,
+        bytes_per_second: 0,
+    })
+}
+
+fn service<'a>(
+    state: &'a State,
+    name: &str,
+    named: Option<&str>,
+    source: Option<&SettingsSource>,
+) -> Result<&'a Service, OperationError> {
+    let of_settings = source.and_then(SettingsSource::service);
+    // A stack that chooses the command must not get the secrets of another.
+    let (stack, named) = match source {
+        Some(SettingsSource::Labels { stack, .. }) => (Some(stack.as_deref()), named),
+        Some(SettingsSource::Request { .. } | SettingsSource::Default) | None => {
+            let volume = state.volumes().get(name);
+            (
+                volume.map(|volume| owner(&volume.labels)),
+                named.or(of_settings),
+            )
+        }
+    };
+    let running = state.services().filter(|service| {
+        !service.spec.mode.is_job()
+            && (named.is_some() || stack == Some(owner(&service.spec.labels)))
+    });
+    let mounts = running.filter_map(|service| {
+        let mut mounted = volumes::of_service(state, service)
+            .filter(|one| one.name == name)
+            .peekable();
+        mounted.peek()?;
+        Some((service, mounted.any(|one| one.mount.is_exclusive())))
+    });
+    let mut users: Vec<_> = mounts.into_iter().collect();
+    if let Some(named) = named {
+        users.retain(|(service, _)| service.spec.name == named);
+    } else if let Some(at) = users
+        .iter()
+        .position(|(service, _)| of_settings == Some(&service.spec.name))
+    {
+        return Ok(users[at].0);
+    } else if users.iter().any(|(_, writes)| *writes) {
+        users.retain(|(_, writes)| *writes);
+    }
+    let mut names: Vec<_> = users
+        .iter()
+        .map(|(service, _)| service.spec.name.as_str())
+        .collect();
+    names.sort_unstable();
+    match (users.as_slice(), named) {
+        ([(only, _)], _) => Ok(*only),
+        ([], Some(named)) => Err(format!(
+            "no service {named} mounts volume {name}; `muster volume ls` shows its services"
+        )),
+        ([], None) => Err(format!(
+            "no service of its stack runs with volume {name}; create one, which needs no \
+             replicas, or name another with --service"
+        )),
+        (_, _) => Err(format!(
+            "several services use volume {name} ({}); choose one with --service",
+            names.join(", ")
+        )),
+    }
+    .map_err(OperationError::Obstructed)
+}
+
+/// The volume's own node comes first, because it has the image and the service's other files.
+fn node(
+    view: ClusterView<'_>,
+    name: &str,
+    service: &Service,
+    named: Option<NodeId>,
+) -> Result<NodeId, OperationError> {
+    let state = view.state;
+    let own = state.volumes().get(name).and_then(|volume| volume.node);
+    let fitting = state.nodes().filter(|node| {
+        view.liveness.of(node.id) == NodeState::Ready
+            && node.spec.availability == Availability::Active
+            && named.map_or_else(
+                || constraints::check(&service.template, node).is_ok(),
+                |named| named == node.id,
+            )
+    });
+    let best = fitting
+        .map(|node| node.id)
+        .min_by_key(|node| Some(*node) != own);
+    best.ok_or_else(|| {
+        OperationError::Obstructed(match named {
+            Some(node) => format!(
+                "node {} is not up and active; choose another",
+                node_name(state, node)
+            ),
+            None => format!(
+                "no active node suits service {}; choose one with --node",
+                service.spec.name
+            ),
+        })
+    })
+}
+
+/// Returns the names of the scratch volumes, one for each volume.
+#[must_use]
+pub fn scratch_names(spec: &OperationSpec) -> Vec<String> {
+    (0..spec.volumes.len())
+        .map(|at| format!("muster-verify-{}-{at}", spec.id))
+        .collect()
+}
+
+#[must_use]
+pub fn task<'a>(state: &'a State, row: &VolumeOperation) -> Option<&'a Task> {
+    state
+        .tasks_of_service(row.run_id())
+        .min_by_key(|task| (task.created_at, task.id))
+}
+
+/// Returns `None` if the service is gone, or no longer mounts the volume.
+pub(crate) fn run_spec(state: &State, row: &VolumeOperation) -> Option<ServiceSpec> {
+    let OperationKind::Verification { node, service, .. } = row.spec.kind else {
+        return None;
+    };
+    let of = state.service(service)?;
+    let first = row.spec.volumes.first()?;
+    let of_slot = |slot| volumes::of_slot(state, of, &of.template, slot).collect::<Vec<_>>();
+    let mounted = volumes::distinct_slots(of)
+        .map(of_slot)
+        .find(|all| all.iter().any(|one| one.name == *first))?;
+    let mut spec = single::spec(state, of, row.run_id(), RunKind::Verification);
+    let task = &mut spec.task;
+    let original = &of.spec.task.container;
+    task.networks.clear();
+    task.placement.constraints = parse::constraint(&format!("node.id=={node}"))
+        .into_iter()
+        .collect::<Vec<_>>();
+    let container = &mut task.container;
+    container
+        .labels
+        .insert(VERIFICATION_LABEL.to_owned(), row.spec.id.to_string());
+    container.health = original.health.clone();
+    container.health_timing = original.health_timing;
+    container.hostname = original.hostname.clone();
+    container.stop_signal = Some("SIGKILL".to_owned());
+    let options = &mut container.options;
+    options.host_network = false;
+    options.privileges.host_pid = false;
+    options.privileges.host_ipc = false;
+    options.privileges.is_privileged = false;
+    options.network_of = None;
+    options.privileges.resources.clear();
+    options.privileges.devices.clear();
+    // The backup has the files of its time.
+    container
+        .files
+        .retain(|file| file.layout != FileLayout::Seed);
+    let scratch = scratch_names(&row.spec);
+    let repositories = row.repositories();
+    let mut scopes = Vec::new();
+    for mount in std::mem::take(&mut container.mounts) {
+        let name = mounted
+            .iter()
+            .find(|one| one.mount.target == mount.target)
+            .map(|one| &one.name);
+        let at = row
+            .spec
+            .volumes
+            .iter()
+            .position(|own| name.is_some_and(|name| name == own));
+        let Some(at) = at else {
+            container.mounts.extend(harmless(state, mount));
+            continue;
+        };
+        let is_dump = repositories
+            .get(at)
+            .and_then(|one| one.backup.as_ref())
+            .is_some_and(|one| one.is_dump);
+        let source = match row
+            .output
+            .file_paths
+            .get(at)
+            .filter(|path| !path.is_empty())
+        {
+            Some(path) => {
+                scopes.push((scope_label(path), SCOPE_NODE.to_owned()));
+                MountSource::bind(path)
+            }
+            None if is_dump => {
+                let target = DUMP_TARGET.to_owned();
+                container.mounts.retain(|other| other.target != target);
+                container.mounts.push(Mount {
+                    source: scratch_volume(&scratch[at], None),
+                    target,
+                    read_only: false,
+                });
+                MountSource::volume("")
+            }
+            None => scratch_volume(&scratch[at], mount.volume_part()),
+        };
+        container.mounts.push(Mount { source, ..mount });
+    }
+    let covers = covers(&container.mounts, &written_paths(state));
+    container.mounts.extend(covers);
+    spec.labels.retain(|key, _| !key.starts_with(SCOPE_LABEL));
+    spec.labels.extend(scopes);
+    Some(spec)
+}
+
+fn scratch_volume(name: &str, part: Option<&VolumePart>) -> MountSource {
+    let options = VolumeOptions {
+        part: part.cloned(),
+        labels: [(SCOPE_LABEL.to_owned(), SCOPE_NODE.to_owned())].into(),
+        no_copy: true,
+        ..VolumeOptions::default()
+    };
+    MountSource::Volume {
+        name: name.to_owned(),
+        options,
+    }
+}
+
+fn is_socket(path: &Path) -> bool {
+    path.extension()
+        .is_some_and(|ending| ending == "sock" || ending == "socket")
+}
+
+/// Returns what takes the place of a mount whose data is not restored. A socket would lead out of
+/// the run, even through a read-only mount, and whatever a service writes to may have one.
+fn harmless(state: &State, mount: Mount) -> Option<Mount> {
+    let is_written = |source: &str| {
+        let mut all = state
+            .services()
+            .flat_map(|service| &service.spec.task.container.mounts);
+        all.any(|other| {
+            other.is_exclusive()
+                && other
+                    .data_source()
+                    .is_some_and(|written| Path::new(source).starts_with(written))
+        })
+    };
+    let is_bind = matches!(mount.source, MountSource::Bind { .. });
+    let is_file = match mount.volume_part() {
+        Some(VolumePart::File) => true,
+        Some(VolumePart::Below(_)) => mount.looks_like_file(),
+        None => is_bind && mount.looks_like_file(),
+    };
+    match (&mount.source, mount.data_source()) {
+        (MountSource::Bind { path, .. }, None) => {
+            let is_plain = ["/etc", "/lib", "/usr"]
+                .iter()
+                .any(|above| Path::new(path).starts_with(above));
+            (is_plain && !is_socket(path.as_ref())).then_some(Mount {
+                read_only: true,
+                ..mount
+            })
+        }
+        (_, Some(_)) if is_bind && is_socket(mount.target.as_ref()) => None,
+        (_, Some(_)) if is_file => Some(Mount {
+            read_only: true,
+            ..mount
+        }),
+        (_, Some(source)) if mount.is_exclusive() || is_written(source) => Some(Mount {
+            source: MountSource::volume(""),
+            ..mount
+        }),
+        (_, _) => Some(mount),
+    }
+}
+
+/// Returns the paths that a service writes to on any host.
+fn written_paths(state: &State) -> BTreeSet<PathBuf> {
+    let mounted = state
+        .services()
+        .flat_map(|service| volumes::of_service(state, service));
+    mounted
+        .filter(|one| one.mount.is_exclusive())
+        .filter_map(|one| Some(PathBuf::from(one.storage?.path())))
+        .collect()
+}
+
+/// Returns empty volumes for the written paths that the run would see inside a bind mount, such as
+/// `./data` in `.`. The node leaves out those for which it has no directory.
+fn covers(mounts: &[Mount], written: &BTreeSet<PathBuf>) -> Vec<Mount> {
+    let mut covers = Vec::new();
+    for outer in mounts {
+        let MountSource::Bind { path, .. } = &outer.source else {
+            continue;
+        };
+        // A directory comes before those inside it.
+        for inner in written.iter().filter_map(|one| one.strip_prefix(path).ok()) {
+            let target = Path::new(&outer.target).join(inner);
+            let is_covered = mounts.iter().chain(&covers).any(|other: &Mount| {
+                other != outer
+                    && target.starts_with(&other.target)
+                    && Path::new(&other.target).starts_with(&outer.target)
+            });
+            if !is_covered && !inner.as_os_str().is_empty() {
+                covers.push(Mount {
+                    source: MountSource::volume(""),
+                    target: target.display().to_string(),
+                    read_only: false,
+                });
+            }
+        }
+    }
+    covers
+}
+
+pub(super) fn has_started(view: ClusterView<'_>, row: &VolumeOperation) -> bool {
+    task(view.state, row).is_some_and(|task| task.status.state == TaskState::Running)
+}
+
+/// Returns why the run cannot check the data.
+pub(super) fn failure(view: ClusterView<'_>, row: &VolumeOperation) -> Option<OperationFailure> {
+    if !matches!(row.step, OperationStep::Start | OperationStep::Check) {
+        return None;
+    }
+    if view.state.service(row.run_id()).is_none() {
+        return Some(OperationFailure::Changed);
+    }
+    let task = task(view.state, row)?;
+    let why = match &task.waiting {
+        _ if task.status.state == TaskState::Complete => "it has exited".to_owned(),
+        _ if task.status.state.is_final() => {
+            let lines = task
+                .status
+                .evidence
+                .iter()
+                .flat_map(|evidence| evidence.log_tail.last());
+            lines.fold(words::cause(task), |cause, line| {
+                format!("{cause} ({line})")
+            })
+        }
+        Some(waiting) if task.node_id.is_none() && row.step_at + UNPLACED_MAX <= view.now => {
+            waiting.to_string()
+        }
+        Some(_) | None => return None,
+    };
+    Some(OperationFailure::Job(format!(
+        "the service does not run on the restored data: {why}; look at the data with \
+         `muster volume restore {} --as COPY`",
+        row.spec.volumes.first()?
+    )))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::plan::schedule::fixture;
+
+    #[test]
+    fn a_run_keeps_only_mounts_that_lead_to_no_other_task() {
+        let bind = |text: &str| parse::mount(&format!("type=bind,source={text}")).expect("valid");
+        let mut state = State::default();
+        let mut service = fixture::service(1);
+        service.spec.task.container.mounts = vec![bind("/srv/db,target=/data")];
+        state.put_service(service);
+        for (mount, expected) in [
+            ("/etc/localtime,target=/etc/localtime", "read-only"),
+            ("/srv/db.cnf,target=/etc/db.cnf", "read-only"),
+            ("/srv/Caddyfile,target=/etc/Caddyfile", "read-only"),
+            ("/srv/site,target=/site,ro", "read-only"),
+            ("/srv/db/run,target=/sockets,ro", "empty"),
+            ("/srv/php,target=/sockets/php8.2", "empty"),
+            ("/srv/php,target=/run/php.d", "empty"),
+            ("/usr/local/var/db.sock,target=/db", "none"),
+            ("/srv/socket,target=/db.sock,ro", "none"),
+            ("/run/docker.sock,target=/docker", "none"),
+        ] {
+            let found = match harmless(&state, bind(mount)) {
+                None => "none",
+                Some(kept) if kept.source == MountSource::volume("") => "empty",
+                Some(kept) => {
+                    if kept.read_only {
+                        "read-only"
+                    } else {
+                        "writable"
+                    }
+                }
+            };
+            assert_eq!(found, expected, "{mount}");
+        }
+    }
+
+    #[test]
+    fn written_directories_inside_a_bind_mount_are_covered() {
+        let written = ["/srv/app/data", "/srv/app/data/run", "/srv/other"].map(PathBuf::from);
+        for (binds, expected) in [
+            ("/srv/app:/app", "/app/data"),
+            ("/srv:/host", "/host/app/data /host/other"),
+            ("/srv/app:/app /scratch:/app/data", ""),
+            ("/srv/app:/opt/app /scratch:/opt", "/opt/app/data"),
+            ("/srv/application:/app", ""),
+        ] {
+            let mounts: Vec<_> = binds
+                .split(' ')
+                .map(|bind| {
+                    let text = format!("type=bind,source={},ro", bind.replace(':', ",target="));
+                    parse::mount(&text).expect("valid")
+                })
+                .collect();
+            let found = covers(&mounts, &written.clone().into());
+            let targets: Vec<_> = found.iter().map(|one| one.target.as_str()).collect();
+            assert_eq!(targets.join(" "), expected, "{binds}");
+        }
+    }
+}
