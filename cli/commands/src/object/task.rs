@@ -169,8 +169,8 @@ impl TryFrom<v1::Task> for Task {
 
     fn try_from(task: v1::Task) -> Result<Self, Error> {
         let desired = read("a task's desired state", task.desired())?;
-        let status: TaskStatus = required("a task's status", task.status)?;
         let waiting_reason = WaitingReason::try_from(task.waiting_reason()).ok();
+        let status: TaskStatus = required("a task's status", task.status)?;
         Ok(Self {
             id: task.id,
             version: task.version,
