@@ -14,7 +14,6 @@ use tokio::{
     time::{sleep, timeout},
 };
 use tokio_util::sync::CancellationToken;
-use tonic::Code;
 use tracing::{debug, info, warn};
 
 pub(crate) use self::ledger::ImageLedger;
@@ -43,8 +42,6 @@ const FETCH_MAX: Duration = Duration::from_secs(10);
 pub(crate) enum CleanupError {
     #[error("it has no session with a manager; check its connection, then try again")]
     NoSession,
-    #[error("the leader's muster is too old for this; upgrade all managers")]
-    OldLeader,
     #[error("the leader did not list the images in use: {0}")]
     Leader(String),
     #[error(transparent)]
@@ -225,7 +222,6 @@ impl ImageCleanup {
         };
         match timeout(FETCH_MAX, manager.fetch_cleanup(request)).await {
             Ok(Ok(response)) => Ok(response.into_inner()),
-            Ok(Err(status)) if status.code() == Code::Unimplemented => Err(CleanupError::OldLeader),
             Ok(Err(status)) => Err(CleanupError::Leader(status.message().to_owned())),
             Err(_elapsed) => Err(CleanupError::NoSession),
         }

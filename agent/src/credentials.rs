@@ -7,7 +7,7 @@ use async_trait::async_trait;
 use muster_proto::v1::{self, dispatcher_client::DispatcherClient};
 use muster_types::{id::TaskId, registry::RegistryCredentials};
 use tokio::time::timeout;
-use tonic::{Code, transport::Channel};
+use tonic::transport::Channel;
 
 use crate::executor::CredentialSource;
 
@@ -40,8 +40,6 @@ impl CredentialSource for CredentialFetcher {
                     .collect();
                 credentials.map_err(|error| format!("the manager sent credentials whose {error}"))
             }
-            // A manager of an earlier version stores no credentials.
-            Err(status) if status.code() == Code::Unimplemented => Ok(Vec::new()),
             Err(status) => Err(format!("the manager responded: {}", status.message())),
         }
     }

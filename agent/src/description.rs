@@ -5,10 +5,10 @@ use std::{sync::Arc, time::Duration};
 
 use muster_network::Status;
 use muster_types::{
+    migrate::SettingsLevel,
     endpoint::ClosedPort,
     network::Networking,
     node::{EngineHealth, NodeDescription},
-    task::SettingsLevel,
 };
 use tokio::{
     sync::watch,

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct IngressList {
     services: Vec<IngressService>,
-    /// Services with a port at one address. Earlier versions would open it at all addresses.
+    /// The services that publish a port at a single address. The file lists them apart from the others.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     at_addresses: Vec<IngressService>,
 }

@@ -8,13 +8,13 @@
 
 mod files;
 pub(crate) mod kept;
+mod migrate;
 mod sealed;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     path::Path,
     sync::Arc,
-    time::Duration,
 };
 
 use muster_types::{assignment::Assignment, health::HealthCheck, id::TaskId, task::TaskStatus};
@@ -26,10 +26,7 @@ pub(crate) use files::StoreError;
 
 use files::Files;
 
-use crate::{
-    executor::ContainerId,
-    health::{DOCKER_INTERVAL, DOCKER_TIMEOUT},
-};
+use crate::executor::ContainerId;
 
 /// Maximum number of waiting writes. Senders wait while the queue is full.
 const QUEUE_MAX: usize = 256;
@@ -38,7 +35,7 @@ const BATCH_MAX: usize = 256;
 
 /// Everything that is stored for one task.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(from = "StoredRecord", into = "StoredRecord")]
+#[serde(from = "migrate::StoredRecord", into = "migrate::StoredRecord")]
 pub(crate) struct Record {
     pub(crate) assignment: Arc<Assignment>,
     /// `None` until the task reaches a state that must outlast the daemon: Running or a final
@@ -54,60 +51,6 @@ impl Record {
         statuses
             .filter_map(|status| status.container_id.clone().map(ContainerId))
             .collect()
-    }
-}
-
-/// A record as it is on disk.
-#[derive(Clone, Serialize, Deserialize)]
-struct StoredRecord {
-    assignment: Arc<Assignment>,
-    status: Option<TaskStatus>,
-    #[serde(default)]
-    image_check: Option<HealthCheck>,
-    /// The same check for the first release. Records from that release have only this field, with
-    /// the release's own defaults for values that the image leaves open.
-    image_health: Option<HealthCheck>,
-}
-
-impl From<Record> for StoredRecord {
-    fn from(
-        Record {
-            assignment,
-            status,
-            image_health,
-        }: Record,
-    ) -> Self {
-        Self {
-            assignment,
-            status,
-            image_check: image_health.clone(),
-            image_health,
-        }
-    }
-}
-
-impl From<StoredRecord> for Record {
-    fn from(
-        StoredRecord {
-            assignment,
-            status,
-            image_check,
-            image_health,
-        }: StoredRecord,
-    ) -> Self {
-        let docker = |span: Duration, own: Duration, dockers: Duration| {
-            if span == own { dockers } else { span }
-        };
-        let first_release = image_health.map(|check| HealthCheck {
-            interval: docker(check.interval, HealthCheck::INTERVAL, DOCKER_INTERVAL),
-            timeout: docker(check.timeout, HealthCheck::TIMEOUT, DOCKER_TIMEOUT),
-            ..check
-        });
-        Self {
-            assignment,
-            status,
-            image_health: image_check.or(first_release),
-        }
     }
 }
 

@@ -364,7 +364,7 @@ pub(super) async fn through(
             .note_peer_clients(header.task_id, header.target, is_routed, clients, now);
     }
     // Only the rejections that concern all tasks of the node count against the node. Flows have permits
-    // of their own there, and an older version rejects all flows but no connections.
+    // of their own there, so the rejection of a flow says nothing about connections.
     let rejected = |why| match header.protocol {
         Protocol::Tcp => DialFailure::Node(io::Error::other(why)),
         Protocol::Udp => DialFailure::Task(io::Error::other(why)),

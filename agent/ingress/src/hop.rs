@@ -5,11 +5,11 @@
 //! A header consists of a version, which also identifies the protocol, the length of the rest (at
 //! most 255 bytes), the task's id, the port inside the task's container, and the client's address
 //! and port. Agents skip fields that a later version appends. The version therefore increases only
-//! if an older agent would do something wrong. Agents of the first release send no client, and
-//! reject version 2. After a header of version 2, the stream carries datagrams.
+//! if an older agent would do something wrong. After a header of version 2, the stream carries datagrams.
 //!
 //! The header's last field requests a [`HopMode`]. An agent that grants it responds with [`HopResult::Accepted`],
-//! a length of one byte, and that many bytes of fields. An older agent responds with [`HopResult::Connected`].
+//! a length of one byte, and that many bytes of fields. A proxy process of release 0.2 can outlive the upgrade of its
+//! daemon. It sends no mode, and responds with [`HopResult::Connected`] whichever mode was requested.
 
 pub(super) mod framed;
 pub(super) mod pool;
@@ -157,24 +157,25 @@ pub(super) async fn receive(
     let (target, rest) = rest
         .split_first_chunk()
         .ok_or_else(|| invalid("a header without a port"))?;
+    let (client_ip, rest) = rest
+        .split_first_chunk::<16>()
+        .ok_or_else(|| invalid("a header without a client"))?;
+    let client_port = rest
+        .first_chunk()
+        .ok_or_else(|| invalid("a header without a client"))?;
+    let client_ip = IpAddr::from(*client_ip).to_canonical();
+    let client = SocketAddr::new(client_ip, u16::from_be_bytes(*client_port));
     Ok(Some(HopHeader {
         protocol,
         task_id: TaskId::from_bits(u128::from_be_bytes(*id)),
         target: u16::from_be_bytes(*target),
-        client: client(rest),
+        client: (!client_ip.is_unspecified()).then_some(client),
         mode: match (protocol, body.get(usize::from(BODY_BYTES) - 1)) {
             (Protocol::Tcp, Some(1)) => HopMode::Framed,
             (Protocol::Tcp, Some(2)) => HopMode::Routed,
             (Protocol::Tcp | Protocol::Udp, _) => HopMode::Plain,
         },
     }))
-}
-
-fn client(bytes: &[u8]) -> Option<SocketAddr> {
-    let (ip, rest) = bytes.split_first_chunk::<16>()?;
-    let ip = IpAddr::from(*ip).to_canonical();
-    let port = u16::from_be_bytes(*rest.first_chunk()?);
-    (!ip.is_unspecified()).then_some(SocketAddr::new(ip, port))
 }
 
 pub(super) async fn respond(
@@ -221,11 +222,11 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_header_of_the_first_release_names_no_client() {
-        let mut bytes = vec![TCP_VERSION, 18];
-        bytes.extend([7; 18]);
+    async fn a_header_without_a_mode_is_plain() {
+        let mut bytes = vec![TCP_VERSION, BODY_BYTES - 1];
+        bytes.extend([7; BODY_BYTES as usize - 1]);
         let header = read(&bytes).await.unwrap().expect("the same version");
-        assert_eq!((header.target, header.client), (0x0707, None));
+        assert_eq!(header.target, 0x0707);
         assert_eq!(header.mode, HopMode::Plain);
     }
 

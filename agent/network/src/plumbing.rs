@@ -12,7 +12,6 @@
 //!
 //! Deliberately absent: containers, whose engine attaches them to the bridge, and names.
 
-mod bypass;
 mod changes;
 pub mod clients;
 pub mod confinement;
@@ -25,6 +24,7 @@ mod kernel;
 mod leave;
 mod leftovers;
 mod links;
+mod migrate;
 mod needed;
 mod network;
 mod nft;
@@ -248,7 +248,7 @@ impl Plumbing {
         }
         if let Some(until) = self.bypass_until {
             let is_last = until <= Instant::now();
-            match bypass::remove(self.node).await {
+            match migrate::remove_bypass(self.node).await {
                 Ok(()) if is_last => self.bypass_until = None,
                 Ok(()) => {}
                 Err(error) => {
@@ -310,7 +310,7 @@ impl Plumbing {
                 .await?;
             return Err(PlumbingError::InUse(bridge));
         }
-        bypass::remove(self.node)
+        migrate::remove_bypass(self.node)
             .await
             .map_err(PlumbingError::Rules)?;
         self.installed = None;

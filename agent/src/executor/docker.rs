@@ -23,6 +23,7 @@ mod launch;
 mod log_limit;
 mod logs;
 mod lookup;
+mod migrate;
 mod networks;
 mod origin;
 mod output;
@@ -391,7 +392,7 @@ impl Executor for Docker {
     }
 
     fn recall(&self, containers: BTreeSet<ContainerId>) {
-        self.own_containers.recall(containers);
+        self.own_containers.recalled.set(containers);
     }
 
     async fn list(&self) -> Result<Vec<FoundContainer>> {
@@ -417,7 +418,7 @@ impl Executor for Docker {
             .list_containers(Some(options))
             .await
             .map_err(failure::of_engine)?;
-        let renamed = self.own_containers.renamed_among(&summaries);
+        let renamed = self.own_containers.recalled.renamed_among(&summaries);
         let mut containers = Vec::with_capacity(summaries.len());
         for summary in summaries {
             let id = summary.id.as_deref().unwrap_or_default();

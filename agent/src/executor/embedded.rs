@@ -10,6 +10,7 @@ mod images;
 mod inventory;
 mod journal;
 mod logs;
+mod migrate;
 mod mounts;
 mod outside;
 mod privileges;

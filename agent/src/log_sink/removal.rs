@@ -15,7 +15,7 @@ const REMOVAL_DELAY_MAX: Duration = Duration::from_secs(10);
 enum SinkState {
     #[default]
     Off,
-    /// This node has not received the setting yet. A leader of an earlier release never sends it.
+    /// This node has not received the setting yet. Removals wait for it until this time.
     Unknown { until: Instant },
     /// Has the containers whose whole log is in the buffer.
     On(BTreeSet<String>),

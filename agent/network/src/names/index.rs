@@ -276,7 +276,8 @@ impl Zone {
             .extend(service.virtual_address.zip(own.cloned()));
     }
 
-    /// Earlier managers send no names of tasks, and neither do containers that were started without Muster.
+    /// A task can come without names, as a container that was started without Muster does. If it has a service, it is
+    /// then found as `SERVICE.TASK_ID`.
     fn add_task(&mut self, task: &NetworkTask, claim: NamePriority, service: Option<&String>) {
         let by_id =
             service.map(|service| format!("{service}.{}", task.task_id).to_ascii_lowercase());

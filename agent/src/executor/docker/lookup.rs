@@ -11,9 +11,7 @@ use futures_util::StreamExt;
 use muster_types::assignment::Assignment;
 use tokio::time::timeout;
 
-use super::{
-    Docker, OOM_WORD_MAX, failure, inspect, inspected, read_back, run::EngineRun, state_of,
-};
+use super::{Docker, OOM_WORD_MAX, failure, inspect, inspected, migrate, run::EngineRun, state_of};
 use crate::executor::{ContainerId, ContainerState, ExecutorError, FoundContainer, Result, labels};
 
 impl Docker {
@@ -54,13 +52,8 @@ impl Docker {
             let networks = summary
                 .network_settings
                 .and_then(|settings| settings.networks);
-            // An earlier version of Muster may have started it.
-            if !read_back::wrong_ethernet_addresses(networks.as_ref()).is_empty()
-                && let Ok(found) = inspected(client, &container.0).await
-                && let Err(error) = read_back::addresses(&found).await
-            {
-                tracing::warn!(task = %task_id, %error, "other hosts do not reach a task");
-            }
+            migrate::correct_ethernet_addresses(client, task_id, &container, networks.as_ref())
+                .await;
             ContainerState::Running {
                 address: inspect::address(networks),
             }

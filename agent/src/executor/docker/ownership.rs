@@ -7,13 +7,12 @@ use std::{
     collections::{BTreeSet, HashMap},
     fs, io,
     path::{Path, PathBuf},
-    sync::Mutex,
 };
 
 use bollard::models::ContainerSummary;
-use muster_types::lock::MutexExt;
 
-use crate::executor::{ContainerId, labels};
+use super::migrate::RecalledContainers;
+use crate::executor::labels;
 
 /// Returns whether a container has the name that some node has given it for the task in its labels.
 pub(super) fn has_name_of_task(labels: Option<&HashMap<String, String>>, names: &[String]) -> bool {
@@ -33,38 +32,15 @@ pub(super) fn is_listed_as_task(listed: &ContainerSummary) -> bool {
 #[derive(Debug)]
 pub(super) struct OwnContainers {
     dir: PathBuf,
-    /// From the agent's store. Released versions wrote no files, and this is all that they left.
-    recalled: Mutex<BTreeSet<ContainerId>>,
+    pub(super) recalled: RecalledContainers,
 }
 
 impl OwnContainers {
     pub(super) fn new(dir: &Path) -> Self {
         Self {
             dir: dir.join("containers"),
-            recalled: Mutex::default(),
+            recalled: RecalledContainers::default(),
         }
-    }
-
-    pub(super) fn recall(&self, containers: BTreeSet<ContainerId>) {
-        *self.recalled.locked() = containers;
-    }
-
-    /// Returns the recalled containers whose task has no container with its name. If there is one,
-    /// the recalled container is a copy that a released version took for the task's.
-    pub(super) fn renamed_among(&self, listed: &[ContainerSummary]) -> BTreeSet<String> {
-        fn task(listed: &ContainerSummary) -> Option<&String> {
-            listed.labels.as_ref()?.get(labels::TASK)
-        }
-        let named = listed.iter().filter(|one| is_listed_as_task(one));
-        let named: BTreeSet<_> = named.map(task).collect();
-        let recalled = self.recalled.locked();
-        listed
-            .iter()
-            .filter(|one| !named.contains(&task(one)))
-            .filter_map(|one| one.id.clone().map(ContainerId))
-            .filter(|id| recalled.contains(id))
-            .map(|id| id.0)
-            .collect()
     }
 
     pub(super) fn contains(&self, id: &str) -> bool {

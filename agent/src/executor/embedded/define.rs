@@ -228,18 +228,12 @@ fn all_labels(
     labels
 }
 
-/// Returns the image as the service names it. Containers of earlier versions have only its id.
+/// Returns the image as the service names it.
 pub(super) fn image_name(definition: &Definition) -> String {
-    let label = |name: &str| {
-        definition
-            .labels
-            .get(name)
-            .filter(|value| !value.is_empty())
-    };
-    label(IMAGE_NAME)
-        .or(label(IMAGE))
-        .cloned()
-        .unwrap_or_default()
+    match definition.labels.get(IMAGE_NAME) {
+        Some(name) if !name.is_empty() => name.clone(),
+        Some(_) | None => super::migrate::image_name(&definition.labels),
+    }
 }
 
 /// Returns the address at which this host reaches the container. It is that of the interface with the default

@@ -1,5 +1,7 @@
-//! Removes what earlier versions have left on a host for their bypass of large transfers: their tables, and
-//! two settings of the host's connection tracking.
+//! Removes what earlier releases have left on a host.
+//!
+//! They set up a bypass for large transfers, which consists of one nftables table for each node and two settings of
+//! the host's connection tracking. [`super::Plumbing`] calls this module after its start, and when the node leaves.
 
 use std::{fs, io};
 
@@ -9,28 +11,28 @@ use super::{nft, rules};
 
 const TABLE_PREFIX: &str = "muster-bypass-";
 /// Table with an empty chain for each setting that was changed from 0 to 1. The nodes of a host share it.
-const CHANGED: &str = "muster-changed-settings";
+const CHANGED_SETTINGS_TABLE: &str = "muster-changed-settings";
 const SETTINGS: [&str; 2] = [
     "nf_conntrack_tcp_be_liberal",
     "nf_conntrack_tcp_ignore_invalid_rst",
 ];
 
-/// Restores the settings once no node of the host has a bypass.
-pub(super) async fn remove(node: NodeId) -> io::Result<()> {
-    let own = rules::table(node).replacen("muster-", TABLE_PREFIX, 1);
+/// Deletes the bypass table of this node. Restores the settings once no other node of the host has such a table.
+pub(super) async fn remove_bypass(node: NodeId) -> io::Result<()> {
+    let node_table = rules::table(node).replacen("muster-", TABLE_PREFIX, 1);
     let tables = nft::list(&["tables"]).await?.unwrap_or_default();
-    let mut has_others = false;
+    let mut has_other_bypass = false;
     for table in tables.lines().map(str::trim) {
-        if table.ends_with(&own) {
+        if table.ends_with(&node_table) {
             nft::run(&format!("add {table}\ndelete {table}\n")).await?;
         } else {
-            has_others |= table.contains(TABLE_PREFIX);
+            has_other_bypass |= table.contains(TABLE_PREFIX);
         }
     }
-    if has_others || !tables.contains(CHANGED) {
+    if has_other_bypass || !tables.contains(CHANGED_SETTINGS_TABLE) {
         return Ok(());
     }
-    let changed = nft::list(&["table", "ip", CHANGED])
+    let changed = nft::list(&["table", "ip", CHANGED_SETTINGS_TABLE])
         .await?
         .unwrap_or_default();
     for setting in SETTINGS.into_iter().filter(|name| changed.contains(name)) {
@@ -41,7 +43,7 @@ pub(super) async fn remove(node: NodeId) -> io::Result<()> {
         }
     }
     nft::run(&format!(
-        "add table ip {CHANGED}\ndelete table ip {CHANGED}\n"
+        "add table ip {CHANGED_SETTINGS_TABLE}\ndelete table ip {CHANGED_SETTINGS_TABLE}\n"
     ))
     .await
 }
