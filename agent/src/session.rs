@@ -83,7 +83,7 @@ impl Sessions {
         let mut rejections = RejectionLog::new(self.session_problem.clone());
         loop {
             let opened = self.reach(&mut candidates, &mut rejections).await;
-            rejections.hush();
+            rejections.clear_error();
             let manager = opened.manager.clone();
             info!(%manager, "session begins");
             self.files.set_manager(Some(opened.channel.clone()));

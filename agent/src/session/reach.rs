@@ -1,9 +1,9 @@
-//! Finds a manager that serves this node. Several managers are tried at the same time, until the
-//! first one serves.
+//! Finds a manager that accepts a session of this node. [`Sessions`] calls it whenever the node has no session.
 //!
-//! [`Candidates`] decides which manager is tried when. A manager that has accepted a connection
-//! gets one greeting at a time, because the newer of two sessions of a node closes the older one. A
-//! manager that named it as the leader is not tried again in the meantime.
+//! Several managers are tried at the same time, until the first one accepts. [`Candidates`] decides which manager is
+//! tried when. A manager that has accepted a connection gets one greeting at a time, because the newer of two sessions
+//! of a node closes the older one. While a manager is being greeted, the managers that have named it as the leader are
+//! not tried again.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -25,20 +25,20 @@ use super::{
     open::{self, ErrorOrigin, OpenSession, SessionError},
 };
 
-/// Maximum number of tries at the same time. Tries time out after a few seconds, so more than a handful
-/// means that managers send this node in circles.
-const TRIES_MAX: usize = 16;
-/// Minimum time between two calls that this node considers. The leader calls once a second.
-const CALLS_APART: Duration = Duration::from_millis(500);
+/// Maximum number of concurrent attempts. An attempt times out after a few seconds, so more than a handful means that
+/// managers redirect this node in circles.
+const ATTEMPTS_MAX: usize = 16;
+/// Minimum time between two calls from a leader that this node reacts to. The leader calls once a second.
+const CALL_INTERVAL_MIN: Duration = Duration::from_millis(500);
 /// Maximum number of managers whose last rejection is remembered.
-const WORDS_MAX: usize = 64;
+const LOGGED_MANAGERS_MAX: usize = 64;
 
-/// Result of a try.
+/// The result of one attempt to open a session.
 enum AttemptOutcome {
     Opened(Box<OpenSession>),
     Rejected(SessionError),
-    Silent,
-    /// Another try already waits for a response from the same manager.
+    TimedOut,
+    /// Another attempt already waits for a response from the same manager.
     Superseded,
 }
 
@@ -47,7 +47,7 @@ enum AttemptOutcome {
 #[derive(Debug)]
 pub(super) struct RejectionLog {
     logged: BTreeMap<String, SessionError>,
-    /// The rejection that says most, for queries on this host.
+    /// Publishes the most relevant rejection, which commands on this host show.
     session_problem: watch::Sender<Option<String>>,
 }
 
@@ -68,7 +68,7 @@ impl RejectionLog {
         {
             debug!(%manager, reason = why, "still no session");
         } else {
-            if self.logged.len() >= WORDS_MAX {
+            if self.logged.len() >= LOGGED_MANAGERS_MAX {
                 self.logged.clear();
             }
             self.logged.insert(manager.to_owned(), rejection.clone());
@@ -80,16 +80,16 @@ impl RejectionLog {
     /// Prefers a reason that a manager gave, because it most likely applies to the other managers
     /// too. The absence of a manager concerns only that manager.
     fn most_relevant(&self) -> Option<String> {
-        let said = self
+        let relevant = self
             .logged
             .iter()
             .find(|(_, rejection)| rejection.by == ErrorOrigin::Manager)
             .or_else(|| self.logged.iter().next());
-        said.map(|(manager, rejection)| format!("no session with {manager}: {}", rejection.why))
+        relevant.map(|(manager, rejection)| format!("no session with {manager}: {}", rejection.why))
     }
 
     /// Clears the reported problem, because there is a session.
-    pub(super) fn hush(&self) {
+    pub(super) fn clear_error(&self) {
         self.session_problem.send_replace(None);
     }
 
@@ -114,11 +114,10 @@ impl PendingGreetings {
         self.locked().contains(manager)
     }
 
-    /// Returns `None` if another try has the right.
-    fn turn<'a>(&'a self, manager: &'a str) -> Option<GreetingPermit<'a>> {
+    /// Returns `None` if another attempt holds the permit.
+    fn acquire<'a>(&'a self, manager: &'a str) -> Option<GreetingPermit<'a>> {
         let is_first = self.locked().insert(manager.to_owned());
-        // The value is created only together with the right, because dropping it takes the manager
-        // off the list.
+        // The permit must be created lazily, because dropping it removes the manager from the set.
         is_first.then(|| GreetingPermit(self, manager))
     }
 }
@@ -130,7 +129,7 @@ impl Drop for GreetingPermit<'_> {
 }
 
 impl Sessions {
-    /// Contacts managers until one serves, then gives up the other tries.
+    /// Contacts managers until one accepts a session, and then cancels the other attempts.
     pub(super) async fn reach(
         &self,
         candidates: &mut Candidates,
@@ -138,31 +137,32 @@ impl Sessions {
     ) -> OpenSession {
         let greeted = PendingGreetings::default();
         // Managers that named a leader, with that leader.
-        let mut named = BTreeMap::<String, String>::new();
-        let mut tries = FuturesUnordered::new();
-        let mut next_at = Instant::now();
+        let mut named_leaders = BTreeMap::<String, String>::new();
+        let mut attempts = FuturesUnordered::new();
+        let mut next_attempt_at = Instant::now();
         let mut calls = self.known_managers.calls.begin();
-        let mut heeds_from = Instant::now();
+        let mut ignores_calls_until = Instant::now();
         loop {
             let (manager, outcome) = tokio::select! {
-                Some(finished) = tries.next() => finished,
-                Ok(()) = calls.changed(), if Instant::now() >= heeds_from => {
+                Some(finished) = attempts.next() => finished,
+                Ok(()) = calls.changed(), if Instant::now() >= ignores_calls_until => {
                     calls.mark_unchanged();
-                    heeds_from = Instant::now() + CALLS_APART;
+                    ignores_calls_until = Instant::now() + CALL_INTERVAL_MIN;
                     if candidates.called(self.candidates()) {
-                        next_at = Instant::now();
+                        next_attempt_at = Instant::now();
                     }
                     continue;
                 }
-                () = sleep_until(next_at), if tries.len() < TRIES_MAX => {
+                () = sleep_until(next_attempt_at), if attempts.len() < ATTEMPTS_MAX => {
                     let is_busy = |manager: &str| {
-                        greeted.contains(manager) || named.get(manager).is_some_and(|leader| greeted.contains(leader))
+                        let leader = named_leaders.get(manager);
+                        greeted.contains(manager) || leader.is_some_and(|leader| greeted.contains(leader))
                     };
                     if let Some(manager) = candidates.next(|manager| !is_busy(manager)) {
-                        named.remove(&manager);
-                        tries.push(self.attempt(manager, &greeted));
+                        named_leaders.remove(&manager);
+                        attempts.push(self.attempt(manager, &greeted));
                     }
-                    next_at = Instant::now() + candidates.beside();
+                    next_attempt_at = Instant::now() + candidates.beside();
                     continue;
                 }
             };
@@ -173,7 +173,7 @@ impl Sessions {
                     return *opened;
                 }
                 AttemptOutcome::Superseded => continue,
-                AttemptOutcome::Silent => {
+                AttemptOutcome::TimedOut => {
                     rejections.record(&manager, &"no response in time".into());
                     continue;
                 }
@@ -183,8 +183,8 @@ impl Sessions {
                 }) => {
                     debug!(%manager, %leader, "redirected to the leader");
                     // A manager that itself names a leader is known not to lead.
-                    let is_circle = leader == manager || named.contains_key(&leader);
-                    named.insert(manager, leader.clone());
+                    let is_circle = leader == manager || named_leaders.contains_key(&leader);
+                    named_leaders.insert(manager, leader.clone());
                     if is_circle {
                         candidates.rejected(rand::random())
                     } else {
@@ -196,7 +196,7 @@ impl Sessions {
                     candidates.rejected(rand::random())
                 }
             };
-            next_at = Instant::now() + delay;
+            next_attempt_at = Instant::now() + delay;
         }
     }
 
@@ -213,15 +213,15 @@ impl Sessions {
         let channel = match open::connect(self, manager).await {
             Some(Ok(channel)) => channel,
             Some(Err(rejection)) => return AttemptOutcome::Rejected(rejection),
-            None => return AttemptOutcome::Silent,
+            None => return AttemptOutcome::TimedOut,
         };
-        let Some(_turn) = greeted.turn(manager) else {
+        let Some(_permit) = greeted.acquire(manager) else {
             return AttemptOutcome::Superseded;
         };
         match open::greet(self, manager, channel).await {
             Some(Ok(opened)) => AttemptOutcome::Opened(Box::new(opened)),
             Some(Err(rejection)) => AttemptOutcome::Rejected(rejection),
-            None => AttemptOutcome::Silent,
+            None => AttemptOutcome::TimedOut,
         }
     }
 }
@@ -246,7 +246,7 @@ mod tests {
             logged.borrow().as_deref(),
             Some("no session with b: this node was removed")
         );
-        rejections.hush();
+        rejections.clear_error();
         assert_eq!(*logged.borrow(), None);
         rejections.record("b", &"no response in time".into());
         assert_eq!(
@@ -258,10 +258,10 @@ mod tests {
     #[test]
     fn a_manager_is_greeted_once_at_a_time() {
         let greeted = PendingGreetings::default();
-        let first = greeted.turn("a").expect("nobody greets it");
-        assert!(greeted.turn("a").is_none() && greeted.turn("a").is_none());
-        assert!(greeted.contains("a") && greeted.turn("b").is_some());
+        let first = greeted.acquire("a").expect("nobody greets it");
+        assert!(greeted.acquire("a").is_none() && greeted.acquire("a").is_none());
+        assert!(greeted.contains("a") && greeted.acquire("b").is_some());
         drop(first);
-        assert!(!greeted.contains("a") && greeted.turn("a").is_some());
+        assert!(!greeted.contains("a") && greeted.acquire("a").is_some());
     }
 }

@@ -1,4 +1,7 @@
-//! One line of JSON for each request, or for each error. A slow disk costs lines, and delays no request.
+//! The router's access log, which has one line of JSON for each request or for each error.
+//!
+//! A request never waits for the disk. Its line goes into a bounded queue, and a blocking thread appends the queue to
+//! the file. While the queue is full, further lines are dropped.
 
 use std::{
     fs::{self, File},
@@ -21,7 +24,7 @@ pub(super) struct AccessEntry {
     pub(super) client: Option<IpAddr>,
     pub(super) method: String,
     pub(super) host: Option<String>,
-    /// Without the query, which can have secrets.
+    /// The path without the query, because a query can contain secrets.
     pub(super) path: String,
     pub(super) user_agent: Option<String>,
     pub(super) status: u16,
@@ -29,7 +32,7 @@ pub(super) struct AccessEntry {
     pub(super) duration_ms: u128,
     pub(super) service: Option<String>,
     pub(super) task: Option<String>,
-    /// Why the proxy has responded itself, or has broken off.
+    /// The reason why the proxy has sent a response of its own, or has aborted the response.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) error: Option<String>,
 }
@@ -46,6 +49,7 @@ impl AccessEntry {
     }
 }
 
+/// Converts a value from a request to a string of limited length.
 pub(super) fn field(bytes: impl AsRef<[u8]>) -> String {
     let bytes = bytes.as_ref();
     String::from_utf8_lossy(&bytes[..bytes.len().min(FIELD_BYTES_MAX)]).into_owned()
@@ -53,19 +57,22 @@ pub(super) fn field(bytes: impl AsRef<[u8]>) -> String {
 
 /// Returns the messages of an error and of its sources.
 pub(super) fn causes(error: &(dyn std::error::Error + 'static)) -> String {
-    let all = std::iter::successors(Some(error), |error| error.source());
-    all.map(ToString::to_string).collect::<Vec<_>>().join(": ")
+    let chain = std::iter::successors(Some(error), |error| error.source());
+    chain
+        .map(ToString::to_string)
+        .collect::<Vec<_>>()
+        .join(": ")
 }
 
 #[derive(Debug, Default)]
 pub(super) struct AccessLog {
-    /// A proxy in the daemon has no file, and writes to the daemon's log.
+    /// The path of the file and its maximum size. A proxy inside the daemon has none, and writes to the daemon's log.
     file: OnceLock<(PathBuf, u64)>,
     queue: OnceLock<mpsc::SyncSender<String>>,
 }
 
 impl AccessLog {
-    /// At `bytes_max`, the file replaces the one with the suffix `.1`.
+    /// Sets the file to write to. When it reaches `bytes_max`, it replaces the file with the suffix `.1`.
     pub(super) fn set_file(&self, path: PathBuf, bytes_max: u64) {
         self.file.get_or_init(|| (path, bytes_max));
     }
@@ -85,14 +92,18 @@ impl AccessLog {
     }
 }
 
+/// Appends the queued lines to the file until the queue is closed. Warns only about the first of consecutive failures.
 fn write_all(path: &Path, bytes_max: u64, lines: &mpsc::Receiver<String>) {
     let mut has_failed = false;
     while let Ok(mut batch) = lines.recv() {
         batch.extend(lines.try_iter().take(QUEUE_LINES_MAX));
         let result = append(path, bytes_max, &batch);
-        if let (false, Err(error)) = (std::mem::replace(&mut has_failed, result.is_err()), result) {
+        if let Err(error) = &result
+            && !has_failed
+        {
             tracing::warn!(%error, path = %path.display(), "cannot write a log");
         }
+        has_failed = result.is_err();
     }
 }
 
